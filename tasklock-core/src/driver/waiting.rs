@@ -60,25 +60,19 @@ impl Shared {
             }
         };
         shard.step(self, place, now, input, &mut after);
-        let acquired = after.acquired.take();
-        let mut own_call = None;
-        let seat = match shard.slot(place.slot) {
-            Some(slot) if acquired.is_none() => {
-                own_call = self.own_call(slot, now, &mut after);
-                Some(slot.tasks.seat(task, now, slot.state.is_held(), &mut after))
+        let result = match (after.acquired.take(), shard.slot(place.slot)) {
+            (Some(acquired), _) => Ok(acquired),
+            (None, Some(slot)) => {
+                let own_call = self.own_call(slot, now, &mut after);
+                let seat = Some(slot.tasks.seat(task, now, slot.state.is_held(), &mut after));
+                shard.schedule(self, place.slot);
+                Err(Waiting { shared: self, place, task, seat, own_call })
             }
-            _ => None,
+            (None, None) => Ok(Acquired::Failed(LockError::ShutDown.into())),
         };
-        if seat.is_some() {
-            shard.schedule(self, place.slot);
-        }
         drop(shard);
         self.finish(after);
-        match (acquired, seat) {
-            (Some(acquired), _) => Ok(acquired),
-            (None, Some(seat)) => Err(Waiting { shared: self, place, task, seat: Some(seat), own_call }),
-            (None, None) => Ok(Acquired::Failed(LockError::ShutDown.into())),
-        }
+        result
     }
 }
 
