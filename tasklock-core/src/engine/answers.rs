@@ -1,11 +1,11 @@
-//! What the store's answers change.
+//! What a grant, a refusal or an error of the store changes.
 
 use std::time::Duration;
 
 use super::{
-    call::{Answer, Call, Failure, Renewal},
-    effect::{AcquireError, Context, ExtendError},
-    ids::{CallId, TaskId},
+    call::{Call, Failure, Renewal},
+    effect::{AcquireError, Context},
+    ids::TaskId,
     key_state::{KeyState, Outage},
     lease::{CallUnderWay, FoundHeld, Phase},
     policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE},
@@ -19,72 +19,14 @@ use crate::{
 };
 
 impl KeyState {
-    /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
-    pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
-        let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
-        let lease = &mut self.leases[index];
-        let Some(ended) = lease.end_call(id) else { return };
-        let is_unknown = matches!(answer, Answer::Failed(Failure::Unknown));
-        match ended.call {
-            Call::TryAcquire { .. } if is_unknown => {
-                lease.in_doubt = true;
-                lease.ttls.doubt(lease.ttl());
-            }
-            Call::Renew { ttl, .. } if is_unknown => {
-                lease.ttls.doubt(ttl);
-                if ended.extends {
-                    // The next holder would have the same lease ID, and a late extension would change its lease.
-                    lease.hand_offs.stop();
-                }
-            }
-            Call::Renew { ttl, .. } if matches!(answer, Answer::Renewed(_)) => lease.ttls.confirm(ttl),
-            _ => {}
-        }
-        match (lease.phase, answer) {
-            (Phase::Requested { .. }, Answer::Granted(grant)) => self.granted(cx, index, ended, grant, to),
-            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder }) => {
-                lease.enqueued |= enqueued;
-                self.busy(cx, index, ended, *retry_in, *holder);
-            }
-            (Phase::Requested { .. }, Answer::NoMember) => {
-                let options = lease.options.clone();
-                self.queue
-                    .fail(cx, |waiter| waiter.options.are_served_with(&options).then_some(AcquireError::NoMember));
-            }
-            (Phase::Requested { .. }, Answer::Retry) => lease.retry_after(cx.now, SHORTEST_PAUSE),
-            (Phase::Requested { .. }, Answer::Failed(_)) if matches!(ended.call, Call::Wait { .. }) => {
-                lease.failures += 1;
-                let pause = cx.effects.pause(&ERROR_PAUSES, lease.failures);
-                lease.retry_after(cx.now, pause);
-            }
-            (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
-            (_, Answer::Renewed(renewal)) if lease.is_ours() => self.renewed(cx, index, ended, renewal),
-            (_, Answer::NotHeld) if lease.is_ours() => {
-                lease.granted = false;
-                lease.lose(cx, cx.policy.not_held);
-            }
-            (Phase::HandingOff { from }, Answer::Failed(_)) => lease.release(cx, from),
-            (_, Answer::Failed(failure)) if lease.is_ours() => {
-                lease.renewal_failed(cx, ended, *failure);
-                if ended.extends {
-                    lease.end_extension(cx, Err(ExtendError::Store(*failure)));
-                }
-            }
-            (Phase::Leaving { until }, answer) => lease.leaving(cx, until, ended, answer),
-            (Phase::Releasing { .. }, answer) if matches!(ended.call, Call::Release { .. }) => {
-                lease.release_answered(cx, answer);
-                if let (Answer::Failed(failure), true) = (answer, self.queue.has_only_tries()) {
-                    // These tasks wait for the release.
-                    self.store_failed(cx, ended.sent, *failure);
-                }
-            }
-            (Phase::Releasing { .. }, _) => lease.restart_release(cx.now),
-            // The task lost the lock while the call was under way.
-            _ => {}
-        }
-    }
-
-    fn granted(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, grant: &Grant, to: Option<TaskId>) {
+    pub(super) fn granted(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: usize,
+        ended: CallUnderWay,
+        grant: &Grant,
+        to: Option<TaskId>,
+    ) {
         // The backend dates a grant that arrives by notification, and never later than its receipt.
         let sent = if let Call::Wait { .. } = ended.call { cx.now } else { ended.sent };
         let lease = &mut self.leases[index];
@@ -122,7 +64,7 @@ impl KeyState {
         }
     }
 
-    fn busy(
+    pub(super) fn busy(
         &mut self,
         cx: &mut Context<'_>,
         index: usize,
@@ -156,7 +98,7 @@ impl KeyState {
         }
     }
 
-    fn attempt_failed(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, failure: Failure) {
+    pub(super) fn attempt_failed(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, failure: Failure) {
         self.store_failed(cx, sent, failure);
         let lease = &mut self.leases[index];
         if failure == Failure::Fatal {
@@ -170,7 +112,7 @@ impl KeyState {
     }
 
     /// Notes a failed attempt, and fails the waiters whose patience is over.
-    fn store_failed(&mut self, cx: &mut Context<'_>, sent: Mono, failure: Failure) {
+    pub(super) fn store_failed(&mut self, cx: &mut Context<'_>, sent: Mono, failure: Failure) {
         let (since, attempts) = self.outage.as_ref().map_or((sent, 1), |outage| (outage.since, outage.attempts + 1));
         let next_attempt = cx.now.after(cx.effects.pause(&ERROR_PAUSES, attempts));
         self.outage = Some(Box::new(Outage { since, failure, attempts, next_attempt }));
@@ -184,7 +126,7 @@ impl KeyState {
         });
     }
 
-    fn renewed(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, renewal: &Renewal) {
+    pub(super) fn renewed(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, renewal: &Renewal) {
         let lease = &mut self.leases[index];
         lease.renewed(cx, ended.sent, renewal.validity);
         if ended.extends {

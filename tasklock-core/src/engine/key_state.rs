@@ -1,15 +1,15 @@
 //! The step: what each input changes, and the comparison at the end.
 
 use super::{
-    call::Failure,
+    call::{Answer, Call, Failure},
     effect::{AcquireError, Context, Effect, ExtendError},
-    ids::TaskId,
+    ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
     lease::{Hold, Phase, StoreLease},
-    policy::{LONG_ATTEMPT, LONGEST_TURN, TURN_PAUSE},
+    policy::{LONG_ATTEMPT, LONGEST_TURN, SHORTEST_PAUSE, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
-use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, token::FencingToken};
+use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, retry::ERROR_PAUSES, token::FencingToken};
 
 /// Everything that one process knows about one lock.
 #[derive(Debug)]
@@ -236,6 +236,73 @@ impl KeyState {
             Some(true) => return,
         };
         cx.effects.push(Effect::Extended { task, result });
+    }
+
+    // ── Answers of the store ────────────────────────────────────────────────────────────────────────────────────────
+
+    /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
+    pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
+        let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
+        let lease = &mut self.leases[index];
+        let Some(ended) = lease.end_call(id) else { return };
+        let is_unknown = matches!(answer, Answer::Failed(Failure::Unknown));
+        match ended.call {
+            Call::TryAcquire { .. } if is_unknown => {
+                lease.in_doubt = true;
+                lease.ttls.doubt(lease.ttl());
+            }
+            Call::Renew { ttl, .. } if is_unknown => {
+                lease.ttls.doubt(ttl);
+                if ended.extends {
+                    // The next holder would have the same lease ID, and a late extension would change its lease.
+                    lease.hand_offs.stop();
+                }
+            }
+            Call::Renew { ttl, .. } if matches!(answer, Answer::Renewed(_)) => lease.ttls.confirm(ttl),
+            _ => {}
+        }
+        match (lease.phase, answer) {
+            (Phase::Requested { .. }, Answer::Granted(grant)) => self.granted(cx, index, ended, grant, to),
+            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder }) => {
+                lease.enqueued |= enqueued;
+                self.busy(cx, index, ended, *retry_in, *holder);
+            }
+            (Phase::Requested { .. }, Answer::NoMember) => {
+                let options = lease.options.clone();
+                self.queue
+                    .fail(cx, |waiter| waiter.options.are_served_with(&options).then_some(AcquireError::NoMember));
+            }
+            (Phase::Requested { .. }, Answer::Retry) => lease.retry_after(cx.now, SHORTEST_PAUSE),
+            (Phase::Requested { .. }, Answer::Failed(_)) if matches!(ended.call, Call::Wait { .. }) => {
+                lease.failures += 1;
+                let pause = cx.effects.pause(&ERROR_PAUSES, lease.failures);
+                lease.retry_after(cx.now, pause);
+            }
+            (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
+            (_, Answer::Renewed(renewal)) if lease.is_ours() => self.renewed(cx, index, ended, renewal),
+            (_, Answer::NotHeld) if lease.is_ours() => {
+                lease.granted = false;
+                lease.lose(cx, cx.policy.not_held);
+            }
+            (Phase::HandingOff { from }, Answer::Failed(_)) => lease.release(cx, from),
+            (_, Answer::Failed(failure)) if lease.is_ours() => {
+                lease.renewal_failed(cx, ended, *failure);
+                if ended.extends {
+                    lease.end_extension(cx, Err(ExtendError::Store(*failure)));
+                }
+            }
+            (Phase::Leaving { until }, answer) => lease.leaving(cx, until, ended, answer),
+            (Phase::Releasing { .. }, answer) if matches!(ended.call, Call::Release { .. }) => {
+                lease.release_answered(cx, answer);
+                if let (Answer::Failed(failure), true) = (answer, self.queue.has_only_tries()) {
+                    // These tasks wait for the release.
+                    self.store_failed(cx, ended.sent, *failure);
+                }
+            }
+            (Phase::Releasing { .. }, _) => lease.restart_release(cx.now),
+            // The task lost the lock while the call was under way.
+            _ => {}
+        }
     }
 
     // ── The end of every step ───────────────────────────────────────────────────────────────────────────────────────

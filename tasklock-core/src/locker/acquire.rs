@@ -2,10 +2,39 @@
 
 use std::sync::Arc;
 
-use super::{core::Core, current, guard::Guard};
+use super::{core::Core, current, guard::Guard, locker::Locker};
 use crate::{
-    clock::Mono, driver::seat::Acquired, error::LockError, key::name::Key, options::Options, report::reporter::Report,
+    clock::Mono,
+    driver::seat::Acquired,
+    error::LockError,
+    key::name::{IntoKey, Key},
+    options::Options,
+    report::reporter::Report,
 };
+
+impl Locker {
+    /// Acquires the lock of `key`. By default, the call waits until the lock is free. After 30 s, the log names the holder.
+    ///
+    /// # Errors
+    ///
+    /// | error | cause |
+    /// |---|---|
+    /// | [`LockError::Timeout`] | the lock was not free within `wait` |
+    /// | [`LockError::Held`] | the lock is held, and `wait` is zero |
+    /// | [`LockError::WouldDeadlock`] | the calling body already holds `key` |
+    /// | [`LockError::Backend`] | the store refused the call, or failed for longer than `patience` |
+    /// | [`LockError::InvalidKey`] | the key is invalid |
+    /// | [`LockError::ShutDown`] | the locker was shut down, or its runtime has ended |
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped, no holder and no waiter remain. The position in the wait queue is lost.
+    pub async fn acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
+        let core = self.core();
+        let key = key.into_key_in(&core.prefix)?;
+        acquire(core, &key, &core.options, None).await
+    }
+}
 
 /// Acquires `key` for a task that has waited since `since`, or that begins to wait now.
 pub(crate) async fn acquire(
