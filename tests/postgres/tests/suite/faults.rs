@@ -29,13 +29,24 @@ async fn ended_connections_lose_no_lock_and_no_waiter() {
     drop(soon("the lock", waiting).await.unwrap().unwrap());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leases_and_tokens_survive_a_crash() {
-    // The server loses all commits that do not wait for the disk.
-    let configuration = ["synchronous_commit = off", "wal_writer_delay = 10s"].map(str::to_owned).to_vec();
+/// After a crash, this server has lost all commits that have not waited for the disk.
+async fn forgetful_server() -> Postgres {
+    let configuration = vec!["synchronous_commit = off".to_owned()];
     let server = Postgres::start(Settings { configuration, ..Settings::default() });
     prepare(&server).await;
     server.admin("CHECKPOINT").await;
+    // This process would write the other commits to the disk soon after.
+    let pause_writer = "DO $$ BEGIN
+            EXECUTE (SELECT format('COPY (SELECT) TO PROGRAM ''cat; kill -STOP %s''', pid)
+                       FROM pg_stat_activity WHERE backend_type = 'walwriter');
+        END $$";
+    server.admin(pause_writer).await;
+    server
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leases_and_tokens_survive_a_crash() {
+    let server = forgetful_server().await;
     let (lock, key) = (locker(&server.url()).await, name("crash"));
     let before = lock.acquire(&key).await.unwrap();
     server.kill();
@@ -46,6 +57,31 @@ async fn leases_and_tokens_survive_a_crash() {
     let token = before.fencing_token();
     before.release().await.unwrap();
     assert!(soon("the lock", other.acquire(&key)).await.unwrap().fencing_token() > token);
+}
+
+/// The release grants the lock to the next waiter.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_to_a_waiter_survives_a_crash() {
+    let server = forgetful_server().await;
+    let pass_on = "DO $$
+        DECLARE
+            former uuid := md5('former');
+            next   uuid := md5('next');
+        BEGIN
+            ASSERT (tasklock.acquire('job', former, 0, 30000, false, NULL, '{a,b,1,c}')).token > 0;
+            COMMIT;
+            ASSERT (tasklock.acquire('job', next, 0, 30000, true, NULL, '{a,b,1,c}')).ahead = 0;
+            COMMIT;
+            ASSERT tasklock.release('job', former, false);
+            COMMIT;
+        END $$";
+    server.admin(pass_on).await;
+    server.kill();
+    server.restart();
+    let survives = "DO $$ BEGIN
+            ASSERT EXISTS (SELECT FROM tasklock.entry WHERE lease_id = md5('next')::uuid AND token IS NOT NULL);
+        END $$";
+    server.admin(survives).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
