@@ -1,9 +1,6 @@
 //! [`Shard`]: a part of a locker's keys, with the engine's state of each.
 
-use std::{
-    collections::{BTreeSet, VecDeque},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use hashbrown::HashTable;
 use slab::Slab;
@@ -27,8 +24,8 @@ pub(super) struct Shard {
     /// With strict order this table is empty, because each task has a slot of its own.
     by_key: HashTable<u32>,
     slots: Slab<Box<Slot>>,
-    /// Unused slots keep their keys for a while, because many keys are locked again and again.
-    unused: VecDeque<u32>,
+    /// Slots that the next new keys take over, with their memory and their timers. Until then, the old key may use its slot again.
+    spares: Vec<u32>,
     /// One for each slot at most.
     timers: BTreeSet<(Mono, u32)>,
     last_task: u64,
@@ -43,18 +40,19 @@ pub(super) struct Slot {
     pub(super) tasks: Tasks,
     /// A call that a task makes itself, as long as nothing else happens to the lock.
     pub(super) own_call: Option<Arc<OwnCall>>,
-    is_unused: bool,
+    /// The slot is in the list `spares`.
+    is_spare: bool,
     timer: Mono,
 }
 
-const MOST_UNUSED: usize = 16;
+const MOST_SPARES: usize = 16;
 
 impl Shard {
     pub(super) fn new() -> Self {
         Shard {
             by_key: HashTable::new(),
             slots: Slab::new(),
-            unused: VecDeque::new(),
+            spares: Vec::new(),
             timers: BTreeSet::new(),
             last_task: 0,
             // The multiplication spreads consecutive numbers, so that no shard reaches the lease IDs of another one.
@@ -69,16 +67,9 @@ impl Shard {
         if let Some(slot) = self.find(queue).filter(|_| !strict) {
             return slot;
         }
-        let (state, tasks) = (KeyState::new(), Tasks::new(key.clone()));
-        let slot = Slot {
-            queue: (queue != key).then(|| Box::new(queue.clone())),
-            state,
-            tasks,
-            own_call: None,
-            is_unused: false,
-            timer: Mono::NEVER,
-        };
-        let number = self.slots.insert(Box::new(slot)) as u32;
+        let number = self.take_spare().unwrap_or_else(|| self.slots.insert(Slot::new(key)) as u32);
+        let slot = &mut self.slots[number as usize];
+        (slot.tasks.key, slot.queue) = (key.clone(), (queue != key).then(|| Box::new(queue.clone())));
         if !strict {
             let Shard { by_key, slots, .. } = self;
             by_key.insert_unique(queue.hash64(), number, |slot| slots[*slot as usize].queue().hash64());
@@ -123,24 +114,36 @@ impl Shard {
         }
     }
 
+    /// Keeps an unused slot as a spare, or removes it.
     fn retire(&mut self, number: u32) {
-        let Some(slot) = self.slot(number) else { return };
+        let slot = &mut self.slots[number as usize];
         slot.tasks.forget();
-        if !std::mem::replace(&mut slot.is_unused, true) {
-            self.unused.push_back(number);
+        if std::mem::replace(&mut slot.is_spare, true) {
+            return;
         }
-        while self.unused.len() > MOST_UNUSED {
-            let Some(oldest) = self.unused.pop_front() else { return };
-            let Some(slot) = self.slot(oldest) else { continue };
-            slot.is_unused = false;
+        if self.spares.len() < MOST_SPARES {
+            return self.spares.push(number);
+        }
+        self.forget_key(number);
+        self.timers.remove(&(self.slots.remove(number as usize).timer, number));
+    }
+
+    fn take_spare(&mut self) -> Option<u32> {
+        loop {
+            let number = self.spares.pop()?;
+            let slot = self.slot(number)?;
+            slot.is_spare = false;
             if !slot.is_in_use() {
-                let hash = slot.queue().hash64();
-                if let Ok(entry) = self.by_key.find_entry(hash, |slot| *slot == oldest) {
-                    entry.remove();
-                }
-                let removed = self.slots.remove(oldest as usize);
-                self.timers.remove(&(removed.timer, oldest));
+                self.forget_key(number);
+                return Some(number);
             }
+        }
+    }
+
+    fn forget_key(&mut self, number: u32) {
+        let hash = self.slots[number as usize].queue().hash64();
+        if let Ok(entry) = self.by_key.find_entry(hash, |slot| *slot == number) {
+            entry.remove();
         }
     }
 
@@ -178,6 +181,11 @@ impl Shard {
 }
 
 impl Slot {
+    fn new(key: &Key) -> Box<Self> {
+        let (state, tasks) = (KeyState::new(), Tasks::new(key.clone()));
+        Box::new(Slot { queue: None, state, tasks, own_call: None, is_spare: false, timer: Mono::NEVER })
+    }
+
     fn queue(&self) -> &Key {
         self.queue.as_deref().unwrap_or(&self.tasks.key)
     }
