@@ -62,7 +62,7 @@ pub(crate) struct Change {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct StoredLock {
     pub(crate) lease: Option<StoredLease>,
-    /// The last token that a grant has reserved.
+    /// The token of the last grant.
     pub(crate) last_token: u64,
     withdrawn: Vec<String>,
 }
@@ -87,13 +87,7 @@ pub(crate) struct Heartbeat {
 
 impl Change {
     /// Acquires the lock if it is free, or if `stale` is still the last heartbeat of its holder.
-    pub(crate) fn acquire(
-        lease_id: LeaseId,
-        ttl: Option<Duration>,
-        token_count: u32,
-        owner: &Owner,
-        stale: Option<Heartbeat>,
-    ) -> Self {
+    pub(crate) fn acquire(lease_id: LeaseId, ttl: Option<Duration>, owner: &Owner, stale: Option<Heartbeat>) -> Self {
         let now = wall_micros();
         let details = HashMap::from([
             ("name".to_owned(), text(shorten(owner.name()))),
@@ -109,10 +103,9 @@ impl Change {
             (":most", number(MAX_NUMBER)),
             (":one", number(1)),
             (":seed", number(now)),
-            (":span", number(token_count)),
             (":holder", AttributeValue::M(details)),
         ]);
-        let set = "own = :me, hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :span, \
+        let set = "own = :me, hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, \
                    fmt = :fmt, holder = :holder";
         let update = format!("SET {set}{}", store_ttl(ttl, &mut values));
         let free = if let Some(stale) = stale {
@@ -209,9 +202,8 @@ impl StoredLock {
         !self.withdrawn.is_empty() && self.withdrawn.contains(&lease_id.to_string())
     }
 
-    /// Returns the first of the `count` tokens that the last grant has reserved.
-    pub(crate) fn first_token(&self, count: u32) -> FencingToken {
-        FencingToken::new(self.last_token.saturating_sub(u64::from(count) - 1))
+    pub(crate) fn token(&self) -> FencingToken {
+        FencingToken::new(self.last_token)
     }
 }
 

@@ -79,14 +79,13 @@ impl Locks {
         } else {
             stale = self.stale_heartbeat(&request.key);
         }
-        let (sent, reserved) = (self.now(), request.reserve);
-        let change = Change::acquire(request.lease_id, request.ttl.duration(), reserved.get(), &request.owner, stale);
+        let sent = self.now();
+        let change = Change::acquire(request.lease_id, request.ttl.duration(), &request.owner, stale);
         let item = match self.connection.write(request.key.as_str(), change, ReturnValue::AllNew).await? {
             Written::Done(item) => {
                 self.observations.forget(&request.key);
-                let token = self.stored_lock(&request.key, item.as_ref())?.first_token(reserved.get());
-                let mut grant = Grant::new(Some(token), Validity::Until(request.until(sent)));
-                grant.reserved = reserved;
+                let token = self.stored_lock(&request.key, item.as_ref())?.token();
+                let grant = Grant::new(Some(token), Validity::Until(request.until(sent)));
                 return Ok(AcquireReply::Granted(grant));
             }
             Written::Refused(Some(item)) => Some(item),
@@ -116,8 +115,7 @@ impl Locks {
             observations.forget(key);
             // An earlier attempt got the lease. It cannot have begun before the first attempt was sent.
             let until = Validity::Until(request.until(request.first_sent));
-            let mut grant = Grant::new(Some(lock.first_token(request.reserve.get())), until).provisional();
-            grant.reserved = request.reserve;
+            let grant = Grant::new(Some(lock.token()), until).provisional();
             return Ok(Status::Granted(grant));
         }
         let left = observations.record(key, lease.heartbeat, lease.ttl, self.now());
@@ -180,7 +178,7 @@ impl Locks {
     /// no later holder.
     fn was_released(&self, claim: &Claim, item: Option<&Item>) -> Result<bool, DynamoError> {
         let lock = self.stored_lock(&claim.key, item)?;
-        Ok(lock.lease.is_none() && claim.token.is_some_and(|token| token == lock.first_token(1)))
+        Ok(lock.lease.is_none() && claim.token.is_some_and(|token| token == lock.token()))
     }
 
     pub(crate) async fn inspect(&self, key: &Key) -> Result<LockState, DynamoError> {

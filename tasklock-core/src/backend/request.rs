@@ -48,8 +48,6 @@ pub struct Request {
     pub mode: Mode,
     /// The length of the lease. Without a renewal, the store ends the lease after this time.
     pub ttl: Ttl,
-    /// The number of fencing tokens to grant. At present it is always 1, so a backend may ignore it.
-    pub reserve: NonZeroU32,
     /// What the store does if the lock is held.
     pub intent: Intent,
     /// The process that acquires the lock. Store it with the lease, so that others can see the holder.
@@ -67,8 +65,7 @@ impl Request {
     /// A request for an exclusive lock.
     #[must_use]
     pub fn new(key: Key, lease_id: LeaseId, ttl: Ttl, intent: Intent, owner: Owner, first_sent: Mono) -> Self {
-        let (mode, reserve, choice) = (Mode::Exclusive, NonZeroU32::MIN, Choice::Any);
-        Request { key, lease_id, mode, ttl, reserve, intent, owner, first_sent, choice }
+        Request { key, lease_id, mode: Mode::Exclusive, ttl, intent, owner, first_sent, choice: Choice::Any }
     }
 
     /// Returns the end of the lease if its ttl begins at `start`.
@@ -148,8 +145,6 @@ pub enum Validity {
 pub struct Grant {
     /// The fencing token, made in the granting step. `None` if the backend declares [`Fencing::None`](crate::Fencing::None).
     pub token: Option<FencingToken>,
-    /// The number of tokens, from `token` upwards, that the store has reserved for this process.
-    pub reserved: NonZeroU32,
     /// How long the lease lasts.
     pub validity: Validity,
     /// Whether the grant is provisional: shorter than the ttl until the first renewal. Core renews it after a third of its
@@ -160,10 +155,10 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// A normal grant: one token, valid for the whole ttl.
+    /// A normal grant, valid for the whole ttl.
     #[must_use]
     pub fn new(token: Option<FencingToken>, validity: Validity) -> Self {
-        Grant { token, reserved: NonZeroU32::MIN, validity, provisional: false, member: None }
+        Grant { token, validity, provisional: false, member: None }
     }
 
     /// Sets the field `provisional`.

@@ -163,10 +163,10 @@ fn request(key: &Key, call: &StoreCall) -> Request {
         Call::TryAcquire { intent, first_sent } => (intent, first_sent),
         _ => (Intent::Wait, Mono::from_nanos(0)),
     };
-    let (key, lease_id, reserve) = (key.clone(), call.id.lease, NonZeroU32::MIN);
+    let (key, lease_id) = (key.clone(), call.id.lease);
     let Options { mode, ttl, ref owner, ref choice, .. } = *call.options;
     let (owner, choice) = (owner.clone(), choice.clone());
-    Request { key, lease_id, mode, ttl, reserve, intent, owner, first_sent, choice }
+    Request { key, lease_id, mode, ttl, intent, owner, first_sent, choice }
 }
 
 pub(super) fn claim(key: &Key, call: &StoreCall) -> Claim {

@@ -59,7 +59,7 @@ impl Locks {
 
     fn acquisition(&self, request: &Request) -> Result<TransactWriteItem, DynamoError> {
         let (ttl, stale) = (request.ttl.duration(), self.stale_heartbeat(&request.key));
-        let change = Change::acquire(request.lease_id, ttl, request.reserve.get(), &request.owner, stale);
+        let change = Change::acquire(request.lease_id, ttl, &request.owner, stale);
         self.transaction_item(request.key.as_str(), change)
     }
 

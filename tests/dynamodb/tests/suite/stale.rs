@@ -147,21 +147,6 @@ async fn a_repeated_heartbeat_of_another_holder_is_recognized() {
     );
 }
 
-/// A request can reserve several tokens. The grant returns the first one, and the next grant continues after the last
-/// one.
-#[tokio::test(start_paused = true)]
-async fn a_request_can_reserve_several_tokens() {
-    let emulator = Emulator::start().await;
-    let store = emulator.direct();
-    let mut five = request("job", LEASE);
-    five.reserve = std::num::NonZeroU32::new(5).unwrap();
-    let first = granted(&store, &five).await;
-    assert_eq!(emulator.item("job").unwrap()["tok"], dynoxide::AttributeValue::N((first + 4).to_string()));
-    assert_eq!(granted(&store, &five).await, first, "a repeated request got another answer");
-    store.release(&Claim::of(&five)).await.unwrap();
-    assert_eq!(granted(&store, &request("job", LEASE)).await, first + 5);
-}
-
 /// Eight clients find the same dead holder. Only one of them gets the lock.
 #[tokio::test(start_paused = true)]
 async fn one_of_many_clients_takes_over() {
