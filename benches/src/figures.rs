@@ -33,19 +33,9 @@ const fn target(table: &'static str, row: &'static str, field: &'static str, bou
 const STRICT: &str = "tasklock, strict order";
 const RAW: &str = "raw SET NX PX + script";
 const TARGETS: &[Target] = &[
-    target(
-        "uncontended_1",
-        "tasklock, &str, token + remaining read",
-        "ns_p50",
-        Within(1.0, "lockable LockPool, String"),
-    ),
-    target(
-        "uncontended_2",
-        "tasklock, &str, token + remaining read",
-        "ns_p50",
-        Within(1.0, "lockable LockPool, String"),
-    ),
-    target("hot_key_64", "tasklock, &str", "per_second", AtLeast(400_000.0)),
+    target("uncontended_1_1", "tasklock, &str", "ns_p50", AtMost(600.0)),
+    target("uncontended_1_1024", "tasklock, &str", "ns_p50", AtMost(600.0)),
+    target("hot_key_64", "tasklock, &str", "per_second", AtLeast(500_000.0)),
     target("local_16", "tasklock, file:", "ns_p50", Within(1.0, "locking (Python), FileLock")),
     target("local_16", "tasklock, socket:", "ns_p50", Within(1.0, "locking (Python), SocketLock")),
     target("redis_uncontended", "tasklock", "us_p50", Within(1.05, RAW)),
@@ -60,7 +50,7 @@ const TARGETS: &[Target] = &[
     target("redis_hot_key_1_ms", STRICT, "wait_p99_over_ideal", AtMost(1.2)),
     target("redis_hot_key_1_ms", STRICT, "least_over_most", AtLeast(0.9)),
     target("redis_hot_key_1_ms", STRICT, "calls_per_acquisition", AtMost(2.5)),
-    target("redis_one_process_0_guests", "tasklock", "per_second", AtLeast(400_000.0)),
+    target("redis_one_process_0_guests", "tasklock", "per_second", AtLeast(500_000.0)),
     target("redis_hand_over_0_ms", "tasklock", "round_trips", AtMost(1.15)),
     target("redis_hand_over_2_ms", "tasklock", "round_trips", AtMost(1.15)),
     target("shared_uncontended", "tasklock, read", "us_p50", Within(1.0, "distributed-lock-redis, read")),

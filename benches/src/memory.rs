@@ -23,14 +23,15 @@ pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -
     }
     entrants.retain(|entrant| wants(entrant.name()));
     let entrants = entrants.as_slice();
-    let alone = |threads: usize, how: &str| {
-        let title = format!("lock + unlock, {KEYS} keys, nobody waiting, {how}");
-        let walk = Walk { threads, keys: KEYS, cycles: plan.cycles };
-        uncontended(entrants, plan.rounds, walk, &format!("uncontended_{threads}"), title)
+    let alone = |threads: usize, keys: usize, how: &str| {
+        let title = format!("lock + unlock, nobody waiting, {how}");
+        let walk = Walk { threads, keys, cycles: plan.cycles };
+        uncontended(entrants, plan.rounds, walk, &format!("uncontended_{threads}_{keys}"), title)
     };
     let tables = vec![
-        alone(1, "1 thread")?,
-        alone(2, "2 threads that share no key")?,
+        alone(1, 1, "1 key, 1 thread")?,
+        alone(1, KEYS, &format!("{KEYS} keys, 1 thread"))?,
+        alone(2, KEYS, &format!("{KEYS} keys, 2 threads that share no key"))?,
         contended(runtime, entrants, plan)?,
         hot::run(runtime, plan, wants)?,
     ];
