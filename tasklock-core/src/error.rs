@@ -159,7 +159,11 @@ impl InvalidUrl {
 /// A call to the store that failed. Core repeats the call, or not, according to [`is_retryable`](BackendError::is_retryable) and
 /// [`applied`](BackendError::applied).
 #[derive(Clone, Debug)]
-pub struct BackendError {
+pub struct BackendError(Box<Failure>);
+
+/// Boxed, so that the results of successful calls are small.
+#[derive(Clone, Debug)]
+struct Failure {
     message: String,
     retryable: bool,
     applied: Applied,
@@ -179,50 +183,54 @@ impl BackendError {
     /// The store refused the request, or sent an invalid reply. A retry does not help.
     #[must_use]
     pub fn fatal(message: impl Into<String>) -> Self {
-        BackendError { message: message.into(), retryable: false, applied: Applied::No, source: None }
+        Self::new(message.into(), false, Applied::No)
     }
 
     /// The request did not take effect. A retry can help.
     #[must_use]
     pub fn transient(message: impl Into<String>) -> Self {
-        BackendError { retryable: true, ..Self::fatal(message) }
+        Self::new(message.into(), true, Applied::No)
     }
 
     /// The request has an unknown outcome. A retry can help.
     #[must_use]
     pub fn unknown(message: impl Into<String>) -> Self {
-        BackendError { applied: Applied::Unknown, ..Self::transient(message) }
+        Self::new(message.into(), true, Applied::Unknown)
+    }
+
+    fn new(message: String, retryable: bool, applied: Applied) -> Self {
+        BackendError(Box::new(Failure { message, retryable, applied, source: None }))
     }
 
     /// Adds the error of the driver.
     #[must_use]
     pub fn with_source(mut self, source: impl Error + Send + Sync + 'static) -> Self {
-        self.source = Some(Arc::new(source));
+        self.0.source = Some(Arc::new(source));
         self
     }
 
     /// Returns whether a retry can help.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        self.retryable
+        self.0.retryable
     }
 
     /// Returns whether the request may have taken effect.
     #[must_use]
     pub fn applied(&self) -> Applied {
-        self.applied
+        self.0.applied
     }
 }
 
 impl fmt::Display for BackendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
+        f.write_str(&self.0.message)
     }
 }
 
 impl Error for BackendError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        self.source.as_deref().map(|e| e as &(dyn Error + 'static))
+        self.0.source.as_deref().map(|e| e as &(dyn Error + 'static))
     }
 }
 

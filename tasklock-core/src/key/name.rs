@@ -2,7 +2,6 @@
 
 use std::{
     borrow::Cow,
-    cell::RefCell,
     fmt,
     hash::{BuildHasher, Hash, Hasher},
     sync::{Arc, LazyLock},
@@ -21,8 +20,11 @@ static HASHER: LazyLock<hashbrown::DefaultHashBuilder> = LazyLock::new(Default::
 /// A backend receives the key with the prefix of its locker: `prefix:name`. A key may contain any other character, such as `/`,
 /// `..`, `{`, `*` or quotes. The backend must escape what has a meaning at its store.
 #[derive(Clone)]
-pub struct Key {
-    text: Arc<str>,
+pub struct Key(Arc<Parts>);
+
+#[derive(Clone)]
+struct Parts {
+    text: Box<str>,
     name_at: u32,
     pool: bool,
     /// Calculated once, because every acquisition needs it several times. The seed is random for each process.
@@ -32,7 +34,7 @@ pub struct Key {
 impl Key {
     /// Returns the key with this text, without a check: the store has named it.
     pub(crate) fn stored(text: &str) -> Self {
-        Self::from_parts(Arc::from(text), 0)
+        Self::from_parts(text.into(), 0)
     }
 
     /// Creates a key without a prefix.
@@ -43,27 +45,27 @@ impl Key {
     pub fn new(name: impl AsRef<str>) -> Result<Self, InvalidKey> {
         let name = name.as_ref();
         check_name(name)?;
-        Ok(Self::from_parts(Arc::from(name), 0))
+        Ok(Self::from_parts(name.into(), 0))
     }
 
     /// Returns the whole key with its prefix. Backends use this text at the store.
     #[must_use]
     pub fn as_str(&self) -> &str {
-        &self.text
+        &self.0.text
     }
 
     /// Returns the name without the prefix, as the user wrote it.
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.text[self.name_at as usize..]
+        &self.0.text[self.0.name_at as usize..]
     }
 
     /// Returns the key of the pool with this name. A pool and a lock with one name have different keys.
     #[must_use]
     pub fn for_pool(mut self) -> Self {
-        if !self.pool {
-            self.pool = true;
-            self.hash = !self.hash;
+        if !self.0.pool {
+            let parts = Arc::make_mut(&mut self.0);
+            (parts.pool, parts.hash) = (true, !parts.hash);
         }
         self
     }
@@ -72,7 +74,7 @@ impl Key {
     /// for both.
     #[must_use]
     pub fn is_pool(&self) -> bool {
-        self.pool
+        self.0.pool
     }
 
     /// Returns a key for one member of this pool.
@@ -82,48 +84,34 @@ impl Key {
 
     /// Returns a key that belongs to this one. It contains a line break, so no user can create an equal key.
     pub(crate) fn part(&self, name: &str) -> Self {
-        Self::from_parts(Arc::from(format!("{}\n{name}", self.text)), self.name_at)
+        Self::from_parts(format!("{}\n{name}", self.0.text), self.0.name_at)
     }
 
     pub(crate) fn hash64(&self) -> u64 {
-        self.hash
+        self.0.hash
     }
 
-    fn from_parts(text: Arc<str>, name_at: u32) -> Self {
+    fn from_parts(text: String, name_at: u32) -> Self {
         let hash = HASHER.hash_one(&*text);
-        Key { text, name_at, pool: false, hash }
+        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, hash }))
     }
 
     /// Replaces the prefix.
     fn behind(self, prefix: &Prefix) -> Self {
-        if prefix.0.is_empty() && self.name_at == 0 { self } else { Self::joined(prefix, self.name()) }
+        if prefix.0.is_empty() && self.0.name_at == 0 { self } else { Self::joined(prefix, self.name()) }
     }
 
     fn joined(prefix: &Prefix, name: &str) -> Self {
-        if prefix.0.is_empty() {
-            return Self::from_parts(Arc::from(name), 0);
-        }
-        thread_local! {
-            /// Saves an allocation for each key.
-            static SCRATCH: RefCell<String> = const { RefCell::new(String::new()) };
-        }
-        let join = |text: &mut String| {
-            text.clear();
-            text.push_str(&prefix.0);
-            text.push_str(name);
-            Arc::from(text.as_str())
-        };
-        // A thread that is ending has no thread-locals.
-        let text = SCRATCH.try_with(|text| join(&mut text.borrow_mut())).unwrap_or_else(|_| join(&mut String::new()));
+        let mut text = String::with_capacity(prefix.0.len() + name.len());
+        text.push_str(&prefix.0);
+        text.push_str(name);
         Self::from_parts(text, prefix.len())
     }
 }
 
 impl PartialEq for Key {
     fn eq(&self, other: &Self) -> bool {
-        self.hash == other.hash
-            && self.pool == other.pool
-            && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
+        Arc::ptr_eq(&self.0, &other.0) || self.0.pool == other.0.pool && self.0.text == other.0.text
     }
 }
 
@@ -131,7 +119,7 @@ impl Eq for Key {}
 
 impl Hash for Key {
     fn hash<H: Hasher>(&self, state: &mut H) {
-        self.text.hash(state);
+        self.0.text.hash(state);
     }
 }
 
@@ -195,7 +183,7 @@ pub trait IntoKey {
         Self: Sized,
     {
         let key = self.into_key()?;
-        if key.pool {
+        if key.0.pool {
             return Err(InvalidKey::Pool { name: excerpt(key.name()) });
         }
         Ok(key.behind(prefix))
@@ -300,10 +288,10 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidKey> {
     Ok(())
 }
 
-/// A fast first check. Control characters are ASCII, or begin with the byte 0xC2 in UTF-8. The loop has no early exit, so that
-/// the compiler can check many bytes at once.
+/// A fast first check. Most names are printable ASCII. The loop has no early exit, so that the compiler can check many bytes at
+/// once.
 fn may_have_controls(name: &[u8]) -> bool {
-    name.iter().fold(false, |odd, b| odd | (*b < 0x20) | (*b == 0x7F) | (*b == 0xC2))
+    name.iter().fold(false, |odd, b| odd | !matches!(b, b' '..=b'~'))
 }
 
 /// Returns the beginning of a rejected text, quoted for a message.
