@@ -29,7 +29,7 @@ impl Effects for Receiver<'_> {
         self.effects.push(effect);
     }
 
-    fn call(&mut self, call: StoreCall) -> Option<Answer> {
+    fn call(&mut self, call: &StoreCall) -> Option<Answer> {
         self.effects.push(Effect::Call(call.clone()));
         assert!(self.effects.len() < MOST_EFFECTS, "a step does not end: {call:?}");
         let store = self.store.as_mut()?;
@@ -37,7 +37,7 @@ impl Effects for Receiver<'_> {
             return None;
         }
         let before = store.holders.len();
-        let answer = store.answer(self.true_now, self.process, &call, self.now);
+        let answer = store.answer(self.true_now, self.process, call, self.now);
         let is_new = store.holders.len() > before;
         *self.found_held += u32::from(matches!(answer, Answer::Busy { .. }));
         self.answered.push((call.id, is_new.then(|| store.holders.last().and_then(|holder| holder.member.clone()))));

@@ -46,9 +46,9 @@ pub(super) enum Later {
 }
 
 impl After {
-    /// For a step in which this task releases its lock.
-    pub(super) fn release_of(task: TaskId) -> Self {
-        After { releases: Some(task), ..After::default() }
+    /// For a step in which this task releases its lock, and waits for the outcome.
+    pub(super) fn release_of(task: Option<TaskId>) -> Self {
+        After { releases: task, ..After::default() }
     }
 
     pub(super) fn push(&mut self, later: Later) {
@@ -75,13 +75,20 @@ impl After {
     }
 
     /// Passes the calls to the store to `call`, and does the rest in order.
-    pub(super) fn finish(self, env: &Env, call: impl FnMut(PendingCall)) {
+    pub(super) fn finish(&mut self, env: &Env, call: impl FnMut(PendingCall)) {
+        if !self.calls.is_empty() || !self.later.is_empty() || env.reporter.outage.is_ongoing() {
+            self.run(env, call);
+        }
+        env.closing.notify();
+    }
+
+    fn run(&mut self, env: &Env, call: impl FnMut(PendingCall)) {
         // First, because foreign code may panic, and the engine waits for an answer to each call.
-        self.calls.into_iter().for_each(call);
+        self.calls.drain(..).for_each(call);
         if self.answered && env.reporter.outage.is_ongoing() {
             env.reporter.answered(env.clock.now()).into_iter().for_each(|time| env.wake_by(time));
         }
-        for later in self.later {
+        for later in self.later.drain(..) {
             match later {
                 Later::Move(call) => call.move_to_runtime(),
                 Later::Report(key, event) => env.report(&key, event),
@@ -91,7 +98,6 @@ impl After {
                 Later::Extended(to, outcome) => drop(to.send(outcome)),
             }
         }
-        env.closing.notify();
     }
 }
 

@@ -46,18 +46,19 @@ pub(super) struct Reply {
 
 impl Env {
     /// Makes a call without waiting, if the store can.
+    #[inline(always)]
     pub(super) fn call_now(&self, key: &Key, call: &StoreCall) -> Option<Reply> {
         let is_closed = self.is_closed_for_calls();
         match call.call {
             _ if is_closed && !matches!(call.call, Call::Release { .. }) => Some(runtime_ended().into()),
             Call::TryAcquire { .. } => {
-                let attempt = || self.backend.try_acquire_now(&request(key, call));
-                unless_it_panics(attempt).map(|answer| self.attempted(call, answer))
+                let request = request(key, call);
+                unless_it_panics(|| self.backend.try_acquire_now(&request)).map(|answer| self.attempted(call, answer))
             }
             // The release of an error must be repeated, and the call without waiting may fail for its own reasons.
             Call::Release { .. } => {
-                let release = || self.backend.release_now(&claim(key, call));
-                match unless_it_panics(release) {
+                let claim = claim(key, call);
+                match unless_it_panics(|| self.backend.release_now(&claim)) {
                     Some(released @ Ok(_)) => Some(Reply::released(released)),
                     _ => is_closed.then(|| runtime_ended().into()),
                 }
@@ -146,6 +147,7 @@ pub(super) fn failure(error: &BackendError) -> Failure {
 }
 
 /// A panic must not reach the task that makes the step: it may be the one that renews all leases.
+#[inline(always)]
 fn unless_it_panics<T>(call: impl FnOnce() -> Option<StepResult<T>>) -> Option<StepResult<T>> {
     catch_unwind(AssertUnwindSafe(call)).unwrap_or_else(|_| Some(Err(BackendError::unknown(PANICKED))))
 }

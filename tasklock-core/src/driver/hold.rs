@@ -59,7 +59,7 @@ pub(crate) enum Status {
 pub(super) struct End {
     status: Status,
     /// Most locks are released before anybody needs these.
-    signals: Option<Signals>,
+    signals: Option<Box<Signals>>,
 }
 
 #[derive(Clone, Default)]
@@ -133,7 +133,7 @@ impl Hold {
 
     /// Returns the signals for the end of this hold. If it has ended already, they are set.
     pub(crate) fn signals(&self) -> Signals {
-        let signals = self.end().signals.get_or_insert_default().clone();
+        let signals = Signals::clone(self.end().signals.get_or_insert_default());
         self.signal();
         signals
     }

@@ -22,9 +22,7 @@ use super::{
 use crate::{
     clock::Mono,
     ending::ReleaseOutcome,
-    engine::{
-        AcquireError, Answer, Call, Effect, Effects, ExtendError, Failure, Granted, Input, Member, StoreCall, TaskId,
-    },
+    engine::{AcquireError, Answer, Call, Effect, Effects, ExtendError, Failure, Granted, Member, StoreCall, TaskId},
     error::{BackendError, LockError},
     report::reporter::Report,
     retry::RetryPolicy,
@@ -37,8 +35,6 @@ pub(super) struct Performer<'a> {
     pub(super) now: Mono,
     pub(super) tasks: &'a mut Tasks,
     pub(super) after: &'a mut After,
-    /// The extensions whose turn has come.
-    pub(super) extensions: Vec<Input>,
 }
 
 impl Effects for Performer<'_> {
@@ -55,8 +51,7 @@ impl Effects for Performer<'_> {
                 }
             }
             Effect::Extended { task, result } => {
-                let Some((extension, next)) = self.tasks.extended(task) else { return };
-                self.extensions.extend(next);
+                let Some(extension) = self.tasks.extended(task) else { return };
                 let result = result.map_err(|error| match error {
                     ExtendError::Store(failure) => Some(self.store_error(failure)),
                     ExtendError::NotHeld | ExtendError::InProgress => None,
@@ -91,10 +86,10 @@ impl Effects for Performer<'_> {
         }
     }
 
-    fn call(&mut self, call: StoreCall) -> Option<Answer> {
+    fn call(&mut self, call: &StoreCall) -> Option<Answer> {
         let Performer { env, place, now, tasks, after, .. } = self;
-        if let Some(reply) = env.call_now(&tasks.key, &call) {
-            tasks.note(env, *now, &call, &reply, after);
+        if let Some(reply) = env.call_now(&tasks.key, call) {
+            tasks.note(env, *now, call, &reply, after);
             return Some(reply.answer);
         }
         tasks.waits_ended(|id| id.lease == call.id.lease);
@@ -104,7 +99,7 @@ impl Effects for Performer<'_> {
             stopped
         });
         let value = call.extends.and_then(|task| tasks.extension(task)?.value.take());
-        after.call(PendingCall { place: *place, key: tasks.key.clone(), call, value, stopped });
+        after.call(PendingCall { place: *place, key: tasks.key.clone(), call: call.clone(), value, stopped });
         None
     }
 

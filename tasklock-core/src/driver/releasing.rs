@@ -25,7 +25,8 @@ pub(crate) enum Releasing {
 impl Shared {
     /// Releases a lock, on any thread. A lock that was not used has no minimum hold.
     pub(crate) fn release(self: &Arc<Self>, hold: &Hold, was_used: bool, is_awaited: bool) -> Releasing {
-        let (mut after, now) = (After::release_of(hold.task), self.clock.now());
+        let now = self.clock.now();
+        let mut after = After::release_of(is_awaited.then_some(hold.task));
         let mut shard = self.shards.at(hold.place.shard.into());
         let Some(slot) = shard.slot(hold.place.slot) else { return Releasing::Ended(Ok(ReleaseOutcome::AlreadyLost)) };
         slot.tasks.is_done(hold.task);
@@ -44,7 +45,7 @@ impl Shared {
             _ => Releasing::InBackground,
         };
         drop(shard);
-        self.finish(after);
+        self.finish(&mut after);
         if has_watchers {
             hold.signal();
         }

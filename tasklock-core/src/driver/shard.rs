@@ -35,7 +35,7 @@ pub(super) struct Shard {
 /// One lock, or with strict order one task's part of it.
 pub(super) struct Slot {
     /// The key of the wait queue, if it is not the key of the lock: see `Options::queue_key`.
-    queue: Option<Box<Key>>,
+    queue: Option<Key>,
     pub(super) state: KeyState,
     pub(super) tasks: Tasks,
     /// A call that a task makes itself, as long as nothing else happens to the lock.
@@ -69,7 +69,7 @@ impl Shard {
         }
         let number = self.take_spare().unwrap_or_else(|| self.slots.insert(Slot::new(key)) as u32);
         let slot = &mut self.slots[number as usize];
-        (slot.tasks.key, slot.queue) = (key.clone(), (queue != key).then(|| Box::new(queue.clone())));
+        (slot.tasks.key, slot.queue) = (key.clone(), (queue != key).then(|| queue.clone()));
         if !strict {
             let Shard { by_key, slots, .. } = self;
             by_key.insert_unique(queue.hash64(), number, |slot| slots[*slot as usize].queue().hash64());
@@ -101,10 +101,10 @@ impl Shard {
         if let Some(call) = own_call.take() {
             after.push(Later::Move(call));
         }
-        let mut effects = Performer { env, place, now, tasks, after, extensions: Vec::new() };
+        let mut effects = Performer { env, place, now, tasks, after };
         let (policy, next_lease) = (&env.policy, &mut self.next_lease);
         state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
-        while let Some(extension) = effects.extensions.pop() {
+        while let Some(extension) = effects.tasks.rare.as_mut().and_then(|rare| rare.due.pop()) {
             state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, extension);
         }
         if slot.is_in_use() {
@@ -187,7 +187,7 @@ impl Slot {
     }
 
     fn queue(&self) -> &Key {
-        self.queue.as_deref().unwrap_or(&self.tasks.key)
+        self.queue.as_ref().unwrap_or(&self.tasks.key)
     }
 
     pub(super) fn is_in_use(&self) -> bool {

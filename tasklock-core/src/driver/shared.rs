@@ -50,7 +50,7 @@ impl Shared {
     pub(super) fn input(self: &Arc<Self>, place: Place, input: Input) {
         let mut after = After::default();
         self.shards.at(place.shard.into()).step(self, place, self.clock.now(), input, &mut after);
-        self.finish(after);
+        self.finish(&mut after);
     }
 
     /// Passes an input to every lock in use.
@@ -68,7 +68,7 @@ impl Shared {
     }
 
     /// Does what a step has left to do. Calls run in tasks of their own.
-    pub(super) fn finish(self: &Arc<Self>, after: After) {
+    pub(super) fn finish(self: &Arc<Self>, after: &mut After) {
         after.finish(self, |call| spawn(self, call));
     }
 
@@ -99,7 +99,7 @@ impl Shared {
             }
         }
         drop(shard);
-        self.finish(after);
+        self.finish(&mut after);
     }
 
     /// A task no longer waits for the lock.
@@ -111,7 +111,7 @@ impl Shared {
             shard.step(self, place, now, Input::Cancelled(task), &mut after);
         }
         drop(shard);
-        self.finish(after);
+        self.finish(&mut after);
     }
 
     /// Renews the lease now, with this change.
@@ -131,7 +131,7 @@ impl Shared {
                 }
             }
         }
-        self.finish(after);
+        self.finish(&mut after);
         match extended.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(Some(error))) => Err(error.into()),

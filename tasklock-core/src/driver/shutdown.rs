@@ -81,7 +81,7 @@ impl Shared {
             let input = Input::ShutDown { cut_at: now.after(cut_after) };
             self.shards.at(place.shard.into()).step(self, place, now, input, &mut after);
             lost += after.lost;
-            self.finish(after);
+            self.finish(&mut after);
         }
         lost
     }

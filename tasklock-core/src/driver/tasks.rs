@@ -45,6 +45,8 @@ pub(super) struct Rare {
     pub(super) waits: Vec<(CallId, oneshot::Sender<()>)>,
     /// The first one of each task is under way.
     pub(super) extensions: Vec<Extension>,
+    /// The extensions whose turn has come.
+    pub(super) due: Vec<Input>,
     /// The holder that the store named last, and when.
     pub(super) holder: Option<(Mono, Arc<Holder>)>,
     /// The last error of the store.
@@ -120,7 +122,9 @@ impl Tasks {
     pub(super) fn forget(&mut self) {
         (self.rare, self.check_at, self.signs_due) = (None, Mono::NEVER, Mono::NEVER);
         // After a crowd of waiters.
-        self.tasks.shrink_to(MOST_KEPT);
+        if self.tasks.capacity() > MOST_KEPT {
+            self.tasks.shrink_to(MOST_KEPT);
+        }
     }
 
     pub(super) fn add(&mut self, env: &Env, id: TaskId, since: Mono, options: &Options) {
@@ -185,9 +189,10 @@ impl Tasks {
 
     /// Adds an extension. Returns the input for the engine, which accepts one of each task at a time.
     pub(super) fn extend(&mut self, extension: Extension) -> Option<Input> {
-        let (task, is_first) = (extension.task, self.extension(extension.task).is_none());
+        let Extension { task, change, .. } = extension;
+        let is_first = self.extension(task).is_none();
         self.with_rare().extensions.push(extension);
-        is_first.then(|| self.next_extension(task)).flatten()
+        is_first.then_some(Input::Extend { task, change })
     }
 
     /// The extension of this task that is under way.
@@ -195,16 +200,13 @@ impl Tasks {
         self.rare.as_mut()?.extensions.iter_mut().find(|extension| extension.task == task)
     }
 
-    /// The extension has ended. Returns it, and the input for the next one.
-    pub(super) fn extended(&mut self, task: TaskId) -> Option<(Extension, Option<Input>)> {
-        let extensions = &mut self.rare.as_mut()?.extensions;
-        let index = extensions.iter().position(|extension| extension.task == task)?;
-        Some((extensions.remove(index), self.next_extension(task)))
-    }
-
-    fn next_extension(&self, task: TaskId) -> Option<Input> {
-        let next = self.rare.as_ref()?.extensions.iter().find(|extension| extension.task == task)?;
-        Some(Input::Extend { task, change: next.change })
+    /// Removes the extension that has ended. The next extension of this task is due.
+    pub(super) fn extended(&mut self, task: TaskId) -> Option<Extension> {
+        let Rare { extensions, due, .. } = self.rare.as_deref_mut()?;
+        let ended = extensions.remove(extensions.iter().position(|extension| extension.task == task)?);
+        let next = extensions.iter().find(|extension| extension.task == task);
+        due.extend(next.map(|next| Input::Extend { task, change: next.change }));
+        Some(ended)
     }
 
     /// The holds of the tasks that have the lock.

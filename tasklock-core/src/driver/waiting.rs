@@ -41,7 +41,8 @@ impl Shared {
         task: Option<TaskId>,
         attempt: Option<Attempt>,
     ) -> Result<Acquired, Waiting<'_>> {
-        let (queue, mut after) = (options.queue_key(key), After::default());
+        let queue = options.queue_key(key);
+        let mut after = After::default();
         let (number, mut shard) = self.shards.numbered(&queue);
         // A shutdown sets this mark before it locks the shard. The engine withdraws an attempt that was made already.
         if attempt.is_none() && self.closing.is_closed() {
@@ -71,7 +72,7 @@ impl Shared {
             (None, None) => Ok(Acquired::Failed(LockError::ShutDown.into())),
         };
         drop(shard);
-        self.finish(after);
+        self.finish(&mut after);
         result
     }
 }

@@ -33,8 +33,8 @@ pub trait Effects {
 
     /// Receives a call. The result is the store's answer, if the store answers without waiting. The step then continues
     /// with this answer.
-    fn call(&mut self, call: StoreCall) -> Option<Answer> {
-        self.push(Effect::Call(call));
+    fn call(&mut self, call: &StoreCall) -> Option<Answer> {
+        self.push(Effect::Call(call.clone()));
         None
     }
 

@@ -45,7 +45,9 @@ impl KeyState {
         // A task that leaves must not receive a lease in this step.
         let has_left = matches!(input, Input::Cancelled(task) if self.queue.remove(task).is_some());
         // Before the input, so that a late answer cannot revive a lease.
-        self.expire(cx);
+        if self.wake_at <= cx.now {
+            self.expire(cx);
+        }
         match input {
             Input::Cancelled(_) if has_left => {}
             Input::Acquire(waiter) => self.enqueue(cx, waiter),
@@ -54,7 +56,6 @@ impl KeyState {
                 let call = lease.call_id();
                 self.leases.push(lease);
                 // The wait may have ended during the attempt.
-                self.wake_at = self.wake_at.min(waiter.until());
                 self.enqueue(cx, waiter);
                 self.expire(cx);
                 self.answered(cx, call, &answer, Some(task));
@@ -148,9 +149,6 @@ impl KeyState {
 
     fn expire(&mut self, cx: &mut Context<'_>) {
         let now = cx.now;
-        if self.wake_at > now {
-            return;
-        }
         for lease in &mut self.leases {
             if let Some(reason) = lease.expired(now) {
                 lease.lose(cx, reason);
@@ -241,6 +239,7 @@ impl KeyState {
     // ── Answers of the store ────────────────────────────────────────────────────────────────────────────────────────
 
     /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
+    #[inline(always)]
     pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
         let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
         let lease = &mut self.leases[index];
@@ -309,16 +308,18 @@ impl KeyState {
 
     /// Makes all calls that are due. After an answer the comparison starts again.
     fn make_calls(&mut self, cx: &mut Context<'_>) {
-        self.match_requests_to_queue(cx);
-        let mut next = 0;
-        while let Some(lease) = self.leases.get_mut(next) {
-            next += 1;
-            if let Some(answer) = &lease.call_if_due(cx, &self.queue) {
-                let id = lease.call_id();
-                self.answered(cx, id, answer, None);
+        'compare: loop {
+            if self.queue.front().is_some() || self.leases.iter().any(StoreLease::is_requested) {
                 self.match_requests_to_queue(cx);
-                next = 0;
             }
+            for lease in &mut self.leases {
+                if let Some(answer) = &lease.call_if_due(cx, &self.queue) {
+                    let id = lease.call_id();
+                    self.answered(cx, id, answer, None);
+                    continue 'compare;
+                }
+            }
+            break;
         }
         self.leases.retain(|lease| !lease.is_gone());
         if self.is_idle() {
@@ -329,9 +330,6 @@ impl KeyState {
 
     /// Makes requests for the waiters in front, and withdraws the requests that no waiter needs.
     fn match_requests_to_queue(&mut self, cx: &mut Context<'_>) {
-        if self.queue.front().is_none() && !self.leases.iter().any(StoreLease::is_requested) {
-            return;
-        }
         // A task that does not wait must not find the lock held by a release under way.
         let waits_for_release = self.queue.has_only_tries() && self.leases.iter().any(StoreLease::is_being_released);
         if self.leases.iter().any(|lease| lease.excludes_all() || lease.is_busy() && !waits_for_release) {

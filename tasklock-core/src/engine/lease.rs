@@ -282,7 +282,7 @@ impl StoreLease {
         let leaves = matches!(self.phase, Phase::Leaving { .. });
         self.call = Some(CallUnderWay { call, sent: now, extends: extends.is_some(), leaves, deadline_before });
         self.calls += 1;
-        cx.effects.call(StoreCall {
+        cx.effects.call(&StoreCall {
             id: self.call_id(),
             call,
             options: self.options.clone(),
@@ -341,6 +341,7 @@ impl StoreLease {
     }
 
     /// Gives the lease to this waiter.
+    #[inline(always)]
     pub(super) fn hold(&mut self, cx: &mut Context<'_>, waiter: Waiter, token: Option<FencingToken>) {
         let Waiter { task, options, .. } = waiter;
         let Options { renew, max_hold, min_hold, .. } = *options;

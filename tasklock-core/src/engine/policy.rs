@@ -2,7 +2,12 @@
 
 use std::time::Duration;
 
-use crate::{backend::Validity, clock::Mono, ending::LossReason, options::Renew};
+use crate::{
+    backend::Validity,
+    clock::{Mono, nanos},
+    ending::LossReason,
+    options::Renew,
+};
 
 /// What the store can do.
 #[derive(Clone, Debug)]
@@ -86,9 +91,9 @@ pub(super) fn renewal_period(renew: Renew, ttl: Duration) -> Option<Duration> {
 /// When to renew a lease again: after one period, or up to 20 ms earlier. The times are multiples of an interval, so that one call
 /// to the store can renew the leases of several keys.
 pub(super) fn next_renewal(last: Mono, period: Duration) -> Mono {
-    let interval = (period / 16).min(Duration::from_millis(20));
+    let interval = (nanos(period) / 16).clamp(1, 20_000_000);
     let due = last.after(period);
-    due.before(Duration::from_nanos(due.as_nanos() % (interval.as_nanos() as u64).max(1)))
+    due.before(Duration::from_nanos(due.as_nanos() % interval))
 }
 
 /// A renewal may take a quarter of the time that is left. So there is time for another one.

@@ -59,7 +59,6 @@ pub(crate) async fn acquire(
             Ok(acquired) => acquired,
             Err(waiting) => waiting.await,
         };
-        now = shared.clock.now();
         match acquired {
             Acquired::TakenBack => task = None,
             Acquired::Lock(hold) => {
@@ -80,5 +79,6 @@ pub(crate) async fn acquire(
                 return Err(*error);
             }
         }
+        now = shared.clock.now();
     }
 }
