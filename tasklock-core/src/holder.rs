@@ -13,13 +13,10 @@ use crate::{lease_id::LeaseId, token::FencingToken};
 /// Each locker has an owner: see [`LockerBuilder::owner_name`](crate::LockerBuilder::owner_name). The store keeps it with the
 /// lease.
 #[derive(Clone)]
-pub struct Owner(Repr);
-
-#[derive(Clone)]
-enum Repr {
-    Process(&'static Details),
-    Named(Arc<Details>),
-}
+pub struct Owner(
+    /// `None` is this process.
+    Option<Arc<Details>>,
+);
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Details {
@@ -43,13 +40,13 @@ impl Owner {
     /// Returns this process with its default name, `application@host:pid`.
     #[must_use]
     pub fn this_process() -> Self {
-        Owner(Repr::Process(&PROCESS))
+        Owner(None)
     }
 
     /// Returns this process with another name.
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
-        Owner(Repr::Named(Arc::new(Details { name: name.into(), ..PROCESS.clone() })))
+        Owner(Some(Arc::new(Details { name: name.into(), ..PROCESS.clone() })))
     }
 
     /// Returns the owner that a store has recorded, possibly another process. For backends.
@@ -61,7 +58,7 @@ impl Owner {
         application: impl Into<String>,
     ) -> Self {
         let (name, host, application) = (name.into(), host.into(), application.into());
-        Owner(Repr::Named(Arc::new(Details { name, host, pid, application })))
+        Owner(Some(Arc::new(Details { name, host, pid, application })))
     }
 
     /// The name of this instance.
@@ -89,10 +86,7 @@ impl Owner {
     }
 
     fn details(&self) -> &Details {
-        match &self.0 {
-            Repr::Process(details) => details,
-            Repr::Named(details) => details,
-        }
+        self.0.as_deref().unwrap_or_else(|| &PROCESS)
     }
 }
 

@@ -1,6 +1,6 @@
 //! [`Shard`]: a part of a locker's keys, with the engine's state of each.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, iter, sync::Arc};
 
 use hashbrown::HashTable;
 use slab::Slab;
@@ -40,8 +40,6 @@ pub(super) struct Slot {
     pub(super) tasks: Tasks,
     /// A call that a task makes itself, as long as nothing else happens to the lock.
     pub(super) own_call: Option<Arc<OwnCall>>,
-    /// The slot is in the list `spares`.
-    is_spare: bool,
     timer: Mono,
 }
 
@@ -116,9 +114,8 @@ impl Shard {
 
     /// Keeps an unused slot as a spare, or removes it.
     fn retire(&mut self, number: u32) {
-        let slot = &mut self.slots[number as usize];
-        slot.tasks.forget();
-        if std::mem::replace(&mut slot.is_spare, true) {
+        self.slots[number as usize].tasks.forget();
+        if self.spares.contains(&number) {
             return;
         }
         if self.spares.len() < MOST_SPARES {
@@ -129,15 +126,9 @@ impl Shard {
     }
 
     fn take_spare(&mut self) -> Option<u32> {
-        loop {
-            let number = self.spares.pop()?;
-            let slot = self.slot(number)?;
-            slot.is_spare = false;
-            if !slot.is_in_use() {
-                self.forget_key(number);
-                return Some(number);
-            }
-        }
+        let number = iter::from_fn(|| self.spares.pop()).find(|spare| !self.slots[*spare as usize].is_in_use())?;
+        self.forget_key(number);
+        Some(number)
     }
 
     fn forget_key(&mut self, number: u32) {
@@ -183,7 +174,7 @@ impl Shard {
 impl Slot {
     fn new(key: &Key) -> Box<Self> {
         let (state, tasks) = (KeyState::new(), Tasks::new(key.clone()));
-        Box::new(Slot { queue: None, state, tasks, own_call: None, is_spare: false, timer: Mono::NEVER })
+        Box::new(Slot { queue: None, state, tasks, own_call: None, timer: Mono::NEVER })
     }
 
     fn queue(&self) -> &Key {

@@ -140,7 +140,7 @@ impl StoreLease {
             token: None,
             member: None,
             deadline: Mono::NEVER,
-            hand_offs: HandOffs::new(),
+            hand_offs: HandOffs::default(),
             call: None,
             next_call: first_call,
             calls: 0,

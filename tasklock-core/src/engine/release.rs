@@ -36,7 +36,7 @@ impl StoreLease {
             cx.released(from, Ok(ReleaseOutcome::Released));
             if let Some(next) = queue.pop_for(&self.options) {
                 let token = self.hand_offs.take_token();
-                self.hold(cx, next, Some(token));
+                self.hold(cx, next, token);
             }
         } else if self.hand_offs.last_round.is_none() {
             self.phase = Phase::HandingOff { from };
@@ -49,8 +49,7 @@ impl StoreLease {
     fn can_skip_renewal(&self, now: Mono, last: Renew, next: Renew) -> bool {
         let needed = if next == Renew::Off { self.ttl() / 10 * 9 } else { self.ttl() / 3 };
         let is_long_enough = self.deadline == Mono::NEVER || self.deadline.since(now) >= needed;
-        self.hand_offs.tokens > 0
-            && now < self.hand_offs.check_at
+        self.hand_offs.has_token(now)
             && self.call.is_none()
             && self.failures == 0
             && self.ttls.current == self.ttl()
