@@ -76,6 +76,8 @@ const TARGETS: &[Target] = &[
     target("held", "tasklock, memory", "kib_each", AtMost(1.0)),
     target("held", "tasklock, redis", "percent_of_a_core", AtMost(5.0)),
     target("held", "tasklock, redis", "kib_each", AtMost(1.0)),
+    target("postgres_crowd", "tasklock", "per_second", Beyond(1.0, "tasklock, only tries")),
+    target("postgres_crowd", "tasklock", "least_over_most", AtLeast(0.9)),
     target("dynamodb_uncontended", "tasklock", "requests", AtMost(2.0)),
 ];
 

@@ -35,7 +35,7 @@ use crate::{record::Record, report::Part, subject::Failure};
 
 const USAGE: &str = "\
 usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--names N]
-                        [--json FOLDER] [--render DOCUMENT] [--dynamodb-lock PATH]
+                        [--json FOLDER] [--render DOCUMENT] [--dynamodb-lock PATH] [--postgres-lock PATH]
 
   --quick       few short rounds: does it run, not what it measures
   --rounds N    rounds per table
@@ -46,7 +46,8 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
 
   --json FOLDER         also keep the figures there, in a file for each part; not with --only
   --render DOCUMENT     measure nothing: write the figures that are kept into this document
-  --dynamodb-lock PATH  the program built from benches/dynamodb-lock, a peer";
+  --dynamodb-lock PATH  the program built from benches/dynamodb-lock, a peer
+  --postgres-lock PATH  the program built from benches/postgres-lock, a peer";
 
 /// The parts, in the order in which they run.
 const PARTS: [&str; 9] = ["memory", "local", "redis", "shared", "pools", "held", "postgres", "rabbitmq", "dynamodb"];
@@ -134,6 +135,7 @@ struct Arguments {
     render: Option<PathBuf>,
     #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     dynamodb_lock: Option<PathBuf>,
+    postgres_lock: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -147,6 +149,7 @@ impl Arguments {
             json: None,
             render: None,
             dynamodb_lock: None,
+            postgres_lock: None,
         };
         let (mut rounds, mut names) = (None, None);
         while let Some(word) = words.next() {
@@ -160,6 +163,7 @@ impl Arguments {
                 "--json" => parsed.json = Some(value()?.into()),
                 "--render" => parsed.render = Some(value()?.into()),
                 "--dynamodb-lock" => parsed.dynamodb_lock = Some(value()?.into()),
+                "--postgres-lock" => parsed.postgres_lock = Some(value()?.into()),
                 "--help" | "-h" => return Ok(None),
                 _ => return Err(format!("unknown argument {word}\n{USAGE}")),
             }
@@ -190,7 +194,7 @@ impl Arguments {
             "shared" => shared::run(runtime, plan, wants)?,
             "pools" => pools::run(runtime, plan, wants)?,
             "held" => held::run(runtime, plan, wants)?,
-            "postgres" => postgres::run(runtime, plan, wants)?,
+            "postgres" => postgres::run(runtime, plan, self.postgres_lock.as_deref(), wants)?,
             "rabbitmq" => rabbitmq::run(runtime, plan, wants)?,
             #[cfg(feature = "dynamodb")]
             "dynamodb" => dynamodb::run(runtime, plan, self.dynamodb_lock.as_deref(), wants)?,
@@ -208,6 +212,7 @@ fn main() -> Result<(), Failure> {
     {
         return match rest {
             [held, rest @ ..] if held == "held" => held::child(&runtime, rest),
+            [postgres, rest @ ..] if postgres == "postgres" => postgres::child(&runtime, rest),
             _ => redis::child(&runtime, rest),
         };
     }

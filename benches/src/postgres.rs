@@ -1,20 +1,25 @@
 //! Locks in PostgreSQL, compared with a committed `UPDATE` and the advisory locks of the same server.
 
 use std::{
+    env,
     hash::{BuildHasher as _, RandomState},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-    },
-    time::Duration,
+    io::stdin,
+    path::Path,
+    process::Command,
+    sync::Arc,
+    time::{Duration, Instant},
 };
 
-use tasklock::{Locker, postgres::tokio_postgres::Client};
-use tasklock_tests_postgres::{Postgres, locker, name, own_server};
-use tokio::{runtime::Runtime, task::JoinSet, time::sleep};
+use tasklock::{
+    Locker,
+    postgres::tokio_postgres::{self, Client, NoTls},
+};
+use tasklock_tests_postgres::{Postgres, locker, own_server};
+use tokio::{runtime::Runtime, task::block_in_place, time::sleep};
 
 use crate::{
     Plan,
+    apart::Apart,
     report::{Cell, Column, Part, Table},
     stats::{Laps, Spread, interleave, median},
     subject::Failure,
@@ -25,14 +30,23 @@ PostgreSQL on loopback, fsync on. An advisory lock has no fencing token and no e
 it is held. Tries repeat after a random pause of 1 to 20 ms. WAL: what the server writes to its log for each cycle.
 Medians over interleaved rounds. Compare within one run only.";
 
-/// The number of clients that want one lock.
-const CLIENTS: usize = 8;
+/// The number of processes that want one lock.
+const PROCESSES: usize = 8;
+/// Each process works for this time before and after its turns count. So all processes compete while any of them counts.
+const MARGIN: Duration = Duration::from_millis(200);
+const UPDATE: &str = "UPDATE account SET balance = balance - 10 WHERE id = 7";
 
-pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -> Result<Part, Failure> {
-    let scene = Arc::new(runtime.block_on(Scene::open())?);
-    let steps: Vec<Step> = Step::ALL.into_iter().filter(|step| wants(step.name())).collect();
+pub(crate) fn run(
+    runtime: &Runtime,
+    plan: Plan,
+    peer: Option<&Path>,
+    wants: impl Fn(&str) -> bool,
+) -> Result<Part, Failure> {
+    let scene = Arc::new(runtime.block_on(Scene::open(peer))?);
+    let is_measured = |step: &Step| wants(step.name()) && (*step != Step::Peer || peer.is_some());
+    let steps: Vec<Step> = Step::ALL.into_iter().filter(is_measured).collect();
     let crowds: Vec<Crowd> = Crowd::ALL.into_iter().filter(|crowd| wants(crowd.name())).collect();
-    Ok(Part::new(vec![alone(runtime, plan, &scene, &steps)?, together(runtime, plan, &scene, &crowds)?], NOTES))
+    Ok(Part::new(vec![alone(runtime, plan, &scene, &steps)?, together(plan, &scene, &crowds)?], NOTES))
 }
 
 /// A step that one client repeats.
@@ -40,21 +54,27 @@ pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -
 enum Step {
     RoundTrip,
     Update,
+    /// The least that a lock in a table must do, if a crash is not to undo a grant.
+    TwoUpdates,
     Cycle,
     HandOver,
     Advisory,
+    Peer,
 }
 
 impl Step {
-    const ALL: [Step; 5] = [Step::RoundTrip, Step::Update, Step::Cycle, Step::HandOver, Step::Advisory];
+    const ALL: [Step; 7] =
+        [Step::RoundTrip, Step::Update, Step::TwoUpdates, Step::Cycle, Step::HandOver, Step::Advisory, Step::Peer];
 
     fn name(self) -> &'static str {
         match self {
             Step::RoundTrip => "one round trip",
             Step::Update => "a committed UPDATE",
+            Step::TwoUpdates => "two UPDATEs, only the first waits for the disk",
             Step::Cycle => "tasklock, acquire + release",
             Step::HandOver => "tasklock, from a release to the grant in another client",
             Step::Advisory => "advisory lock, lock + unlock",
+            Step::Peer => "distributed-lock-postgres, acquire + release",
         }
     }
 }
@@ -64,15 +84,17 @@ struct Scene {
     client: Client,
     here: Locker,
     there: Locker,
+    peer: Option<Apart>,
 }
 
 impl Scene {
-    async fn open() -> Result<Self, Failure> {
+    async fn open(peer: Option<&Path>) -> Result<Self, Failure> {
         let server = own_server().await;
         server.admin("CREATE TABLE account (id integer PRIMARY KEY, balance integer)").await;
         server.admin("INSERT INTO account VALUES (7, 0)").await;
         let (here, there) = (locker(&server.url()).await, locker(&server.url()).await);
-        Ok(Scene { client: server.client().await, server, here, there })
+        let peer = peer.map(|program| Apart::start(Command::new(program).arg(server.url()))).transpose()?;
+        Ok(Scene { client: server.client().await, server, here, there, peer })
     }
 
     /// Returns the time of each of `cycles`, and the bytes of WAL for all of them.
@@ -82,9 +104,10 @@ impl Scene {
             let key = format!("job:{}", cycle % 100);
             match step {
                 Step::RoundTrip => drop(laps.time(self.client.simple_query("SELECT 1")).await?),
-                Step::Update => {
-                    let update = "UPDATE account SET balance = balance - 10 WHERE id = 7";
-                    drop(laps.time(self.client.simple_query(update)).await?);
+                Step::Update => drop(laps.time(self.client.simple_query(UPDATE)).await?),
+                Step::TwoUpdates => {
+                    let second = format!("SET LOCAL synchronous_commit = off; {UPDATE}");
+                    laps.time(self.in_turn(UPDATE, &second)).await?;
                 }
                 Step::Cycle => drop(laps.time(async { self.here.acquire(key).await?.release().await }).await?),
                 Step::HandOver => {
@@ -99,17 +122,23 @@ impl Scene {
                     granted.1??.release().await?;
                 }
                 Step::Advisory => {
-                    let lock = "SELECT pg_advisory_lock(7)";
-                    let unlock = "SELECT pg_advisory_unlock(7)";
-                    laps.time(async {
-                        self.client.simple_query(lock).await?;
-                        self.client.simple_query(unlock).await
-                    })
-                    .await?;
+                    laps.time(self.in_turn("SELECT pg_advisory_lock(7)", "SELECT pg_advisory_unlock(7)")).await?
+                }
+                Step::Peer => {
+                    let peer = self.peer.as_ref().ok_or("the program of the peer is missing")?;
+                    // The program runs all cycles.
+                    laps = block_in_place(|| peer.ask(&cycles.to_string()))?.into();
+                    break;
                 }
             }
         }
         Ok((laps, self.wal().await? - before))
+    }
+
+    async fn in_turn(&self, first: &str, second: &str) -> Result<(), Failure> {
+        self.client.simple_query(first).await?;
+        self.client.simple_query(second).await?;
+        Ok(())
     }
 
     async fn wal(&self) -> Result<i64, Failure> {
@@ -123,13 +152,14 @@ fn alone(runtime: &Runtime, plan: Plan, scene: &Arc<Scene>, steps: &[Step]) -> R
         let (scene, step, cycles) = (scene.clone(), steps[at], plan.redis_cycles);
         let measured = async move { scene.measure(step, cycles).await };
         let (laps, wal) = runtime.block_on(async { tokio::spawn(measured).await? })?;
-        Ok((Spread::from(laps), wal as f64 / cycles as f64))
+        Ok((laps.rate(), Spread::from(laps), wal as f64 / cycles as f64))
     })?;
     let rows = steps.iter().zip(&per_step).map(|(step, rounds)| {
         let cells = [
-            median(rounds, |(spread, _)| spread.p50),
-            median(rounds, |(spread, _)| spread.p99),
-            median(rounds, |(_, wal)| *wal),
+            median(rounds, |(_, spread, _)| spread.p50),
+            median(rounds, |(_, spread, _)| spread.p99),
+            median(rounds, |(rate, ..)| *rate),
+            median(rounds, |(.., wal)| *wal),
         ];
         (step.name().to_owned(), cells.map(Cell::of).into())
     });
@@ -139,13 +169,14 @@ fn alone(runtime: &Runtime, plan: Plan, scene: &Arc<Scene>, steps: &[Step]) -> R
         columns: vec![
             Column::new("µs p50", "us_p50"),
             Column::new("µs p99", "us_p99"),
+            Column::new("per second", "per_second"),
             Column::new("WAL bytes", "wal_bytes"),
         ],
         rows: rows.collect(),
     })
 }
 
-/// How [`CLIENTS`] clients get one lock.
+/// How [`PROCESSES`] processes get one lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Crowd {
     Queue,
@@ -165,52 +196,59 @@ impl Crowd {
     }
 }
 
-/// Returns how often each client held the lock, for 1 ms each time.
-async fn turns(scene: &Scene, crowd: Crowd, span: Duration) -> Result<Vec<usize>, Failure> {
-    let (key, ends, mut tasks) = (name("crowd"), Arc::new(AtomicBool::new(false)), JoinSet::new());
-    let counts: Arc<Vec<AtomicUsize>> = Arc::new((0..CLIENTS).map(|_| AtomicUsize::new(0)).collect());
-    for client in 0..CLIENTS {
-        let (lock, direct) = (locker(&scene.server.url()).await, scene.server.client().await);
-        let (key, ends, counts) = (key.clone(), ends.clone(), counts.clone());
-        tasks.spawn(async move {
-            while !ends.load(Ordering::Relaxed) {
-                let guard = match crowd {
-                    Crowd::Queue => Some(lock.acquire(&key).await?),
-                    Crowd::Tries => match lock.try_acquire(&key).await? {
-                        None => {
-                            let pause = 1_000 + RandomState::new().hash_one(client) % 19_000;
-                            sleep(Duration::from_micros(pause)).await;
-                            continue;
-                        }
-                        guard => guard,
-                    },
-                    Crowd::Advisory => {
-                        direct.simple_query("SELECT pg_advisory_lock(8)").await?;
-                        None
-                    }
-                };
-                sleep(Duration::from_millis(1)).await;
-                match guard {
-                    Some(guard) => drop(guard.release().await?),
-                    None => drop(direct.simple_query("SELECT pg_advisory_unlock(8)").await?),
-                }
-                counts[client].fetch_add(1, Ordering::Relaxed);
-            }
-            Ok::<(), Failure>(())
-        });
-    }
-    sleep(span).await;
-    let turns = counts.iter().map(|count| count.load(Ordering::Relaxed)).collect();
-    ends.store(true, Ordering::Relaxed);
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
-    }
-    Ok(turns)
+/// Returns how often each process held the lock.
+fn turns(scene: &Scene, crowd: Crowd, span: Duration) -> Result<Vec<usize>, Failure> {
+    let mut command = Command::new(env::current_exe()?);
+    command.args(["--child", "postgres", &scene.server.url(), crowd.name()]);
+    let children = (0..PROCESSES).map(|_| Apart::start(&mut command)).collect::<Result<Vec<_>, _>>()?;
+    children.iter().try_for_each(|child| child.receive().map(drop))?;
+    children.iter().try_for_each(|child| child.send(&span.as_millis().to_string()))?;
+    children.iter().map(|child| Ok(child.receive()?.trim().parse()?)).collect()
 }
 
-fn together(runtime: &Runtime, plan: Plan, scene: &Arc<Scene>, crowds: &[Crowd]) -> Result<Table, Failure> {
-    let per_crowd =
-        interleave(crowds.len(), plan.crowd_rounds, |at| runtime.block_on(turns(scene, crowds[at], plan.crowd_span)))?;
+/// Runs one of the processes. It prints a line when it is connected, reads the milliseconds to work, and prints its turns.
+pub(crate) fn child(runtime: &Runtime, arguments: &[String]) -> Result<(), Failure> {
+    let [url, name] = arguments else { return Err("the child needs an address and a way to lock".into()) };
+    let crowd = Crowd::ALL.into_iter().find(|crowd| crowd.name() == name).ok_or("no such way to lock")?;
+    let lock = runtime.block_on(locker(url));
+    let (client, connection) = runtime.block_on(tokio_postgres::connect(url, NoTls))?;
+    runtime.spawn(connection);
+    println!("connected");
+    let span = Duration::from_millis(stdin().lines().next().ok_or("the input is empty")??.parse()?);
+    let work = runtime.spawn(async move {
+        let (started, counted, mut turns) = (Instant::now(), MARGIN..MARGIN + span, 0);
+        while started.elapsed() < counted.end + MARGIN {
+            take_turn(crowd, &lock, &client).await?;
+            turns += usize::from(counted.contains(&started.elapsed()));
+        }
+        Ok::<_, Failure>(turns)
+    });
+    println!("{}", runtime.block_on(work)??);
+    Ok(())
+}
+
+/// Acquires the lock, holds it for 1 ms, and releases it.
+async fn take_turn(crowd: Crowd, lock: &Locker, client: &Client) -> Result<(), Failure> {
+    let guard = match crowd {
+        Crowd::Queue => Some(lock.acquire("crowd").await?),
+        Crowd::Tries => loop {
+            match lock.try_acquire("crowd").await? {
+                None => sleep(Duration::from_micros(1_000 + RandomState::new().hash_one(()) % 19_000)).await,
+                guard => break guard,
+            }
+        },
+        Crowd::Advisory => client.simple_query("SELECT pg_advisory_lock(8)").await.map(|_| None)?,
+    };
+    sleep(Duration::from_millis(1)).await;
+    match guard {
+        Some(guard) => drop(guard.release().await?),
+        None => drop(client.simple_query("SELECT pg_advisory_unlock(8)").await?),
+    }
+    Ok(())
+}
+
+fn together(plan: Plan, scene: &Arc<Scene>, crowds: &[Crowd]) -> Result<Table, Failure> {
+    let per_crowd = interleave(crowds.len(), plan.crowd_rounds, |at| turns(scene, crowds[at], plan.crowd_span))?;
     let rows = crowds.iter().zip(&per_crowd).map(|(crowd, rounds)| {
         let rate = median(rounds, |turns| turns.iter().sum::<usize>() as f64 / plan.crowd_span.as_secs_f64());
         let ends = |turns: &Vec<usize>| {
@@ -220,8 +258,8 @@ fn together(runtime: &Runtime, plan: Plan, scene: &Arc<Scene>, crowds: &[Crowd])
     });
     Ok(Table {
         id: "postgres_crowd".to_owned(),
-        title: format!("PostgreSQL: {CLIENTS} clients want one lock, and hold it for 1 ms"),
-        columns: vec![Column::new("per second", "per_second"), Column::new("least:most", "least_to_most")],
+        title: format!("PostgreSQL: {PROCESSES} processes want one lock, and hold it for 1 ms"),
+        columns: vec![Column::new("per second", "per_second"), Column::new("least:most", "least_over_most")],
         rows: rows.collect(),
     })
 }

@@ -52,7 +52,6 @@ impl Laps {
     }
 
     /// Steps per second.
-    #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     pub(crate) fn rate(&self) -> f64 {
         1e6 * self.0.len() as f64 / self.0.iter().sum::<f64>()
     }

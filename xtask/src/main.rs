@@ -84,25 +84,25 @@ fn bench(arguments: &[String]) -> Result<(), Failure> {
     // Only where it is measured: the AWS crates take minutes.
     let part = arguments.iter().position(|word| word == "--part").and_then(|at| arguments.get(at + 1));
     let render = matches!(arguments, [only] if only == "--render");
-    let peer = if !render && part.is_none_or(|part| part == "dynamodb") {
+    let measures = |name| !render && part.is_none_or(|part| part == name);
+    if measures("dynamodb") {
         run.args(["--features", "dynamodb"]);
-        Some(dynamodb_lock(&target)?)
-    } else {
-        None
-    };
+    }
     run.arg("--").arg("--json").arg(target.join("bench")).args(arguments);
     if render {
         run.arg(workspace().join("docs/benchmarks.md"));
     }
-    if let Some(peer) = peer {
-        run.arg("--dynamodb-lock").arg(peer);
+    for (part, peer) in [("dynamodb", "dynamodb-lock"), ("postgres", "postgres-lock")] {
+        if measures(part) {
+            run.arg(format!("--{peer}")).arg(build_peer(peer, &target)?);
+        }
     }
     cargo::run(&mut run)
 }
 
-/// Builds the peer that is kept out of the workspace.
-fn dynamodb_lock(target: &Path) -> Result<PathBuf, Failure> {
-    let (folder, built) = (workspace().join("benches/dynamodb-lock"), target.join("dynamodb-lock"));
+/// Builds a peer that is kept out of the workspace.
+fn build_peer(name: &str, target: &Path) -> Result<PathBuf, Failure> {
+    let (folder, built) = (workspace().join("benches").join(name), target.join(name));
     cargo::run(
         cargo::command("build")
             .args(["--release", "--manifest-path"])
@@ -110,7 +110,7 @@ fn dynamodb_lock(target: &Path) -> Result<PathBuf, Failure> {
             .arg("--target-dir")
             .arg(&built),
     )?;
-    Ok(built.join("release/tasklock-benches-dynamodb-lock"))
+    Ok(built.join(format!("release/tasklock-benches-{name}")))
 }
 
 fn workspace() -> PathBuf {
