@@ -83,9 +83,9 @@ impl KeyState {
             None => (1, None),
         };
         lease.found_held = Some(Box::new(FoundHeld { first_waiter: front.task, attempts, holder }));
-        let latest = retry_in.unwrap_or(LONGEST_PAUSE);
+        let latest = retry_in.unwrap_or(Duration::MAX);
         let pause = match cx.policy.notifies {
-            true => latest,
+            true => retry_in.unwrap_or(LONGEST_PAUSE),
             false if before.is_some() && before != holder => {
                 cx.effects.pause(&front.options.retry, POLLS_OF_BUSY_LOCK).min(latest)
             }

@@ -54,7 +54,7 @@ pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);
 
 /// The most requests of one process that wait at the store for a shared lock.
 pub(super) const SHARED_REQUESTS: usize = 64;
-/// The pause before the next attempt, if neither the store nor the policy says otherwise.
+/// How long a waiter relies on a notification, if the store names no time for the next attempt.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The shortest pause between two attempts, whatever the store says.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(1);

@@ -76,3 +76,12 @@ fn a_short_wait_for_a_held_lock_times_out_while_an_attempt_is_under_way() {
     call(&process.wake_after(MS(20)));
     assert_eq!(failed(&process.wake_after(S(1))), Some(AcquireError::Timeout { waited: MS(1030) }));
 }
+
+#[test]
+fn a_long_pause_between_polls_is_not_shortened() {
+    let mut process = process();
+    let waiter = process.waiter_with(1, |options| options.retry = crate::retry::RetryPolicy::fixed(S(600)));
+    let attempt = call(&process.step(Input::Acquire(waiter)));
+    process.answer(&attempt, busy(7));
+    assert_eq!(process.state.wake_at().since(process.now).as_secs(), 600);
+}
