@@ -180,7 +180,7 @@ impl World {
 
     fn perform(&mut self, process: usize, now: Mono, effect: Effect) {
         match effect {
-            Effect::Call(StoreCall { id, call: Call::Wait { until }, .. }) => {
+            Effect::Call(StoreCall { id, call: Call::Wait { until, .. }, .. }) => {
                 let state = &mut self.processes[process];
                 if let Some(notification) = state.notifications.remove(&id.lease) {
                     state.calls.insert(id);

@@ -51,8 +51,8 @@ impl Env {
         let is_closed = self.is_closed_for_calls();
         match call.call {
             _ if is_closed && !matches!(call.call, Call::Release { .. }) => Some(runtime_ended().into()),
-            Call::TryAcquire { .. } => {
-                let request = request(key, call);
+            Call::TryAcquire { intent, first_sent } => {
+                let request = request(key, call, intent, first_sent);
                 unless_it_panics(|| self.backend.try_acquire_now(&request)).map(|answer| self.attempted(call, answer))
             }
             // The release of an error must be repeated, and the call without waiting may fail for its own reasons.
@@ -69,12 +69,16 @@ impl Env {
 
     pub(super) async fn call(&self, PendingCall { key, call, value, .. }: &PendingCall) -> Reply {
         match call.call {
-            Call::TryAcquire { .. } => self.attempted(call, self.backend.clone().try_acquire(request(key, call)).await),
-            Call::Wait { .. } => match self.backend.wait(&request(key, call)).await {
-                Ok(WaitReply::Granted(grant)) => Answer::Granted(grant).into(),
-                Ok(WaitReply::Retry) => Answer::Retry.into(),
-                Err(error) => error.into(),
-            },
+            Call::TryAcquire { intent, first_sent } => {
+                self.attempted(call, self.backend.clone().try_acquire(request(key, call, intent, first_sent)).await)
+            }
+            Call::Wait { first_sent, .. } => {
+                match self.backend.wait(&request(key, call, Intent::Wait, first_sent)).await {
+                    Ok(WaitReply::Granted(grant)) => Answer::Granted(grant).into(),
+                    Ok(WaitReply::Retry) => Answer::Retry.into(),
+                    Err(error) => error.into(),
+                }
+            }
             Call::Renew { .. } => {
                 let claim = claim(key, call);
                 let reply = match (value, self.backend.extensions().values) {
@@ -160,11 +164,7 @@ pub(super) fn no_answer(within: Duration) -> Reply {
     BackendError::unknown(format!("the store did not answer within {within:?}")).into()
 }
 
-fn request(key: &Key, call: &StoreCall) -> Request {
-    let (intent, first_sent) = match call.call {
-        Call::TryAcquire { intent, first_sent } => (intent, first_sent),
-        _ => (Intent::Wait, Mono::from_nanos(0)),
-    };
+fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {
     let (key, lease_id) = (key.clone(), call.id.lease);
     let Options { mode, ttl, ref owner, ref choice, .. } = *call.options;
     let (owner, choice) = (owner.clone(), choice.clone());

@@ -41,7 +41,7 @@ pub enum Call {
         first_sent: Mono,
     },
     /// Ends when the store notifies this waiter. The answer at `until` is [`Answer::Retry`].
-    Wait { until: Mono },
+    Wait { until: Mono, first_sent: Mono },
     /// Sets the ttl of the lease, and reserves tokens for hand-offs.
     Renew { ttl: Duration, reserve: u32 },
     /// Repeated while the store may have the lease: for `ttl` at most.

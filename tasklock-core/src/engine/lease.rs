@@ -248,7 +248,9 @@ impl StoreLease {
                 };
                 Call::TryAcquire { intent, first_sent: self.requested_at }
             }
-            Phase::Requested { busy: true } if cx.policy.notifies => Call::Wait { until: self.next_call },
+            Phase::Requested { busy: true } if cx.policy.notifies => {
+                Call::Wait { until: self.next_call, first_sent: self.requested_at }
+            }
             Phase::Held(Hold { task, extension: Some(change), .. }) => {
                 extends = Some(task);
                 let ttl = if let Change::Ttl(ttl) = change { ttl } else { self.ttls.current };
@@ -271,7 +273,7 @@ impl StoreLease {
         let (now, deadline_before) = (cx.now, self.deadline);
         let within = match call {
             Call::TryAcquire { .. } => self.options.patience.max(SHORTEST_ATTEMPT_LIMIT),
-            Call::Wait { until } => until.since(now),
+            Call::Wait { until, .. } => until.since(now),
             Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now)),
             Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
         };

@@ -44,10 +44,11 @@ pub(crate) async fn acquire(
     since: Option<Mono>,
 ) -> Result<Guard, LockError> {
     let shared = &core.shared;
-    let mut now = shared.clock.now();
-    let since = since.unwrap_or(now);
     // A loop over a free lock must let other tasks run, too.
     tokio::task::coop::consume_budget().await;
+    // No await may lie between this reading and the attempt, because the lease counts from it.
+    let mut now = shared.clock.now();
+    let since = since.unwrap_or(now);
     shared.check_open()?;
     if !options.is_try() && current::would_wait_for_itself(shared, key, options) {
         return Err(LockError::WouldDeadlock { key: key.clone() });

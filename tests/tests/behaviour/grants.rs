@@ -1,14 +1,22 @@
 //! Grants that come late, and provisional grants, which the holder has to confirm.
 
-use std::time::Duration;
+use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
 use tasklock::{
-    Locker,
-    backend::{AcquireReply, Busy},
+    Locker, MemoryLock,
+    backend::{
+        AcquireReply, AsyncLock, Busy, Capabilities, Claim, Grant, ReleaseReply, RenewReply, Request, StepResult,
+        Validity, WaitReply,
+    },
+    inspect::LockState,
+    keys::Key,
     testing::{Fault, Op, until_quiet},
 };
 use tasklock_tests::{Script, faulty_with};
-use tokio::time::timeout;
+use tokio::{
+    task::coop,
+    time::{advance, timeout},
+};
 
 /// A grant that arrives after its lease has expired is discarded, and the locker tries again.
 #[tokio::test(start_paused = true)]
@@ -87,4 +95,59 @@ async fn a_provisional_grant_is_confirmed_after_hung_renewals() {
         tokio::time::sleep(Duration::from_millis(400)).await;
         assert!(guard.is_held() && guard.remaining() > ttl / 2, "{ttl:?}");
     }
+}
+
+/// A task that has used up its budget yields before its first attempt. A busy runtime may poll it again much later.
+#[tokio::test(start_paused = true)]
+async fn the_lease_of_a_delayed_task_begins_with_its_attempt() {
+    let lock = Locker::new(MemoryLock::new()).unwrap();
+    while coop::has_budget_remaining() {
+        coop::consume_budget().await;
+    }
+    let mut acquisition = pin!(lock.acquire("job"));
+    assert!(poll_fn(|cx| Poll::Ready(acquisition.as_mut().poll(cx).is_pending())).await);
+    advance(Duration::from_secs(60)).await;
+    let guard = acquisition.await.unwrap();
+    assert!(lock.try_acquire("job").await.unwrap().is_none(), "two tasks have the lock");
+    assert!(guard.is_held());
+}
+
+/// A store that grants every lock by a notification, and does not say when the lease began.
+struct Undated;
+
+impl AsyncLock for Undated {
+    fn capabilities(&self) -> &Capabilities {
+        const { &Capabilities::new("undated").notifies(true) }
+    }
+
+    async fn try_acquire(&self, _: &Request) -> StepResult<AcquireReply> {
+        Ok(AcquireReply::Busy(Busy::default()))
+    }
+
+    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
+        Ok(WaitReply::Granted(Grant::new(None, Validity::Until(request.until(request.first_sent)))))
+    }
+
+    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
+        vec![Ok(RenewReply::NotHeld); claims.len()]
+    }
+
+    async fn release(&self, _: &Claim) -> StepResult<ReleaseReply> {
+        Ok(ReleaseReply::Released)
+    }
+
+    async fn inspect(&self, _: &Key) -> StepResult<LockState> {
+        Ok(LockState::new(None, None))
+    }
+
+    async fn ping(&self) -> StepResult<()> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backend_can_date_a_notified_grant_from_the_first_attempt() {
+    let lock = Locker::new(Undated).unwrap();
+    let guard = lock.key("job").wait(Duration::from_secs(1)).acquire().await.unwrap();
+    assert!(guard.remaining() > Duration::from_secs(29));
 }
