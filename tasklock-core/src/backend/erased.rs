@@ -1,30 +1,24 @@
 //! The object-safe twin of [`AsyncLock`], so that a [`Locker`](crate::Locker) has no type parameter.
 
-use std::{fmt, sync::Arc};
+use std::fmt;
 
 use super::{
     async_lock::{AsyncLock, Extensions},
     capabilities::Capabilities,
-    request::{
-        AcquireAllReply, AcquireReply, BoxFuture, Claim, Event, ReleaseReply, RenewReply, Request, StepResult,
-        WaitReply,
-    },
+    request::{AcquireReply, BoxFuture, Claim, Event, ReleaseReply, RenewReply, Request, StepResult, WaitReply},
 };
 use crate::{error::BackendError, holder::LockState, key::name::Key};
 
-/// Calls that must outlive their caller take `Arc<Self>` and owned arguments: their futures are `'static`.
 pub(crate) trait DynLock: Send + Sync {
     fn capabilities(&self) -> &Capabilities;
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>>;
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>>;
-    fn try_acquire(self: Arc<Self>, request: Request) -> BoxFuture<'static, StepResult<AcquireReply>>;
-    /// Fails without the power.
-    fn try_acquire_all(self: Arc<Self>, requests: Vec<Request>) -> BoxFuture<'static, StepResult<AcquireAllReply>>;
+    fn try_acquire<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, StepResult<AcquireReply>>;
     fn wait<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, StepResult<WaitReply>>;
     fn renew<'a>(&'a self, claims: &'a [Claim]) -> BoxFuture<'a, Vec<StepResult<RenewReply>>>;
     fn release<'a>(&'a self, claim: &'a Claim) -> BoxFuture<'a, StepResult<ReleaseReply>>;
     fn inspect<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<LockState>>;
-    fn event(self: Arc<Self>) -> BoxFuture<'static, Event>;
+    fn event(&self) -> BoxFuture<'_, Event>;
     fn ping(&self) -> BoxFuture<'_, StepResult<()>>;
     fn close(&self) -> BoxFuture<'_, ()>;
     fn extensions(&self) -> Extensions<'_>;
@@ -43,17 +37,8 @@ impl<B: AsyncLock> DynLock for B {
         AsyncLock::release_now(self, claim)
     }
 
-    fn try_acquire(self: Arc<Self>, request: Request) -> BoxFuture<'static, StepResult<AcquireReply>> {
-        Box::pin(async move { AsyncLock::try_acquire(&*self, &request).await })
-    }
-
-    fn try_acquire_all(self: Arc<Self>, requests: Vec<Request>) -> BoxFuture<'static, StepResult<AcquireAllReply>> {
-        Box::pin(async move {
-            match AsyncLock::extensions(&*self).acquire_all {
-                Some(power) => power.try_acquire_all(&requests).await,
-                None => Err(BackendError::fatal("several locks in one step: not on this backend")),
-            }
-        })
+    fn try_acquire<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, StepResult<AcquireReply>> {
+        Box::pin(AsyncLock::try_acquire(self, request))
     }
 
     fn wait<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, StepResult<WaitReply>> {
@@ -72,8 +57,8 @@ impl<B: AsyncLock> DynLock for B {
         Box::pin(AsyncLock::inspect(self, key))
     }
 
-    fn event(self: Arc<Self>) -> BoxFuture<'static, Event> {
-        Box::pin(async move { AsyncLock::event(&*self).await })
+    fn event(&self) -> BoxFuture<'_, Event> {
+        Box::pin(AsyncLock::event(self))
     }
 
     fn ping(&self) -> BoxFuture<'_, StepResult<()>> {

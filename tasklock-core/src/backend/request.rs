@@ -117,13 +117,6 @@ impl Claim {
     }
 }
 
-impl From<Request> for Claim {
-    fn from(request: Request) -> Self {
-        let Request { key, lease_id, mode, ttl, .. } = request;
-        Claim { mode, ttl, ..Self::for_release(key, lease_id) }
-    }
-}
-
 /// When a lease ends, by the [`Clock`](crate::backend::Clock) of this process. Core subtracts a safety margin of 1 % and 2 ms.
 ///
 /// Read the clock before you send the request, and return `Validity::Until(request.until(sent))`. If you read it after the

@@ -70,7 +70,7 @@ impl Env {
     pub(super) async fn call(&self, PendingCall { key, call, value, .. }: &PendingCall) -> Reply {
         match call.call {
             Call::TryAcquire { intent, first_sent } => {
-                self.attempted(call, self.backend.clone().try_acquire(request(key, call, intent, first_sent)).await)
+                self.attempted(call, self.backend.try_acquire(&request(key, call, intent, first_sent)).await)
             }
             Call::Wait { first_sent, .. } => {
                 match self.backend.wait(&request(key, call, Intent::Wait, first_sent)).await {

@@ -88,7 +88,7 @@ impl Drop for Renewer {
 }
 
 async fn listen(backend: Arc<dyn DynLock>, to: mpsc::Sender<Event>) {
-    while to.send(backend.clone().event().await).await.is_ok() {}
+    while to.send(backend.event().await).await.is_ok() {}
 }
 
 impl Shared {

@@ -1,6 +1,6 @@
 //! [`Guard`]: a held lock.
 
-use std::{fmt, ops::Deref, sync::Arc, time::Duration};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use super::lease::Lease;
 use crate::{
@@ -94,7 +94,7 @@ impl Guard {
     pub async fn extend(&self, ttl: impl Into<Ttl> + Send) -> Result<(), LockError> {
         let ttl = ttl.into();
         ttl.check()?;
-        self.renew_with(Change::Ttl(ttl.duration().unwrap_or(Duration::MAX)), None).await
+        self.renew_with(Change::Ttl(ttl.length()), None).await
     }
 
     /// Sets the [value beside the lock](crate::locks::LockValue), if the lock is still held.

@@ -8,7 +8,7 @@ use tokio::{
 };
 
 use crate::{
-    backend::{AcquireAllReply, Intent, Request},
+    backend::{AcquireAllReply, Intent, Request, erased::gone},
     clock::Mono,
     driver::{
         env::{ANSWER_WAIT, caught},
@@ -114,7 +114,9 @@ impl InOneStep {
         let (shared, give_up) = (self.core.shared.clone(), self.options.end_of_wait(self.started));
         for attempt in 1.. {
             let sent = shared.clock.now();
-            let call = caught(shared.backend.clone().try_acquire_all(self.requests.clone()));
+            let call = caught(async {
+                shared.backend.extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
+            });
             let reply = tokio::select! {
                 biased;
                 reply = timeout(ANSWER_WAIT.min(give_up.since(sent)), call) => reply,

@@ -28,7 +28,7 @@ async fn acquire(store: &PostgresLock, request: &Request) {
 
 async fn release(store: &PostgresLock, requests: Vec<Request>) {
     for request in requests {
-        store.release(&Claim::from(request)).await.unwrap();
+        store.release(&Claim::of(&request)).await.unwrap();
     }
 }
 
