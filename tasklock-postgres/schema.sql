@@ -49,7 +49,7 @@ CREATE TABLE tasklock.value (
 -- failover takes less than 10 ms.
 CREATE FUNCTION tasklock.next_token() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
-    least bigint := extract(epoch FROM clock_timestamp()) * 1000000 - 10000;
+    least bigint := date_part('epoch', clock_timestamp()) * 1000000 - 10000;
     fresh bigint := nextval('tasklock.token');
 BEGIN
     IF fresh < least THEN
@@ -88,24 +88,11 @@ END $$;
 
 -- Decides whether the commit waits for the disk. Every step that grants a lock must wait, whatever the service has set: a crash of
 -- the server could otherwise undo the grant, and grant the lock to somebody else. The last decision in a transaction counts.
-CREATE FUNCTION tasklock.sync(a_waits boolean) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-    IF a_waits = (current_setting('synchronous_commit') = 'off') THEN
-        PERFORM set_config('synchronous_commit', CASE WHEN a_waits THEN 'on' ELSE 'off' END, true);
-    END IF;
-END $$;
-
--- The first row of a lock. The newest row says where to begin.
-CREATE FUNCTION tasklock.first_entry(a_key text) RETURNS tasklock.entry LANGUAGE plpgsql AS $$
-DECLARE
-    found tasklock.entry;
-BEGIN
-    SELECT * INTO found FROM tasklock.entry WHERE key = a_key ORDER BY ticket DESC LIMIT 1;
-    IF found.floor < found.ticket THEN
-        SELECT * INTO found FROM tasklock.entry WHERE key = a_key AND ticket >= found.floor ORDER BY ticket LIMIT 1;
-    END IF;
-    RETURN found;
-END $$;
+-- The result means nothing. Frequent steps assign it to a variable, because PERFORM would start a query.
+CREATE FUNCTION tasklock.sync(a_waits boolean) RETURNS text LANGUAGE sql AS $$
+    SELECT CASE WHEN NOT a_waits THEN set_config('synchronous_commit', 'off', true)
+                WHEN current_setting('synchronous_commit') = 'off' THEN set_config('synchronous_commit', 'on', true) END
+$$;
 
 -- Grants the lock to the next waiters. Returns whether a waiter other than the caller was granted. The caller has begun a step.
 CREATE FUNCTION tasklock.grant_next(a_key text, a_floor bigint, a_caller uuid, a_ends timestamptz) RETURNS boolean
@@ -114,7 +101,7 @@ DECLARE
     now        CONSTANT timestamptz := clock_timestamp();
     -- A waiter must renew its grant in this time. The notification has the moment of the grant, in µs.
     to_confirm CONSTANT interval := '1 s';
-    micros     CONSTANT bigint := extract(epoch FROM now) * 1000000;
+    micros     CONSTANT bigint := date_part('epoch', now) * 1000000;
     held       integer := 0;
     kind       integer; -- sign of the holders' mode
     stuck      boolean := false; -- released or expired, but a transaction that relies on the lease is still open
@@ -171,7 +158,7 @@ CREATE FUNCTION tasklock.describe(
     OUT since bigint, OUT silent bigint, OUT remaining bigint
 ) LANGUAGE plpgsql AS $$
 DECLARE
-    now CONSTANT double precision := extract(epoch FROM clock_timestamp());
+    now CONSTANT double precision := date_part('epoch', clock_timestamp());
 BEGIN
     token := a_entry.token;
     lease_id := a_entry.lease_id;
@@ -179,10 +166,10 @@ BEGIN
     host := a_entry.owner[2];
     pid := a_entry.owner[3];
     application := a_entry.owner[4];
-    since := 1000 * (now - extract(epoch FROM a_entry.since));
-    silent := 1000 * (now - extract(epoch FROM a_entry.renewed));
+    since := 1000 * (now - date_part('epoch', a_entry.since));
+    silent := 1000 * (now - date_part('epoch', a_entry.renewed));
     IF isfinite(a_entry.expires) THEN
-        remaining := 1000 * (extract(epoch FROM a_entry.expires) - now);
+        remaining := 1000 * (date_part('epoch', a_entry.expires) - now);
     END IF;
 END $$;
 
@@ -203,15 +190,20 @@ DECLARE
     -- A waiter that polls loses its position sooner than a waiter whose connection shows that the client lives.
     silence CONSTANT interval := CASE WHEN a_inbox IS NULL THEN '5 s' ELSE '90 s' END;
     in_step boolean := tasklock.try_step(a_key);
+    newest  tasklock.entry;
     holder  tasklock.entry;
     mine    tasklock.entry;
     busy    boolean;
     soonest timestamptz; -- the first end of a lease
     granted boolean := false; -- to others
+    synced  text := tasklock.sync(true);
 BEGIN
-    PERFORM tasklock.sync(true);
     LOOP
-        holder := tasklock.first_entry(a_key);
+        SELECT * INTO newest FROM tasklock.entry e WHERE e.key = a_key ORDER BY e.ticket DESC LIMIT 1;
+        holder := newest;
+        IF newest.floor < newest.ticket THEN
+            SELECT * INTO holder FROM tasklock.entry e WHERE e.key = a_key AND e.ticket >= newest.floor ORDER BY e.ticket LIMIT 1;
+        END IF;
         busy := holder.token IS NOT NULL AND holder.expires > started AND holder.lease_id <> a_lease_id
                 AND (holder.mode = 0 OR sign(holder.mode) <> sign(a_mode));
         IF busy AND a_wait THEN
@@ -225,7 +217,8 @@ BEGIN
     END LOOP;
 
     IF busy IS NOT TRUE THEN
-        IF EXISTS (SELECT FROM tasklock.withdrawn w WHERE w.lease_id = a_lease_id) THEN
+        PERFORM FROM tasklock.withdrawn w WHERE w.lease_id = a_lease_id;
+        IF FOUND THEN
             token := 0;
             RETURN;
         END IF;
@@ -237,8 +230,7 @@ BEGIN
             RETURN;
         END IF;
         -- A released lock without waiters, unless a transaction that has checked its token is still open.
-        IF holder.expires = '-infinity'
-           AND NOT EXISTS (SELECT FROM tasklock.entry e WHERE e.key = a_key AND e.ticket > holder.ticket) THEN
+        IF holder.expires = '-infinity' AND holder.ticket = newest.ticket THEN
             PERFORM FROM tasklock.entry e WHERE e.key = a_key AND e.ticket = holder.ticket FOR UPDATE SKIP LOCKED;
             IF FOUND THEN
                 token := tasklock.next_token();
@@ -270,11 +262,11 @@ BEGIN
             DELETE FROM tasklock.entry e
              WHERE e.key = a_key AND e.ticket >= holder.ticket AND e.lease_id = a_lease_id AND e.token IS NULL;
         END IF;
-        holder := tasklock.first_entry(a_key);
+        SELECT * INTO holder FROM tasklock.entry e WHERE e.key = a_key AND e.ticket >= newest.floor ORDER BY e.ticket LIMIT 1;
     END IF;
 
-    PERFORM tasklock.sync(granted);
-    at := extract(epoch FROM clock_timestamp()) * 1000000;
+    synced := tasklock.sync(granted);
+    at := date_part('epoch', clock_timestamp()) * 1000000;
     SELECT count(*) FILTER (WHERE e.token IS NULL), min(e.expires) FILTER (WHERE e.token IS NOT NULL)
       INTO ahead, soonest FROM tasklock.entry e
      WHERE e.key = a_key AND e.ticket >= holder.ticket AND e.expires > clock_timestamp()
@@ -286,10 +278,10 @@ BEGIN
         -- Poll after a quarter of the time that the lock has been held, and less often further back.
         WHEN a_inbox IS NULL OR holder.expires <= clock_timestamp() THEN
             -- A grant to a waiter that polls lasts for 1 s.
-            least(900, (ahead + 1) * greatest(10, least(500, 250 * extract(epoch FROM clock_timestamp() - holder.since))))
+            least(900, (ahead + 1) * greatest(10, least(500, 250 * date_part('epoch', clock_timestamp() - holder.since))))
         -- The first waiter polls when the next lease ends. The others follow, because those ahead of them may be dead.
         WHEN soonest < 'infinity' THEN
-            least(10000, 1 + 100 * ahead + greatest(0, 1000 * extract(epoch FROM soonest - clock_timestamp())))
+            least(10000, 1 + 100 * ahead + greatest(0, 1000 * date_part('epoch', soonest - clock_timestamp())))
         ELSE 10000 END;
     SELECT * INTO holder_token, holder_id, owner, host, pid, application, held, silent, remaining
       FROM tasklock.describe(holder);
@@ -322,7 +314,7 @@ DECLARE
     low bigint;
 BEGIN
     PERFORM tasklock.begin_step(a_key);
-    low := (tasklock.first_entry(a_key)).ticket;
+    SELECT floor INTO low FROM tasklock.entry WHERE key = a_key ORDER BY ticket DESC LIMIT 1;
     UPDATE tasklock.entry SET mode = -1 WHERE key = a_key AND ticket >= low AND lease_id = a_lease_id AND mode = 0;
     IF FOUND THEN
         PERFORM tasklock.grant_next(a_key, low, a_lease_id, NULL);
@@ -368,6 +360,7 @@ DECLARE
     alone   boolean; -- the lock has no other row
     stays   boolean; -- the row stays, marked as released
     granted boolean := false;
+    synced  text;
 BEGIN
     IF a_withdraw THEN
         INSERT INTO tasklock.withdrawn VALUES (a_lease_id, clock_timestamp() + interval '5 min') ON CONFLICT DO NOTHING;
@@ -399,7 +392,7 @@ BEGIN
         granted := tasklock.grant_next(a_key, newest.floor, a_lease_id, NULL);
     END IF;
     -- If a crash undoes the release of a short lease, the next holder only waits a little longer.
-    PERFORM tasklock.sync(a_withdraw OR granted OR mine.expires > clock_timestamp() + interval '1 min');
+    synced := tasklock.sync(a_withdraw OR granted OR mine.expires > clock_timestamp() + interval '1 min');
     RETURN coalesce(mine.token IS NOT NULL AND mine.expires > '-infinity', false);
 END $$;
 
