@@ -159,11 +159,11 @@ impl InvalidUrl {
 /// A call to the store that failed. Core repeats the call, or not, according to [`is_retryable`](BackendError::is_retryable) and
 /// [`applied`](BackendError::applied).
 #[derive(Clone, Debug)]
-pub struct BackendError(Box<Failure>);
+pub struct BackendError(Box<Details>);
 
 /// Boxed, so that the results of successful calls are small.
 #[derive(Clone, Debug)]
-struct Failure {
+struct Details {
     message: String,
     retryable: bool,
     applied: Applied,
@@ -199,7 +199,7 @@ impl BackendError {
     }
 
     fn new(message: String, retryable: bool, applied: Applied) -> Self {
-        BackendError(Box::new(Failure { message, retryable, applied, source: None }))
+        BackendError(Box::new(Details { message, retryable, applied, source: None }))
     }
 
     /// Adds the error of the driver.

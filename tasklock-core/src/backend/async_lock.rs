@@ -108,6 +108,7 @@ pub trait AsyncLock: Send + Sync + 'static {
     /// `None`, the default, makes core call `try_acquire`.
     ///
     /// Core calls this method on any thread, also outside a tokio runtime.
+    /// Meanwhile, core holds a mutex that other keys share. So the method must be short, and must not use a locker.
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>> {
         let _ = request;
         None
@@ -117,6 +118,7 @@ pub trait AsyncLock: Send + Sync + 'static {
     /// core calls `release`.
     ///
     /// Core calls this method when a guard is dropped: on any thread, also outside a tokio runtime.
+    /// Meanwhile, core holds a mutex that other keys share. So the method must be short, and must not use a locker.
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>> {
         let _ = claim;
         None

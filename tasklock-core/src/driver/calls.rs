@@ -55,7 +55,7 @@ impl Env {
                 let request = request(key, call, intent, first_sent);
                 unless_it_panics(|| self.backend.try_acquire_now(&request)).map(|answer| self.attempted(call, answer))
             }
-            // The release of an error must be repeated, and the call without waiting may fail for its own reasons.
+            // After an error, the asynchronous release may still succeed.
             Call::Release { .. } => {
                 let claim = claim(key, call);
                 match unless_it_panics(|| self.backend.release_now(&claim)) {

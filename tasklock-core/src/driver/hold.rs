@@ -97,12 +97,10 @@ impl Hold {
 
     /// Returns whether the lock is held, by the clock. A lock that was found lost stays lost, even if a late renewal succeeds.
     pub(crate) fn is_held(&self) -> bool {
-        !self.ended.load(Ordering::Acquire) && (self.within_its_time() || !self.found_late())
-    }
-
-    fn found_late(&self) -> bool {
-        self.ended.store(true, Ordering::Release);
-        true
+        if !self.within_its_time() {
+            self.ended.store(true, Ordering::Release);
+        }
+        !self.ended.load(Ordering::Acquire)
     }
 
     pub(crate) fn within_its_time(&self) -> bool {

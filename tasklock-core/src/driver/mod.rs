@@ -13,7 +13,8 @@
 //! 2. The [`Performer`](perform) writes what the engine decides to the [`Hold`](hold::Hold) of each task, or to the
 //!    [`Seat`](seat::Seat) of a task that waits.
 //! 3. Calls, wakers, the log and the observer run [after](after::After) the shard is unlocked, because they are foreign code.
-//! 4. The [`Renewer`](renewer) is the only background task of a locker. A call to the store is a task, too, so that it continues if
+//!    Only stores that answer without waiting, such as memory and files, are called within the step.
+//! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 
 pub(crate) mod after;

@@ -72,7 +72,7 @@ pub(super) enum Stage {
     Holding {
         hold: Arc<Hold>,
         lease: LeaseId,
-        /// The sending of the last renewal, or the grant.
+        /// The time of the grant, or of the reply to the last renewal.
         renewed: Mono,
         /// Where the lock is until the task picks it up.
         offered: Option<Arc<Seat>>,

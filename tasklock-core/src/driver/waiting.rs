@@ -31,6 +31,12 @@ pub(crate) struct Attempt {
     pub(crate) in_doubt: bool,
 }
 
+/// An acquisition after its first step.
+pub(crate) enum Enqueued<'a> {
+    Ended(Acquired),
+    Waiting(Waiting<'a>),
+}
+
 impl Shared {
     /// Adds a task to the wait queue. If the store answers at once, the result is there without waiting.
     pub(crate) fn enqueue(
@@ -40,13 +46,13 @@ impl Shared {
         (since, now): (Mono, Mono),
         task: Option<TaskId>,
         attempt: Option<Attempt>,
-    ) -> Result<Acquired, Waiting<'_>> {
+    ) -> Enqueued<'_> {
         let queue = options.queue_key(key);
         let mut after = After::default();
         let (number, mut shard) = self.shards.numbered(&queue);
         // A shutdown sets this mark before it locks the shard. The engine withdraws an attempt that was made already.
         if attempt.is_none() && self.closing.is_closed() {
-            return Ok(Acquired::Failed(LockError::ShutDown.into()));
+            return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { shard: number as u16, slot: shard.slot_for(&queue, key, self.strict) };
         let task = task.unwrap_or_else(|| shard.new_task());
@@ -62,14 +68,14 @@ impl Shared {
         };
         shard.step(self, place, now, input, &mut after);
         let result = match (after.acquired.take(), shard.slot(place.slot)) {
-            (Some(acquired), _) => Ok(acquired),
+            (Some(acquired), _) => Enqueued::Ended(acquired),
             (None, Some(slot)) => {
                 let own_call = self.own_call(slot, now, &mut after);
                 let seat = Some(slot.tasks.seat(task, now, slot.state.is_held(), &mut after));
                 shard.schedule(self, place.slot);
-                Err(Waiting { shared: self, place, task, seat, own_call })
+                Enqueued::Waiting(Waiting { shared: self, place, task, seat, own_call })
             }
-            (None, None) => Ok(Acquired::Failed(LockError::ShutDown.into())),
+            (None, None) => Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into())),
         };
         drop(shard);
         self.finish(&mut after);

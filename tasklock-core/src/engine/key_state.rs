@@ -95,7 +95,7 @@ impl KeyState {
         }
         self.make_calls(cx);
         self.wake_at = self.leases.iter().map(StoreLease::wake_at).fold(self.queue.gives_up(), Mono::min);
-        if let (Some(_), Some(until)) = (self.queue.front(), self.polls_own_lease(cx.now)) {
+        if let (Some(_), Some(until)) = (self.queue.front(), self.no_polls_until(cx.now)) {
             self.wake_at = self.wake_at.min(until);
         }
     }
@@ -228,12 +228,10 @@ impl KeyState {
     }
 
     fn extend(&mut self, cx: &mut Context<'_>, task: TaskId, change: Change) {
-        let result = match self.leases.iter_mut().find_map(|lease| lease.extend(task, change)) {
-            None => Err(ExtendError::NotHeld),
-            Some(false) => Err(ExtendError::InProgress),
-            Some(true) => return,
-        };
-        cx.effects.push(Effect::Extended { task, result });
+        let lease = self.leases.iter_mut().find(|lease| matches!(lease.phase, Phase::Held(hold) if hold.task == task));
+        if let Err(error) = lease.ok_or(ExtendError::NotHeld).and_then(|lease| lease.extend(change)) {
+            cx.effects.push(Effect::Extended { task, result: Err(error) });
+        }
     }
 
     // ── Answers of the store ────────────────────────────────────────────────────────────────────────────────────────
@@ -337,7 +335,7 @@ impl KeyState {
         }
         let front = self.queue.front().map(|waiter| &waiter.options);
         let is_served = front.is_some_and(|options| {
-            self.polls_own_lease(cx.now).is_some()
+            self.no_polls_until(cx.now).is_some()
                 || self.leases.iter().any(|lease| lease.will_serve(options, cx.policy))
         });
         if is_served {
@@ -368,7 +366,7 @@ impl KeyState {
     }
 
     /// Until when waiters do not poll, because this process holds the lock itself, and the store has no wait queue.
-    fn polls_own_lease(&self, now: Mono) -> Option<Mono> {
+    fn no_polls_until(&self, now: Mono) -> Option<Mono> {
         let blocks = self.leases.iter().filter(|lease| lease.blocks_polls()).map(|lease| lease.polls_from);
         blocks.max().filter(|until| *until > now)
     }

@@ -42,7 +42,7 @@ pub(super) struct StoreLease {
     pub(super) call: Option<CallUnderWay>,
     pub(super) next_call: Mono,
     calls: u32,
-    /// Renewals or releases in a row that failed.
+    /// Waits, renewals or releases in a row that failed.
     pub(super) failures: u32,
     /// The sending of the first call.
     requested_at: Mono,
@@ -212,19 +212,18 @@ impl StoreLease {
             && (self.is_ours() || self.granted && self.is_being_released() && self.failures == 0)
     }
 
-    /// Notes the change for the next call. `None` if the task does not hold this lease, and `false` if an earlier change is not
-    /// answered yet.
-    pub(super) fn extend(&mut self, task: TaskId, change: Change) -> Option<bool> {
-        let Phase::Held(hold) = &mut self.phase else { return None };
-        if hold.task != task || hold.extension.is_some() {
-            return (hold.task == task).then_some(false);
+    /// Notes the holder's change for the next call.
+    pub(super) fn extend(&mut self, change: Change) -> Result<(), ExtendError> {
+        let Phase::Held(hold) = &mut self.phase else { return Err(ExtendError::NotHeld) };
+        if hold.extension.is_some() {
+            return Err(ExtendError::InProgress);
         }
         hold.extension = Some(change);
         if change == Change::Downgrade {
             // From now on each renewal says so. If this one fails, the next one downgrades the lease.
             self.options = Arc::new(Options { mode: Mode::Shared, ..(*self.options).clone() });
         }
-        Some(true)
+        Ok(())
     }
 
     // ── Calls ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -365,7 +364,7 @@ impl StoreLease {
         }));
     }
 
-    /// The store has confirmed a renewal for `ttl`.
+    /// The store has confirmed a renewal.
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, sent: Mono, validity: Validity) {
         (self.renewed_at, self.failures, self.provisional) = (sent, 0, false);
         self.set_deadline(cx, deadline(self.ttls.reliable(), sent, validity));

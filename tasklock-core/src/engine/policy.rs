@@ -1,4 +1,4 @@
-//! All time limits and counts of the engine.
+//! The time limits and counts of the engine. Those of hand-offs are in `hand_off.rs`.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ pub(super) const POLL_OWN_LEASE: Duration = Duration::from_secs(10);
 pub(super) const LONGEST_TURN: Duration = Duration::from_secs(1);
 /// How long other processes poll first.
 pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
-/// The pause between polls continues from this number of attempts, if the lock has a new holder: it is free more often.
+/// A lock with a new holder is free more often. The next pause is then as long as after this number of attempts.
 pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
 /// The shortest ttl that a store has to accept.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);

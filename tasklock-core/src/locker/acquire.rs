@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{core::Core, current, guard::Guard, locker::Locker};
 use crate::{
     clock::Mono,
-    driver::seat::Acquired,
+    driver::{seat::Acquired, waiting::Enqueued},
     error::LockError,
     key::name::{IntoKey, Key},
     options::Options,
@@ -56,9 +56,9 @@ pub(crate) async fn acquire(
     let mut task = None;
     loop {
         let acquired = match shared.enqueue(key, options, (since, now), task, None) {
-            Ok(Acquired::Lock(hold)) => return Ok(Guard::new(shared.clone(), hold)),
-            Ok(acquired) => acquired,
-            Err(waiting) => waiting.await,
+            Enqueued::Ended(Acquired::Lock(hold)) => return Ok(Guard::new(shared.clone(), hold)),
+            Enqueued::Ended(acquired) => acquired,
+            Enqueued::Waiting(waiting) => waiting.await,
         };
         match acquired {
             Acquired::TakenBack => task = None,

@@ -14,7 +14,7 @@ use crate::{
         env::{ANSWER_WAIT, caught},
         seat::Acquired,
         shutdown::InBackground,
-        waiting::Attempt,
+        waiting::{Attempt, Enqueued},
     },
     engine::Answer,
     error::{Applied, BackendError, LockError},
@@ -172,7 +172,7 @@ impl InOneStep {
         for (request, answer) in self.requests.iter().zip(answers) {
             let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
             // A task that is not served leaves the queue here, and the engine withdraws its attempt.
-            if let Ok(Acquired::Lock(hold)) =
+            if let Enqueued::Ended(Acquired::Lock(hold)) =
                 self.core.shared.enqueue(&request.key, &self.options, (self.started, now), None, Some(attempt))
             {
                 guards.push(Guard::new(self.core.shared.clone(), hold));
