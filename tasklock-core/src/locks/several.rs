@@ -166,7 +166,7 @@ impl InOneStep {
         Ok(None)
     }
 
-    /// Passes each answer to the engine. Returns `None` if a lock was not granted, or was lost at once.
+    /// Passes each answer to the engine. Returns `None` if a lock was not granted or was lost at once, and after a shutdown.
     fn accept(&self, sent: Mono, in_doubt: bool, answers: impl Iterator<Item = Answer>) -> Option<Guards> {
         let (mut guards, now) = (Guards::none(), self.core.shared.clock.now());
         for (request, answer) in self.requests.iter().zip(answers) {
@@ -178,7 +178,9 @@ impl InOneStep {
                 guards.push(Guard::new(self.core.shared.clone(), hold));
             }
         }
-        (guards.len() == self.requests.len() && guards.is_held()).then_some(guards)
+        // A shutdown ends only the leases that the engine had at its start.
+        let is_open = self.core.shared.check_open().is_ok();
+        (is_open && guards.len() == self.requests.len() && guards.is_held()).then_some(guards)
     }
 
     /// Makes sure that no attempt in doubt is granted later.

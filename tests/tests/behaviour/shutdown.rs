@@ -259,3 +259,14 @@ fn a_shutdown_is_no_revocation() {
     }
     assert!(wrong.is_empty(), "{} times: {:?}", wrong.len(), wrong[0]);
 }
+
+/// The store grants both keys in one call, after the shutdown has ended all leases.
+#[tokio::test(start_paused = true)]
+async fn several_keys_are_not_granted_after_a_shutdown() {
+    let folder = Folder::new();
+    let [lock, next] = [(); 2].map(|()| Locker::new(files(folder.path())).unwrap());
+    let both = lock.all(["a", "b"]);
+    let (guards, _) = tokio::join!(both.acquire(), lock.shutdown());
+    assert!(matches!(guards, Err(LockError::ShutDown)), "{guards:?}");
+    assert!(next.all(["a", "b"]).try_acquire().await.unwrap().is_some());
+}
