@@ -50,11 +50,13 @@ impl Shared {
         let queue = options.queue_key(key);
         let mut after = After::default();
         let (number, mut shard) = self.shards.numbered(&queue);
-        // A shutdown sets this mark before it locks the shard. The engine withdraws an attempt that was made already.
+        // A shutdown sets this mark before it locks the shard. An attempt that was made already needs the engine for its release.
         if attempt.is_none() && self.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { shard: number as u16, slot: shard.slot_for(&queue, key, self.strict) };
+        // The old ID keeps the position of a task. But a release under way still needs that ID for its outcome.
+        let task = task.filter(|task| shard.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
         let task = task.unwrap_or_else(|| shard.new_task());
         let waiter = Waiter { task, since, options: options.clone() };
         if let Some(slot) = shard.slot(place.slot) {
@@ -117,5 +119,32 @@ impl Drop for Waiting<'_> {
         if self.seat.is_some() {
             self.shared.leave(self.place, self.task);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::{task::yield_now, time::timeout};
+
+    use super::*;
+    use crate::{Locker, MemoryLock};
+
+    /// A task finds its deadline in the past, just before the engine receives a renewal. The task releases, and waits again.
+    #[tokio::test(start_paused = true)]
+    async fn a_task_can_wait_again_before_its_release_has_ended() {
+        let locker = Locker::new(MemoryLock::new()).expect("a locker");
+        let (guard, other) = (locker.acquire("job").await.expect("the lock"), locker.key("job"));
+        tokio::spawn(async move { other.acquire().await.map(drop) });
+        yield_now().await;
+        let (core, hold) = (locker.core(), guard.lease().0.clone());
+        drop(guard);
+        let now = core.shared.clock.now();
+        let Enqueued::Waiting(again) = core.shared.enqueue(&hold.key, &core.options, (now, now), Some(hold.task), None)
+        else {
+            panic!("the hand-off needs a call to the store");
+        };
+        assert!(matches!(timeout(Duration::from_secs(60), again).await, Ok(Acquired::Lock(_))));
     }
 }
