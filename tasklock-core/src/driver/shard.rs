@@ -114,11 +114,10 @@ impl Shard {
 
     /// Keeps an unused slot as a spare, or removes it.
     fn retire(&mut self, number: u32) {
-        self.slots[number as usize].tasks.forget();
-        if self.spares.contains(&number) {
-            return;
-        }
-        if self.spares.len() < MOST_SPARES {
+        self.spares.retain(|spare| *spare != number);
+        let tasks = &mut self.slots[number as usize].tasks;
+        if self.spares.len() < MOST_SPARES && !tasks.has_grown() {
+            tasks.forget();
             return self.spares.push(number);
         }
         self.forget_key(number);
@@ -183,5 +182,24 @@ impl Slot {
 
     pub(super) fn is_in_use(&self) -> bool {
         !self.state.is_idle() || !self.tasks.is_empty()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+
+    use crate::{Locker, MemoryLock};
+
+    #[tokio::test]
+    async fn the_memory_for_many_waiters_is_freed() {
+        let locker = Locker::new(MemoryLock::new()).expect("a locker");
+        let slots = || locker.core().shared.shards.iter().map(|shard| shard.slots.len()).sum::<usize>();
+        drop(locker.acquire("job").await);
+        assert_eq!(slots(), 1, "a spare");
+        let guard = locker.acquire("job").await;
+        let waiters = join_all((0..25).map(|_| async { drop(locker.acquire("job").await) }));
+        tokio::join!(waiters, async { drop(guard) });
+        assert_eq!(slots(), 0);
     }
 }

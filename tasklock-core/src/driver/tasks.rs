@@ -121,10 +121,11 @@ impl Tasks {
     /// No task needs the lock. The next one starts with a clean slate.
     pub(super) fn forget(&mut self) {
         (self.rare, self.check_at, self.signs_due) = (None, Mono::NEVER, Mono::NEVER);
-        // After a crowd of waiters.
-        if self.tasks.capacity() > MOST_KEPT {
-            self.tasks.shrink_to(MOST_KEPT);
-        }
+    }
+
+    /// Whether the lists of this key have grown for many tasks.
+    pub(super) fn has_grown(&self) -> bool {
+        self.tasks.capacity() > MOST_KEPT
     }
 
     pub(super) fn add(&mut self, env: &Env, id: TaskId, since: Mono, options: &Options) {
