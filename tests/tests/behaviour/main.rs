@@ -31,6 +31,7 @@ mod release;
 mod renewals;
 mod runtimes;
 mod shutdown;
+mod slots;
 mod traffic;
 mod unused_guards;
 mod values;
