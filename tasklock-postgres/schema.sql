@@ -445,6 +445,7 @@ DECLARE
     present text;
 BEGIN
     PERFORM tasklock.begin_step(a_key);
+    PERFORM tasklock.sync(true);
     present := tasklock.get_value(a_key);
     IF NOT a_always AND present IS DISTINCT FROM a_seen THEN
         RETURN false;

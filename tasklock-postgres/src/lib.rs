@@ -28,7 +28,8 @@
 //! 6. *Polling.* Behind a connection pooler there are no notifications. Waiters then poll, and keep their order.
 //! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. Renewals and the release pass this row lock. The next
 //!    grant does not.
-//! 8. *Disk.* Every commit that grants a lock waits for the disk. Other commits do not, because their loss only costs time.
+//! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk. Most other commits do not, because
+//!    their loss only costs time.
 //!
 //! # Cost
 //!

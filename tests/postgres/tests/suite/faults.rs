@@ -59,6 +59,15 @@ async fn leases_and_tokens_survive_a_crash() {
     assert!(soon("the lock", other.acquire(&key)).await.unwrap().fencing_token() > token);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_value_survives_a_crash() {
+    let server = forgetful_server().await;
+    locker(&server.url()).await.value("import").set("done", Ttl::Never).await.unwrap();
+    server.kill();
+    server.restart();
+    assert_eq!(locker(&server.url()).await.value("import").get().await.unwrap().as_deref(), Some("done"));
+}
+
 /// The release grants the lock to the next waiter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_to_a_waiter_survives_a_crash() {
