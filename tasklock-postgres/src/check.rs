@@ -3,7 +3,7 @@
 use std::future::Future;
 
 use tasklock_core::{Lease, LockError, LossReason};
-use tokio_postgres::GenericClient;
+use tokio_postgres::Transaction;
 
 use crate::{
     error::{LOST, SERIALIZATION, failed},
@@ -26,6 +26,15 @@ use crate::{
 /// transaction.commit().await?; // nobody else gets the lock before this
 /// # Ok(()) }
 /// ```
+///
+/// Outside a transaction, the check would protect no write. So this does not compile:
+///
+/// ```compile_fail,E0308
+/// # use tasklock_postgres::{CheckIn, tokio_postgres::Client};
+/// # async fn pay(guard: tasklock_core::Guard, client: Client) {
+/// guard.check_in(&client).await;
+/// # }
+/// ```
 pub trait CheckIn {
     /// Fails if this lease no longer has the lock. Otherwise, nobody else gets the lock before the transaction ends.
     ///
@@ -40,11 +49,11 @@ pub trait CheckIn {
     /// # Cancel safety
     ///
     /// If you drop the future, roll back the transaction.
-    fn check_in<C: GenericClient + Sync>(&self, transaction: &C) -> impl Future<Output = Result<(), LockError>> + Send;
+    fn check_in(&self, transaction: &Transaction<'_>) -> impl Future<Output = Result<(), LockError>> + Send;
 }
 
 impl CheckIn for Lease {
-    async fn check_in<C: GenericClient + Sync>(&self, transaction: &C) -> Result<(), LockError> {
+    async fn check_in(&self, transaction: &Transaction<'_>) -> Result<(), LockError> {
         let (key, token) = (self.key().clone(), self.fencing_token());
         let check = format!("SELECT tasklock.check({}, {token})", literal(key.as_str()));
         match transaction.simple_query(&check).await {

@@ -151,9 +151,9 @@ async fn tokens_rise_after_a_failover() {
 
     let new = soon("the lost lock", there.acquire(&key)).await.unwrap();
     assert!(new.fencing_token() > old.fencing_token(), "{new:?} {old:?}");
-    let client = replica.client().await;
-    assert!(matches!(old.check_in(&client).await, Err(LockError::Lost { .. })));
-    new.check_in(&client).await.unwrap();
+    let mut client = replica.client().await;
+    assert!(matches!(old.check_in(&client.transaction().await.unwrap()).await, Err(LockError::Lost { .. })));
+    new.check_in(&client.transaction().await.unwrap()).await.unwrap();
     kept.extend(Duration::from_secs(30)).await.unwrap();
 }
 
