@@ -88,7 +88,7 @@ END $$;
 
 -- Decides whether the commit waits for the disk. Every step that grants a lock must wait, whatever the service has set: a crash of
 -- the server could otherwise undo the grant, and grant the lock to somebody else. The last decision in a transaction counts.
--- The result means nothing. Frequent steps assign it to a variable, because PERFORM would start a query.
+-- The result exists only so that callers can write `synced := tasklock.sync(...)`, which is faster than PERFORM.
 CREATE FUNCTION tasklock.sync(a_waits boolean) RETURNS text LANGUAGE sql AS $$
     SELECT CASE WHEN NOT a_waits THEN set_config('synchronous_commit', 'off', true)
                 WHEN current_setting('synchronous_commit') = 'off' THEN set_config('synchronous_commit', 'on', true) END

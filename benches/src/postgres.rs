@@ -32,7 +32,7 @@ Medians over interleaved rounds. Compare within one run only.";
 
 /// The number of processes that want one lock.
 const PROCESSES: usize = 8;
-/// Each process works for this time before and after its turns count. So all processes compete while any of them counts.
+/// Each process also works for this time before and after the measurement, so that all processes compete throughout.
 const MARGIN: Duration = Duration::from_millis(200);
 const UPDATE: &str = "UPDATE account SET balance = balance - 10 WHERE id = 7";
 

@@ -24,7 +24,7 @@ pub(super) struct Shard {
     /// With strict order this table is empty, because each task has a slot of its own.
     by_key: HashTable<u32>,
     slots: Slab<Box<Slot>>,
-    /// Slots that the next new keys take over, with their memory and their timers. Until then, the old key may use its slot again.
+    /// Unused slots, kept so that new keys can reuse their memory and timers. The old key may return until a new key takes its slot.
     spares: Vec<u32>,
     /// One for each slot at most.
     timers: BTreeSet<(Mono, u32)>,

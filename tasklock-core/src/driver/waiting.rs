@@ -50,12 +50,12 @@ impl Shared {
         let queue = options.queue_key(key);
         let mut after = After::default();
         let (number, mut shard) = self.shards.numbered(&queue);
-        // A shutdown sets this mark before it locks the shard. An attempt that was made already needs the engine for its release.
+        // A shutdown sets this mark before it locks the shard. The engine still receives a finished attempt, to release its lease.
         if attempt.is_none() && self.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { shard: number as u16, slot: shard.slot_for(&queue, key, self.strict) };
-        // The old ID keeps the position of a task. But a release under way still needs that ID for its outcome.
+        // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still under way.
         let task = task.filter(|task| shard.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
         let task = task.unwrap_or_else(|| shard.new_task());
         let waiter = Waiter { task, since, options: options.clone() };

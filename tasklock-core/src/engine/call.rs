@@ -75,7 +75,7 @@ pub enum Answer {
     },
     /// To an attempt: the pool has no member with this name.
     NoMember,
-    /// To a wait, or to an attempt for several keys that the driver has given up: the lock is not granted yet.
+    /// To a wait: make the next attempt now. The driver also uses this answer to withdraw an attempt for several keys.
     Retry,
     /// To a renewal.
     Renewed(Renewal),

@@ -47,7 +47,7 @@ pub(super) const POLL_OWN_LEASE: Duration = Duration::from_secs(10);
 pub(super) const LONGEST_TURN: Duration = Duration::from_secs(1);
 /// How long other processes poll first.
 pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
-/// A lock with a new holder is free more often. The next pause is then as long as after this number of attempts.
+/// If the holder has changed, the lock may soon be free again. The waiter then uses the pause for this attempt number.
 pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
 /// The shortest ttl that a store has to accept.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);
