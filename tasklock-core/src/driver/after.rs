@@ -76,6 +76,7 @@ impl After {
 
     /// Passes the calls to the store to `call`, and does the rest in order.
     pub(super) fn finish(&mut self, env: &Env, call: impl FnMut(PendingCall)) {
+        // Most steps in memory leave nothing to do.
         if !self.calls.is_empty() || !self.later.is_empty() || env.reporter.outage.is_ongoing() {
             self.run(env, call);
         }

@@ -55,8 +55,8 @@ impl KeyState {
                 let (lease, task) = (StoreLease::attempted(id, waiter.options.clone(), sent, in_doubt), waiter.task);
                 let call = lease.call_id();
                 self.leases.push(lease);
-                // The wait may have ended during the attempt.
                 self.enqueue(cx, waiter);
+                // The wait may have ended during the attempt.
                 self.expire(cx);
                 self.answered(cx, call, &answer, Some(task));
             }
@@ -237,7 +237,7 @@ impl KeyState {
     // ── Answers of the store ────────────────────────────────────────────────────────────────────────────────────────
 
     /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
-    #[inline(always)]
+    #[inline(always)] // measured: shortens each lock and unlock in memory
     pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
         let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
         let lease = &mut self.leases[index];

@@ -342,7 +342,7 @@ impl StoreLease {
     }
 
     /// Gives the lease to this waiter.
-    #[inline(always)]
+    #[inline(always)] // measured: shortens each lock and unlock in memory
     pub(super) fn hold(&mut self, cx: &mut Context<'_>, waiter: Waiter, token: Option<FencingToken>) {
         let Waiter { task, options, .. } = waiter;
         let Options { renew, max_hold, min_hold, .. } = *options;

@@ -28,7 +28,7 @@ impl StoreLease {
     }
 
     /// The holder `from` is done. The lease goes to the first waiter that it can serve, or back to the store.
-    #[inline(always)]
+    #[inline(always)] // measured: shortens each lock and unlock in memory
     pub(super) fn pass_on(&mut self, cx: &mut Context<'_>, queue: &mut WaitQueue, from: Option<TaskId>, renew: Renew) {
         let next = queue.front().filter(|front| self.will_serve(&front.options, cx.policy));
         let Some(next) = next else { return self.release(cx, from) };
