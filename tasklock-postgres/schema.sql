@@ -1,21 +1,86 @@
 -- tasklock 1: locks in PostgreSQL 13 or later. This file works with psql, sqlx, refinery, diesel and `migrate()`.
 --
+-- The script creates the schema, or upgrades an older revision. It changes nothing in a schema of this or a later revision. It is
+-- one statement, so it takes effect as a whole or not at all. It can run on several machines at once, and while locks are in use.
+--
 -- A service that uses locks needs:        GRANT USAGE ON SCHEMA tasklock TO service;
 --                                         GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tasklock TO service;
 -- A service that only checks tokens:      GRANT USAGE ON SCHEMA tasklock TO writer;
 --                                         GRANT EXECUTE ON FUNCTION tasklock.check(text, bigint) TO writer;
--- Neither needs a right on a table.
+-- Neither needs a right on a table. An upgrade keeps all grants, and grants new functions to the roles that may acquire locks.
 
-CREATE SCHEMA tasklock;
+DO $migration$
+DECLARE
+    revision        CONSTANT integer := 2;
+    callers_role    CONSTANT text := current_setting('role');
+    callers_timeout CONSTANT text := current_setting('lock_timeout');
+    installed       integer; -- the revision before this script; 0: none
+    schema_owner    name;
+    old_functions   oid[] := '{}';
+    lock_users      aclitem[];
+    routine         regprocedure;
+    lock_user       record;
+BEGIN
 
-CREATE FUNCTION tasklock.version() RETURNS integer LANGUAGE sql IMMUTABLE AS 'SELECT 1';
+-- Part 1: find out what the database has. ---------------------------------------------------------------------------------------
+
+-- One migration at a time. No step of a lock takes this advisory lock.
+PERFORM pg_advisory_xact_lock(8386103190061048428);
+IF to_regnamespace('tasklock') IS NULL THEN
+    PERFORM pg_advisory_xact_lock(8386103190061048427); -- clients of revision 1 create the schema under this lock
+END IF;
+PERFORM FROM pg_namespace LIMIT 1; -- refreshes this session's cache of the catalog, which waiting for an advisory lock does not
+
+IF to_regnamespace('tasklock') IS NULL THEN
+    CREATE SCHEMA tasklock;
+END IF;
+-- Reading the definition needs no right on the function. Revision 1 has no number, and is complete if it has its last function.
+installed := coalesce(
+    substring(pg_get_functiondef(to_regprocedure('tasklock.revision()')) FROM '[0-9]+')::integer,
+    (to_regprocedure('tasklock.check(text, bigint)') IS NOT NULL)::integer);
+IF installed >= revision THEN
+    RETURN;
+END IF;
+
+-- All objects have one owner, whichever administrator runs this script. Otherwise old functions could not call new ones.
+schema_owner := pg_get_userbyid(coalesce(
+    (SELECT proowner FROM pg_proc WHERE oid = to_regprocedure('tasklock.version()')),
+    (SELECT nspowner FROM pg_namespace WHERE nspname = 'tasklock' AND pg_has_role(nspowner, 'MEMBER'))));
+IF NOT pg_has_role(schema_owner, 'MEMBER') THEN
+    RAISE EXCEPTION 'only the role "%" and its members can upgrade the schema tasklock', schema_owner USING ERRCODE = 'TL003';
+ELSIF schema_owner <> current_user THEN
+    PERFORM set_config('role', schema_owner, true);
+END IF;
+IF NOT has_schema_privilege('tasklock', 'CREATE') THEN
+    RAISE EXCEPTION 'the role "%" cannot fill the schema tasklock: run the script as the owner of the schema', current_user
+        USING ERRCODE = 'TL003';
+END IF;
+
+IF to_regprocedure('tasklock.version()') IS NOT NULL THEN
+    IF tasklock.version() <> 1 THEN
+        RAISE EXCEPTION 'the schema tasklock has format %, and this script is for format 1: use a later version of tasklock',
+            tasklock.version() USING ERRCODE = 'TL003';
+    END IF;
+END IF;
+IF installed > 0 THEN
+    old_functions := ARRAY(SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace);
+    SELECT proacl INTO lock_users FROM pg_proc
+     WHERE oid = 'tasklock.acquire(text, uuid, integer, bigint, boolean, bigint, text[])'::regprocedure;
+END IF;
+
+-- While this script waits for a table, all renewals wait behind it. The script fails first, before any deadlock is detected.
+PERFORM set_config('lock_timeout', '500ms', true);
+
+-- Part 2: tables. A revision that changes a table adds a block of its own. ------------------------------------------------------
+
+IF installed < 1 THEN
 
 -- Fencing tokens and tickets of all locks. It never goes back, so no row must stay for the sake of its token.
-CREATE SEQUENCE tasklock.token;
+CREATE SEQUENCE IF NOT EXISTS tasklock.token;
 
 -- Holders and waiters. The last row of a lock that is used often stays for a minute after its release. It shows later steps
 -- where to read. Without it, they would read all rows that a long transaction, such as a backup, keeps from being removed.
-CREATE TABLE tasklock.entry (
+CREATE TABLE IF NOT EXISTS tasklock.entry (
     key      text COLLATE "C" NOT NULL,
     ticket   bigint           NOT NULL, -- order of arrival
     floor    bigint           NOT NULL, -- no row of this lock has a lower ticket
@@ -33,21 +98,31 @@ CREATE TABLE tasklock.entry (
         autovacuum_vacuum_cost_delay = 0, autovacuum_analyze_threshold = 1000000000);
 
 -- Lease IDs that get no lock any more, although one of their requests may still arrive.
-CREATE TABLE tasklock.withdrawn (
+CREATE TABLE IF NOT EXISTS tasklock.withdrawn (
     lease_id uuid PRIMARY KEY,
     until    timestamptz NOT NULL
 );
 
 -- Texts beside locks.
-CREATE TABLE tasklock.value (
+CREATE TABLE IF NOT EXISTS tasklock.value (
     key     text COLLATE "C" PRIMARY KEY,
     value   text             NOT NULL,
     expires timestamptz      NOT NULL
 );
 
+END IF;
+
+-- Part 3: functions. Each upgrade replaces all of them. -------------------------------------------------------------------------
+
+-- The format. Clients refuse any other number, so it changes only if older clients must stop.
+CREATE OR REPLACE FUNCTION tasklock.version() RETURNS integer LANGUAGE sql IMMUTABLE AS 'SELECT 1';
+
+-- The revision rises with each change of this script. Clients work on every revision of their format.
+EXECUTE format('CREATE OR REPLACE FUNCTION tasklock.revision() RETURNS integer LANGUAGE sql STABLE AS %L', 'SELECT ' || revision);
+
 -- The next fencing token. It follows the clock, so it is higher than the tokens that a failover or a restored backup has lost. No
 -- failover takes less than 10 ms.
-CREATE FUNCTION tasklock.next_token() RETURNS bigint LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.next_token() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     least bigint := date_part('epoch', clock_timestamp()) * 1000000 - 10000;
     fresh bigint := nextval('tasklock.token');
@@ -63,12 +138,12 @@ BEGIN
 END $$;
 
 -- The advisory lock for the steps on one key. Two keys with the same hash only wait for each other.
-CREATE FUNCTION tasklock.mutex(a_key text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
+CREATE OR REPLACE FUNCTION tasklock.mutex(a_key text) RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
     SELECT hashtextextended(a_key COLLATE "C", 8386103190061048427)
 $$;
 
 -- Begins a step on a key, unless another one is in progress. Steps exclude each other until they commit.
-CREATE FUNCTION tasklock.try_step(a_key text) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.try_step(a_key text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF current_setting('transaction_isolation') <> 'read committed' THEN -- an older snapshot would show a free lock
         RAISE EXCEPTION 'tasklock needs the isolation level READ COMMITTED for its own statements' USING ERRCODE = 'TL002',
@@ -78,7 +153,7 @@ BEGIN
 END $$;
 
 -- Begins a step on a key when the others have ended. Returns true.
-CREATE FUNCTION tasklock.begin_step(a_key text) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.begin_step(a_key text) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF NOT tasklock.try_step(a_key) THEN
         PERFORM pg_advisory_xact_lock(tasklock.mutex(a_key));
@@ -89,13 +164,13 @@ END $$;
 -- Decides whether the commit waits for the disk. Every step that grants a lock must wait, whatever the service has set: a crash of
 -- the server could otherwise undo the grant, and grant the lock to somebody else. The last decision in a transaction counts.
 -- The result exists only so that callers can write `synced := tasklock.sync(...)`, which is faster than PERFORM.
-CREATE FUNCTION tasklock.sync(a_waits boolean) RETURNS text LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION tasklock.sync(a_waits boolean) RETURNS text LANGUAGE sql AS $$
     SELECT CASE WHEN NOT a_waits THEN set_config('synchronous_commit', 'off', true)
                 WHEN current_setting('synchronous_commit') = 'off' THEN set_config('synchronous_commit', 'on', true) END
 $$;
 
 -- Grants the lock to the next waiters. Returns whether a waiter other than the caller was granted. The caller has begun a step.
-CREATE FUNCTION tasklock.grant_next(a_key text, a_floor bigint, a_caller uuid, a_ends timestamptz) RETURNS boolean
+CREATE OR REPLACE FUNCTION tasklock.grant_next(a_key text, a_floor bigint, a_caller uuid, a_ends timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     now        CONSTANT timestamptz := clock_timestamp();
@@ -152,7 +227,7 @@ BEGIN
 END $$;
 
 -- What others may know of a holder or a waiter. Times are in ms.
-CREATE FUNCTION tasklock.describe(
+CREATE OR REPLACE FUNCTION tasklock.describe(
     a_entry tasklock.entry,
     OUT token bigint, OUT lease_id uuid, OUT owner text, OUT host text, OUT pid text, OUT application text,
     OUT since bigint, OUT silent bigint, OUT remaining bigint
@@ -174,7 +249,7 @@ BEGIN
 END $$;
 
 -- Grants the lock, or describes its holder. With a_wait, a busy caller has a position in the queue afterwards.
-CREATE FUNCTION tasklock.acquire(
+CREATE OR REPLACE FUNCTION tasklock.acquire(
     a_key text, a_lease_id uuid, a_mode integer, a_ttl bigint, a_wait boolean, a_inbox bigint, a_owner text[],
     OUT token bigint,  -- of the grant; 0: this lease ID was withdrawn; null: busy
     OUT ahead integer, -- waiters before this one
@@ -288,7 +363,7 @@ BEGIN
 END $$;
 
 -- Grants all of these locks or none. Returns a token for each lock, and null for those that are not free.
-CREATE FUNCTION tasklock.acquire_all(
+CREATE OR REPLACE FUNCTION tasklock.acquire_all(
     a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttl bigint, a_inbox bigint, a_owner text[]
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
@@ -309,7 +384,7 @@ BEGIN
 END $$;
 
 -- Turns the writer with this lease ID into a reader, and lets waiting readers in.
-CREATE FUNCTION tasklock.downgrade(a_key text, a_lease_id uuid) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.downgrade(a_key text, a_lease_id uuid) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     low bigint;
 BEGIN
@@ -323,7 +398,7 @@ END $$;
 
 -- Renews leases. Returns the token of each lease, and null for those that are lost. Sorted keys prevent deadlocks. A writer whose
 -- lease is renewed as shared becomes a reader.
-CREATE FUNCTION tasklock.renew(a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[]) RETURNS bigint[]
+CREATE OR REPLACE FUNCTION tasklock.renew(a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[]) RETURNS bigint[]
 LANGUAGE plpgsql AS $$
 DECLARE
     held   bigint;
@@ -352,7 +427,7 @@ END $$;
 
 -- Removes everything that this lease ID has, and grants the lock to the next waiter. Returns whether the ID had the lock. With
 -- a_withdraw, a request of this ID that arrives later gets nothing.
-CREATE FUNCTION tasklock.release(a_key text, a_lease_id uuid, a_withdraw boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.release(a_key text, a_lease_id uuid, a_withdraw boolean) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     in_step CONSTANT boolean := tasklock.begin_step(a_key); -- before anything is read
     newest  tasklock.entry;
@@ -397,7 +472,7 @@ BEGIN
 END $$;
 
 -- For operators: ends the leases of a lock, or only the lease with the ID a_seen. The former holders are notified.
-CREATE FUNCTION tasklock.revoke(a_key text, a_seen uuid DEFAULT NULL) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.revoke(a_key text, a_seen uuid DEFAULT NULL) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     held    tasklock.entry;
     revoked boolean := false;
@@ -416,7 +491,7 @@ BEGIN
 END $$;
 
 -- Holders and waiters of a lock. A waiter has no token.
-CREATE FUNCTION tasklock.inspect(
+CREATE OR REPLACE FUNCTION tasklock.inspect(
     a_key text,
     OUT token bigint, OUT lease_id uuid, OUT owner text, OUT host text, OUT pid text, OUT application text,
     OUT since bigint, OUT silent bigint, OUT remaining bigint
@@ -426,7 +501,7 @@ CREATE FUNCTION tasklock.inspect(
 $$;
 
 -- Up to 1000 keys of held locks that begin with a_prefix, after the key a_after.
-CREATE FUNCTION tasklock.list(a_prefix text, a_after text) RETURNS SETOF text LANGUAGE sql STABLE AS $$
+CREATE OR REPLACE FUNCTION tasklock.list(a_prefix text, a_after text) RETURNS SETOF text LANGUAGE sql STABLE AS $$
     SELECT DISTINCT e.key FROM tasklock.entry e
      WHERE e.key >= a_prefix COLLATE "C" AND starts_with(e.key, a_prefix) AND e.key > a_after COLLATE "C"
        AND e.token IS NOT NULL AND e.expires > clock_timestamp()
@@ -434,12 +509,12 @@ CREATE FUNCTION tasklock.list(a_prefix text, a_after text) RETURNS SETOF text LA
 $$;
 
 -- The text beside a lock.
-CREATE FUNCTION tasklock.get_value(a_key text) RETURNS text LANGUAGE sql STABLE AS $$
+CREATE OR REPLACE FUNCTION tasklock.get_value(a_key text) RETURNS text LANGUAGE sql STABLE AS $$
     SELECT value FROM tasklock.value WHERE key = a_key AND expires > clock_timestamp()
 $$;
 
 -- Sets the text beside a lock, or deletes it if a_value is null. Does nothing if the text is no longer a_seen, unless a_always.
-CREATE FUNCTION tasklock.set_value(a_key text, a_always boolean, a_seen text, a_value text, a_keep bigint) RETURNS boolean
+CREATE OR REPLACE FUNCTION tasklock.set_value(a_key text, a_always boolean, a_seen text, a_value text, a_keep bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
     present text;
@@ -459,7 +534,7 @@ BEGIN
 END $$;
 
 -- Renews a lease and sets the text beside the lock. Returns the token, or null if the lease is lost. Then nothing changes.
-CREATE FUNCTION tasklock.renew_with_value(
+CREATE OR REPLACE FUNCTION tasklock.renew_with_value(
     a_key text, a_lease_id uuid, a_mode integer, a_ttl bigint, a_value text, a_keep bigint
 ) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
@@ -475,7 +550,7 @@ END $$;
 
 -- Removes up to 500 rows of locks that nobody has used for a minute. Each client calls it once a minute, and again at once if
 -- it has removed 500.
-CREATE FUNCTION tasklock.sweep() RETURNS integer LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.sweep() RETURNS integer LANGUAGE plpgsql AS $$
 DECLARE
     idle    CONSTANT timestamptz := clock_timestamp() - interval '1 min';
     late    record;
@@ -498,7 +573,7 @@ END $$;
 
 -- For your own transactions: fails with SQLSTATE TL001 if the token no longer holds the lock. Otherwise, nobody else gets the
 -- lock before this transaction ends. Call it outside savepoints, because a rollback to a savepoint ends the protection.
-CREATE FUNCTION tasklock.check(key text, token bigint) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.check(key text, token bigint) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM FROM tasklock.entry e
       WHERE e.key = $1 AND e.token = $2 AND e.expires > '-infinity' AND e.ticket >=
@@ -514,20 +589,32 @@ BEGIN
     END IF;
 END $$;
 
+-- Part 4: settings and rights of the functions. ---------------------------------------------------------------------------------
+
 -- Callers need no right on the tables. The statistics of a table that is mostly empty mislead the planner, so it must always use
 -- the index.
-DO $$
-DECLARE
-    f regprocedure;
-BEGIN
-    FOR f IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace
-             AND proname IN ('acquire', 'acquire_all', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
-                             'set_value', 'renew_with_value', 'sweep', 'check') LOOP
-        EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path = pg_catalog, pg_temp', f);
-        EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off', f);
-        EXECUTE format('ALTER FUNCTION %s SET enable_bitmapscan = off', f);
-        EXECUTE format('ALTER FUNCTION %s SET plan_cache_mode = force_generic_plan', f);
-    END LOOP;
-END $$;
+FOR routine IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace
+               AND proname IN ('acquire', 'acquire_all', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
+                               'set_value', 'renew_with_value', 'sweep', 'check') LOOP
+    EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path = pg_catalog, pg_temp', routine);
+    EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off', routine);
+    EXECUTE format('ALTER FUNCTION %s SET enable_bitmapscan = off', routine);
+    EXECUTE format('ALTER FUNCTION %s SET plan_cache_mode = force_generic_plan', routine);
+END LOOP;
 ALTER FUNCTION tasklock.sweep() RESET enable_seqscan;
-REVOKE ALL ON ALL FUNCTIONS IN SCHEMA tasklock FROM PUBLIC;
+
+-- A replaced function keeps its grants. A new function gets those of `acquire`.
+FOR routine IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace AND oid <> ALL (old_functions) LOOP
+    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', routine);
+    FOR lock_user IN SELECT grantee, is_grantable FROM aclexplode(lock_users) LOOP
+        EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO %s %s', routine,
+                       CASE WHEN lock_user.grantee = 0 THEN 'PUBLIC' ELSE lock_user.grantee::regrole::text END,
+                       CASE WHEN lock_user.is_grantable THEN 'WITH GRANT OPTION' END);
+    END LOOP;
+END LOOP;
+
+-- The caller's transaction may continue with migrations of its own.
+PERFORM set_config('lock_timeout', callers_timeout, true);
+PERFORM set_config('role', callers_role, true);
+
+END $migration$;

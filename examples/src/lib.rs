@@ -37,3 +37,7 @@ pub mod leader {}
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/once.md")]
 pub mod once {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/upgrading.md")]
+pub mod upgrading {}

@@ -27,7 +27,7 @@ use crate::{
     connection::Connections,
     listener::Listener,
     pool::Pool,
-    setup,
+    schema, setup,
     statement::{self, Entry, read_token, single},
 };
 
@@ -78,9 +78,12 @@ impl PostgresConfig {
             None => Arc::new(Connections::new(self.clone(), runtime.clone())),
         };
         if self.migrate {
-            setup::migrate(&*pool).await?;
+            schema::migrate(&*pool).await?;
         }
         setup::check(&*pool).await?;
+        if !self.migrate {
+            schema::warn_if_old(&*pool).await?;
+        }
         let (clock, (to, events)) = (Clock::current(), unbounded_channel());
         let listener = Arc::new(Listener::new(self, pool.clone(), clock, to));
         let (mut background, connection) = (JoinSet::new(), listener.listen().await);

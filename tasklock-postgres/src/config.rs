@@ -61,7 +61,7 @@ const ALL: [&str; 22] = {
 /// | `direct=postgres://…` | none | the address of the server itself, if this address belongs to a connection pooler |
 /// | `connections` | 4 | highest number of connections for statements, 1 to 100; one more receives notifications |
 /// | `timeout` | 5 s | longest time for a reply and for a connection attempt, 10 ms to 60 s |
-/// | `migrate` | `false` | `true` creates the schema if it is missing |
+/// | `migrate` | `false` | `true` creates or upgrades the schema, as [`migrate`](PostgresConfig::migrate) does |
 ///
 /// # Examples
 ///

@@ -47,8 +47,8 @@ pub(crate) fn refused(sqlstate: Option<&str>, message: &str) -> BackendError {
     }
 }
 
-pub(crate) const MIGRATE: &str = ": the database has no schema `tasklock`, or another version of it. Call \
-                                  `PostgresConfig::migrate()`, execute `schema.sql`, or add `migrate=true` to the address";
+pub(crate) const MIGRATE: &str = ": the database has no schema `tasklock`, or the schema is incomplete. Run `tasklock schema \
+                                  --apply`, call `PostgresConfig::migrate()`, or add `migrate=true` to the address";
 pub(crate) const GRANT: &str = ": a service needs `GRANT USAGE ON SCHEMA tasklock TO …` and `GRANT EXECUTE ON ALL \
                                 FUNCTIONS IN SCHEMA tasklock TO …`";
 const CREATE: &str = ": only a role with `CREATE` on the database can create the schema";

@@ -13,6 +13,9 @@
 //!
 //! The sequence follows the server's clock in microseconds. Tokens therefore rise even after a failover has lost the latest ones.
 //!
+//! The schema has a *format*, `tasklock.version()`, and a *revision*, `tasklock.revision()`. A client refuses another format, and
+//! works on every revision. [`SCHEMA`] upgrades older revisions.
+//!
 //! # Protocol
 //!
 //! 1. *Step.* Each change of a lock takes an advisory lock on the hash of its key, until the statement commits. Queries after it
@@ -46,6 +49,7 @@ mod connection;
 mod error;
 mod listener;
 mod pool;
+mod schema;
 mod setup;
 mod statement;
 #[cfg(feature = "tls")]
@@ -58,5 +62,5 @@ pub use crate::{
     check::CheckIn,
     config::PostgresConfig,
     pool::{Pool, Rows, not_sent, sent, simple_query},
-    setup::SCHEMA,
+    schema::{SCHEMA, SCHEMA_REVISION},
 };

@@ -1,70 +1,15 @@
-//! Creates the schema, and checks what a service needs.
+//! Checks what a service needs.
 
-use tasklock_core::{
-    LockError,
-    backend::{BackendError, StepResult},
-};
+use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::{
-    config::PostgresConfig,
-    connection::Connections,
     error::{GRANT, ISOLATION, MIGRATE},
     pool::Pool,
+    statement::single,
 };
-
-/// The schema of tasklock, for the migrations of your service: `schema.sql` of this crate.
-///
-/// It works with `psql`, `sqlx`, `refinery` and `diesel`. [`PostgresConfig::migrate`] executes it, too.
-pub const SCHEMA: &str = include_str!("../schema.sql");
 
 /// The oldest supported server: 13.
 const OLDEST: u32 = 130_000;
-/// Two services that start together must not both create the schema.
-const MUTEX: i64 = 8_386_103_190_061_048_427;
-
-impl PostgresConfig {
-    /// Creates the schema `tasklock` if the database does not have it. Returns whether it was created.
-    ///
-    /// The role needs the right to create a schema. Afterwards, grant the role of your service the rights that
-    /// [`SCHEMA`] names in its first lines. The owner of the schema needs no grant.
-    ///
-    /// # Errors
-    ///
-    /// [`LockError::Backend`] if the server cannot be reached, or refuses the schema.
-    ///
-    /// # Cancel safety
-    ///
-    /// If you drop the future, the schema is created as a whole or not at all.
-    pub async fn migrate(&self) -> Result<bool, LockError> {
-        let runtime = tokio::runtime::Handle::try_current().map_err(|_| LockError::NoRuntime)?;
-        let connections = Connections::new(self.clone(), runtime);
-        Ok(migrate(&connections).await?)
-    }
-}
-
-pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
-    if has_schema(pool).await? {
-        return Ok(false);
-    }
-    // One query with several statements is one transaction.
-    let created = pool.query(&format!("SELECT pg_advisory_xact_lock({MUTEX}); {SCHEMA}")).await;
-    match created {
-        Ok(_) => Ok(true),
-        // Another client was faster.
-        Err(error) => {
-            if has_schema(pool).await? {
-                Ok(false)
-            } else {
-                Err(error)
-            }
-        }
-    }
-}
-
-async fn has_schema(pool: &dyn Pool) -> StepResult<bool> {
-    let rows = pool.query("SELECT to_regnamespace('tasklock') IS NOT NULL").await?;
-    Ok(rows.first().and_then(|row| row.first()).is_some_and(|found| found.as_deref() == Some("t")))
-}
 
 /// Finds out what a service would otherwise find at its first lock.
 pub(crate) async fn check(pool: &dyn Pool) -> StepResult<()> {
@@ -102,8 +47,11 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<()> {
             "postgres: the server is a replica: name the primary server, or all of them",
         ));
     }
-    match pool.query("SELECT tasklock.version()").await?.first().and_then(|row| row.first()) {
-        Some(Some(version)) if version == "1" => Ok(()),
-        _ => Err(BackendError::fatal(format!("postgres: another version{MIGRATE}"))),
+    match single(pool.query("SELECT tasklock.version()").await?)?.unwrap_or_default().as_str() {
+        "1" => Ok(()),
+        format => Err(BackendError::fatal(format!(
+            "postgres: the schema `tasklock` has format {format}, and this program knows only format 1: upgrade tasklock \
+             in this program"
+        ))),
     }
 }

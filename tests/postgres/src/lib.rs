@@ -25,6 +25,9 @@ use tasklock::{
 };
 use tokio::sync::OnceCell;
 
+/// The script of revision 1, as it was released.
+pub const FIRST_REVISION: &str = include_str!("../revisions/1.sql");
+
 /// The server that all tests of a program share, with the schema and the rights of a service.
 pub async fn shared() -> &'static Postgres {
     static READY: OnceCell<()> = OnceCell::const_new();

@@ -1,0 +1,183 @@
+//! Creates and upgrades the schema. `schema.sql` does the work; `ARCHITECTURE.md` says how to add a revision.
+
+use std::time::Duration;
+
+use tasklock_core::{
+    LockError,
+    backend::{BackendError, StepResult},
+};
+use tokio::{runtime::Handle, time::sleep};
+
+use crate::{config::PostgresConfig, connection::Connections, pool::Pool, statement::single};
+
+/// The script that creates or upgrades the schema of tasklock, for the migrations of your service: `schema.sql` of this crate.
+///
+/// It works with `psql`, `sqlx`, `refinery` and `diesel`. [`PostgresConfig::migrate`] executes it, too. The script can run
+/// again, on several machines at once, and while locks are in use. Its text changes with [`SCHEMA_REVISION`].
+pub const SCHEMA: &str = include_str!("../schema.sql");
+
+/// The revision of the schema that [`SCHEMA`] installs. Locks also work on older and later revisions.
+pub const SCHEMA_REVISION: u32 = 2;
+
+/// Reads the revision as part 1 of `schema.sql` does.
+const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL THEN 0 \
+    WHEN has_schema_privilege(to_regnamespace('tasklock')::oid, 'USAGE') THEN coalesce(\
+    substring(pg_get_functiondef(to_regprocedure('tasklock.revision()')) FROM '[0-9]+')::integer, \
+    (to_regprocedure('tasklock.check(text, bigint)') IS NOT NULL)::integer) END";
+/// Without a limit, each client that has timed out would leave a session behind that waits for a stuck migration.
+const LIMIT_WAIT: &str = "SET LOCAL lock_timeout = '2s'";
+/// A transaction has an ID only if it has changed something.
+const HAS_CHANGED: &str = "SELECT txid_current_if_assigned() IS NOT NULL";
+/// The script fails if another migration or a table keeps it waiting.
+const ATTEMPTS: u32 = 3;
+/// Lets the steps proceed that have waited behind a failed attempt.
+const PAUSE: Duration = Duration::from_millis(250);
+
+impl PostgresConfig {
+    /// Creates the schema `tasklock`, or upgrades an older revision. Returns whether the schema was created.
+    ///
+    /// To create the schema, the role needs the right `CREATE` on the database, or on an empty schema `tasklock`. Afterwards,
+    /// grant the role of your service the rights that [`SCHEMA`] names in its first lines. The owner of the schema needs no grant.
+    ///
+    /// Locks work on an older revision, too. So if only the upgrade fails, for example for lack of rights, this method logs a
+    /// warning and succeeds. [`apply_schema`](PostgresConfig::apply_schema) returns that error instead.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the server cannot be reached, or refuses to create the schema.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the schema is changed as a whole or not at all.
+    pub async fn migrate(&self) -> Result<bool, LockError> {
+        Ok(migrate(&self.own_connections()?).await?)
+    }
+
+    /// Creates the schema `tasklock`, or upgrades an older revision. Returns the revision before the call, or 0 for none.
+    ///
+    /// After success, the schema has at least [`SCHEMA_REVISION`]. An upgrade needs the owner of the schema, a member of that
+    /// role, or a superuser. Locks may be in use meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the server cannot be reached, or refuses the script.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the schema is changed as a whole or not at all.
+    pub async fn apply_schema(&self) -> Result<u32, LockError> {
+        let pool = self.own_connections()?;
+        let before = installed(&pool).await?.unwrap_or(0);
+        if before >= SCHEMA_REVISION || run_script(&pool).await? {
+            return Ok(before);
+        }
+        // Another client was faster.
+        Ok(installed(&pool).await?.unwrap_or(SCHEMA_REVISION))
+    }
+
+    /// Returns the revision of the schema in the database. The result is 0 if there is no schema that this role may use.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the server cannot be reached.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the connection is closed.
+    pub async fn schema_revision(&self) -> Result<u32, LockError> {
+        Ok(installed(&self.own_connections()?).await?.unwrap_or(0))
+    }
+
+    fn own_connections(&self) -> Result<Connections, LockError> {
+        let runtime = Handle::try_current().map_err(|_| LockError::NoRuntime)?;
+        Ok(Connections::new(self.clone(), runtime))
+    }
+}
+
+/// Returns whether this call has created the schema. Fails only if the database is left without one.
+pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
+    let before = match installed(pool).await? {
+        Some(revision) if revision < SCHEMA_REVISION => revision,
+        // For a role that may not use the schema, `setup::check` names the missing grant.
+        _ => return Ok(false),
+    };
+    match run_script(pool).await {
+        Ok(has_changed) => Ok(has_changed && before == 0),
+        Err(error) => match installed(pool).await? {
+            None | Some(0) => Err(error),
+            Some(revision) => {
+                warn_of(revision, Some(&error));
+                Ok(false)
+            }
+        },
+    }
+}
+
+/// Logs a warning if the schema has an older revision.
+pub(crate) async fn warn_if_old(pool: &dyn Pool) -> StepResult<()> {
+    if let Some(revision) = installed(pool).await? {
+        warn_of(revision, None);
+    }
+    Ok(())
+}
+
+fn warn_of(revision: u32, failed_upgrade: Option<&BackendError>) {
+    if revision < SCHEMA_REVISION {
+        let cause = failed_upgrade.map(|error| format!(" (the upgrade failed: {error})")).unwrap_or_default();
+        tracing::warn!(
+            target: "tasklock",
+            backend = "postgres",
+            "the schema has revision {revision}, and revision {SCHEMA_REVISION} is available: run `tasklock schema --apply` as \
+             the owner of the schema{cause}"
+        );
+    }
+}
+
+/// Returns the revision: 0 if the schema is missing or empty, and `None` if this role may not use the schema.
+async fn installed(pool: &dyn Pool) -> StepResult<Option<u32>> {
+    Ok(single(pool.query(INSTALLED).await?)?.and_then(|revision| revision.parse().ok()))
+}
+
+/// Returns whether the script has changed anything.
+async fn run_script(pool: &dyn Pool) -> StepResult<bool> {
+    // One query with several statements is one transaction.
+    let script = format!("{LIMIT_WAIT}; {SCHEMA} {HAS_CHANGED}");
+    let mut attempt = 1;
+    loop {
+        match pool.query(&script).await {
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS => sleep(PAUSE).await,
+            answer => return Ok(single(answer?)?.as_deref() == Some("t")),
+        }
+        attempt += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The checksum of the script at each revision from 2 on. A released line never changes.
+    const CHECKSUMS: &[(u32, u64)] = &[(2, 0xd6b5_e1f3_e468_5fd5)];
+
+    /// FNV-1a, without comments and white space.
+    fn checksum(script: &str) -> u64 {
+        let code = script.lines().flat_map(|line| line.split("--").next().unwrap_or_default().split_whitespace());
+        code.flat_map(str::bytes)
+            .fold(0xcbf2_9ce4_8422_2325, |sum, byte| (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
+    }
+
+    /// A database that has this revision would never get the change.
+    #[test]
+    fn each_change_of_the_script_has_a_revision() {
+        let (sum, next) = (checksum(SCHEMA), SCHEMA_REVISION + 1);
+        assert!(
+            CHECKSUMS.last() == Some(&(SCHEMA_REVISION, sum)),
+            "schema.sql has changed. If revision {SCHEMA_REVISION} has its checksum already, set `revision` in schema.sql and \
+             `SCHEMA_REVISION` to {next}. Then add ({SCHEMA_REVISION}, {sum:#x}) to `CHECKSUMS`, as this test prints it."
+        );
+        assert!(CHECKSUMS.iter().map(|(revision, _)| *revision).eq(2..=SCHEMA_REVISION), "one line for each revision");
+        let declared = format!(" revision CONSTANT integer := {SCHEMA_REVISION};");
+        let script = SCHEMA.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(script.contains(&declared), "schema.sql must declare{declared}");
+    }
+}
