@@ -56,6 +56,12 @@ pub(crate) enum Task {
         #[command(flatten)]
         output: Output,
     },
+    /// Print the SQL script that creates or upgrades the schema in PostgreSQL
+    Schema {
+        /// Run the script on the store instead. Locks may be in use meanwhile
+        #[arg(long)]
+        apply: bool,
+    },
     /// Print a script that completes commands in your shell
     Completions { shell: Shell },
 }

@@ -85,6 +85,11 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
         Err(error) => Finding::failed("reply", error, "the server must answer, and the user needs all rights"),
     });
 
+    #[cfg(feature = "postgres")]
+    if capabilities.backend == "postgres" {
+        findings.push(schema(cli).await);
+    }
+
     let key = format!("doctor-{}", std::process::id());
     match lock.list(&key).next().await {
         Ok(_) => findings.push(Finding::good("list", "`tasklock ls` works")),
@@ -126,6 +131,21 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
         Err(error) => findings.push(Finding::failed("lock", error, REFUSES)),
     }
     findings
+}
+
+#[cfg(feature = "postgres")]
+async fn schema(cli: &Cli) -> Finding {
+    use tasklock::postgres::SCHEMA_REVISION;
+
+    match crate::schema::revision(cli).await {
+        Ok(revision) if revision < SCHEMA_REVISION => Finding::bad(
+            "schema",
+            format!("revision {revision}"),
+            format!("upgrade to revision {SCHEMA_REVISION}: run `tasklock schema --apply` as the owner of the schema"),
+        ),
+        Ok(revision) => Finding::good("schema", crate::schema::describe(revision)),
+        Err(error) => Finding::failed("schema", error, UNREACHABLE),
+    }
 }
 
 /// Returns the usual time until the store replies.

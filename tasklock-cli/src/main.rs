@@ -11,6 +11,7 @@
 //! | `signals` | the signals that `tasklock` receives |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
 //! | `doctor` | checks a store |
+//! | `schema` | prints and applies the schema of PostgreSQL: `schema` |
 //! | `exit` | failures and their exit status |
 
 /// Says something to the user. Nothing depends on whether anybody reads it.
@@ -27,6 +28,8 @@ mod doctor;
 mod exit;
 mod family;
 mod guarded;
+#[cfg(feature = "postgres")]
+mod schema;
 mod show;
 mod signals;
 mod store;
@@ -71,6 +74,14 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
     if let Task::Doctor { output } = &cli.task {
         return doctor::check(&cli, output.json).await;
     }
+    #[cfg(feature = "postgres")]
+    if let Task::Schema { apply } = cli.task {
+        return if apply { schema::apply(&cli).await } else { schema::print() };
+    }
+    #[cfg(not(feature = "postgres"))]
+    if let Task::Schema { .. } = cli.task {
+        return Err(store::not_built("postgres", "postgres"));
+    }
     store::complete(&mut cli);
     let lock = store::connect(&cli).await?;
     if cli.verbose {
@@ -93,7 +104,7 @@ async fn use_locks(cli: &Cli, lock: &Locker) -> Result<u8, Failure> {
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
-        Task::Doctor { .. } | Task::Completions { .. } => Ok(0),
+        Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } => Ok(0),
     }
 }
 

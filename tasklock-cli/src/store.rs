@@ -84,13 +84,17 @@ pub(crate) fn complete(cli: &mut Cli) {
 }
 
 /// Returns the address, unless the store has none in the environment.
-fn address(cli: &Cli) -> Option<String> {
+pub(crate) fn address(cli: &Cli) -> Option<String> {
     cli.url.clone().or_else(|| env::var("TASKLOCK_URL").ok())
+}
+
+pub(crate) fn scheme(address: &str) -> String {
+    address.trim().split(':').next().unwrap_or_default().to_ascii_lowercase()
 }
 
 /// Rejects a store that the command cannot use.
 fn check(address: &str) -> Result<(), Failure> {
-    let scheme = address.trim().split(':').next().unwrap_or_default().to_ascii_lowercase();
+    let scheme = scheme(address);
     let (feature, is_built) = match scheme.as_str() {
         "memory" => {
             let problem = "`memory:` protects nothing between processes: use `file:` for commands on this machine, or a server \
@@ -104,11 +108,13 @@ fn check(address: &str) -> Result<(), Failure> {
         _ if scheme.starts_with("redis") || scheme.starts_with("valkey") => ("redis", cfg!(feature = "redis")),
         _ => return Ok(()),
     };
-    if is_built {
-        return Ok(());
-    }
+    if is_built { Ok(()) } else { Err(not_built(&scheme, feature)) }
+}
+
+/// The failure of a program that lacks this feature.
+pub(crate) fn not_built(scheme: &str, feature: &str) -> Failure {
     let problem = format!("this program was built without support for `{scheme}:`");
-    Err(Failure::new(USAGE, format!("{problem}: run `cargo install --path tasklock-cli --features {feature}`")))
+    Failure::new(USAGE, format!("{problem}: run `cargo install --path tasklock-cli --features {feature}`"))
 }
 
 /// Describes the store without secrets.

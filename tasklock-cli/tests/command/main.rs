@@ -5,6 +5,8 @@
 mod guarded;
 mod loss;
 mod outage;
+#[cfg(feature = "postgres")]
+mod schema;
 mod show;
 mod terminal;
 
