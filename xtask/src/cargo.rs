@@ -1,13 +1,25 @@
 //! Running cargo, and anything else, to its end.
 
-use std::{env, process::Command};
+use std::{
+    env,
+    process::{Command, Stdio},
+};
 
 use crate::{Failure, workspace};
+
+/// Cargo unites the features of the selected packages. Tasks that make this one selection compile each dependency once.
+pub(crate) const EVERYTHING: [&str; 2] = ["--workspace", "--all-features"];
 
 /// The cargo that runs us, at the root of the workspace.
 pub(crate) fn command(task: &str) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.arg(task).current_dir(workspace());
+    // `cargo run` sets these variables for xtask. The build script of `ring` watches them, and would run again.
+    for (name, _) in env::vars_os() {
+        if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+            command.env_remove(name);
+        }
+    }
     command
 }
 
@@ -15,6 +27,15 @@ pub(crate) fn command(task: &str) -> Command {
 pub(crate) fn run(command: &mut Command) -> Result<(), Failure> {
     let status = command.status().map_err(|e| format!("{}: {e}", line(command)))?;
     if status.success() { Ok(()) } else { Err(format!("{}: {status}", line(command)).into()) }
+}
+
+/// Like [`run`], but returns the standard output.
+pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
+    let output = command.stderr(Stdio::inherit()).output().map_err(|e| format!("{}: {e}", line(command)))?;
+    if !output.status.success() {
+        return Err(format!("{}: {}", line(command), output.status).into());
+    }
+    Ok(String::from_utf8(output.stdout)?)
 }
 
 /// The command as one would type it.

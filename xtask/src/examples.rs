@@ -7,6 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use serde_json::Value;
+
 use crate::{Failure, cargo};
 
 /// Examples that serve until they are stopped: built like the others, not run.
@@ -42,39 +44,18 @@ pub(crate) fn run() -> Result<(), Failure> {
 /// Asks cargo, who alone knows which examples there are and where their programs lie.
 fn build() -> Result<Vec<Example>, Failure> {
     let mut build = cargo::command("build");
-    build.args(["--workspace", "--all-features", "--examples"]);
-    // The same features as the tests, so that nothing is compiled twice.
-    build.arg("--message-format=json-render-diagnostics").stderr(Stdio::inherit());
-    let output = build.output()?;
-    if !output.status.success() {
-        return Err(format!("{}: {}", cargo::line(&build), output.status).into());
-    }
-    let mut examples: Vec<Example> = String::from_utf8(output.stdout)?.lines().filter_map(parse).collect();
+    build.args(cargo::EVERYTHING).args(["--examples", "--message-format=json-render-diagnostics"]);
+    let mut examples: Vec<Example> = cargo::output(&mut build)?.lines().filter_map(parse).collect();
     examples.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(examples)
 }
 
 /// One line of cargo's messages, if it tells of an example's program.
 fn parse(message: &str) -> Option<Example> {
-    if !message.contains(r#""kind":["example"]"#) {
-        return None;
-    }
-    let program = PathBuf::from(text(message, r#""executable":""#)?);
-    Some(Example { name: program.file_stem()?.to_str()?.to_owned(), program })
-}
-
-/// The JSON string that begins after `start`.
-fn text(message: &str, start: &str) -> Option<String> {
-    let mut chars = message.split_once(start)?.1.chars();
-    let mut text = String::new();
-    loop {
-        match chars.next()? {
-            '"' => return Some(text),
-            // A path holds no control characters worth caring for: what follows stands for itself.
-            '\\' => text.push(chars.next()?),
-            c => text.push(c),
-        }
-    }
+    let message: Value = serde_json::from_str(message).ok()?;
+    let (target, program) = (&message["target"], message["executable"].as_str()?);
+    (target["kind"][0] == "example")
+        .then_some(Example { name: target["name"].as_str()?.to_owned(), program: program.into() })
 }
 
 impl Example {
@@ -119,11 +100,6 @@ mod tests {
     fn other_messages_are_passed_over() {
         assert_eq!(parse(r#"{"reason":"compiler-artifact","target":{"kind":["lib"]},"executable":null}"#), None);
         assert_eq!(parse(r#"{"reason":"build-finished","success":true}"#), None);
-    }
-
-    #[test]
-    fn escapes_stand_for_what_follows() {
-        assert_eq!(text(r#"{"executable":"C:\\t\\q \"x\"","#, r#""executable":""#).as_deref(), Some(r#"C:\t\q "x""#));
     }
 
     fn example(program: &str) -> Example {

@@ -5,13 +5,13 @@ mod cargo;
 mod examples;
 mod programs;
 mod simulate;
+mod test;
 
 use std::{
     env,
     error::Error,
     path::{Path, PathBuf},
     process::{Command, ExitCode},
-    thread::available_parallelism,
 };
 
 type Failure = Box<dyn Error>;
@@ -20,8 +20,10 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   test           installs the programs the tests need, runs the examples that end
-                 by themselves and the simulator, then every test of the workspace;
+                 by themselves and the simulator, then the tests of all parts;
                  further arguments go to cargo test
+  test PART      runs the tests of one part, and needs only its servers: core,
+                 macros, local, redis, postgres, dynamodb, rabbitmq, cli, examples
   simulate       runs the engine in random worlds, and prints the events before a
                  violation: [--worlds N] [--seed S]; --trace prints all events of
                  the world S
@@ -40,7 +42,7 @@ fn main() -> ExitCode {
     let task = arguments.next();
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
-        Some("test") => test(&rest),
+        Some("test") => test::run(&rest),
         Some("simulate") => simulate::run(&rest),
         Some("ci") if rest.is_empty() => ci(),
         Some("bench") => bench(&rest),
@@ -57,19 +59,6 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// The tests come last, so that what a reader sees at the end is their result.
-fn test(arguments: &[String]) -> Result<(), Failure> {
-    programs::ensure()?;
-    examples::run()?;
-    simulate::test()?;
-    let mut tests = cargo::command("test");
-    // Most of the long ones wait for servers that fail over.
-    if env::var_os("RUST_TEST_THREADS").is_none() {
-        tests.env("RUST_TEST_THREADS", (2 * available_parallelism()?.get()).to_string());
-    }
-    cargo::run(tests.args(["--workspace", "--all-features", "--no-fail-fast"]).args(arguments))
 }
 
 fn ci() -> Result<(), Failure> {

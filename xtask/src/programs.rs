@@ -41,12 +41,15 @@ impl Program {
     }
 }
 
-/// Installs what is missing where that can be done: Debian's apt-get, as root.
-pub(crate) fn ensure() -> Result<(), Failure> {
-    ensure_all(NEEDED.iter().map(|&(name, package, needed_by)| Program { name, package, needed_by }))
+/// The names of all programs.
+pub(crate) fn all() -> Vec<&'static str> {
+    NEEDED.iter().map(|(name, ..)| *name).collect()
 }
 
-fn ensure_all(needed: impl Iterator<Item = Program>) -> Result<(), Failure> {
+/// Installs those of these programs that are missing, where that can be done: with Debian's apt-get, as root.
+pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
+    let needed = NEEDED.iter().map(|&(name, package, needed_by)| Program { name, package, needed_by });
+    let needed = needed.filter(|program| names.contains(&program.name));
     let missing: Vec<Program> = needed.filter(|program| !program.is_there()).collect();
     if missing.is_empty() {
         return Ok(());
