@@ -4,8 +4,10 @@ mod bugs;
 mod cargo;
 mod examples;
 mod programs;
+mod releases;
 mod simulate;
 mod test;
+mod upgrade;
 
 use std::{
     env,
@@ -24,6 +26,9 @@ usage: cargo xtask <task>
                  further arguments go to cargo test
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, cli, examples
+  upgrade        builds the examples of each commit in releases.txt with the present
+                 crates, and runs its clients beside the present ones on every
+                 store; further arguments go to cargo test
   simulate       runs the engine in random worlds, and prints the events before a
                  violation: [--worlds N] [--seed S]; --trace prints all events of
                  the world S
@@ -43,6 +48,7 @@ fn main() -> ExitCode {
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
         Some("test") => test::run(&rest),
+        Some("upgrade") => upgrade::run(&rest),
         Some("simulate") => simulate::run(&rest),
         Some("ci") if rest.is_empty() => ci(),
         Some("bench") => bench(&rest),
@@ -128,6 +134,7 @@ mod tests {
             "tests/macros",
             "tests/postgres",
             "tests/rabbitmq",
+            "tests/upgrade",
             "examples",
             "examples/jobs",
             "tasklock-cli",

@@ -1,0 +1,163 @@
+//! The commands of the peer. `MODE` is `write`, `read`, or `permit` for one of two permits.
+//!
+//! | command | effect | answer |
+//! |---|---|---|
+//! | `take KEY` | acquires the lock | `taken TOKEN` |
+//! | `try MODE KEY` | acquires the lock without waiting | `taken TOKEN` or `busy` |
+//! | `try-all KEY…` | acquires all locks or none, without waiting | `taken` or `busy` |
+//! | `wait KEY` | starts an acquisition that must not succeed at once | `waiting`, and later `taken TOKEN` |
+//! | `extend KEY` | renews the lease at the store | `extended TOKEN` |
+//! | `drop KEY` | releases one guard | the outcome of the release |
+//! | `break KEY` | revokes the lease | `true` if the lock was held |
+//! | `lost KEY` | renews the lease, and waits until it is lost | `lost` |
+//! | `holder KEY` | inspects the lock | `PID TOKEN` or `free` |
+//! | `waiters KEY` | inspects the lock | the length of the wait queue |
+//! | `list BEGIN` | lists the held locks | their keys |
+//! | `set KEY TEXT` | sets the value; `TEXT` is the rest of the line | `set` |
+//! | `get KEY` | reads the value | the value or `none` |
+//! | `once KEY TICK` | runs a job for the tick | `ran` or `done` |
+//! | `assign POOL MEMBER…` | fills the pool | `assigned` |
+//! | `members POOL` | reads the pool | the sorted members |
+//! | `member POOL TENANT` | acquires a member with an affinity, without waiting; `drop POOL` releases it | `MEMBER TOKEN` or `busy` |
+//! | `macros` | calls functions with `#[synchronized]` | the keys that they lock |
+//! | `load WORK TASKS JOURNAL` | starts a [`Load`]; `WORK` is `lock` or `count` | `started` |
+//! | `rounds` | | the number of rounds that the load has finished |
+//! | `stop` | stops the load | the number of rounds |
+
+use std::{
+    collections::HashMap,
+    pin::pin,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use tasklock::{Guard, LockError, Locker, Ttl, locks::Once};
+use tokio::time::timeout;
+
+use crate::{Failure, load::Load, macros};
+
+/// `wait` fails if the lock is granted within this time.
+const AT_ONCE: Duration = Duration::from_millis(100);
+const TTL: Duration = Duration::from_secs(30);
+
+pub(crate) struct Peer {
+    lock: Locker,
+    guards: HashMap<String, Vec<Guard>>,
+    load: Option<Load>,
+}
+
+impl Peer {
+    pub(crate) fn new(lock: Locker) -> Self {
+        Peer { lock, guards: HashMap::new(), load: None }
+    }
+
+    pub(crate) async fn obey(&mut self, line: &str) -> Result<String, Failure> {
+        let lock = self.lock.clone();
+        Ok(match line.split(' ').collect::<Vec<_>>()[..] {
+            ["take", key] => self.keep(key, lock.acquire(key).await?),
+            ["try", mode, key] => {
+                let guard = match mode {
+                    "write" => lock.try_acquire(key).await?,
+                    "read" => lock.rw(key).try_read().await?,
+                    "permit" => lock.semaphore(key, 2).try_acquire().await?,
+                    _ => return Err("unknown mode".into()),
+                };
+                guard.map_or("busy".into(), |guard| self.keep(key, guard))
+            }
+            ["try-all", ref keys @ ..] => match lock.all(keys.iter().copied()).try_acquire().await? {
+                Some(guards) => {
+                    for guard in guards {
+                        let key = guard.key().name().to_owned();
+                        self.keep(&key, guard);
+                    }
+                    "taken".into()
+                }
+                None => "busy".into(),
+            },
+            ["wait", key] => {
+                let mut acquisition = pin!(lock.acquire(key));
+                if let Ok(early) = timeout(AT_ONCE, &mut acquisition).await {
+                    return Err(format!("did not wait: {early:?}").into());
+                }
+                println!("waiting");
+                self.keep(key, acquisition.await?)
+            }
+            ["extend", key] => {
+                let guard = self.guard(key)?;
+                guard.extend(TTL).await?;
+                format!("extended {}", guard.fencing_token())
+            }
+            ["drop", key] => {
+                let guard = self.guards.get_mut(key).and_then(Vec::pop).ok_or("no such guard")?;
+                format!("{:?}", guard.release().await?)
+            }
+            ["break", key] => lock.break_lock(key).await?.to_string(),
+            ["lost", key] => match self.guard(key)?.extend(TTL).await {
+                Ok(()) | Err(LockError::Lost { .. }) => {
+                    self.guard(key)?.lost().await;
+                    "lost".into()
+                }
+                Err(error) => return Err(error.into()),
+            },
+            ["holder", key] => match lock.inspect(key).await?.holder {
+                Some(holder) => format!("{} {}", holder.owner.pid(), holder.token.ok_or("no token")?),
+                None => "free".into(),
+            },
+            ["waiters", key] => lock.inspect(key).await?.waiters.ok_or("the store does not count waiters")?.to_string(),
+            ["list", begin] => {
+                let (mut scan, mut keys) = (lock.list(begin), Vec::new());
+                while let Some(page) = scan.next().await? {
+                    keys.extend(page.iter().map(|(key, _)| key.name().to_owned()));
+                }
+                keys.sort();
+                keys.dedup();
+                keys.join(" ")
+            }
+            ["set", key, ref words @ ..] => {
+                lock.value(key).set(words.join(" "), Ttl::For(Duration::from_secs(3600))).await?;
+                "set".into()
+            }
+            ["get", key] => lock.value(key).get().await?.unwrap_or("none".into()),
+            ["once", key, tick] => if runs(&lock, key, tick.parse()?).await? { "ran" } else { "done" }.into(),
+            ["assign", pool, ref members @ ..] => {
+                lock.pool(pool).assign(members).await?;
+                "assigned".into()
+            }
+            ["members", pool] => {
+                let mut members = lock.pool(pool).members().await?;
+                members.sort();
+                members.join(" ")
+            }
+            ["member", pool, tenant] => match lock.pool(pool).affinity(tenant).try_acquire().await? {
+                Some(guard) => {
+                    let answer = format!("{} {}", guard.member(), guard.fencing_token());
+                    self.keep(pool, guard.into_guard());
+                    answer
+                }
+                None => "busy".into(),
+            },
+            ["macros"] => macros::keys().await?.join(" "),
+            ["load", work @ ("lock" | "count"), tasks, journal] => {
+                self.load = Some(Load::start(&lock, tasks.parse()?, journal, work == "count"));
+                "started".into()
+            }
+            ["rounds"] => self.load.as_mut().ok_or("no load")?.rounds()?.to_string(),
+            ["stop"] => self.load.take().ok_or("no load")?.stop().await?.to_string(),
+            _ => return Err("unknown command".into()),
+        })
+    }
+
+    fn keep(&mut self, key: &str, guard: Guard) -> String {
+        let answer = format!("taken {}", guard.fencing_token());
+        self.guards.entry(key.to_owned()).or_default().push(guard);
+        answer
+    }
+
+    fn guard(&self, key: &str) -> Result<&Guard, Failure> {
+        Ok(self.guards.get(key).and_then(|guards| guards.last()).ok_or("no such guard")?)
+    }
+}
+
+/// Returns whether this call has run the job for the tick.
+pub(crate) async fn runs(lock: &Locker, key: &str, tick: u64) -> Result<bool, LockError> {
+    Ok(lock.once(key, UNIX_EPOCH + Duration::from_secs(tick)).run(async {}).await? == Once::Ran(()))
+}

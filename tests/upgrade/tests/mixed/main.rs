@@ -1,0 +1,57 @@
+//! Each release of tasklock beside the present code, on one store. `cargo xtask upgrade` builds the releases, and runs
+//! these tests.
+
+mod migration;
+mod peer;
+mod scenarios;
+mod store;
+
+/// Runs scenarios on one kind of store: with each release, and with both versions in both roles.
+macro_rules! on {
+    ($module:ident, $kind:ident: $($scenario:ident)+) => {
+        mod $module {
+            $(
+                #[tokio::test]
+                async fn $scenario() {
+                    for versions in crate::peer::Version::pairs() {
+                        println!("first: {:?}, second: {:?}", versions[0], versions[1]);
+                        let store = crate::store::Store::set_up(crate::store::Kind::$kind, &versions[0]).await;
+                        let (mut first, mut second) = (store.start(&versions[0]).await, store.start(&versions[1]).await);
+                        crate::scenarios::$scenario(&store, &mut first, &mut second).await;
+                        first.finish().await;
+                        second.finish().await;
+                    }
+                }
+            )+
+        }
+    };
+}
+
+on! { files, Files:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_gets_the_lock versions_take_turns
+    a_holder_is_shown_and_broken readers_share_a_lock values_are_read_whole a_tick_runs_once macros_build_equal_keys
+}
+on! { sockets, Sockets:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_is_notified versions_take_turns
+    a_holder_is_shown_and_broken readers_share_a_lock values_are_read_whole a_tick_runs_once
+}
+on! { redis, Redis:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_is_notified versions_take_turns
+    a_holder_is_shown_and_broken readers_share_a_lock values_are_read_whole a_tick_runs_once permits_are_counted
+    a_pool_is_shared
+}
+on! { quorum, Quorum:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_gets_the_lock versions_take_turns
+    a_holder_is_shown_and_broken
+}
+on! { postgres, Postgres:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_is_notified versions_take_turns
+    a_holder_is_shown_and_broken readers_share_a_lock values_are_read_whole a_tick_runs_once permits_are_counted
+}
+on! { dynamodb, DynamoDb:
+    a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_gets_the_lock versions_take_turns
+    a_holder_is_shown_and_broken values_are_read_whole a_tick_runs_once
+}
+on! { rabbitmq, RabbitMq:
+    a_holder_excludes_the_other_version a_waiter_is_notified versions_take_turns
+}

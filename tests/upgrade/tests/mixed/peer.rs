@@ -1,0 +1,87 @@
+//! The program `peer` in each version, and what tests ask of it.
+
+use std::{
+    env,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
+
+use tasklock_tests::{
+    processes::{Journal, Worker},
+    servers::PATIENCE,
+};
+use tokio::{process::Command, time::sleep};
+
+/// The program `peer`, built with one version of tasklock.
+#[derive(Clone, Debug)]
+pub(crate) struct Version(PathBuf);
+
+impl Version {
+    pub(crate) fn present() -> Self {
+        Version(env!("CARGO_BIN_EXE_peer").into())
+    }
+
+    pub(crate) fn released() -> Vec<Self> {
+        let programs = env::var_os("TASKLOCK_RELEASED_PEERS").filter(|programs| !programs.is_empty());
+        env::split_paths(&programs.expect("these tests need the releases: run `cargo xtask upgrade`"))
+            .map(Version)
+            .collect()
+    }
+
+    /// Each release with the present code, in both orders.
+    pub(crate) fn pairs() -> Vec<[Self; 2]> {
+        Self::released().into_iter().flat_map(|old| [[old.clone(), Self::present()], [Self::present(), old]]).collect()
+    }
+
+    pub(crate) async fn start(&self, url: &str) -> Worker {
+        let mut command = self.command();
+        command.env("TASKLOCK_URL", url);
+        Worker::ready(command).await
+    }
+
+    pub(crate) async fn run(&self, arguments: &[&str]) {
+        let status = self.command().args(arguments).status().await.unwrap();
+        assert!(status.success(), "{self:?} {arguments:?}: {status}");
+    }
+
+    /// The program sees no settings of this machine, and dummy credentials for the emulator of DynamoDB.
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.0);
+        command.env_clear().kill_on_drop(true).envs([
+            ("AWS_ACCESS_KEY_ID", "test"),
+            ("AWS_SECRET_ACCESS_KEY", "test"),
+            ("AWS_EC2_METADATA_DISABLED", "true"),
+            ("AWS_CONFIG_FILE", "/nonexistent"),
+            ("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent"),
+        ]);
+        command
+    }
+}
+
+/// Sends a command, and checks the answer.
+pub(crate) async fn expect(peer: &mut Worker, command: &str, answer: &str) {
+    assert_eq!(peer.ask(command).await, answer, "{command}");
+}
+
+pub(crate) async fn release(peer: &mut Worker, key: &str) {
+    expect(peer, &format!("drop {key}"), "Released").await;
+}
+
+/// Repeats a command until the number that it returns is at least `least`.
+pub(crate) async fn until_at_least(peer: &mut Worker, command: &str, least: u64) {
+    let start = Instant::now();
+    while peer.number(command, "").await < least {
+        assert!(start.elapsed() < PATIENCE, "`{command}` is still below {least} after {PATIENCE:?}");
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+pub(crate) async fn start_load(peer: &mut Worker, work: &str, tasks: u32, journal: &Journal) {
+    expect(peer, &format!("load {work} {tasks} {}", journal.path().display()), "started").await;
+}
+
+/// Waits until the load of the peer has finished this many further rounds.
+pub(crate) async fn more_rounds(peer: &mut Worker, rounds: u64) {
+    let before = peer.number("rounds", "").await;
+    until_at_least(peer, "rounds", before + rounds).await;
+}

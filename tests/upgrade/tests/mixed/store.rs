@@ -1,0 +1,119 @@
+//! An empty store of each kind, which one version sets up.
+
+use tasklock::backend::LeaseId;
+use tasklock_tests::{
+    processes::Worker,
+    servers::{Folder, RedisServer},
+};
+use tasklock_tests_dynamodb::{Emulator, REGION, TABLE};
+use tasklock_tests_postgres::Postgres;
+use tasklock_tests_rabbitmq::Broker;
+
+use crate::peer::Version;
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(crate) enum Kind {
+    Files,
+    Sockets,
+    Redis,
+    Quorum,
+    Postgres,
+    DynamoDb,
+    RabbitMq,
+}
+
+impl Kind {
+    pub(crate) fn has_values(self) -> bool {
+        !matches!(self, Kind::Quorum | Kind::RabbitMq)
+    }
+
+    pub(crate) fn counts_waiters(self) -> bool {
+        matches!(self, Kind::Redis | Kind::Postgres)
+    }
+}
+
+pub(crate) struct Store {
+    pub(crate) kind: Kind,
+    pub(crate) folder: Folder,
+    url: String,
+    _servers: Vec<RedisServer>,
+    _emulator: Option<Emulator>,
+}
+
+impl Store {
+    /// The address has only the options that a busy machine needs, so a changed default fails the tests.
+    pub(crate) async fn set_up(kind: Kind, version: &Version) -> Self {
+        let (folder, mut servers, mut emulator) = (Folder::new(), Vec::new(), None);
+        let url = match kind {
+            Kind::Files => format!("file://{}", folder.file("locks").display()),
+            Kind::Sockets => format!("socket://{}", folder.file("locks").display()),
+            Kind::Redis => {
+                servers.push(RedisServer::start());
+                format!("{}?timeout=60s", servers[0].url())
+            }
+            Kind::Quorum => {
+                servers.extend((0..3).map(|_| RedisServer::start()));
+                let hosts: Vec<_> = servers.iter().map(|server| format!("127.0.0.1:{}", server.port())).collect();
+                let url = format!("redis-quorum://{}?timeout=60s", hosts.join(","));
+                version.run(&["found-quorum", &url]).await;
+                url
+            }
+            Kind::Postgres => Database::set_up(version).await.url("service"),
+            Kind::DynamoDb => {
+                let endpoint = format!("http://{}", emulator.insert(Emulator::empty()).address());
+                version.run(&["create-table", TABLE, REGION, &endpoint]).await;
+                format!("dynamodb://{TABLE}?region={REGION}&endpoint={endpoint}")
+            }
+            // A broker takes long to start, so all tests share one.
+            Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().url(), LeaseId::fresh()),
+        };
+        Store { kind, folder, url, _servers: servers, _emulator: emulator }
+    }
+
+    pub(crate) async fn start(&self, version: &Version) -> Worker {
+        version.start(&self.url).await
+    }
+}
+
+/// A database on the shared server. Its owner is no superuser, and the role `service` has the documented rights.
+pub(crate) struct Database {
+    /// Also the name of the owner.
+    pub(crate) name: String,
+}
+
+impl Database {
+    pub(crate) async fn set_up(version: &Version) -> Self {
+        let name = format!("db_{}", LeaseId::fresh()).replace('-', "_");
+        Postgres::shared().admin(&format!("CREATE ROLE {name} LOGIN")).await;
+        Postgres::shared().admin(&format!("CREATE DATABASE {name} OWNER {name}")).await;
+        let database = Database { name };
+        database.migrate(version).await.finish().await;
+        let grants =
+            "GRANT USAGE ON SCHEMA tasklock TO service; GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tasklock TO service";
+        database.query(grants).await;
+        database
+    }
+
+    pub(crate) fn url(&self, role: &str) -> String {
+        format!("postgres://{role}@127.0.0.1:{}/{}?timeout=60s", Postgres::shared().port(), self.name)
+    }
+
+    /// Starts a client as the owner, with `migrate=true`.
+    pub(crate) async fn migrate(&self, version: &Version) -> Worker {
+        version.start(&format!("{}&migrate=true", self.url(&self.name))).await
+    }
+
+    /// Runs SQL as the owner. Returns the first column of each row.
+    pub(crate) async fn query(&self, sql: &str) -> Vec<String> {
+        use tasklock::postgres::tokio_postgres::{NoTls, SimpleQueryMessage, connect};
+
+        let address = format!("host=127.0.0.1 port={} user={1} dbname={1}", Postgres::shared().port(), self.name);
+        let (client, connection) = connect(&address, NoTls).await.unwrap();
+        tokio::spawn(connection);
+        let first_column = |message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+            _ => None,
+        };
+        client.simple_query(sql).await.unwrap().into_iter().filter_map(first_column).collect()
+    }
+}

@@ -1,0 +1,191 @@
+//! A workspace with the present code and one release.
+//!
+//! Cargo reuses a compiled dependency only if its features are equal, and the features depend on all members. So this
+//! workspace has links to all present members, and shares their target folder and `Cargo.lock`. It adds these folders:
+//!
+//! | folder | content | uses the crates of |
+//! |---|---|---|
+//! | `release-HASH/` | all files of the release; not a member | |
+//! | `peer-HASH/` | a member for the program `tests/upgrade/peer` | the release |
+//! | `examples-HASH/` | the examples of the release, as members | the present code |
+//!
+//! Cargo identifies a package by its name, version and path within the workspace. The crates of a release therefore get
+//! a path and a version of their own.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::{
+    Failure, cargo,
+    releases::{Release, git},
+    target, workspace,
+};
+
+const PEER: &str = "tests/upgrade";
+
+#[derive(Debug)]
+pub(super) struct Shadow {
+    root: PathBuf,
+    /// The `HASH` in the names of folders and packages.
+    hash: String,
+}
+
+impl Shadow {
+    pub(super) fn create(release: &Release) -> Result<Self, Failure> {
+        let shadow = Shadow { root: target()?.join("upgrade").join(release.name()), hash: release.name().to_owned() };
+        if shadow.root.exists() {
+            fs::remove_dir_all(&shadow.root)?;
+        }
+        fs::create_dir_all(&shadow.root)?;
+        shadow.link_present()?;
+        shadow.add_release(release)?;
+        let mut members = shadow.add_examples(release)?;
+        members.push(shadow.add_peer()?);
+        let added = format!("\nexclude = [\"{}\"]\nmembers = [\"{}\",", shadow.name("release"), members.join("\", \""));
+        edit(&shadow.root.join("Cargo.toml"), "\nmembers = [", &added)?;
+        Ok(shadow)
+    }
+
+    pub(super) fn check_examples(&self) -> Result<(), Failure> {
+        let broken = |failure| format!("an example of the release {} no longer builds: {failure}", self.hash).into();
+        cargo::run(self.cargo("check")?.args(["--examples", "--exclude", &self.name("peer")])).map_err(broken)
+    }
+
+    /// Returns the path of the program.
+    pub(super) fn build_peer(&self) -> Result<PathBuf, Failure> {
+        // For an example, cargo also unites the features of dev-dependencies, as it does for the tests.
+        cargo::run(self.cargo("build")?.args(["--example", "peer"]))?;
+        let built = target()?.join("debug/examples/peer");
+        check_origin(&fs::read_to_string(built.with_extension("d"))?, &self.name("release"))?;
+        let kept = self.root.join("peer");
+        fs::copy(built, &kept)?;
+        Ok(kept)
+    }
+
+    fn link_present(&self) -> Result<(), Failure> {
+        let mut link = Command::new("ln");
+        link.arg("-s");
+        for entry in fs::read_dir(workspace())? {
+            let entry = entry?;
+            match entry.file_name().to_str() {
+                Some("Cargo.toml" | "Cargo.lock") => _ = fs::copy(entry.path(), self.root.join(entry.file_name()))?,
+                Some("target" | ".git") => {}
+                _ => _ = link.arg(entry.path()),
+            }
+        }
+        cargo::run(link.arg(&self.root))
+    }
+
+    fn add_release(&self, release: &Release) -> Result<(), Failure> {
+        let folder = self.root.join(self.name("release"));
+        let archive = folder.with_extension("tar");
+        // The files get the time of the commit, so cargo does not build them again in the next run.
+        cargo::run(git().args(["archive", &release.commit, "--output"]).arg(&archive))?;
+        fs::create_dir(&folder)?;
+        cargo::run(Command::new("tar").arg("-xf").arg(archive).current_dir(&folder))?;
+        let manifest = folder.join("Cargo.toml");
+        fs::write(
+            &manifest,
+            with_version(&fs::read_to_string(&manifest)?, &format!("0.0.0-{}", self.name("release"))),
+        )?;
+        Ok(())
+    }
+
+    /// Only the names of the packages change. Returns their folders.
+    fn add_examples(&self, release: &Release) -> Result<Vec<String>, Failure> {
+        fs::rename(self.root.join(self.name("release")).join("examples"), self.root.join(self.name("examples")))?;
+        let files = cargo::output(git().args(["ls-tree", "-r", "--name-only", &release.commit, "examples"]))?;
+        let mut members = Vec::new();
+        for folder in files.lines().filter_map(|file| file.strip_suffix("/Cargo.toml")) {
+            let member = folder.replacen("examples", &self.name("examples"), 1);
+            let renamed = format!("\nname = \"{}-", self.name("release"));
+            edit(&self.root.join(&member).join("Cargo.toml"), "\nname = \"", &renamed)?;
+            members.push(member);
+        }
+        if members.is_empty() { Err(format!("the release {} has no examples", self.hash).into()) } else { Ok(members) }
+    }
+
+    /// Returns the folder of the package.
+    fn add_peer(&self) -> Result<String, Failure> {
+        let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
+        let dependencies = present.split_once("\n[dependencies]\n").and_then(|(_, rest)| rest.split("\n[").next());
+        let released = format!("tasklock = {{ path = \"../{}/tasklock\"", self.name("release"));
+        let dependencies = replace(dependencies.unwrap_or_default(), "tasklock = { workspace = true", &released)?;
+        let name = self.name("peer");
+        let manifest = format!(
+            "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[dependencies]\n{dependencies}\n\
+             [[example]]\nname = \"peer\"\npath = \"../{PEER}/peer/main.rs\"\n"
+        );
+        fs::create_dir(self.root.join(&name))?;
+        fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
+        Ok(name)
+    }
+
+    fn name(&self, part: &str) -> String {
+        format!("{part}-{}", self.hash)
+    }
+
+    fn cargo(&self, task: &str) -> Result<Command, Failure> {
+        let mut command = cargo::command(task);
+        command.current_dir(&self.root).args(cargo::EVERYTHING).arg("--target-dir").arg(target()?);
+        Ok(command)
+    }
+}
+
+/// Makes sure that the program has the crates of the release and no others. Cargo lists its source files in `sources`.
+fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
+    let crates: Vec<_> = sources.split_whitespace().filter(|file| file.ends_with("/src/lib.rs")).collect();
+    if !crates.is_empty() && crates.iter().all(|file| file.contains(&format!("/{release}/"))) {
+        return Ok(());
+    }
+    Err(format!("the peer must have only the crates of {release}, but it has {crates:#?}").into())
+}
+
+/// Sets the version of the workspace, and the version that its crates require of each other.
+fn with_version(manifest: &str, version: &str) -> String {
+    let line = |line: &str| match line.split_once("version = \"") {
+        Some((before, rest)) if before.is_empty() || before.starts_with("tasklock") => {
+            format!("{before}version = \"{version}{}\n", rest.trim_start_matches(|c| c != '"'))
+        }
+        _ => format!("{line}\n"),
+    };
+    manifest.lines().map(line).collect()
+}
+
+fn edit(file: &Path, old: &str, new: &str) -> Result<(), Failure> {
+    Ok(fs::write(file, replace(&fs::read_to_string(file)?, old, new)?)?)
+}
+
+fn replace(manifest: &str, old: &str, new: &str) -> Result<String, Failure> {
+    if !manifest.contains(old) {
+        return Err(format!("xtask expects {old:?} in this manifest:\n{manifest}").into());
+    }
+    Ok(manifest.replacen(old, new, 1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_versions_change() {
+        let manifest = |ours: &str| {
+            format!(
+                "version = \"{ours}\"\nrust-version = \"1.85\"\ntasklock-core = {{ path = \"c\", version = \"{ours}\" }}\n\
+                 tokio = {{ version = \"1.47\" }}\n"
+            )
+        };
+        assert_eq!(with_version(&manifest("0.1.0"), "0.0.0-old"), manifest("0.0.0-old"));
+    }
+
+    #[test]
+    fn a_peer_with_a_present_crate_is_refused() {
+        let released = "/t/peer: /t/release-abc/tasklock/src/lib.rs /t/tests/upgrade/peer/main.rs";
+        assert!(check_origin(released, "release-abc").is_ok());
+        assert!(check_origin(&format!("{released} /t/tasklock-core/src/lib.rs"), "release-abc").is_err());
+        assert!(check_origin("/t/peer:", "release-abc").is_err());
+    }
+}
