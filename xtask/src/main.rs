@@ -1,5 +1,6 @@
 //! Tasks of this repository: `cargo xtask <task>`.
 
+mod api;
 mod bugs;
 mod cargo;
 mod examples;
@@ -29,6 +30,8 @@ usage: cargo xtask <task>
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
                  store; further arguments go to cargo test
+  api [--update] checks that api/public.txt is up to date, and that it has every
+                 entry of each release; --update writes the file first
   simulate       runs the engine in random worlds, and prints the events before a
                  violation: [--worlds N] [--seed S]; --trace prints all events of
                  the world S
@@ -49,6 +52,7 @@ fn main() -> ExitCode {
     let done = match task.as_deref() {
         Some("test") => test::run(&rest),
         Some("upgrade") => upgrade::run(&rest),
+        Some("api") => api::run(&rest),
         Some("simulate") => simulate::run(&rest),
         Some("ci") if rest.is_empty() => ci(),
         Some("bench") => bench(&rest),
