@@ -16,13 +16,33 @@ env:
   CARGO_TERM_COLOR: always
 
 jobs:
-  # Format, clippy, documentation, each crate alone, the examples and every test.
+  # Format, clippy, documentation, each crate alone, the releases, the examples and every test.
   run:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the commits in releases.txt
+      # The script installs these servers only as root.
+      - run: sudo apt-get update && sudo apt-get install --yes pgbouncer postgresql rabbitmq-server redis-server
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
       - run: .ci/run
+
+  # Against the latest release, whatever the version numbers say. The feature `testing` may change in any version.
+  semver:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - run: cargo install --locked cargo-semver-checks
+      - run: |
+          release=$(grep -E '^[0-9a-f]+$' releases.txt | tail -n 1)
+          check() { cargo semver-checks --baseline-rev "$release" --release-type minor "$@"; }
+          check --package tasklock-core --default-features --features axum
+          check --package tasklock --default-features --features axum,dynamodb,local,postgres-tls,rabbitmq,redis-tls
+          check --workspace --exclude tasklock --exclude tasklock-core --all-features
 
   deny:
     runs-on: ubuntu-latest
