@@ -29,7 +29,7 @@ use crate::{
     config::RabbitConfig,
     connection::Session,
     layout::queue_name,
-    protocol::{RELEASE_TIME, ReceivedLock, Subscription, is_held},
+    protocol::{RELEASE_TIME, ReceivedLock, Subscription, is_held, refuse_later_format},
 };
 
 /// The longest wait for a lock that looks free.
@@ -82,7 +82,8 @@ impl RabbitConfig {
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if the broker cannot be reached, rejects the credentials, or has no such virtual host.
+    /// - [`LockError::Backend`] if the broker cannot be reached, rejects the credentials, has no such virtual host, or has
+    ///   locks of a later format.
     /// - [`LockError::InvalidUrl`] if certificates cannot be read.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///
@@ -93,6 +94,15 @@ impl RabbitConfig {
         self.read_authorities()?;
         RabbitLock::open(self).await
     }
+}
+
+async fn open_session(config: &RabbitConfig, clock: Clock) -> StepResult<Arc<Session>> {
+    let session = Session::open(config, clock).await?;
+    if let Err(error) = refuse_later_format(&session).await {
+        session.close().await;
+        return Err(error);
+    }
+    Ok(session)
 }
 
 impl RabbitLock {
@@ -114,7 +124,7 @@ impl RabbitLock {
     pub(crate) async fn open(config: RabbitConfig) -> Result<Self, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;
         let clock = Clock::current();
-        let session = Session::open(&config, clock).await?;
+        let session = open_session(&config, clock).await?;
         let (event_sender, events) = unbounded_channel();
         Ok(RabbitLock {
             config,
@@ -138,7 +148,7 @@ impl RabbitLock {
             Link::Failed(..) => {}
             Link::Open(ended) => ended.end(),
         }
-        let opened = Session::open(&self.config, self.clock).await;
+        let opened = open_session(&self.config, self.clock).await;
         *link = match &opened {
             Ok(session) => Link::Open(session.clone()),
             Err(error) => Link::Failed(error.clone(), self.clock.now()),

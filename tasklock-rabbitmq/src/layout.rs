@@ -11,6 +11,8 @@ use tasklock_core::{FencingToken, keys::Key};
 
 /// The first part of every queue name.
 const NAME_START: &str = "tasklock.1";
+/// The queue that only a later format creates. Its name matches the same permissions as the queues of locks, and is none of them.
+pub(crate) const MARKER: &str = "tasklock.1.later-format";
 /// The longest name of a queue, in bytes.
 const MAX_NAME_LENGTH: usize = 255;
 /// The broker removes a queue that has had no consumer for this time, in milliseconds. With a round number, a job that

@@ -10,6 +10,8 @@
 //! serves consumers in order. Every holder and every waiter has its own channel, so that a refusal by the broker ends
 //! no other lock.
 //!
+//! Only a later format creates the queue `tasklock.1.later-format`. A client that finds this queue refuses to connect.
+//!
 //! # Protocol
 //!
 //! 1. *Acquire.* The client declares the queue and subscribes to it. The delivery of the lock message is the grant. The

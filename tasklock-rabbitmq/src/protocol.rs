@@ -34,7 +34,7 @@ use crate::{
 };
 
 use self::queue::declare;
-pub(crate) use self::queue::is_held;
+pub(crate) use self::queue::{is_held, refuse_later_format};
 
 /// The time in which a task must accept a delivered lock. After it, the client returns the lock.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);

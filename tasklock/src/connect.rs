@@ -76,7 +76,7 @@ use self::schemes::FEATURES;
 /// # Ok(()) }
 /// ```
 pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
-    connector(url).await?.build()
+    connect_over(url.as_ref(), Some(DEFAULT_PREFIX), |builder| builder).await?.build()
 }
 
 /// Connects as [`connect`] does, and returns the builder. Use it for options that an address cannot set, such as an observer.
@@ -89,12 +89,16 @@ pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
 ///
 /// As [`connect`].
 pub async fn connector(url: impl AsRef<str>) -> Result<LockerBuilder, LockError> {
-    connect_over(url.as_ref(), |builder| builder).await
+    connect_over(url.as_ref(), None, |builder| builder).await
 }
 
-/// The address overrides these defaults.
+/// The prefix of a locker that sets none.
+pub(crate) const DEFAULT_PREFIX: &str = "tasklock";
+
+/// The address overrides these defaults. `prefix` is `None` if the caller may still set one.
 pub(crate) async fn connect_over(
     url: &str,
+    prefix: Option<&str>,
     defaults: impl FnOnce(LockerBuilder) -> LockerBuilder,
 ) -> Result<LockerBuilder, LockError> {
     let mut address = Address::parse(url)?;
@@ -104,7 +108,7 @@ pub(crate) async fn connect_over(
         return Err(address.wrong(format!("write `{}`", hint::slashes(&scheme, url.trim()))).into());
     }
     let common = Common::take(&mut address)?;
-    let builder = match (schemes::own(&scheme, &mut address)?, registered) {
+    let builder = match (schemes::own(&scheme, &mut address, common.prefix.as_deref().or(prefix))?, registered) {
         (Some(own), _) => own,
         (None, Some(make)) => make(&mut address),
         (None, None) => return Err(unknown_scheme(&address, url.trim())),

@@ -8,7 +8,7 @@ use tasklock_core::{
 };
 use url::Url;
 
-use crate::connect::{connect_over, hint};
+use crate::connect::{DEFAULT_PREFIX, connect_over, hint};
 
 /// Connects to the store that the environment variable `TASKLOCK_URL` names.
 ///
@@ -36,7 +36,7 @@ use crate::connect::{connect_over, hint};
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
     let settings = Settings::read(|name| env::var_os(name))?;
-    connect_over(&settings.url, |builder| settings.apply(builder)).await?.build()
+    connect_over(&settings.url, Some(DEFAULT_PREFIX), |builder| settings.apply(builder)).await?.build()
 }
 
 const URL: &str = "TASKLOCK_URL";

@@ -1,9 +1,15 @@
 //! The queue of a lock, as the broker describes it.
 
-use lapin::{Channel, options::QueueDeclareOptions, types::ShortString};
-use tasklock_core::backend::StepResult;
+use std::sync::Arc;
 
-use crate::{connection::LockChannel, error::is_not_found, layout};
+use lapin::{Channel, options::QueueDeclareOptions, types::ShortString};
+use tasklock_core::backend::{BackendError, StepResult};
+
+use crate::{
+    connection::{LockChannel, Session},
+    error::is_not_found,
+    layout::{self, MARKER},
+};
 
 /// The state of a queue a moment ago.
 #[derive(Clone, Copy, Debug)]
@@ -34,4 +40,23 @@ pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepR
         channel.allow_reuse();
     }
     Ok(is_held)
+}
+
+/// Fails if the virtual host has a later format. That format has other queues, so both would grant the same lock.
+pub(crate) async fn refuse_later_format(session: &Arc<Session>) -> StepResult<()> {
+    let marker = async { is_held(&session.channel().await?, &MARKER.into()).await };
+    match marker.await {
+        Ok(None) => Ok(()),
+        Ok(Some(_)) => Err(BackendError::fatal(format!(
+            "rabbitmq: the queue `{MARKER}` marks a later format, and this program knows only format 1: upgrade tasklock in \
+             this program"
+        ))),
+        // No request for a lock was sent, so the outcome of the caller's step is known.
+        Err(error) if error.is_retryable() => Err(BackendError::transient(error.to_string()).with_source(error)),
+        // The user may be limited to the queues of one prefix.
+        Err(error) => {
+            tracing::warn!(target: "tasklock", backend = "rabbitmq", "cannot check the format of the store: {error}");
+            Ok(())
+        }
+    }
 }

@@ -38,6 +38,9 @@ impl AcquireAll for RedisLock {
 
     fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>> {
         Box::pin(async move {
+            if let Some(first) = requests.first() {
+                self.refuse_later_format(&first.key).await?;
+            }
             let new_step = |request| self.new_acquire_step(StepKind::All, request);
             let steps = requests.iter().map(new_step).collect::<StepResult<Vec<_>>>()?;
             let sent = self.clock.now();
@@ -65,6 +68,7 @@ impl AcquireAll for RedisLock {
 impl ValueStore for RedisLock {
     fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>> {
         Box::pin(async move {
+            self.refuse_later_format(key).await?;
             let step = self.new_step(StepKind::Value, key, Subject::Lock, Ttl::Never, Arc::default());
             Ok(match self.nodes.submit(step).await? {
                 Answer::Value(value) => Some(value),
@@ -75,6 +79,7 @@ impl ValueStore for RedisLock {
 
     fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>> {
         Box::pin(async move {
+            self.refuse_later_format(key).await?;
             if let When::Equal(than) = &change.when {
                 let to = change.to.as_ref().map(|(value, ttl)| (value.clone(), millis(*ttl)));
                 let if_equal = IfEqual { owner: OwnerKey::of(key), than: than.clone(), to };

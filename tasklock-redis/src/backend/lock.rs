@@ -29,6 +29,7 @@ use crate::{
         listener::{Notice, OnMessage},
     },
     protocol::{
+        format::{DEFAULT_PREFIX, FormatCheck},
         layout::{Client, OwnerKey, Record, names_of, slot_of},
         slot::Slot,
         step::{Answer, HolderRecord, Step, StepKind, Subject},
@@ -67,6 +68,7 @@ pub struct RedisLock {
     pub(crate) releases: Arc<Releases>,
     pub(crate) client: Client,
     pub(crate) clock: Clock,
+    format: FormatCheck,
     /// Notified when waiters may have missed a notification, and must poll.
     recheck: Arc<Notify>,
     /// The last owner and its stored form. The next request nearly always has the same owner.
@@ -103,7 +105,28 @@ impl RedisLock {
     ///
     /// If you drop the future, the connections are closed.
     pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
-        Locker::new(RedisConfig::from_url(url.as_ref())?.connect().await?)
+        let backend = RedisConfig::from_url(url.as_ref())?.connect().await?;
+        backend.check_format(DEFAULT_PREFIX).await?;
+        Locker::new(backend)
+    }
+
+    /// Checks that no later version of tasklock has changed the format of the locks with this prefix.
+    ///
+    /// `tasklock::connect` and `tasklock::from_env` call this method. Without the call, the first lock makes the check.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the check.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the first lock repeats the check.
+    pub async fn check_format(&self, prefix: &str) -> Result<(), LockError> {
+        Ok(self.format.at_connect(prefix, |marker| self.nodes.read_marker(marker)).await?)
+    }
+
+    pub(crate) async fn refuse_later_format(&self, key: &Key) -> StepResult<()> {
+        self.format.before_step(key, |marker| self.nodes.read_marker(marker)).await
     }
 
     async fn open(config: RedisConfig) -> Result<Self, LockError> {
@@ -164,7 +187,17 @@ impl RedisLock {
         };
         let opened = Arc::new(opened);
         let _ = nodes.set(Arc::downgrade(&opened));
-        Ok(RedisLock { address, nodes: opened, inbox, releases, client, clock, recheck, last_owner: Mutex::default() })
+        Ok(RedisLock {
+            address,
+            nodes: opened,
+            inbox,
+            releases,
+            client,
+            clock,
+            format: FormatCheck::new(clock),
+            recheck,
+            last_owner: Mutex::default(),
+        })
     }
 
     pub(crate) fn new_step(&self, kind: StepKind, key: &Key, subject: Subject, ttl: Ttl, names: Arc<str>) -> Step {
@@ -331,6 +364,7 @@ impl AsyncLock for RedisLock {
     }
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        self.refuse_later_format(&request.key).await?;
         let slot = self.nodes.slot(|| slot_of(&request.key));
         if request.mode == Mode::Member {
             return self.attempt(request, slot, |kind| self.request_member(kind, request)).await;

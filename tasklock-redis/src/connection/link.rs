@@ -86,6 +86,12 @@ impl Link {
         self.settle(&session, answer)
     }
 
+    /// As [`command`](Link::command). `asking` is `true` if this node is importing the slot.
+    pub(crate) async fn command_in_slot(&self, command: &Cmd, asking: bool) -> StepResult<Value> {
+        let session = self.session()?;
+        self.settle(&session, session.send_command(command, asking).await)
+    }
+
     /// Returns some of the server's keys that match `pattern`. `from` is the `next` of the page before.
     ///
     /// After a restart or a failover, the keys have another order, and the cursor is useless. Therefore each new session begins

@@ -85,6 +85,33 @@ impl fmt::Display for OwnerKey {
     }
 }
 
+/// The key that only a later format writes, for one prefix. Its name matches the same ACL patterns as the keys of locks.
+#[derive(Debug)]
+pub(crate) struct Marker(String);
+
+impl Marker {
+    pub(crate) fn of(prefix: &str) -> Self {
+        Marker(format!("{{{prefix}:}}:1:later-format"))
+    }
+
+    pub(crate) fn slot(&self) -> Slot {
+        Slot::of_tag(tag_in(&self.0))
+    }
+
+    /// Not `EXISTS`: the user of a quorum has no right to that command.
+    pub(crate) fn read(&self) -> redis::Cmd {
+        let mut command = redis::cmd("GET");
+        command.arg(&self.0);
+        command
+    }
+}
+
+impl fmt::Display for Marker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
 /// Returns the key of the last fencing token for one prefix in one slot of a cluster. `tag` belongs to any lock or pool there. On
 /// a single server, the key has no number, and the script builds it.
 pub(crate) fn fence_of(tag: &str, slot: Slot) -> String {

@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 pub(crate) mod error;
+pub(crate) mod format;
 pub(crate) mod layout;
 pub(crate) mod newer;
 pub(crate) mod pools;

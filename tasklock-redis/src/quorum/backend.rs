@@ -27,7 +27,10 @@ use super::{
 };
 use crate::{
     connection::listener::{Notice, OnMessage},
-    protocol::layout::{Client, names_of},
+    protocol::{
+        format::FormatCheck,
+        layout::{Client, names_of},
+    },
     settings::config::RedisConfig,
 };
 
@@ -53,6 +56,7 @@ pub struct QuorumLock {
     pub(super) timeout: Duration,
     client: Arc<str>,
     clock: Clock,
+    pub(super) format: FormatCheck,
     ballots: Ballots,
     acquisitions: Acquisitions,
     waiters: Arc<Waiters>,
@@ -86,6 +90,7 @@ impl QuorumLock {
             timeout,
             client: client.id().to_string().into(),
             clock: Clock::current(),
+            format: FormatCheck::new(Clock::current()),
             ballots: Ballots::default(),
             acquisitions: Acquisitions::default(),
             waiters,
@@ -204,6 +209,7 @@ impl AsyncLock for QuorumLock {
             return Err(BackendError::fatal(format!("the redis-quorum backend does not support {:?}", request.mode)));
         }
         let ttl = self.ttl(request.ttl)?;
+        self.format.before_step(&request.key, |marker| self.read_marker(marker, Duration::ZERO)).await?;
         let patience = self.patience(request.ttl.duration());
         let (kind, waits, number) = match request.intent {
             Intent::Try => (StepKind::Try, false, 0),

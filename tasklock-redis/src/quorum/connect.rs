@@ -14,6 +14,7 @@ use super::{
     step::{Answer, StepKind, VoteKey},
     tally::majority,
 };
+use crate::protocol::format::DEFAULT_PREFIX;
 
 /// After a majority has connected, the client waits this long for the other nodes, because they may report wrong settings.
 const GRACE: Duration = Duration::from_millis(250);
@@ -92,7 +93,24 @@ impl QuorumLock {
     ///
     /// If you drop the future, the connections are closed.
     pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
-        Locker::new(QuorumConfig::from_url(url.as_ref())?.connect().await?)
+        let backend = QuorumConfig::from_url(url.as_ref())?.connect().await?;
+        backend.check_format(DEFAULT_PREFIX).await?;
+        Locker::new(backend)
+    }
+
+    /// Checks that no later version of tasklock has changed the format of the locks with this prefix.
+    ///
+    /// `tasklock::connect` and `tasklock::from_env` call this method. Without the call, the first lock makes the check.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the check.
+    ///
+    /// # Cancel safety
+    ///
+    /// If you drop the future, the first lock repeats the check.
+    pub async fn check_format(&self, prefix: &str) -> Result<(), LockError> {
+        Ok(self.format.at_connect(prefix, |marker| self.read_marker(marker, GRACE)).await?)
     }
 }
 

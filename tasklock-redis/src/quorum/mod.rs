@@ -60,6 +60,7 @@ mod ballots;
 mod config;
 mod connect;
 mod extensions;
+mod format;
 mod node;
 mod renewals;
 mod revocations;

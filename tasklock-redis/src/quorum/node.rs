@@ -110,6 +110,11 @@ impl Node {
         })
     }
 
+    pub(super) fn command(&self, command: redis::Cmd) -> BoxFuture<'static, StepResult<redis::Value>> {
+        let link = open(&self.connection).map(|(link, _)| link);
+        Box::pin(async move { link?.command(&command).await })
+    }
+
     /// Returns some of the keys of this node that match `pattern`. `from` is the `next` of the page before.
     pub(super) fn scan(&self, pattern: &str, from: &str) -> BoxFuture<'static, StepResult<Keys>> {
         let (link, pattern, from) = (open(&self.connection).map(|(link, _)| link), pattern.to_owned(), from.to_owned());

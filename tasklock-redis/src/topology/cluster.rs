@@ -152,6 +152,12 @@ impl Cluster {
         self.follow(change.owner.slot(), ask).await
     }
 
+    /// Sends a command to the master of its slot.
+    pub(crate) async fn command(&self, slot: Slot, command: &redis::Cmd) -> StepResult<Value> {
+        self.follow(slot, |node: Arc<Node>, asking| async move { node.link.command_in_slot(command, asking).await })
+            .await
+    }
+
     /// Returns some of the keys that match `pattern`. `from` is the `next` of the page before.
     ///
     /// The masters follow in the order of their first slots. A replica that takes over has the slots of its master, so it also has

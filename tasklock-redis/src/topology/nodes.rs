@@ -9,6 +9,8 @@ use crate::{
     connection::checkup,
     protocol::{
         call::{Call, ScriptStep},
+        format::Reading,
+        layout::Marker,
         newer::IfEqual,
         slot::Slot,
         step::{Answer, Step},
@@ -84,6 +86,17 @@ impl Nodes {
         match self {
             Nodes::One(node) => node.link.scan(pattern, from).await,
             Nodes::Cluster(cluster) => cluster.scan(pattern, from).await,
+        }
+    }
+
+    /// Reads the marker of a later format.
+    pub(crate) async fn read_marker(&self, marker: Marker) -> StepResult<Reading> {
+        match self {
+            Nodes::One(node) => Reading::of(node.link.command(&marker.read()).await),
+            Nodes::Cluster(cluster) => match Reading::of(cluster.command(marker.slot(), &marker.read()).await) {
+                Err(error) if error.is_retryable() => Ok(Reading::Unreachable(error)),
+                reading => reading,
+            },
         }
     }
 

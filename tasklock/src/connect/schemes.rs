@@ -40,8 +40,9 @@ pub(super) fn has_host(scheme: &str) -> bool {
     feature.is_some_and(|feature| feature != "local") && !scheme.ends_with("unix")
 }
 
-/// Returns the connection to make, or `None` if the feature of this scheme is off.
-pub(super) fn own(scheme: &str, address: &mut Address) -> Result<Option<Connecting>, LockError> {
+/// Returns the connection to make, or `None` if the feature of this scheme is off. `prefix` is that of the locker, if known.
+#[cfg_attr(not(feature = "redis"), allow(unused_variables))]
+pub(super) fn own(scheme: &str, address: &mut Address, prefix: Option<&str>) -> Result<Option<Connecting>, LockError> {
     Ok(Some(match scheme {
         "memory" => memory(address)?,
         #[cfg(feature = "local")]
@@ -49,9 +50,11 @@ pub(super) fn own(scheme: &str, address: &mut Address) -> Result<Option<Connecti
         #[cfg(feature = "redis")]
         "redis" | "rediss" | "valkey" | "valkeys" | "unix" | "redis+unix" | "valkey+unix" | "redis-cluster"
         | "rediss-cluster" | "valkey-cluster" | "valkeys-cluster" | "redis-sentinel" | "rediss-sentinel"
-        | "valkey-sentinel" | "valkeys-sentinel" => redis(address)?,
+        | "valkey-sentinel" | "valkeys-sentinel" => redis(address, prefix.map(str::to_owned))?,
         #[cfg(feature = "redis")]
-        "redis-quorum" | "rediss-quorum" | "valkey-quorum" | "valkeys-quorum" => redis_quorum(address)?,
+        "redis-quorum" | "rediss-quorum" | "valkey-quorum" | "valkeys-quorum" => {
+            redis_quorum(address, prefix.map(str::to_owned))?
+        }
         #[cfg(feature = "dynamodb")]
         "dynamodb" => dynamodb(address)?,
         #[cfg(feature = "rabbitmq")]
@@ -101,21 +104,33 @@ fn local(address: &mut Address) -> Result<Connecting, LockError> {
 
 /// The parameters depend on the scheme, so the backend lists them.
 #[cfg(feature = "redis")]
-fn redis(address: &mut Address) -> Result<Connecting, LockError> {
+fn redis(address: &mut Address, prefix: Option<String>) -> Result<Connecting, LockError> {
     let others = address.take_others();
     let config = tasklock_redis::RedisConfig::from_hosts(&address.url, &others)?;
     let known = config.parameters();
     let config = configured(config, address, known, tasklock_redis::RedisConfig::parameter)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
+    Ok(Box::pin(async {
+        let backend = config.connect().await?;
+        if let Some(prefix) = prefix {
+            backend.check_format(&prefix).await?;
+        }
+        Ok(Locker::builder(backend))
+    }))
 }
 
 #[cfg(feature = "redis")]
-fn redis_quorum(address: &mut Address) -> Result<Connecting, LockError> {
+fn redis_quorum(address: &mut Address, prefix: Option<String>) -> Result<Connecting, LockError> {
     let others = address.take_others();
     let config = tasklock_redis::QuorumConfig::from_hosts(&address.url, &others)?;
     let known = config.parameters();
     let config = configured(config, address, known, tasklock_redis::QuorumConfig::parameter)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
+    Ok(Box::pin(async {
+        let backend = config.connect().await?;
+        if let Some(prefix) = prefix {
+            backend.check_format(&prefix).await?;
+        }
+        Ok(Locker::builder(backend))
+    }))
 }
 
 #[cfg(feature = "dynamodb")]

@@ -25,6 +25,7 @@ mod redis_cluster_pools;
 mod redis_conformance;
 mod redis_crowds;
 mod redis_faults;
+mod redis_format;
 mod redis_handoff;
 mod redis_input;
 mod redis_load;

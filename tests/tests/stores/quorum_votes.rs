@@ -6,6 +6,7 @@ use tasklock::{
     LossReason, QuorumConfig, Renew,
     backend::{AcquireReply, AsyncLock, Claim, Clock, ReleaseReply, RenewReply},
     connect,
+    keys::Key,
     locks::ReleaseOutcome,
     redis,
 };
@@ -22,6 +23,10 @@ use super::quorum_faults::{ALL, LONG, got, granted, locker, most, request, soon,
 async fn late_votes_are_withdrawn() {
     let quorum = RedisQuorum::start("max_ttl=24h&ttl=2h&timeout=200ms").await;
     let lock = quorum.client().await;
+    // Otherwise the attempt would fail at the check of the format, before any vote.
+    let mut other = request(LONG);
+    other.key = Key::new("other").unwrap();
+    eventually("a first attempt", async || lock.try_acquire(&other).await.is_ok()).await;
     for node in &quorum.nodes[..3] {
         node.pause();
     }

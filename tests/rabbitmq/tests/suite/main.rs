@@ -2,6 +2,7 @@
 
 mod cancellation;
 mod conformance;
+mod format;
 mod input;
 mod processes;
 mod session;

@@ -1,0 +1,141 @@
+//! Refuses a store whose locks have a later format. That format has other keys, so both would grant the same lock.
+
+use std::{
+    collections::HashMap,
+    future::Future,
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use redis::Value;
+use tasklock_core::{
+    backend::{BackendError, Clock, Mono, StepResult},
+    keys::Key,
+};
+
+use crate::protocol::{error, layout::Marker};
+
+/// The prefix of a locker that sets none.
+pub(crate) const DEFAULT_PREFIX: &str = "tasklock";
+/// Time until the next attempt to read a marker that was [`Reading::Unreachable`].
+const PAUSE: Duration = Duration::from_secs(60);
+
+/// What a store has said about a marker.
+#[derive(Debug)]
+pub(crate) enum Reading {
+    Absent,
+    Present,
+    /// The user may not read the marker. Locks have never needed this right.
+    Forbidden(BackendError),
+    /// The master of the marker is down. Locks on the other masters of the cluster must still work.
+    Unreachable(BackendError),
+}
+
+impl Reading {
+    /// Reads the answer to `GET`.
+    pub(crate) fn of(answer: StepResult<Value>) -> StepResult<Self> {
+        match answer {
+            Ok(Value::Nil) => Ok(Reading::Absent),
+            Ok(_) => Ok(Reading::Present),
+            Err(error) if error::is_refused(&error) => Ok(Reading::Forbidden(error)),
+            // No step was sent, so the outcome of the caller's step is known.
+            Err(error) if error.is_retryable() => Err(BackendError::transient(error.to_string()).with_source(error)),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Reads the marker of each prefix once.
+///
+/// Each prefix has its own marker, because a user may be limited to the keys of one prefix. A backend learns the prefix from
+/// its address, or else from the first key.
+#[derive(Debug)]
+pub(crate) struct FormatCheck {
+    clock: Clock,
+    /// When the marker of each prefix must be read again.
+    due: Mutex<HashMap<String, Mono>>,
+}
+
+impl FormatCheck {
+    pub(crate) fn new(clock: Clock) -> Self {
+        FormatCheck { clock, due: Mutex::default() }
+    }
+
+    /// Fails only if the marker exists. After any other error, the first step reads the marker again.
+    pub(crate) async fn at_connect<F>(&self, prefix: &str, read: impl FnOnce(Marker) -> F) -> StepResult<()>
+    where
+        F: Future<Output = StepResult<Reading>>,
+    {
+        read(Marker::of(prefix)).await.map_or(Ok(()), |reading| self.note(prefix, reading))
+    }
+
+    /// Call this before each step that grants a lock, or uses a value.
+    pub(crate) async fn before_step<F>(&self, key: &Key, read: impl FnOnce(Marker) -> F) -> StepResult<()>
+    where
+        F: Future<Output = StepResult<Reading>>,
+    {
+        let prefix = key.as_str().strip_suffix(key.name()).unwrap_or_default().trim_end_matches(':');
+        if !self.is_due(prefix) {
+            return Ok(());
+        }
+        // The box keeps the future of each step small.
+        self.note(prefix, Box::pin(read(Marker::of(prefix))).await?)
+    }
+
+    fn is_due(&self, prefix: &str) -> bool {
+        match self.due().get_mut(prefix) {
+            None => true,
+            Some(due) if *due == Mono::NEVER || *due > self.clock.now() => false,
+            Some(due) => {
+                // Only one step waits for a master that may still be down.
+                *due = self.clock.now().after(PAUSE);
+                true
+            }
+        }
+    }
+
+    fn note(&self, prefix: &str, reading: Reading) -> StepResult<()> {
+        let (due, failure) = match reading {
+            Reading::Absent => (Mono::NEVER, None),
+            Reading::Forbidden(error) => (Mono::NEVER, Some(error)),
+            Reading::Unreachable(error) => (self.clock.now().after(PAUSE), Some(error)),
+            Reading::Present => {
+                self.due().remove(prefix);
+                return Err(BackendError::fatal(format!(
+                    "redis: the key `{}` marks a later format, and this program knows only format 1: upgrade tasklock in \
+                     this program",
+                    Marker::of(prefix)
+                )));
+            }
+        };
+        let is_first = self.due().insert(prefix.to_owned(), due).is_none();
+        if let Some(error) = failure.filter(|_| is_first) {
+            tracing::warn!(target: "tasklock", backend = "redis", prefix, "cannot check the format of the store: {error}");
+        }
+        Ok(())
+    }
+
+    fn due(&self) -> MutexGuard<'_, HashMap<String, Mono>> {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unreachable_marker_is_read_again_after_a_pause() {
+        let (check, key) = (FormatCheck::new(Clock::current()), Key::new("job").expect("a key"));
+        let step = async |reading| check.before_step(&key, |_| ready(Ok(reading))).await.is_ok();
+        assert!(step(Reading::Unreachable(BackendError::transient("down"))).await);
+        assert!(step(Reading::Present).await, "the marker was read during the pause");
+        tokio::time::sleep(PAUSE).await;
+        assert!(!step(Reading::Present).await && !step(Reading::Present).await);
+        assert!(step(Reading::Absent).await);
+        tokio::time::sleep(PAUSE * 2).await;
+        assert!(step(Reading::Present).await, "the marker was read again");
+    }
+}

@@ -1,0 +1,45 @@
+//! Reads the marker of a later format from the servers of a quorum.
+
+use std::time::Duration;
+
+use tasklock_core::backend::{BackendError, StepResult};
+
+use super::{backend::QuorumLock, tally::majority};
+use crate::protocol::{format::Reading, layout::Marker};
+
+impl QuorumLock {
+    /// A later format marks a majority, so one node of any majority has the marker. Other nodes get the time `grace` to answer.
+    pub(super) async fn read_marker(&self, marker: Marker, grace: Duration) -> StepResult<Reading> {
+        let (nodes, needed) = (self.nodes.len(), majority(self.nodes.len()));
+        let (mut answered, mut reading, mut failure) = (0, Reading::Absent, None);
+        let mut note = |answer| {
+            match Reading::of(answer) {
+                Ok(found) => {
+                    answered += 1;
+                    if !matches!((&reading, &found), (Reading::Present, _) | (_, Reading::Absent)) {
+                        reading = found;
+                    }
+                }
+                Err(error) => failure = Some(error),
+            }
+            answered >= needed || matches!(reading, Reading::Present)
+        };
+        let mut round = self.round(|node| node.command(marker.read()));
+        round.receive(self.timeout, |_, answer| note(answer)).await;
+        if !grace.is_zero() {
+            round
+                .receive(grace, |_, answer| {
+                    note(answer);
+                    false
+                })
+                .await;
+        }
+        if answered >= needed || matches!(reading, Reading::Present) {
+            return Ok(reading);
+        }
+        let why = failure.map_or_else(|| "the others did not answer".to_owned(), |error| error.to_string());
+        Err(BackendError::transient(format!(
+            "redis quorum: {answered} of {nodes} nodes can be reached, and {needed} are needed; {why}"
+        )))
+    }
+}
