@@ -29,6 +29,8 @@ pub mod __private;
 pub mod backend;
 pub mod blocking;
 mod clock;
+#[doc(hidden)]
+pub mod deprecated;
 mod driver;
 mod ending;
 #[doc(hidden)]
@@ -74,6 +76,9 @@ pub use crate::{
     retry::RetryPolicy,
     token::{Fence, FencingToken},
 };
+
+#[doc(hidden)]
+pub use crate::deprecated::*;
 
 /// Reports about locks, for operators and metrics.
 ///

@@ -81,6 +81,7 @@
 
 pub mod blocking;
 mod connect;
+mod deprecated;
 mod env;
 
 // The names at the root stand in the order in which people meet them.
@@ -136,6 +137,9 @@ pub use tasklock_redis::redis;
 
 #[doc(hidden)]
 pub use tasklock_core::__private;
+
+#[doc(hidden)]
+pub use crate::deprecated::*;
 
 /// Everything for a backend of your own: a connection between tasklock and another kind of store.
 ///

@@ -92,7 +92,8 @@ fn the_root_of_the_crate_is_as_decided() {
         default_locker from_env install_default scope synchronized";
     const MODULES: &str =
         "__private backend blocking dynamodb errors inspect keys lapin locks postgres prelude redis testing";
-    let code = read("tasklock/src/lib.rs");
+    // Old names are hidden, and no part of that decision.
+    let code = read("tasklock/src/lib.rs").replace("\npub use crate::deprecated::*;", "");
     let mut found = BTreeSet::new();
     for (at, _) in code.match_indices("\npub ") {
         let item = code[at..].split([';', '{']).next().expect("an item");

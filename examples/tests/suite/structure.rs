@@ -68,7 +68,8 @@ fn imports(of: &str) -> BTreeMap<String, BTreeSet<String>> {
     rust_files(&source, &mut files);
     let name = |path: &Path| path.strip_prefix(&source).expect("a source file").display().to_string();
     let is_test = |file: &PathBuf| name(file).contains("tests");
-    files.retain(|file| name(file) != "lib.rs" && !is_test(file));
+    // The old names forward to the public API, as a user would.
+    files.retain(|file| !matches!(name(file).as_str(), "lib.rs" | "deprecated.rs") && !is_test(file));
     let imports_of = |file: &PathBuf| {
         let folder = file.parent().expect("a folder");
         let code = fs::read_to_string(file).expect("a source file");

@@ -21,6 +21,7 @@ mod leader;
 mod min_hold;
 mod modes;
 mod odd_backends;
+mod old_names;
 mod once;
 mod outages;
 mod panics;
