@@ -17,7 +17,7 @@
 //! | make sure that the store fits the service | [`Demand`] |
 //! | count waits and losses | [`Observer`] |
 //! | reject late writes in a database | [`FencingToken`] |
-//! | write a backend | [`AsyncLock`](backend::AsyncLock) |
+//! | write a backend | [`backend::AsyncLock`] |
 //! | test a backend, or a service with a failing store | the module `testing` (feature `testing`) |
 //!
 //! **What is not guaranteed:** a paused process may still write after its lease has expired. Only the database can reject that
@@ -84,13 +84,13 @@ pub use crate::deprecated::*;
 ///
 /// | question | call | answer |
 /// |---|---|---|
-/// | Which task has this lock? | [`Locker::inspect`] | [`LockState`](inspect::LockState) |
-/// | Will the lock be free in time? | [`Locker::availability`] | [`Availability`](inspect::Availability) |
-/// | How busy is this pool? | [`Pool::health`](locks::Pool::health) | [`Health`](inspect::Health) |
-/// | How many locks does this process have? | [`Locker::stats`] | [`Stats`](inspect::Stats) |
-/// | Which locks are held? | [`Locker::list`] | [`LockScan`](inspect::LockScan) |
-/// | Do settings of the store endanger locks? | [`Locker::advice`] | [`Advice`](inspect::Advice) |
-/// | Did the shutdown finish? | [`Locker::shutdown`] | [`Drained`](inspect::Drained) |
+/// | Which task has this lock? | [`Locker::inspect`] | [`inspect::LockState`] |
+/// | Will the lock be free in time? | [`Locker::availability`] | [`inspect::Availability`] |
+/// | How busy is this pool? | [`Pool::health`](locks::Pool::health) | [`inspect::Health`] |
+/// | How many locks does this process have? | [`Locker::stats`] | [`inspect::Stats`] |
+/// | Which locks are held? | [`Locker::list`] | [`inspect::LockScan`] |
+/// | Do settings of the store endanger locks? | [`Locker::advice`] | [`inspect::Advice`] |
+/// | Did the shutdown finish? | [`Locker::shutdown`] | [`inspect::Drained`] |
 pub mod inspect {
     pub use crate::{
         backend::{checkup::Advice, pool_store::Health},
@@ -111,7 +111,7 @@ pub mod errors {
 
 /// Keys: the texts that name locks.
 ///
-/// Most calls accept a `&str` or a `String` as a key. A [`Key`](keys::Key) is checked once, and cheap to clone.
+/// Most calls accept a `&str` or a `String` as a key. A [`keys::Key`] is checked once, and cheap to clone.
 pub mod keys {
     pub use crate::key::{
         encode::KeyWriter,

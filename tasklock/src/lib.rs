@@ -143,8 +143,8 @@ pub use crate::deprecated::*;
 
 /// Everything for a backend of your own: a connection between tasklock and another kind of store.
 ///
-/// Start with the trait [`AsyncLock`](backend::AsyncLock). To select the backend by an address, call
-/// [`register_scheme`](backend::register_scheme).
+/// Start with the trait [`backend::AsyncLock`]. To select the backend by an address, call
+/// [`backend::register_scheme`].
 pub mod backend {
     #[doc(inline)]
     pub use tasklock_core::backend::*;
