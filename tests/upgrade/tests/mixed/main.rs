@@ -34,6 +34,7 @@ on! { files, Files:
 on! { sockets, Sockets:
     a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_is_notified versions_take_turns
     a_holder_is_shown_and_broken readers_share_a_lock values_are_read_whole a_tick_runs_once
+    a_waiter_connects_to_the_holder
 }
 on! { redis, Redis:
     a_holder_excludes_the_other_version sets_of_keys_exclude_each_other a_waiter_is_notified versions_take_turns

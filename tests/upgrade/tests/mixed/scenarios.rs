@@ -2,10 +2,12 @@
 
 use std::{
     collections::HashSet,
+    fs,
     time::{Duration, Instant},
 };
 
 use tasklock_tests::{
+    eventually,
     processes::{Journal, Worker},
     servers::PATIENCE,
 };
@@ -55,6 +57,21 @@ pub(crate) async fn a_waiter_is_notified(store: &Store, holder: &mut Worker, wai
     while pass_on(store, holder, waiter).await > Duration::from_millis(700) {
         assert!(start.elapsed() < PATIENCE, "the waiter gets the lock only by polling");
     }
+}
+
+/// A waiter that cannot use the holder's socket polls so often that [`a_waiter_is_notified`] would not notice.
+pub(crate) async fn a_waiter_connects_to_the_holder(_: &Store, holder: &mut Worker, waiter: &mut Worker) {
+    holder.take("job").await;
+    let descriptors = format!("/proc/{}/fd", holder.pid());
+    let sockets = || {
+        let files = fs::read_dir(&descriptors).unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+        files.filter(|file| file.to_string_lossy().starts_with("socket:")).count()
+    };
+    let before = sockets();
+    expect(waiter, "wait job", "waiting").await;
+    eventually("the holder accepts a connection", async || sockets() > before).await;
+    release(holder, "job").await;
+    waiter.taken().await;
 }
 
 /// Lets a waiter get the lock after its holder. Returns how long the waiter has waited, at most.
