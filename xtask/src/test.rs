@@ -4,7 +4,7 @@ use std::{env, fs, process::Command, thread::available_parallelism};
 
 use crate::{Failure, cargo, examples, programs, simulate, workspace};
 
-/// Tests that build and run without the drivers and servers of other parts.
+/// Tests that run without the servers of other parts.
 #[derive(Debug)]
 struct Part {
     name: &'static str,
