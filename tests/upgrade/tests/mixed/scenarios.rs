@@ -65,11 +65,11 @@ pub(crate) async fn a_waiter_connects_to_the_holder(_: &Store, holder: &mut Work
     let descriptors = format!("/proc/{}/fd", holder.pid());
     let sockets = || {
         let files = fs::read_dir(&descriptors).unwrap().filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-        files.filter(|file| file.to_string_lossy().starts_with("socket:")).count()
+        files.filter(|file| file.to_string_lossy().starts_with("socket:")).collect::<HashSet<_>>()
     };
     let before = sockets();
     expect(waiter, "wait job", "waiting").await;
-    eventually("the holder accepts a connection", async || sockets() > before).await;
+    eventually("the holder accepts a connection", async || !sockets().is_subset(&before)).await;
     release(holder, "job").await;
     waiter.taken().await;
 }
