@@ -37,7 +37,7 @@ use crate::{Failure, load::Load, macros};
 
 /// `wait` fails if the lock is granted within this time.
 const AT_ONCE: Duration = Duration::from_millis(100);
-const TTL: Duration = Duration::from_secs(30);
+pub(crate) const TTL: Duration = Duration::from_secs(30);
 
 pub(crate) struct Peer {
     lock: Locker,

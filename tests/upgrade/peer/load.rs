@@ -14,7 +14,10 @@ use std::{
 use tasklock::{Guard, Locker, Ttl};
 use tokio::{task::JoinSet, time::sleep};
 
-use crate::{Failure, commands::runs};
+use crate::{
+    Failure,
+    commands::{TTL, runs},
+};
 
 /// The time that a task holds the lock at least.
 const HOLD: Duration = Duration::from_millis(1);
@@ -40,7 +43,9 @@ impl Load {
     pub(crate) fn start(lock: &Locker, tasks: usize, journal: &str, counts: bool) -> Self {
         let (lock, journal) = (lock.clone(), journal.to_owned());
         let shared = Arc::new(Shared { lock, journal, counts, rounds: 0.into(), stops: false.into() });
-        Load { tasks: (0..tasks).map(|_| shared.clone().work()).collect(), shared }
+        // The first error can cause errors in other processes, so it is printed at once.
+        let task = |shared: Arc<Shared>| async { shared.work().await.inspect_err(|error| eprintln!("load: {error}")) };
+        Load { tasks: (0..tasks).map(|_| task(shared.clone())).collect(), shared }
     }
 
     /// The number of finished rounds, or the error of a task.
@@ -64,6 +69,14 @@ impl Shared {
     async fn work(self: Arc<Self>) -> Result<(), Failure> {
         while !self.stops.load(SeqCst) {
             let guard = self.lock.acquire("load").await?;
+            // A waiter's grant lasts for 1 s until a renewal confirms it. A busy machine can take longer.
+            match guard.extend(TTL).await {
+                Err(error) if error.is_retryable() => {
+                    eprintln!("before the round: {error}");
+                    continue;
+                }
+                extended => extended?,
+            }
             self.record("enter", &guard)?;
             if self.counts {
                 self.count(&guard).await?;

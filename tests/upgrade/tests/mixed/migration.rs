@@ -50,7 +50,7 @@ async fn migrate_in_use(database: &Database, old: &Version, present_schema: &[St
         until_at_least(&mut holder, "waiters held", position).await;
     }
 
-    // Each round of the load acquires, renews and releases a lock, changes a value, and runs a tick. Any error ends it.
+    // Each round of the load acquires, renews and releases a lock, changes a value, and runs a tick. An error ends it.
     let journal = Journal::at(folder.file("journal"));
     let mut busy = [start(old).await, start(old).await, start(new).await];
     for peer in &mut busy {

@@ -1,12 +1,14 @@
 //! An empty store of each kind, which one version sets up.
 
+use std::sync::OnceLock;
+
 use tasklock::backend::LeaseId;
 use tasklock_tests::{
     processes::Worker,
     servers::{Folder, RedisServer},
 };
 use tasklock_tests_dynamodb::{Emulator, REGION, TABLE};
-use tasklock_tests_postgres::Postgres;
+use tasklock_tests_postgres::{Postgres, Settings};
 use tasklock_tests_rabbitmq::Broker;
 
 use crate::peer::Version;
@@ -75,6 +77,13 @@ impl Store {
     }
 }
 
+/// The server of all tests. It does not wait for the disk: on a busy machine, a waiter could not confirm its grant in time.
+fn server() -> &'static Postgres {
+    static SERVER: OnceLock<Postgres> = OnceLock::new();
+    SERVER
+        .get_or_init(|| Postgres::start(Settings { configuration: vec!["fsync = off".into()], ..Settings::default() }))
+}
+
 /// A database on the shared server. Its owner is no superuser, and the role `service` has the documented rights.
 pub(crate) struct Database {
     /// Also the name of the owner.
@@ -84,8 +93,8 @@ pub(crate) struct Database {
 impl Database {
     pub(crate) async fn set_up(version: &Version) -> Self {
         let name = format!("db_{}", LeaseId::fresh()).replace('-', "_");
-        Postgres::shared().admin(&format!("CREATE ROLE {name} LOGIN")).await;
-        Postgres::shared().admin(&format!("CREATE DATABASE {name} OWNER {name}")).await;
+        server().admin(&format!("CREATE ROLE {name} LOGIN")).await;
+        server().admin(&format!("CREATE DATABASE {name} OWNER {name}")).await;
         let database = Database { name };
         database.migrate(version).await.finish().await;
         let grants =
@@ -95,7 +104,7 @@ impl Database {
     }
 
     pub(crate) fn url(&self, role: &str) -> String {
-        format!("postgres://{role}@127.0.0.1:{}/{}?timeout=60s", Postgres::shared().port(), self.name)
+        format!("postgres://{role}@127.0.0.1:{}/{}?timeout=60s", server().port(), self.name)
     }
 
     /// Starts a client as the owner, with `migrate=true`.
@@ -107,7 +116,7 @@ impl Database {
     pub(crate) async fn query(&self, sql: &str) -> Vec<String> {
         use tasklock::postgres::tokio_postgres::{NoTls, SimpleQueryMessage, connect};
 
-        let address = format!("host=127.0.0.1 port={} user={1} dbname={1}", Postgres::shared().port(), self.name);
+        let address = format!("host=127.0.0.1 port={} user={1} dbname={1}", server().port(), self.name);
         let (client, connection) = connect(&address, NoTls).await.unwrap();
         tokio::spawn(connection);
         let first_column = |message| match message {
