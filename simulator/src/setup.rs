@@ -27,6 +27,8 @@ pub(crate) struct Setup {
     pub(crate) first_attempts: bool,
     /// The store does not say when a lease ends.
     pub(crate) omits_ends: bool,
+    /// The grant for an attempt is provisional, like that of a lock without expiry on Redis.
+    pub(crate) grants_provisionally: bool,
     /// The store answers attempts and releases without waiting, as a store in memory.
     pub(crate) answers_at_once: bool,
     /// Each task waits in the store's queue, and no lease goes from task to task.
@@ -79,6 +81,7 @@ impl Setup {
             keys: if !strict && rng.chance(300) { 2 } else { 1 },
             first_attempts: !strict && rng.chance(300),
             omits_ends: rng.chance(300),
+            grants_provisionally: rng.chance(200),
         }
     }
 }

@@ -9,11 +9,12 @@ use std::{
 use tasklock_core::{
     FencingToken,
     backend::{Choice, Grant, Intent, LeaseId, Mode, Mono, ReservedTokens, Validity},
-    engine::{Answer, Call, CallId, Failure, Member, Renewal, StoreCall},
+    engine::{Answer, Call, CallId, Failure, Member, Policy, Renewal, StoreCall},
 };
 
 use crate::{
     clock::{TrueTime, later},
+    setup::Setup,
     terms::Terms,
 };
 
@@ -31,6 +32,8 @@ pub(crate) struct Store {
     queues: bool,
     /// The store does not say when a lease ends.
     omits_ends: bool,
+    /// The grant for an attempt is provisional, too.
+    grants_provisionally: bool,
     token: u64,
     pub(crate) holders: Vec<Holder>,
     pub(crate) queue: VecDeque<QueuedLease>,
@@ -51,6 +54,8 @@ pub(crate) struct Holder {
     /// The arrival of the last call that gave the lease its time.
     pub(crate) renewed: TrueTime,
     pub(crate) until: TrueTime,
+    /// The store has not given this lease its whole ttl yet.
+    pub(crate) provisional: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -70,26 +75,15 @@ pub(crate) struct Notification {
     pub(crate) lease: LeaseId,
     pub(crate) mode: Mode,
     pub(crate) member: Option<Member>,
-    grant: Grant,
-    until: Mono,
-    lasts: Duration,
-}
-
-impl Notification {
-    /// What the backend returns for it. A grant that is nearly over is confirmed by another attempt first.
-    pub(crate) fn received(&self, now: Mono) -> Answer {
-        match self.until.since(now) > self.lasts / 2 {
-            true => Answer::Granted(self.grant.clone()),
-            false => Answer::Retry,
-        }
-    }
+    pub(crate) grant: Grant,
 }
 
 impl Store {
-    pub(crate) fn new(queues: bool, omits_ends: bool) -> Self {
+    pub(crate) fn new(setup: &Setup) -> Self {
+        let Setup { policy: Policy { queues, .. }, omits_ends, grants_provisionally, .. } = *setup;
         let (token, members) = (0, MEMBERS.map(Member::from).to_vec());
         let (holders, queue, withdrawn) = (Vec::new(), VecDeque::new(), HashSet::new());
-        Store { queues, omits_ends, token, holders, queue, members, withdrawn }
+        Store { queues, omits_ends, grants_provisionally, token, holders, queue, members, withdrawn }
     }
 
     /// Carries out a call that was sent at `sent` by the caller's clock.
@@ -99,6 +93,15 @@ impl Store {
         match call.call {
             Call::TryAcquire { intent, .. } => {
                 self.try_acquire(now, process, intent, lease, &Terms::from(&**options), sent)
+            }
+            Call::Confirm { ttl } => {
+                let answer = self.renew(now, lease, ttl, 0, sent);
+                // The driver compares the tokens. An old notification may belong to an earlier grant for this lease ID.
+                if self.holder(lease).is_some_and(|holder| Some(holder.token) != call.token) {
+                    Answer::NotHeld
+                } else {
+                    answer
+                }
             }
             Call::Renew { ttl, reserve } => {
                 self.downgrade(lease, options.mode);
@@ -115,15 +118,12 @@ impl Store {
         self.queue.retain(|waiter| later(waiter.seen, POSITION) > now);
         let mut notifications = Vec::new();
         while self.queue.front().is_some_and(|front| self.admits(&front.terms)) {
-            let Some(QueuedLease { process, lease, terms, seen, sent }) = self.queue.pop_front() else { break };
-            let lasts = PROVISIONAL.min(terms.ttl);
+            let Some(QueuedLease { process, lease, terms, sent, .. }) = self.queue.pop_front() else { break };
             let mode = terms.mode;
-            let (token, member) = self.grant(now, process, lease, terms, lasts);
-            // The waiter sent its attempt before the store saw it, and its clock may have run slower since.
-            let since = Duration::from_nanos(now.saturating_sub(seen) / 100 * 99);
-            let until = sent.after(since + lasts);
-            let grant = granted(token, member.clone(), Validity::Until(until)).provisional();
-            notifications.push(Notification { process, lease, mode, member, grant, until, lasts });
+            let (token, member) = self.grant(now, process, lease, terms, true);
+            // The waiter cannot know when the grant began.
+            let grant = granted(token, member.clone(), Validity::Until(sent), true);
+            notifications.push(Notification { process, lease, mode, member, grant });
         }
         notifications
     }
@@ -152,9 +152,14 @@ impl Store {
         self.members.iter().find(|member| choice.named().is_none_or(|name| name == *member) && is_free(member))
     }
 
-    /// Whether a new attempt with these terms would get the lock.
-    pub(crate) fn is_free(&self, terms: &Terms) -> bool {
-        self.queue.is_empty() && self.admits(terms)
+    /// Whether an attempt that does not wait would get the lock.
+    pub(crate) fn would_grant(&self, lease: LeaseId, terms: &Terms) -> bool {
+        let is_free = self.queue.is_empty() && self.admits(terms);
+        !self.withdrawn.contains(&lease) && (is_free || self.holder(lease).is_some())
+    }
+
+    pub(crate) fn holder(&self, lease: LeaseId) -> Option<&Holder> {
+        self.holders.iter().find(|holder| holder.lease == lease)
     }
 
     /// The leases of holders and waiters.
@@ -192,16 +197,18 @@ impl Store {
         if terms.choice.named().is_some_and(|name| !self.members.contains(name)) {
             return Answer::NoMember;
         }
+        let (provisional, lasts) = (self.grants_provisionally, length(terms, self.grants_provisionally));
+        let validity = self.validity(sent.after(lasts));
         if let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == lease) {
             // An attempt never makes a lease shorter.
-            (holder.renewed, holder.until) = (now, holder.until.max(later(now, terms.ttl)));
-            let (token, member) = (holder.token, holder.member.clone());
-            return Answer::Granted(granted(token, member, self.validity(sent.after(terms.ttl))));
+            (holder.renewed, holder.until) = (now, holder.until.max(later(now, lasts)));
+            holder.provisional &= provisional;
+            return Answer::Granted(granted(holder.token, holder.member.clone(), validity, provisional));
         }
         if self.queue.front().is_none_or(|front| front.lease == lease) && self.admits(terms) {
             self.queue.pop_front();
-            let (token, member) = self.grant(now, process, lease, terms.clone(), terms.ttl);
-            return Answer::Granted(granted(token, member, self.validity(sent.after(terms.ttl))));
+            let (token, member) = self.grant(now, process, lease, terms.clone(), provisional);
+            return Answer::Granted(granted(token, member, validity, provisional));
         }
         let enqueued = self.queues && intent != Intent::Try;
         if let Some(waiter) = self.queue.iter_mut().find(|waiter| waiter.lease == lease) {
@@ -228,7 +235,7 @@ impl Store {
         let Some(holder) = self.holders.iter_mut().find(|holder| holder.lease == lease) else {
             return Answer::NotHeld;
         };
-        (holder.renewed, holder.until, holder.ttl) = (now, later(now, ttl), ttl);
+        (holder.renewed, holder.until, holder.ttl, holder.provisional) = (now, later(now, ttl), ttl, false);
         let first = FencingToken::new(self.token + 1);
         let reserved = NonZeroU32::new(reserve).map(|count| ReservedTokens { first, count });
         self.token += u64::from(reserve);
@@ -259,20 +266,35 @@ impl Store {
         process: usize,
         lease: LeaseId,
         terms: Terms,
-        lasts: Duration,
+        provisional: bool,
     ) -> (FencingToken, Option<Member>) {
-        let until = later(now, lasts);
+        let until = later(now, length(&terms, provisional));
         self.token += 1;
         let member = if terms.mode == Mode::Member { self.free_member(&terms.choice).cloned() } else { None };
         let token = FencingToken::new(self.token);
         let (ttl, renewed) = (terms.ttl, now);
-        self.holders.push(Holder { process, lease, terms, member: member.clone(), token, ttl, renewed, until });
+        self.holders.push(Holder {
+            process,
+            lease,
+            terms,
+            member: member.clone(),
+            token,
+            ttl,
+            renewed,
+            until,
+            provisional,
+        });
         (token, member)
     }
 }
 
-fn granted(token: FencingToken, member: Option<Member>, validity: Validity) -> Grant {
-    let grant = Grant::new(Some(token), validity);
+fn length(terms: &Terms, provisional: bool) -> Duration {
+    if provisional { PROVISIONAL.min(terms.ttl) } else { terms.ttl }
+}
+
+fn granted(token: FencingToken, member: Option<Member>, validity: Validity, provisional: bool) -> Grant {
+    let mut grant = Grant::new(Some(token), validity);
+    grant.provisional = provisional;
     match member {
         Some(member) => grant.of_member(member),
         None => grant,

@@ -108,6 +108,7 @@ pub(crate) fn call(sent: &StoreCall) -> String {
     let text = match sent.call {
         Call::TryAcquire { intent, .. } => format!("try to acquire ({intent:?})"),
         Call::Wait { .. } => "wait for a notification".to_owned(),
+        Call::Confirm { ttl } => format!("confirm for {ttl:?}"),
         Call::Renew { ttl, reserve: 0 } => format!("renew for {ttl:?}"),
         Call::Renew { ttl, reserve } => format!("renew for {ttl:?}, and reserve {reserve} tokens"),
         Call::Release { .. } if sent.in_doubt => "release and withdraw".to_owned(),

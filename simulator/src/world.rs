@@ -27,7 +27,7 @@ mod process;
 mod receiver;
 mod tasks;
 
-use first_attempt::FirstAttempt;
+use first_attempt::{FirstAttempt, LateAttempt};
 use process::Process;
 
 /// A world without end has a bug: its tasks and processes never come to rest.
@@ -85,10 +85,14 @@ enum Event {
     TaskArrives {
         process: usize,
     },
-    /// The answer to a first attempt reaches the driver.
-    FirstAttemptEnds {
+    /// The driver goes on with the first attempts of a task.
+    FirstAttempt {
         process: usize,
         attempt: FirstAttempt,
+    },
+    LateAttempt {
+        process: usize,
+        late: LateAttempt,
     },
     /// The holder of a revoked lease must know of its loss by now.
     LossIsKnown {
@@ -144,7 +148,7 @@ impl World {
         let clocks: Vec<_> =
             (0..processes).map(|_| Clock { offset: 1 << 40 | rng.below(1 << 40), drift: drift(&mut rng) }).collect();
         let lock = |_| Lock {
-            store: Store::new(setup.policy.queues, setup.omits_ends),
+            store: Store::new(&setup),
             checks: Checks::new(faults.is_calm(), setup.strict),
             wakes_at: TrueTime::MAX,
         };
@@ -246,7 +250,8 @@ impl World {
         let process = match event {
             Event::Input { process, .. } | Event::TaskArrives { process } | Event::WaitEnds { process, .. } => process,
             Event::Notified(Notification { process, .. }) | Event::Wake { process, .. } => process,
-            Event::FirstAttemptEnds { process, .. } => process,
+            Event::FirstAttempt { process, .. } => process,
+            Event::LateAttempt { process, late } => return self.late_attempt_arrives(process, &late),
             Event::CallArrives { process, call, sent, holder } => {
                 return self.call_arrives(process, &call, sent, holder);
             }
@@ -288,8 +293,11 @@ impl World {
                 _ => Ok(()),
             },
             Event::TaskArrives { .. } => self.task_arrives(process),
-            Event::FirstAttemptEnds { attempt, .. } => self.first_attempt_ends(process, attempt),
-            Event::CallArrives { .. } | Event::LossIsKnown { .. } | Event::StoreWakes { .. } => Ok(()),
+            Event::FirstAttempt { attempt, .. } => self.first_attempt_goes_on(process, attempt),
+            Event::CallArrives { .. }
+            | Event::LateAttempt { .. }
+            | Event::LossIsKnown { .. }
+            | Event::StoreWakes { .. } => Ok(()),
         }
     }
 

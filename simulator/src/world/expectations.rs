@@ -26,7 +26,8 @@ const LAST_PAUSE: Duration = Duration::from_secs(2);
 const SLOWEST_MESSAGE: Duration = Duration::from_secs(15);
 
 impl World {
-    /// Without faults no lease is lost, and no acquisition fails because of the store. After a shutdown no task gets the lock.
+    /// Without faults no lease is lost, and no acquisition fails because of the store. No task gets the lock after a
+    /// shutdown, or with a provisional grant.
     pub(super) fn is_expected(&self, process: usize, effect: &Effect) -> Checked {
         if let Effect::Abandoned { lease, failure } = effect {
             return self.may_abandon(process, *lease, *failure);
@@ -43,6 +44,9 @@ impl World {
             Effect::Granted(_) if *closed => "the process has shut down",
             Effect::Granted(Granted { task, lease, .. }) if is_for_other(*task, *lease) => {
                 "the attempt was for another task"
+            }
+            Effect::Granted(Granted { lease, .. }) if self.at_store(*lease).is_some_and(|lease| lease.provisional) => {
+                "the grant is provisional"
             }
             Effect::Granted(Granted { lease, .. }) if self.has_other_ttl(*lease) => {
                 "the lease has the ttl of an earlier holder"
@@ -61,8 +65,11 @@ impl World {
     }
 
     fn has_other_ttl(&self, lease: LeaseId) -> bool {
-        let mut holders = self.locks[key_of(lease)].store.holders.iter();
-        holders.find(|holder| holder.lease == lease).is_some_and(|holder| holder.ttl != holder.terms.ttl)
+        self.at_store(lease).is_some_and(|holder| holder.ttl != holder.terms.ttl)
+    }
+
+    pub(super) fn at_store(&self, lease: LeaseId) -> Option<&Holder> {
+        self.locks[key_of(lease)].store.holder(lease)
     }
 
     /// Whether a task that does not wait must get the lock: the only process releases it at most.

@@ -92,9 +92,10 @@ impl World {
     }
 
     pub(super) fn notified(&mut self, process: usize, notification: Notification) -> Checked {
-        let now = self.clocks[process].at(self.now);
         match self.processes[process].waits.remove(&notification.lease) {
-            Some(id) => self.step(process, state_of(id.lease), Input::Answered(id, notification.received(now))),
+            Some(id) => {
+                self.step(process, state_of(id.lease), Input::Answered(id, Answer::Granted(notification.grant)))
+            }
             None => {
                 self.processes[process].notifications.insert(notification.lease, notification);
                 Ok(())

@@ -36,6 +36,8 @@ pub(super) struct Process {
     pub(super) notifications: BTreeMap<LeaseId, Notification>,
     /// First attempts under way, of which the engine does not know yet.
     pub(super) first_attempts: Vec<LeaseId>,
+    /// The leases of first attempts that have ended without a word to the engine.
+    pub(super) orphans: HashSet<LeaseId>,
     /// Releases without an answer.
     pub(super) unconfirmed: HashMap<LeaseId, Release>,
     effects: Vec<Effect>,
@@ -61,6 +63,7 @@ impl Process {
             waits: BTreeMap::new(),
             notifications: BTreeMap::new(),
             first_attempts: Vec::new(),
+            orphans: HashSet::new(),
             unconfirmed: HashMap::new(),
             effects: Vec::new(),
         }
@@ -184,7 +187,7 @@ impl World {
                 let state = &mut self.processes[process];
                 if let Some(notification) = state.notifications.remove(&id.lease) {
                     state.calls.insert(id);
-                    return self.answers(process, Duration::ZERO, id, notification.received(now));
+                    return self.answers(process, Duration::ZERO, id, Answer::Granted(notification.grant));
                 }
                 state.waits.insert(id.lease, id);
                 self.at(self.clocks[process].when(until), Event::WaitEnds { process, id });

@@ -36,9 +36,18 @@ impl World {
             }
         };
         let is_idle = keys.clone().all(|key| !self.processes[process].states.contains_key(&(key as u64)));
-        if self.setup.first_attempts && is_idle && !is_closed && self.store_down_until <= self.now {
-            return self.attempt_first(process, keys, &options);
+        if self.setup.first_attempts && is_idle && !is_closed && options.mode != Mode::Member {
+            return self.attempt_first(process, keys, options);
         }
+        self.task_acquires(process, keys, &options)
+    }
+
+    pub(super) fn task_acquires(
+        &mut self,
+        process: usize,
+        keys: impl IntoIterator<Item = usize>,
+        options: &Options,
+    ) -> Checked {
         self.last_task += 1;
         for key in keys {
             let waiter = self.waiter(process, key, options.clone(), self.clocks[process].at(self.now));

@@ -140,8 +140,8 @@ pub struct Grant {
     pub token: Option<FencingToken>,
     /// How long the lease lasts.
     pub validity: Validity,
-    /// Whether the grant is provisional: shorter than the ttl until the first renewal. Core renews it after a third of its
-    /// time, unless the lock is released before.
+    /// Whether the grant is provisional: shorter than the ttl until the first renewal. Core sends that renewal at once, and no
+    /// task gets the lock before it has succeeded. So no task relies on the `validity` of a provisional grant.
     pub provisional: bool,
     /// The granted member, if the key names a pool.
     pub member: Option<Arc<str>>,
@@ -152,6 +152,15 @@ impl Grant {
     #[must_use]
     pub fn new(token: Option<FencingToken>, validity: Validity) -> Self {
         Grant { token, validity, provisional: false, member: None }
+    }
+
+    /// A provisional grant that a notification has brought to the waiter with this request.
+    ///
+    /// The notification may be of any age, so this grant promises no time. The renewal that confirms it must return the
+    /// [fencing token](RenewReply::held): the store may have granted the lock to this lease ID again.
+    #[must_use]
+    pub fn notified(token: Option<FencingToken>, request: &Request) -> Self {
+        Grant::new(token, Validity::Until(request.first_sent)).provisional()
     }
 
     /// Sets the field `provisional`.
@@ -231,7 +240,8 @@ pub enum AcquireAllReply {
 #[derive(Clone, Debug)]
 pub enum WaitReply {
     /// The store has granted the lock to this waiter. The ttl began before the notification arrived, so the
-    /// [validity](Grant::validity) must not count from the arrival. If the backend does not know the start, it returns `Retry`.
+    /// [validity](Grant::validity) must not count from the arrival. If the backend does not know the start, it returns
+    /// [`Grant::notified`].
     Granted(Grant),
     /// The lock may be free. Core calls [`try_acquire`](crate::backend::AsyncLock::try_acquire) now.
     Retry,

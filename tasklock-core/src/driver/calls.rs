@@ -79,7 +79,7 @@ impl Env {
                     Err(error) => error.into(),
                 }
             }
-            Call::Renew { .. } => {
+            Call::Confirm { .. } | Call::Renew { .. } => {
                 let claim = claim(key, call);
                 let reply = match (value, self.backend.extensions().values) {
                     (None, _) => self.backend.renew(std::slice::from_ref(&claim)).await.pop(),
@@ -142,7 +142,7 @@ impl From<BackendError> for Reply {
     }
 }
 
-pub(super) fn failure(error: &BackendError) -> Failure {
+pub(crate) fn failure(error: &BackendError) -> Failure {
     match error.applied() {
         Applied::Unknown => Failure::Unknown,
         Applied::No if error.is_retryable() => Failure::Refused,
@@ -174,7 +174,7 @@ fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Req
 pub(super) fn claim(key: &Key, call: &StoreCall) -> Claim {
     let (ttl, reserve) = match call.call {
         Call::Renew { ttl: renewed, reserve } => (ttl(renewed), NonZeroU32::new(reserve)),
-        Call::Release { ttl: longest } => (ttl(longest), None),
+        Call::Confirm { ttl: length } | Call::Release { ttl: length } => (ttl(length), None),
         Call::TryAcquire { .. } | Call::Wait { .. } => (Ttl::Never, None),
     };
     let (key, lease_id, mode) = (key.clone(), call.id.lease, call.options.mode);

@@ -18,7 +18,7 @@
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 
 pub(crate) mod after;
-mod calls;
+pub(crate) mod calls;
 mod closing;
 pub(crate) mod env;
 pub(crate) mod hold;

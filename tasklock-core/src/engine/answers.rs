@@ -8,10 +8,10 @@ use super::{
     ids::TaskId,
     key_state::{KeyState, Outage},
     lease::{CallUnderWay, FoundHeld, Phase},
-    policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE},
+    policy::{LONGEST_PAUSE, POLLS_AFTER_MISS, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE},
 };
 use crate::{
-    backend::Grant,
+    backend::{Grant, Validity},
     clock::Mono,
     ending::ReleaseOutcome,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
@@ -19,6 +19,7 @@ use crate::{
 };
 
 impl KeyState {
+    /// Takes over a grant. A provisional one is confirmed first, and then goes to the first waiter.
     pub(super) fn granted(
         &mut self,
         cx: &mut Context<'_>,
@@ -27,12 +28,35 @@ impl KeyState {
         grant: &Grant,
         to: Option<TaskId>,
     ) {
-        // The backend dates a grant that arrives by notification, and never later than its receipt.
-        let sent = if let Call::Wait { .. } = ended.call { cx.now } else { ended.sent };
-        let lease = &mut self.leases[index];
-        lease.accept(cx.now, sent, grant);
+        let (lease, is_notified) = (&mut self.leases[index], matches!(ended.call, Call::Wait { .. }));
+        if is_notified && grant.provisional && self.missed_grant {
+            // An attempt confirms the grant, too. If it arrives too late, it takes a free lock, or enters the wait queue again.
+            return lease.poll_now(cx.now);
+        }
+        lease.accept(grant);
         // A late notification may be older than the lease's position in the wait queue.
-        lease.enqueued &= matches!(ended.call, Call::Wait { .. });
+        lease.enqueued &= is_notified;
+        if grant.provisional {
+            lease.phase = Phase::Confirming;
+            return;
+        }
+        // The backend dates a grant that arrives by notification, and never later than its receipt.
+        let sent = if is_notified { cx.now } else { ended.sent };
+        self.serve(cx, index, sent, grant.validity, to);
+    }
+
+    /// The store has granted the whole ttl to a call that was sent at `sent`. The lease goes to the task `to`, or to the first
+    /// waiter.
+    pub(super) fn serve(
+        &mut self,
+        cx: &mut Context<'_>,
+        index: usize,
+        sent: Mono,
+        until: Validity,
+        to: Option<TaskId>,
+    ) {
+        let lease = &mut self.leases[index];
+        lease.begin(sent, until);
         if lease.deadline <= cx.now {
             lease.release(cx, None);
             return self.store_failed(cx, sent, Failure::Unknown);
@@ -43,7 +67,7 @@ impl KeyState {
             other.lose(cx, cx.policy.not_held);
         }
         let lease = &mut self.leases[index];
-        self.outage = None;
+        (self.outage, self.missed_grant) = (None, false);
         let waiter = match to {
             Some(task) => self.queue.remove(task),
             None => self.queue.pop_for(&lease.options),
@@ -53,10 +77,9 @@ impl KeyState {
         }
         match waiter {
             Some(waiter) => {
-                lease.hold(cx, waiter, grant.token);
+                lease.hold(cx, waiter, token);
                 if lease.next_call <= cx.now {
-                    // The grant is provisional, or the answer was slow. Most holds end within a third of the time, and need no
-                    // renewal.
+                    // The answer was slow. Most holds end within a third of the time that is left, and need no renewal.
                     lease.next_call = cx.now.after(lease.deadline.since(cx.now) / 3);
                 }
             }
@@ -92,6 +115,9 @@ impl KeyState {
             false => cx.effects.pause(&front.options.retry, attempts).min(latest),
         };
         lease.next_call = ended.sent.after(pause).max(cx.now.after(SHORTEST_PAUSE));
+        if self.missed_grant {
+            lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&POLLS_AFTER_MISS, 1)));
+        }
         if attempts >= front.options.retry.attempts_allowed() && !front.options.is_try() {
             let (task, waited) = (front.task, cx.now.since(front.since));
             self.queue.fail(cx, |waiter| (waiter.task == task).then_some(AcquireError::Timeout { waited }));

@@ -42,6 +42,8 @@ pub enum Call {
     },
     /// Ends when the store notifies this waiter. The answer at `until` is [`Answer::Retry`].
     Wait { until: Mono, first_sent: Mono },
+    /// A renewal that turns a provisional grant into a lease for the whole ttl. No task has the lock yet.
+    Confirm { ttl: Duration },
     /// Sets the ttl of the lease, and reserves tokens for hand-offs.
     Renew { ttl: Duration, reserve: u32 },
     /// Repeated while the store may have the lease: for `ttl` at most.
@@ -54,6 +56,7 @@ impl Call {
         match self {
             Call::TryAcquire { .. } => "acquisition",
             Call::Wait { .. } => "wait",
+            Call::Confirm { .. } => "confirmation",
             Call::Renew { .. } => "renewal",
             Call::Release { .. } => "release",
         }
@@ -77,11 +80,11 @@ pub enum Answer {
     NoMember,
     /// To a wait: make the next attempt now. The driver also uses this answer to withdraw an attempt for several keys.
     Retry,
-    /// To a renewal.
+    /// To a confirmation or a renewal.
     Renewed(Renewal),
     /// To a release.
     Released,
-    /// To a renewal or a release: the store has no lease with this ID.
+    /// To a confirmation, a renewal or a release: the store has no lease with this ID.
     NotHeld,
     /// To any call.
     Failed(Failure),

@@ -20,6 +20,8 @@ pub struct KeyState {
     pub(super) outage: Option<Box<Outage>>,
     /// Since when tasks of this process get the lock one after the other, or [`Mono::NEVER`].
     pub(super) turn: Mono,
+    /// The last provisional grant ended before its confirmation arrived, and no task has got the lock since.
+    pub(super) missed_grant: bool,
     closed: bool,
     wake_at: Mono,
 }
@@ -37,7 +39,7 @@ impl KeyState {
     pub fn new() -> Self {
         // Most locks have one lease at a time.
         let (queue, leases, wake_at) = (WaitQueue::new(), Vec::with_capacity(1), Mono::NEVER);
-        KeyState { queue, leases, outage: None, turn: Mono::NEVER, closed: false, wake_at }
+        KeyState { queue, leases, outage: None, turn: Mono::NEVER, missed_grant: false, closed: false, wake_at }
     }
 
     /// Takes over one input, and adds what is to be done to the effects.
@@ -181,7 +183,7 @@ impl KeyState {
         }
     }
 
-    /// The sending of the first attempt under way, and whether the attempt before it found the lock held.
+    /// The sending of the first attempt or confirmation under way, and whether the attempt before it found the lock held.
     fn unanswered(&self) -> Option<(Mono, bool)> {
         let attempts = self.leases.iter().filter(|lease| lease.is_requested() && !lease.is_busy());
         attempts.filter_map(|lease| Some((lease.call?.sent, lease.found_held.is_some()))).min()
@@ -248,6 +250,7 @@ impl KeyState {
                 lease.in_doubt = true;
                 lease.ttls.doubt(lease.ttl());
             }
+            Call::Confirm { ttl } if is_unknown => lease.ttls.doubt(ttl),
             Call::Renew { ttl, .. } if is_unknown => {
                 lease.ttls.doubt(ttl);
                 if ended.extends {
@@ -276,6 +279,17 @@ impl KeyState {
                 lease.retry_after(cx.now, pause);
             }
             (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
+            (Phase::Confirming, Answer::Renewed(renewal)) => self.serve(cx, index, ended.sent, renewal.validity, None),
+            (Phase::Confirming, Answer::NotHeld) => {
+                // The store answers, so this is no outage. The waiter gets a new request.
+                (self.missed_grant, self.outage) = (true, None);
+                lease.release(cx, None);
+            }
+            (Phase::Confirming, Answer::Failed(failure)) => {
+                // The next attempt finds the grant, or enters the wait queue again. The waiters' patience begins only now.
+                lease.forget_grant();
+                self.attempt_failed(cx, index, cx.now, *failure);
+            }
             (_, Answer::Renewed(renewal)) if lease.is_ours() => self.renewed(cx, index, ended, renewal),
             (_, Answer::NotHeld) if lease.is_ours() => {
                 lease.granted = false;
@@ -322,7 +336,7 @@ impl KeyState {
         self.leases.retain(|lease| !lease.is_gone());
         if self.is_idle() {
             // The next task has patience of its own.
-            (self.outage, self.turn) = (None, Mono::NEVER);
+            (self.outage, self.turn, self.missed_grant) = (None, Mono::NEVER, false);
         }
     }
 

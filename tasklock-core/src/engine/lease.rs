@@ -48,8 +48,6 @@ pub(super) struct StoreLease {
     requested_at: Mono,
     /// The sending of the last call that the store confirmed.
     renewed_at: Mono,
-    /// The store holds the lock for less than the ttl, until the first renewal.
-    provisional: bool,
     /// The store may have a position in its wait queue for this lease.
     pub(super) enqueued: bool,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store.
@@ -76,6 +74,8 @@ pub(super) enum Phase {
         /// Another holder had the lock at the last attempt.
         busy: bool,
     },
+    /// The store has granted the lock for a short time only. No task gets it before a renewal has made it a whole lease.
+    Confirming,
     Held(Hold),
     /// The task is done, and the minimum hold is not over.
     Deferred {
@@ -147,7 +147,6 @@ impl StoreLease {
             failures: 0,
             requested_at: now,
             renewed_at: now,
-            provisional: false,
             enqueued: false,
             in_doubt: false,
             found_held: None,
@@ -173,8 +172,9 @@ impl StoreLease {
         self.options.ttl.length()
     }
 
+    /// Whether this lease is on its way to a waiter.
     pub(super) fn is_requested(&self) -> bool {
-        matches!(self.phase, Phase::Requested { .. })
+        matches!(self.phase, Phase::Requested { .. } | Phase::Confirming)
     }
 
     pub(super) fn is_busy(&self) -> bool {
@@ -250,6 +250,7 @@ impl StoreLease {
             Phase::Requested { busy: true } if cx.policy.notifies => {
                 Call::Wait { until: self.next_call, first_sent: self.requested_at }
             }
+            Phase::Confirming => Call::Confirm { ttl: self.ttl() },
             Phase::Held(Hold { task, extension: Some(change), .. }) => {
                 extends = Some(task);
                 let ttl = if let Change::Ttl(ttl) = change { ttl } else { self.ttls.current };
@@ -271,7 +272,7 @@ impl StoreLease {
     fn send(&mut self, cx: &mut Context<'_>, call: Call, extends: Option<TaskId>) -> Option<Answer> {
         let (now, deadline_before) = (cx.now, self.deadline);
         let within = match call {
-            Call::TryAcquire { .. } => self.options.patience.max(SHORTEST_ATTEMPT_LIMIT),
+            Call::TryAcquire { .. } | Call::Confirm { .. } => self.options.patience.max(SHORTEST_ATTEMPT_LIMIT),
             Call::Wait { until, .. } => until.since(now),
             Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now)),
             Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
@@ -315,7 +316,7 @@ impl StoreLease {
 
     /// Repeats a request or a release without a pause.
     pub(super) fn retry_now(&mut self, cx: &mut Context<'_>) {
-        if self.is_requested() {
+        if let Phase::Requested { .. } = self.phase {
             self.stop_waiting(cx);
             self.poll_now(cx.now);
         } else if let Phase::Releasing { .. } = self.phase {
@@ -334,11 +335,19 @@ impl StoreLease {
 
     // ── Holding ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    /// Takes over a grant that was sent for at `sent`.
-    pub(super) fn accept(&mut self, now: Mono, sent: Mono, grant: &Grant) {
-        (self.granted, self.next_call, self.deadline) = (true, now, deadline(self.ttl(), sent, grant.validity));
-        (self.token, self.member, self.renewed_at) = (grant.token, grant.member.clone(), sent);
-        self.provisional = grant.provisional;
+    /// Notes what the store has granted.
+    pub(super) fn accept(&mut self, grant: &Grant) {
+        (self.granted, self.token, self.member) = (true, grant.token, grant.member.clone());
+    }
+
+    /// Forgets a grant whose confirmation failed. The store may still have it, as if its notification had been lost.
+    pub(super) fn forget_grant(&mut self) {
+        (self.granted, self.enqueued, self.token, self.member) = (false, true, None, None);
+    }
+
+    /// The whole ttl has begun, with a call that was sent at `sent`.
+    pub(super) fn begin(&mut self, sent: Mono, validity: Validity) {
+        (self.renewed_at, self.failures, self.deadline) = (sent, 0, deadline(self.ttl(), sent, validity));
     }
 
     /// Gives the lease to this waiter.
@@ -366,7 +375,7 @@ impl StoreLease {
 
     /// The store has confirmed a renewal.
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, sent: Mono, validity: Validity) {
-        (self.renewed_at, self.failures, self.provisional) = (sent, 0, false);
+        (self.renewed_at, self.failures) = (sent, 0);
         self.set_deadline(cx, deadline(self.ttls.reliable(), sent, validity));
         if let Phase::Held(Hold { renew, .. }) | Phase::Deferred { renew, .. } = self.phase {
             self.schedule_renewal(renew);
@@ -381,18 +390,14 @@ impl StoreLease {
         self.failures += 1;
         let (Phase::Held(Hold { renew, .. }) | Phase::Deferred { renew, .. }) = self.phase else { return };
         self.next_call = match renewal_period(renew, self.ttls.reliable()) {
-            None if !self.provisional => Mono::NEVER,
-            // However long the ttl, a provisional grant is short.
-            _ if self.provisional => cx.now.after(renewal_pause(self.deadline.since(cx.now), Duration::ZERO)),
-            _ => cx.now.after(renewal_pause(self.deadline.since(cx.now), self.ttls.reliable())),
+            None => Mono::NEVER,
+            Some(_) => cx.now.after(renewal_pause(self.deadline.since(cx.now), self.ttls.reliable())),
         };
     }
 
     fn schedule_renewal(&mut self, renew: Renew) {
-        if !self.provisional {
-            let period = renewal_period(renew, self.ttls.reliable());
-            self.next_call = period.map_or(Mono::NEVER, |period| next_renewal(self.renewed_at, period));
-        }
+        let period = renewal_period(renew, self.ttls.reliable());
+        self.next_call = period.map_or(Mono::NEVER, |period| next_renewal(self.renewed_at, period));
     }
 
     fn set_deadline(&mut self, cx: &mut Context<'_>, deadline: Mono) {
@@ -414,7 +419,7 @@ impl StoreLease {
 
     /// Whether the lease is only kept for a minimum hold, which may be as long as the whole ttl. Nobody relies on its deadline.
     pub(super) fn stays_unrenewed(&self) -> bool {
-        matches!(self.phase, Phase::Deferred { renew: Renew::Off, .. }) && !self.provisional
+        matches!(self.phase, Phase::Deferred { renew: Renew::Off, .. })
     }
 
     /// The next time at which something is due without any input. A call under way ends with an answer.
@@ -428,7 +433,7 @@ impl StoreLease {
             Phase::Deferred { until, .. } => next_call.min(self.deadline).min(until),
             Phase::HandingOff { .. } => next_call.min(self.deadline),
             Phase::Lost { free_at, .. } => free_at,
-            Phase::Gone => Mono::NEVER,
+            Phase::Confirming | Phase::Gone => Mono::NEVER,
         }
     }
 }

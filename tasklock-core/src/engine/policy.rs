@@ -7,6 +7,7 @@ use crate::{
     clock::{Mono, nanos},
     ending::LossReason,
     options::Renew,
+    retry::RetryPolicy,
 };
 
 /// What the store can do.
@@ -49,6 +50,9 @@ pub(super) const LONGEST_TURN: Duration = Duration::from_secs(1);
 pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
 /// If the holder has changed, the lock may soon be free again. The waiter then uses the pause for this attempt number.
 pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
+/// The pauses of a waiter whose provisional grant has ended unconfirmed. They are shorter than such a grant, and vary, so that a
+/// poll reaches the store during the waiter's next turn.
+pub(super) const POLLS_AFTER_MISS: RetryPolicy = RetryPolicy::fixed(Duration::from_millis(300)).jitter(0.9);
 /// The shortest ttl that a store has to accept.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);
 
@@ -60,7 +64,7 @@ pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// An attempt without an answer for this time counts as an outage.
 pub(super) const LONG_ATTEMPT: Duration = Duration::from_secs(2);
-/// An attempt may take as long as its task is patient, and at least this time.
+/// An attempt or a confirmation may take as long as its task is patient, and at least this time.
 pub(super) const SHORTEST_ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
 const RENEWAL_LIMITS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(5));
 /// How long the store keeps the position of a waiter that makes no further attempts.

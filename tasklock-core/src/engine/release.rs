@@ -84,7 +84,7 @@ impl StoreLease {
                 cx.released(from, Ok(ReleaseOutcome::AlreadyLost));
                 self.release(cx, None);
             }
-            Phase::Requested { .. } | Phase::Deferred { .. } => self.release(cx, None),
+            Phase::Requested { .. } | Phase::Confirming | Phase::Deferred { .. } => self.release(cx, None),
             Phase::Lost { .. } | Phase::Leaving { .. } | Phase::Releasing { .. } | Phase::Gone => {}
         }
     }

@@ -1,29 +1,34 @@
 //! Acquires several keys: all of them, or none.
 
-use std::{sync::Arc, time::Duration};
+use std::{iter::repeat, sync::Arc, time::Duration};
 
+use futures_util::future::join_all;
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
 };
 
 use crate::{
-    backend::{AcquireAllReply, Intent, Request, erased::gone},
+    backend::{AcquireAllReply, Busy, Grant, Intent, Request, StepResult, erased::gone},
     clock::Mono,
     driver::{
-        env::{ANSWER_WAIT, caught},
+        calls::failure,
+        env::caught,
         seat::Acquired,
         shutdown::InBackground,
         waiting::{Attempt, Enqueued},
     },
-    engine::Answer,
-    error::{Applied, BackendError, LockError},
+    engine::{
+        AcquireError, Answer, Failure,
+        several::{Attempts, Need, Next, Tried},
+    },
+    error::{BackendError, LockError},
     key::name::Key,
     lease_id::LeaseId,
     locker::{acquire::acquire, core::Core, current, guard::Guard, guards::Guards},
     options::{Options, Wait},
     report::reporter::Report,
-    retry::{ERROR_PAUSES, TRY_ATTEMPTS},
+    retry::ERROR_PAUSES,
 };
 
 /// Acquires all of `keys`, which are sorted and without duplicates, or none of them.
@@ -38,14 +43,11 @@ pub(crate) async fn acquire_all(core: &Arc<Core>, keys: &[Key], options: &Arc<Op
     let can = shared.backend.extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
     if can && (options.is_try() || !keys.iter().any(|key| shared.is_in_use(key))) {
-        let (mut step, in_background) = (InOneStep::new(core, keys, options, started), InBackground::new(shared));
+        let (step, in_background) = (InOneStep::new(core, keys, options, started), InBackground::new(shared));
         let (reply, guards) = oneshot::channel();
         // If the caller drops this future, the task goes on, and its guards release the locks.
         shared.runtime.spawn(async move {
             let outcome = step.run(|| reply.is_closed()).await;
-            if !matches!(outcome, Ok(Some(_))) && (step.in_doubt || reply.is_closed()) {
-                step.withdraw();
-            }
             drop(reply.send(outcome));
             drop(in_background);
         });
@@ -86,16 +88,13 @@ async fn one_by_one(
     guards.check().map(|()| guards)
 }
 
-/// The attempt to acquire all keys with one call.
+/// Acquires all keys with one call. [`Attempts`] decides when to repeat the call.
 struct InOneStep {
     core: Arc<Core>,
     requests: Vec<Request>,
     options: Arc<Options>,
     started: Mono,
-    /// An attempt with these lease IDs has an unknown outcome.
-    in_doubt: bool,
-    /// Leases that were granted too late may not be released yet.
-    late: bool,
+    attempts: Attempts,
 }
 
 impl InOneStep {
@@ -105,87 +104,126 @@ impl InOneStep {
                 Request::new(key.clone(), LeaseId::fresh(), options.ttl, Intent::Try, options.owner.clone(), started);
             Request { mode: options.mode, ..request }
         };
-        let requests = keys.iter().map(request).collect();
-        InOneStep { core: core.clone(), requests, options: options.clone(), started, in_doubt: false, late: false }
+        let (requests, attempts) = (keys.iter().map(request).collect(), Attempts::new(options.clone(), started));
+        InOneStep { core: core.clone(), requests, options: options.clone(), started, attempts }
     }
 
     /// Returns `None` if other holders have some of the keys, and the caller may wait.
-    async fn run(&mut self, is_cancelled: impl Fn() -> bool) -> Result<Option<Guards>, LockError> {
-        let (shared, give_up) = (self.core.shared.clone(), self.options.end_of_wait(self.started));
-        for attempt in 1.. {
+    async fn run(mut self, is_cancelled: impl Fn() -> bool) -> Result<Option<Guards>, LockError> {
+        let shared = self.core.shared.clone();
+        loop {
+            let (mut guards, mut busy) = (Guards::none(), Vec::new());
             let sent = shared.clock.now();
-            let call = caught(async {
-                shared.backend.extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
-            });
-            let reply = tokio::select! {
-                biased;
-                reply = timeout(ANSWER_WAIT.min(give_up.since(sent)), call) => reply,
-                () = shared.closes() => {
-                    self.in_doubt = true;
-                    return Err(LockError::ShutDown);
+            let (tried, error) = match self.call(sent).await {
+                Ok(AcquireAllReply::Granted(grants)) => {
+                    guards = self.accept(sent, grants).await;
+                    let all_held = guards.len() == self.requests.len() && guards.is_held();
+                    (Tried::Granted { all_held }, None)
                 }
+                Ok(AcquireAllReply::Busy(keys)) => {
+                    busy = keys;
+                    (Tried::Busy, None)
+                }
+                Err(error) => (Tried::Failed(failure(&error)), Some(error)),
             };
-            let no_answer = || Err(BackendError::unknown("the store did not answer in time"));
-            let error = match reply.map_or_else(|_| no_answer(), |reply| reply.and_then(|reply| reply)) {
-                Ok(AcquireAllReply::Granted(grants)) if grants.len() == self.requests.len() => {
-                    if let Some(guards) = self.accept(sent, self.in_doubt, grants.into_iter().map(Answer::Granted)) {
-                        return Ok(Some(guards));
-                    }
-                    (self.requests.iter_mut()).for_each(|request| request.lease_id = LeaseId::fresh());
-                    (self.in_doubt, self.late) = (false, true);
-                    shared.check_open()?;
-                    BackendError::transient("the grant arrived after its lease had ended: set a longer ttl")
-                }
-                Ok(AcquireAllReply::Granted(_)) => BackendError::fatal("not one grant for each lock"),
-                Ok(AcquireAllReply::Busy(_)) if self.late && self.options.is_try() => {
-                    BackendError::transient("a late grant is still being released: try again")
-                }
-                Ok(AcquireAllReply::Busy(busy)) => {
-                    if !self.options.is_try() {
-                        return Ok(None);
-                    }
-                    let (index, holder) =
-                        busy.into_iter().next().map_or((0, None), |(index, busy)| (index, busy.holder));
-                    let key = self.requests.get(index).unwrap_or(&self.requests[0]).key.clone();
-                    return Err(LockError::Held { key, holder });
-                }
-                Err(error) => error,
+            let error = || match (error.clone(), tried) {
+                (Some(error), _) => error,
+                (None, Tried::Busy) => BackendError::transient("a late grant is still being released: try again"),
+                (None, _) => BackendError::transient("the grant arrived after its lease had ended: set a longer ttl"),
             };
-            self.in_doubt |= error.applied() == Applied::Unknown;
-            if error.is_retryable() {
-                shared.report(&self.requests[0].key, Report::CallFailed { call: "acquisition", error: error.clone() });
+            let need = match shared.check_open() {
+                Err(_) => Need::ShutDown,
+                Ok(()) if is_cancelled() => Need::Cancelled,
+                Ok(()) => Need::Waits,
+            };
+            let next = self.attempts.after(shared.clock.now(), tried, need);
+            if let Next::OneByOne { withdraw: true } | Next::Fail { withdraw: true, .. } = next {
+                self.withdraw();
             }
-            let is_enough = self.options.is_try() && attempt >= TRY_ATTEMPTS;
-            let now = shared.clock.now();
-            let is_over = now >= give_up || now.since(self.started) >= self.options.patience;
-            if !error.is_retryable() || is_enough || is_over || is_cancelled() {
-                return Err(error.into());
-            }
-            sleep(ERROR_PAUSES.pause(attempt)).await;
-        }
-        Ok(None)
-    }
-
-    /// Passes each answer to the engine. Returns `None` if a lock was not granted or was lost at once, and after a shutdown.
-    fn accept(&self, sent: Mono, in_doubt: bool, answers: impl Iterator<Item = Answer>) -> Option<Guards> {
-        let (mut guards, now) = (Guards::none(), self.core.shared.clock.now());
-        for (request, answer) in self.requests.iter().zip(answers) {
-            let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
-            // A task that is not served leaves the queue here, and the engine withdraws its attempt.
-            if let Enqueued::Ended(Acquired::Lock(hold)) =
-                self.core.shared.enqueue(&request.key, &self.options, (self.started, now), None, Some(attempt))
+            if let Next::Repeat { .. }
+            | Next::Fail { error: AcquireError::Store(Failure::Refused | Failure::Unknown), .. } = next
             {
-                guards.push(Guard::new(self.core.shared.clone(), hold));
+                shared.report(&self.requests[0].key, Report::CallFailed { call: "acquisition", error: error() });
+            }
+            match next {
+                Next::Keep => return Ok(Some(guards)),
+                Next::OneByOne { .. } => return Ok(None),
+                Next::Fail { error: AcquireError::Held, .. } => return Err(self.held(busy)),
+                Next::Fail { error: AcquireError::ShutDown, .. } => return Err(LockError::ShutDown),
+                Next::Fail { .. } => return Err(error().into()),
+                Next::Repeat { failures, new_lease_ids } => {
+                    drop(guards);
+                    if new_lease_ids {
+                        self.requests.iter_mut().for_each(|request| request.lease_id = LeaseId::fresh());
+                    }
+                    sleep(ERROR_PAUSES.pause(failures)).await;
+                }
             }
         }
-        // A shutdown ends only the leases that the engine had at its start.
-        let is_open = self.core.shared.check_open().is_ok();
-        (is_open && guards.len() == self.requests.len() && guards.is_held()).then_some(guards)
     }
 
-    /// Makes sure that no attempt in doubt is granted later.
+    async fn call(&self, now: Mono) -> StepResult<AcquireAllReply> {
+        let shared = &self.core.shared;
+        let call = caught(async {
+            shared.backend.extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
+        });
+        let reply = tokio::select! {
+            biased;
+            reply = timeout(self.attempts.time_limit(now), call) => reply.ok(),
+            () = shared.closes() => None,
+        };
+        match reply.ok_or_else(|| BackendError::unknown("the store did not answer in time"))??? {
+            AcquireAllReply::Granted(grants) if grants.len() != self.requests.len() => {
+                Err(BackendError::fatal("not one grant for each lock"))
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    /// Passes each grant to the engine, and returns the guards of the keys that the task has got.
+    async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> Guards {
+        // If a confirmation fails, the task must not wait for that key while it has the others.
+        let options = match grants.iter().any(|grant| grant.provisional) {
+            true => Arc::new(Options { tries: true, ..Options::clone(&self.options) }),
+            false => self.options.clone(),
+        };
+        let answers = grants.into_iter().map(Answer::Granted);
+        let guard = async |enqueued| {
+            let acquired = match enqueued {
+                Enqueued::Ended(acquired) => acquired,
+                Enqueued::Waiting(waiting) => waiting.await,
+            };
+            if let Acquired::Lock(hold) = acquired { Some(Guard::new(self.core.shared.clone(), hold)) } else { None }
+        };
+        let enqueued = self.to_engine(&options, sent, answers);
+        let mut guards = Guards::none();
+        join_all(enqueued.into_iter().map(guard)).await.into_iter().flatten().for_each(|guard| guards.push(guard));
+        guards
+    }
+
+    /// Makes sure that no attempt in doubt is granted later. The task leaves each queue at once, and the engine withdraws.
     fn withdraw(&self) {
-        let sent = self.core.shared.clock.now();
-        drop(self.accept(sent, true, self.requests.iter().map(|_| Answer::Retry)));
+        drop(self.to_engine(&self.options, self.core.shared.clock.now(), repeat(Answer::Retry)));
+    }
+
+    fn to_engine(
+        &self,
+        options: &Arc<Options>,
+        sent: Mono,
+        answers: impl Iterator<Item = Answer>,
+    ) -> Vec<Enqueued<'_>> {
+        let (shared, in_doubt) = (&self.core.shared, self.attempts.in_doubt());
+        let now = shared.clock.now();
+        let enqueue = |(request, answer): (&Request, Answer)| {
+            let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
+            shared.enqueue(&request.key, options, (self.started, now), None, Some(attempt))
+        };
+        self.requests.iter().zip(answers).map(enqueue).collect()
+    }
+
+    /// The error for the first key that another holder has.
+    fn held(&self, busy: Vec<(usize, Busy)>) -> LockError {
+        let (index, holder) = busy.into_iter().next().map_or((0, None), |(index, busy)| (index, busy.holder));
+        LockError::Held { key: self.requests.get(index).unwrap_or(&self.requests[0]).key.clone(), holder }
     }
 }

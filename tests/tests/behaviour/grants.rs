@@ -1,4 +1,4 @@
-//! Grants that come late, and provisional grants, which the holder has to confirm.
+//! Grants that come late, and provisional grants, which are confirmed before their task starts.
 
 use std::{future::poll_fn, pin::pin, task::Poll, time::Duration};
 
@@ -12,7 +12,7 @@ use tasklock::{
     keys::Key,
     testing::{Fault, Op, until_quiet},
 };
-use tasklock_tests::{Script, faulty_with};
+use tasklock_tests::{Script, Seen, faulty_with};
 use tokio::{
     task::coop,
     time::{advance, timeout},
@@ -45,56 +45,29 @@ async fn the_deadline_counts_from_the_request() {
     assert!(guard.remaining() <= Duration::from_secs(6) && guard.remaining() > Duration::from_millis(5_800));
 }
 
-/// A provisional grant needs no renewal if the lock is released within a third of its time, as most locks are.
+/// A provisional grant lasts for one second. The task starts with the whole ttl, after one renewal.
 #[tokio::test(start_paused = true)]
-async fn a_provisional_grant_is_not_confirmed_in_its_first_third() {
+async fn a_provisional_grant_is_confirmed_before_the_task_starts() {
+    for ttl in [5, 30, 100, 3_600, 86_400].map(Duration::from_secs) {
+        let (script, seen) = (Script::new(|_| AcquireReply::Busy(Busy::default())), Seen::default());
+        let lock = Locker::builder(script.clone()).ttl(ttl).observer(seen.clone()).build().unwrap();
+        let guard = lock.acquire("job").await.unwrap();
+        assert!(guard.remaining() > ttl * 98 / 100, "{ttl:?}");
+        assert_eq!((script.renewals(), seen.count("renewed")), (1, 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_keeps_waiting_if_its_confirmation_fails_or_hangs() {
     let script = Script::new(|_| AcquireReply::Busy(Busy::default()));
     let lock = Locker::new(script.clone()).unwrap();
-    let brief = lock.acquire("job").await.unwrap();
-    tokio::time::sleep(Duration::from_millis(320)).await;
-    brief.release().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(60)).await;
-    assert_eq!(script.renewals(), 0, "a released lock was confirmed");
-    let longer = lock.acquire("job").await.unwrap();
-    tokio::time::sleep(Duration::from_millis(320)).await;
-    assert_eq!(script.renewals(), 0, "the grant was confirmed in its first third");
-    tokio::time::sleep(Duration::from_millis(20)).await;
-    assert_eq!(script.renewals(), 1, "the grant was not confirmed after its first third");
-    assert!(longer.is_held());
-}
-
-/// A provisional grant lasts for one second and must be renewed in that time, however long the ttl is.
-#[tokio::test(start_paused = true)]
-async fn a_provisional_grant_is_confirmed_whatever_the_ttl() {
-    for ttl in [5, 30, 100, 110, 3_600, 86_400].map(Duration::from_secs) {
-        let script = Script::new(|_| AcquireReply::Busy(Busy::default()));
-        let lock = Locker::builder(script.clone()).ttl(ttl).build().unwrap();
-        // The first renewal fails. There must be time for a second one.
-        script.refuse_renewals(1);
-        let guard =
-            timeout(Duration::from_secs(60), lock.acquire("job")).await.expect("the provisional grant").unwrap();
-        assert!(guard.is_held() && guard.remaining() <= Duration::from_secs(1));
-        tokio::time::sleep(Duration::from_millis(900)).await;
-        assert!(guard.is_held() && guard.remaining() > ttl / 2 - Duration::from_secs(1), "{ttl:?}");
-        assert!(script.renewals() >= 2);
-    }
-}
-
-/// A provisional grant lasts for one second. Renewals that hang must be repeated within that time, however long the ttl
-/// is.
-#[tokio::test(start_paused = true)]
-async fn a_provisional_grant_is_confirmed_after_hung_renewals() {
-    for ttl in [5, 30, 86_400].map(Duration::from_secs) {
-        let script = Script::new(|_| AcquireReply::Busy(Busy::default()));
-        let lock = Locker::builder(script.clone()).ttl(ttl).build().unwrap();
-        script.hang_renewals_of("tasklock:job");
-        let guard =
-            timeout(Duration::from_secs(60), lock.acquire("job")).await.expect("the provisional grant").unwrap();
-        tokio::time::sleep(Duration::from_millis(820)).await;
-        script.answer_all_renewals();
-        tokio::time::sleep(Duration::from_millis(400)).await;
-        assert!(guard.is_held() && guard.remaining() > ttl / 2, "{ttl:?}");
-    }
+    script.refuse_renewals(3);
+    assert!(lock.acquire("job").await.unwrap().remaining() > Duration::from_secs(29));
+    script.hang_renewals_of("tasklock:job");
+    let mut waiting = pin!(lock.acquire("job"));
+    assert!(timeout(Duration::from_secs(25), &mut waiting).await.is_err(), "the task did not wait");
+    script.answer_all_renewals();
+    assert!(waiting.await.unwrap().remaining() > Duration::from_secs(29));
 }
 
 /// A task that has used up its budget yields before its first attempt. A busy runtime may poll it again much later.

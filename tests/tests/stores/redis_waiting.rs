@@ -248,38 +248,28 @@ async fn waiters_poll_one_after_the_other() {
     }
 }
 
-/// A provisional grant is confirmed only if the lock is held for a while. Most locks are released before that.
+/// The release and the confirmation are the only calls between two holders.
 #[tokio::test]
-async fn a_provisional_grant_is_confirmed_only_if_the_lock_stays_held() {
+async fn a_hand_over_takes_two_calls() {
     let server = RedisServer::start();
     let (here, there) = (connect(server.url()).await.unwrap(), connect(server.url()).await.unwrap());
-    let evalsha = async || work(&server).await["evalsha"];
-    let mut rounds = 0;
-    let lasts = loop {
-        let held = here.acquire("job").await.unwrap();
+    for _ in 0..1_000 {
+        let (held, waiter) = (here.acquire("job").await.unwrap(), there.key("job"));
         let began = std::time::Instant::now();
-        let waiter = tokio::spawn({
-            let there = there.clone();
-            async move { there.acquire("job").await.unwrap() }
-        });
+        let waiter = tokio::spawn(async move { waiter.acquire().await.unwrap() });
         eventually("the waiter is in the wait queue", async || here.inspect("job").await.unwrap().waiters == Some(1))
             .await;
         server.reset_counts().await;
         held.release().await.unwrap();
         let guard = waiter.await.unwrap();
-        let calls = evalsha().await;
-        // The time counts from before the request. If the machine was too slow, the test needs another round.
-        if began.elapsed() < Duration::from_millis(200) {
-            assert_eq!(calls, 1, "the grant was confirmed at once");
-            break guard;
+        // On a slow machine the waiter has polled meanwhile, and the test needs another round.
+        if began.elapsed() < Duration::from_millis(500) {
+            assert_eq!(work(&server).await["evalsha"], 2);
+            return;
         }
-        rounds += 1;
-        assert!(rounds < 1_000, "the lock was never released fast enough");
-    };
-    eventually("the grant of a held lock is confirmed", async || evalsha().await == 2).await;
-    assert!(lasts.is_held());
-    lasts.release().await.unwrap();
-    assert_eq!(evalsha().await, 3);
+        guard.release().await.unwrap();
+    }
+    panic!("the lock was never released fast enough");
 }
 
 #[tokio::test]

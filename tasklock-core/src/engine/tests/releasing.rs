@@ -80,16 +80,3 @@ fn a_minimum_hold_can_be_the_whole_ttl_of_an_unrenewed_lease() {
     assert!(process.wake_after(TTL - MS(1)).is_empty());
     assert!(matches!(call(&process.wake_after(MS(1))).call, Call::Release { .. }));
 }
-
-#[test]
-fn a_minimum_hold_ends_with_a_provisional_grant_that_was_never_confirmed() {
-    let mut process = Process::new();
-    let waiter = process.waiter_with(1, |options| (options.min_hold, options.renew) = (Some(S(20)), Renew::Off));
-    let attempt = call(&process.step(Input::Acquire(waiter)));
-    let until = Validity::Until(process.now.after(S(1)));
-    process.answer(&attempt, Answer::Granted(Grant::new(Some(FencingToken::new(7)), until).provisional()));
-    process.release(1);
-    let renewal = call(&process.wake_after(MS(500)));
-    process.answer(&renewal, Answer::Failed(Failure::Refused));
-    assert!(matches!(call(&process.wake_after(S(1))).call, Call::Release { .. }));
-}

@@ -1,0 +1,98 @@
+//! [`Attempts`]: the rule for acquiring several keys with one call to the store.
+//!
+//! The engine knows single keys only. So the driver makes this call itself, and passes each grant to the state of its key.
+//! After each attempt, this rule says how to go on.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{call::Failure, effect::AcquireError};
+use crate::{clock::Mono, options::Options, retry::TRY_ATTEMPTS};
+
+/// The longest time for one attempt.
+const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+
+/// The attempts of one task to acquire all of its keys at once.
+#[derive(Clone, Debug)]
+pub struct Attempts {
+    options: Arc<Options>,
+    started: Mono,
+    count: u32,
+    in_doubt: bool,
+    /// Leases of an earlier attempt may not be released yet.
+    releases: bool,
+}
+
+/// How an attempt has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Tried {
+    /// The store has granted all keys, and the engine has taken over the leases.
+    Granted {
+        /// Otherwise a lease has ended before the task had all of them, and the task has released the others.
+        all_held: bool,
+    },
+    Busy,
+    Failed(Failure),
+}
+
+/// Whether the task still needs the keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Need {
+    Waits,
+    Cancelled,
+    ShutDown,
+}
+
+/// What follows an attempt.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Next {
+    /// The task has all keys.
+    Keep,
+    /// Make another attempt, after the pause for this number of failures.
+    Repeat { failures: u32, new_lease_ids: bool },
+    /// Other holders have some keys. The task waits for the keys one by one.
+    OneByOne { withdraw: bool },
+    /// The task gets no key.
+    Fail { error: AcquireError, withdraw: bool },
+}
+
+impl Attempts {
+    pub fn new(options: Arc<Options>, started: Mono) -> Self {
+        Attempts { options, started, count: 0, in_doubt: false, releases: false }
+    }
+
+    /// Whether an earlier attempt with the present lease IDs may still reach the store.
+    pub fn in_doubt(&self) -> bool {
+        self.in_doubt
+    }
+
+    /// Without an answer within this time, an attempt that is sent now has an unknown outcome.
+    pub fn time_limit(&self, now: Mono) -> Duration {
+        ATTEMPT_LIMIT.min(self.options.end_of_wait(self.started).since(now))
+    }
+
+    /// Takes over the end of an attempt. With `withdraw`, the driver passes the lease IDs to the engine, which withdraws them.
+    pub fn after(&mut self, now: Mono, tried: Tried, need: Need) -> Next {
+        let is_granted = matches!(tried, Tried::Granted { .. });
+        self.count += 1;
+        self.releases |= is_granted;
+        // After a grant, the engine ends the doubt.
+        self.in_doubt = !is_granted && (self.in_doubt || tried == Tried::Failed(Failure::Unknown));
+        let (is_try, withdraw) = (self.options.is_try(), self.in_doubt);
+        let failure = match tried {
+            // A shutdown ends only the leases that the engine had at its start.
+            _ if need == Need::ShutDown => return Next::Fail { error: AcquireError::ShutDown, withdraw },
+            Tried::Granted { all_held: true } => return Next::Keep,
+            Tried::Busy if !is_try => return Next::OneByOne { withdraw },
+            Tried::Busy if !self.releases => return Next::Fail { error: AcquireError::Held, withdraw },
+            // A lease of the task itself is no contention.
+            Tried::Busy | Tried::Granted { all_held: false } => Failure::Refused,
+            Tried::Failed(failure) => failure,
+        };
+        let is_late = now >= self.options.end_of_wait(self.started) || now.since(self.started) >= self.options.patience;
+        let is_enough = is_late || is_try && self.count >= TRY_ATTEMPTS;
+        match failure == Failure::Fatal || is_enough || need == Need::Cancelled {
+            true => Next::Fail { error: AcquireError::Store(failure), withdraw },
+            false => Next::Repeat { failures: self.count, new_lease_ids: is_granted },
+        }
+    }
+}
