@@ -129,7 +129,7 @@ impl PostgresLock {
         let sent = self.clock.now();
         let rows = self.pool.query(&statement::acquire(request, self.listener.inbox())?).await?;
         let row = rows.first().map_or(&[][..], Vec::as_slice);
-        let [token, ahead, retry, at, holder @ ..] = row else {
+        let [token, ahead, retry, _answered_at, holder @ ..] = row else {
             return Err(BackendError::unknown("postgres: the answer has no row"));
         };
         if token.as_deref() == Some("0") {
@@ -137,9 +137,6 @@ impl PostgresLock {
         }
         if let Some(token) = read_token(token.as_deref()) {
             return Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
-        }
-        if let Some(at) = at.as_deref().and_then(|at| at.parse().ok()) {
-            self.listener.answered(request.lease_id, sent, at);
         }
         let retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
         let holder = Entry::read(holder).filter(|entry| !entry.waits).map(|entry| Arc::new(entry.holder));
@@ -189,7 +186,7 @@ impl AsyncLock for PostgresLock {
     }
 
     async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        Ok(self.listener.notified(request.lease_id).await)
+        Ok(self.listener.notified(request).await)
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {

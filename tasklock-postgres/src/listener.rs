@@ -12,7 +12,7 @@ use std::{
 use futures_util::StreamExt;
 use tasklock_core::{
     FencingToken, LossReason,
-    backend::{BackendError, Clock, Event, Grant, LeaseId, Mono, StepResult, Validity, WaitReply},
+    backend::{BackendError, Clock, Event, Grant, LeaseId, Mono, Request, StepResult, WaitReply},
 };
 use tokio::{
     sync::{Notify, mpsc::UnboundedSender, watch},
@@ -36,21 +36,11 @@ const HEARTBEAT: Duration = Duration::from_secs(5);
 /// The server grants a lock to a waiter for this time. A renewal confirms the grant.
 const TO_CONFIRM: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-struct Waiter {
-    /// When the last answered attempt was sent, and when the server answered it by its own clock, in µs.
-    answered: Option<(Mono, u64)>,
-    news: watch::Sender<News>,
-}
-
 #[derive(Clone, Copy, Default)]
 enum News {
     #[default]
     None,
-    Granted {
-        token: FencingToken,
-        until: Mono,
-    },
+    Granted(FencingToken),
     /// Call `acquire` at this time.
     Retry(Mono),
 }
@@ -64,7 +54,7 @@ pub(crate) struct Listener {
     /// Names the channel, and the advisory lock that shows the server that this client lives.
     inbox: i64,
     listens: AtomicBool,
-    waiters: Mutex<HashMap<LeaseId, Waiter>>,
+    waiters: Mutex<HashMap<LeaseId, watch::Sender<News>>>,
     events: UnboundedSender<Event>,
 }
 
@@ -87,14 +77,7 @@ impl Listener {
 
     /// Call this before each attempt of a waiter, so that no notification is missed.
     pub(crate) fn expect(&self, lease_id: LeaseId) {
-        self.waiters().entry(lease_id).or_default().news.send_replace(News::None);
-    }
-
-    /// The server has answered an attempt that was sent at `sent`. By its own clock, it was `at` µs.
-    pub(crate) fn answered(&self, lease_id: LeaseId, sent: Mono, at: u64) {
-        if let Some(waiter) = self.waiters().get_mut(&lease_id) {
-            waiter.answered = Some((sent, at));
-        }
+        self.waiters().entry(lease_id).or_default().send_replace(News::None);
     }
 
     pub(crate) fn forget(&self, lease_id: LeaseId) {
@@ -102,22 +85,20 @@ impl Listener {
     }
 
     /// Waits for the lock, or until this waiter has to call `acquire` again.
-    pub(crate) async fn notified(&self, lease_id: LeaseId) -> WaitReply {
-        let Some(mut news) = self.waiters().get(&lease_id).map(|waiter| waiter.news.subscribe()) else {
+    pub(crate) async fn notified(&self, request: &Request) -> WaitReply {
+        let Some(mut news) = self.waiters().get(&request.lease_id).map(watch::Sender::subscribe) else {
             return WaitReply::Retry;
         };
         loop {
             let latest = *news.borrow_and_update();
             let changed = match latest {
                 News::None => news.changed().await,
-                News::Granted { token, until } if until.since(self.clock.now()) > TO_CONFIRM / 2 => {
-                    return WaitReply::Granted(Grant::new(Some(token), Validity::Until(until)).provisional());
-                }
+                News::Granted(token) => return WaitReply::Granted(Grant::notified(Some(token), request)),
                 News::Retry(at) if at > self.clock.now() => tokio::select! {
                     changed = news.changed() => changed,
                     () = self.clock.sleep_until(at) => return WaitReply::Retry,
                 },
-                News::Granted { .. } | News::Retry(_) => return WaitReply::Retry,
+                News::Retry(_) => return WaitReply::Retry,
             };
             if changed.is_err() {
                 return WaitReply::Retry;
@@ -237,24 +218,17 @@ impl Listener {
         }
         let (received, waiters) = (self.clock.now(), self.waiters());
         let Some(waiter) = waiters.get(&lease_id) else { return };
-        let mut number = || words.next()?.parse::<u64>().ok();
-        let news = match (kind, number(), number(), waiter.answered) {
-            ("granted", Some(token), Some(at), Some((sent, answered))) => {
-                // The server answered after `sent`. So the lock was not granted before this moment. If the grant took long to
-                // commit, it may be older than the answer.
-                let later = sent.after(Duration::from_micros(at.saturating_sub(answered)));
-                let granted = later.before(Duration::from_micros(answered.saturating_sub(at))).min(received);
-                News::Granted { token: FencingToken::new(token), until: granted.after(TO_CONFIRM) }
-            }
+        let news = match (kind, words.next().and_then(|token| token.parse().ok())) {
+            ("granted", Some(token)) => News::Granted(FencingToken::new(token)),
             ("granted", ..) => News::Retry(received),
             // If the waiter before this one hangs, its grant ends after this time.
             ("next", ..) => News::Retry(received.after(TO_CONFIRM)),
             _ => return,
         };
-        waiter.news.send_replace(news);
+        waiter.send_replace(news);
     }
 
-    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, Waiter>> {
+    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, watch::Sender<News>>> {
         self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

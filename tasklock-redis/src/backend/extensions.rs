@@ -52,7 +52,7 @@ impl AcquireAll for RedisLock {
                     Answer::Withdrawn => {
                         return Err(BackendError::fatal("redis: this acquisition was withdrawn before"));
                     }
-                    answer @ Answer::Held { .. } => busy.push((index, self.busy_reply(request, sent, &answer))),
+                    answer @ Answer::Held { .. } => busy.push((index, self.busy_reply(request, &answer))),
                     Answer::No
                     | Answer::Reserved { .. }
                     | Answer::Member { .. }

@@ -8,7 +8,7 @@ use std::{
 
 use tasklock_core::{
     FencingToken,
-    backend::{Clock, Grant, LeaseId, Losses, Mono, StepResult, Validity, WaitReply},
+    backend::{Clock, Grant, LeaseId, Losses, Mono, Request, StepResult, WaitReply},
 };
 use tokio::sync::Notify;
 
@@ -31,25 +31,13 @@ pub(crate) struct Inbox {
 struct Waiter {
     /// In a cluster, the slot of the lock.
     slot: Option<Slot>,
-    /// The last answered request: when this process sent it, and when the server answered it by its own clock.
-    last_request: Option<(Mono, u64)>,
     /// Grants with this token or a lower one are outdated: another lease had that token, or a revoked lease of this waiter.
     outdated_token: u64,
-    grant: Option<PushedGrant>,
+    /// The token of a provisional grant that the waiter has not taken yet.
+    grant: Option<u64>,
     /// When to poll, even without a notification.
     poll_at: Option<Mono>,
     wake: Arc<Notify>,
-}
-
-/// A grant in a notification.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct PushedGrant {
-    token: u64,
-    /// When the server granted the lock, by its own clock in ms.
-    granted_at: u64,
-    /// How long the provisional grant lasts.
-    ttl: Duration,
-    received_at: Mono,
 }
 
 /// A grant or a queue position of a lease ID that does not wait here. This client must release it.
@@ -75,12 +63,11 @@ impl Inbox {
         }
     }
 
-    /// Notes the answer to a request: another lease has the lock, with this token. `answered` is the server's time in ms.
-    pub(crate) fn note_busy(&self, lease_id: LeaseId, sent: Mono, answered: u64, token: u64) {
+    /// Notes the answer to a request: another lease has the lock, with this token.
+    pub(crate) fn note_busy(&self, lease_id: LeaseId, token: u64) {
         if let Some(waiter) = self.waiters().get_mut(&lease_id) {
-            waiter.last_request = Some((sent, answered));
             waiter.outdated_token = waiter.outdated_token.max(token);
-            waiter.grant = waiter.grant.filter(|grant| grant.token > token);
+            waiter.grant = waiter.grant.filter(|granted| *granted > token);
         }
     }
 
@@ -104,14 +91,9 @@ impl Inbox {
     pub(crate) fn poll_now(&self, slots: impl Fn(Slot) -> bool) {
         let now = self.clock.now();
         for waiter in self.waiters().values_mut().filter(|waiter| waiter.slot.is_some_and(&slots)) {
-            (waiter.last_request, waiter.poll_at) = (None, Some(now));
+            waiter.poll_at = Some(now);
             waiter.wake.notify_one();
         }
-    }
-
-    /// Forgets when the server answered these waiters. Another server may answer from now on, and its clock may differ.
-    pub(crate) fn forget_server_times(&self, slots: impl Fn(Option<Slot>) -> bool) {
-        self.waiters().values_mut().filter(|waiter| slots(waiter.slot)).for_each(|waiter| waiter.last_request = None);
     }
 
     pub(crate) fn forget(&self, lease_id: LeaseId) {
@@ -126,11 +108,11 @@ impl Inbox {
         let mut number = || parts.next()?.parse::<u64>().ok();
         match kind {
             "granted" => {
-                let (token, granted_at, ttl) = (number()?, number()?, Duration::from_millis(number()?));
-                let received_at = self.clock.now();
+                // Only clients that start on a provisional grant need its time and its length.
+                let (token, _granted_at, _lasts) = (number()?, number()?, number()?);
                 if let Some(waiter) = self.waiters().get_mut(&lease_id) {
                     if token > waiter.outdated_token {
-                        waiter.grant = Some(PushedGrant { token, granted_at, ttl, received_at });
+                        waiter.grant = Some(token);
                         waiter.wake.notify_one();
                     }
                     return None;
@@ -178,13 +160,13 @@ impl Inbox {
         }
     }
 
-    /// Waits for a notification for this lease ID, or until it is time to poll.
-    pub(crate) async fn wait(&self, lease_id: LeaseId) -> StepResult<WaitReply> {
+    /// Waits for a notification for this request, or until it is time to poll.
+    pub(crate) async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
         loop {
             let (wake, poll_at) = {
                 let mut waiters = self.waiters();
-                let Some(waiter) = waiters.get_mut(&lease_id) else { return Ok(WaitReply::Retry) };
-                if let Some(reply) = waiter.take_reply(self.clock.now()) {
+                let Some(waiter) = waiters.get_mut(&request.lease_id) else { return Ok(WaitReply::Retry) };
+                if let Some(reply) = waiter.take_reply(request, self.clock.now()) {
                     return Ok(reply);
                 }
                 (waiter.wake.clone(), waiter.poll_at.unwrap_or(Mono::NEVER))
@@ -207,39 +189,16 @@ impl Inbox {
 
 impl Waiter {
     /// Returns the grant, or `Retry` if the waiter must poll now.
-    fn take_reply(&mut self, now: Mono) -> Option<WaitReply> {
-        if let Some(grant) = self.grant.take() {
-            // If the grant has no reliable start or is nearly over, the waiter polls. If the grant still exists, the poll begins
-            // its time again.
-            let until = self.last_request.and_then(|request| grant.ends_at(request));
-            let until = until.filter(|until| until.since(now) > grant.ttl / 2);
-            return Some(match until {
-                Some(until) => {
-                    self.poll_at = None;
-                    let token = Some(FencingToken::new(grant.token));
-                    WaitReply::Granted(Grant::new(token, Validity::Until(until)).provisional())
-                }
-                None => WaitReply::Retry,
-            });
+    fn take_reply(&mut self, request: &Request, now: Mono) -> Option<WaitReply> {
+        if let Some(token) = self.grant.take() {
+            self.poll_at = None;
+            return Some(WaitReply::Granted(Grant::notified(Some(FencingToken::new(token)), request)));
         }
         if self.poll_at.is_some_and(|poll_at| poll_at <= now) {
             self.poll_at = None;
             return Some(WaitReply::Retry);
         }
         None
-    }
-}
-
-impl PushedGrant {
-    /// Returns the end of the provisional grant by the clock of this process.
-    ///
-    /// The grant began at the server, before the notification arrived. The server's clock shows how much time passed between its
-    /// answer to the last request and the grant. This process adds that time to the moment when it sent the request, which was
-    /// before the answer. It subtracts 1 %, because its clock may run slower. The result is never later than if the grant began
-    /// at its arrival.
-    fn ends_at(self, (sent, answered): (Mono, u64)) -> Option<Mono> {
-        let elapsed = Duration::from_millis(self.granted_at.checked_sub(answered)?);
-        Some(sent.after(elapsed * 99 / 100).min(self.received_at).after(self.ttl))
     }
 }
 

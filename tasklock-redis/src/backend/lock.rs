@@ -159,26 +159,24 @@ impl RedisLock {
         let opened = if config.is_cluster() {
             let on_link_event = {
                 let (inbox, releases) = (inbox.clone(), releases.clone());
-                move |event, slots: &dyn Fn(Slot) -> bool| match event {
+                move |event, slots: &dyn Fn(Slot) -> bool| {
                     // The new master may lack the last writes of the former one.
-                    LinkEvent::Reopened => {
+                    if event == LinkEvent::Reopened {
                         inbox.poll_now(slots);
                         releases.repeat(|slot| slot.is_some_and(slots));
                     }
-                    LinkEvent::Lost => inbox.forget_server_times(|slot| slot.is_some_and(slots)),
                 }
             };
             Nodes::Cluster(Cluster::open(config, client, on_message, Box::new(on_link_event), runtime).await?)
         } else {
             let commands = config.commands();
             let on_link_event = {
-                let (recheck, inbox, releases) = (recheck.clone(), inbox.clone(), releases.clone());
-                move |event| match event {
-                    LinkEvent::Reopened => {
+                let (recheck, releases) = (recheck.clone(), releases.clone());
+                move |event| {
+                    if event == LinkEvent::Reopened {
                         recheck.notify_one();
                         releases.repeat(|_| true);
                     }
-                    LinkEvent::Lost => inbox.forget_server_times(|_| true),
                 }
             };
             Nodes::One(
@@ -287,16 +285,16 @@ impl RedisLock {
                 Err(BackendError::fatal("redis: this acquisition was withdrawn before"))
             }
             Answer::No => Ok(AcquireReply::NoMember),
-            answer => Ok(AcquireReply::Busy(self.busy_reply(request, sent, &answer))),
+            answer => Ok(AcquireReply::Busy(self.busy_reply(request, &answer))),
         }
     }
 
-    pub(crate) fn busy_reply(&self, request: &Request, sent: Mono, answer: &Answer) -> Busy {
+    pub(crate) fn busy_reply(&self, request: &Request, answer: &Answer) -> Busy {
         let Answer::Held { holder, count, now, last, again: poll_in, .. } = answer else { return Busy::default() };
         let record = Record::parse(&holder.record);
         if request.intent != Intent::Try {
             let token = last.or(record.as_ref().map(|record| record.token)).unwrap_or(0);
-            self.inbox.note_busy(request.lease_id, sent, *now, token);
+            self.inbox.note_busy(request.lease_id, token);
         }
         let left = holder.left();
         let rank = u32::try_from(*count).unwrap_or(0);
@@ -374,7 +372,7 @@ impl AsyncLock for RedisLock {
     }
 
     async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.inbox.wait(request.lease_id).await
+        self.inbox.wait(request).await
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
