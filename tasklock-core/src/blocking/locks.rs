@@ -119,7 +119,7 @@ macro_rules! lock {
             }
 
             fn handle(&self) -> Result<Handle, LockError> {
-                Ok(self.lock.locker()?.core().shared.runtime.clone())
+                Ok(self.lock.locker()?.driver().runtime().clone())
             }
 
             fn set(self, set: impl Fn(&mut Options)) -> Self {
@@ -255,7 +255,7 @@ impl LockValue {
     fn block<R>(&self, call: impl AsyncFnOnce(&locks::LockValue) -> Result<R, LockError>) -> Result<R, LockError> {
         may_block("locker.value(key)")?;
         let _until_done = &self.runtime;
-        block_on(&self.value.locker()?.core().shared.runtime, call(&self.value))
+        block_on(self.value.locker()?.driver().runtime(), call(&self.value))
     }
 }
 

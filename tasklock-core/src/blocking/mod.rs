@@ -185,6 +185,6 @@ impl Locker {
         call: impl AsyncFnOnce(&crate::locker::locker::Locker) -> Result<R, LockError>,
     ) -> Result<R, LockError> {
         may_block(instead)?;
-        block_on(&self.locker.core().shared.runtime, call(&self.locker))
+        block_on(self.locker.driver().runtime(), call(&self.locker))
     }
 }

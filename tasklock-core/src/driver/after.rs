@@ -5,11 +5,11 @@ use std::{sync::Arc, task::Waker};
 use tokio::sync::oneshot;
 
 use super::{
-    calls::PendingCall,
-    env::Env,
     hold::Hold,
     own_call::OwnCall,
     seat::{Acquired, wake},
+    services::Services,
+    store::PendingCall,
 };
 use crate::{
     ending::ReleaseOutcome,
@@ -25,7 +25,7 @@ pub(super) struct After {
     pub(super) acquired: Option<Acquired>,
     /// The task that releases its lock in this step.
     releases: Option<TaskId>,
-    pub(super) released: Option<Outcome>,
+    pub(super) released: Option<Released>,
     /// The store has answered a call.
     pub(super) answered: bool,
     /// How many tasks have lost their locks.
@@ -41,7 +41,7 @@ pub(super) enum Later {
     /// Wakes those that wait for the end of a hold.
     Signal(Arc<Hold>),
     Wake(Waker),
-    Released(oneshot::Sender<Outcome>, Outcome),
+    Released(oneshot::Sender<Released>, Released),
     Extended(oneshot::Sender<Extended>, Extended),
 }
 
@@ -56,7 +56,7 @@ impl After {
     }
 
     /// Takes the outcome of a release that no receiver waits for.
-    pub(super) fn released_by(&mut self, task: TaskId, outcome: Outcome) {
+    pub(super) fn released_by(&mut self, task: TaskId, outcome: Released) {
         if self.releases == Some(task) {
             self.released = Some(outcome);
         }
@@ -75,24 +75,24 @@ impl After {
     }
 
     /// Passes the calls to the store to `call`, and does the rest in order.
-    pub(super) fn finish(&mut self, env: &Env, call: impl FnMut(PendingCall)) {
+    pub(super) fn finish(&mut self, services: &Services, call: impl FnMut(PendingCall)) {
         // Most steps in memory leave nothing to do.
-        if !self.calls.is_empty() || !self.later.is_empty() || env.reporter.outage.is_ongoing() {
-            self.run(env, call);
+        if !self.calls.is_empty() || !self.later.is_empty() || services.reporter.outage.is_ongoing() {
+            self.run(services, call);
         }
-        env.closing.notify();
+        services.closing.notify();
     }
 
-    fn run(&mut self, env: &Env, call: impl FnMut(PendingCall)) {
+    fn run(&mut self, services: &Services, call: impl FnMut(PendingCall)) {
         // First, because foreign code may panic, and the engine waits for an answer to each call.
         self.calls.drain(..).for_each(call);
-        if self.answered && env.reporter.outage.is_ongoing() {
-            env.reporter.answered(env.clock.now()).into_iter().for_each(|time| env.wake_by(time));
+        if self.answered && services.reporter.outage.is_ongoing() {
+            services.reporter.answered(services.clock.now()).into_iter().for_each(|time| services.alarm.set_by(time));
         }
         for later in self.later.drain(..) {
             match later {
                 Later::Move(call) => call.move_to_runtime(),
-                Later::Report(key, event) => env.report(&key, event),
+                Later::Report(key, event) => services.report(&key, event),
                 Later::Signal(hold) => hold.signal(),
                 Later::Wake(waker) => wake(waker),
                 Later::Released(to, outcome) => drop(to.send(outcome)),
@@ -103,6 +103,6 @@ impl After {
 }
 
 /// The outcome of a release.
-pub(crate) type Outcome = Result<ReleaseOutcome, Box<LockError>>;
+pub(crate) type Released = Result<ReleaseOutcome, Box<LockError>>;
 /// The outcome of an extension: the error of the store, or `None` if the lock is not held.
 pub(super) type Extended = Result<(), Option<BackendError>>;

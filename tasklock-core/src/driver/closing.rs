@@ -12,6 +12,10 @@ pub(super) struct Closing {
     pub(super) time_limit: Duration,
     closed: AtomicBool,
     over: AtomicBool,
+    /// The renewer has ended, and with it all timers: the runtime has ended, or the driver is no longer needed.
+    stopped: AtomicBool,
+    /// How many tasks go on although their callers may be dropped. A shutdown waits for them.
+    pub(super) background: AtomicUsize,
     /// Minimum holds that were cut.
     pub(super) cut_short: AtomicUsize,
     /// Leases whose end the store has not confirmed.
@@ -44,6 +48,19 @@ impl Closing {
 
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Acquire)
+    }
+
+    pub(super) fn stop(&self) {
+        self.stopped.store(true, Ordering::Release);
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+
+    /// Whether no more calls are made to the store.
+    pub(super) fn is_closed_for_calls(&self) -> bool {
+        self.has_stopped() || self.is_over()
     }
 
     /// Something has changed for which a shutdown may wait.

@@ -1,14 +1,14 @@
-//! What an inspection adds to the answer of the store, and [`Stats`].
+//! What the driver knows of its keys: additions to an inspection, and [`Stats`].
 
 use std::sync::{Arc, atomic::Ordering};
 
-use super::shared::Shared;
+use super::driver::Driver;
 use crate::{
     holder::{Holder, LockState},
     key::name::Key,
 };
 
-impl Shared {
+impl Driver {
     /// Adds what the store does not know: the waiters of this process, and the task that has its lock now.
     pub(crate) fn complete(&self, key: &Key, mut state: LockState) -> LockState {
         let mut shard = self.shards.of(key);
@@ -19,26 +19,43 @@ impl Shared {
         if let Some(holder) = &mut state.holder {
             let task = holder.token.and_then(|granted| slot.state.holder(granted));
             if let Some((hold, _)) = slot.tasks.holds().find(|(hold, _)| Some(hold.task) == task) {
-                let held = self.clock.now().since(hold.acquired);
+                let held = self.now().since(hold.acquired);
                 *holder = Arc::new(Holder { token: Some(hold.token), held: Some(held), ..Holder::clone(holder) });
             }
         }
         state
     }
 
+    /// Ends all leases of `key`, as if the store had lost them.
+    #[cfg(feature = "testing")]
+    pub(crate) fn lose_all(self: &Arc<Self>, key: &Key, reason: crate::ending::LossReason) -> usize {
+        let mut lost = 0;
+        for place in self.in_use() {
+            let leases: Vec<_> = match self.shards.at(place.shard.into()).slot(place.slot) {
+                Some(slot) if slot.tasks.key == *key => slot.tasks.holds().map(|(_, lease)| lease).collect(),
+                _ => continue,
+            };
+            lost += leases.len();
+            leases.into_iter().for_each(|lease| self.input(place, crate::engine::Input::Lost(lease, reason)));
+        }
+        lost
+    }
+
+    /// Whether tasks of this process wait for this lock, or hold it.
+    pub(crate) fn is_in_use(&self, key: &Key) -> bool {
+        let mut shard = self.shards.of(key);
+        shard.find(key).and_then(|slot| shard.slot(slot)).is_some_and(|slot| slot.is_in_use())
+    }
+
     pub(crate) fn stats(&self) -> Stats {
-        let mut stats = Stats { background: self.background.load(Ordering::Acquire), ..Stats::default() };
+        let mut stats =
+            Stats { background: self.services.closing.background.load(Ordering::Acquire), ..Stats::default() };
         for shard in self.shards.iter() {
             for (_, slot) in shard.in_use() {
                 stats.held += slot.tasks.holds().count() + slot.state.deferred();
                 stats.queued_keys += usize::from(slot.tasks.waiting() > 0);
-                let dropped = slot
-                    .tasks
-                    .rare
-                    .iter()
-                    .flat_map(|rare| &rare.extensions)
-                    .filter(|extension| extension.reply.is_closed());
-                stats.background += slot.state.ending() + dropped.count();
+                let dropped = slot.tasks.rare.as_ref().map_or(0, |rare| rare.extensions.dropped());
+                stats.background += slot.state.ending() + dropped;
             }
         }
         stats

@@ -2,14 +2,14 @@
 //! for locks.
 //!
 //! ```text
-//! Locker, Guard ── input ──► Shard: a KeyState and its Tasks for each key ── calls ──► store
-//!       ▲                        ▲      │
-//!       │                  Wake, │      │ effects
-//!       │                answers │      ▼
-//!       └──── Hold, Seat ◄───────┴── Performer
+//! Locker, Guard ── input ──► Driver ──► Shard: a KeyState and its Tasks for each key ── calls ──► Store
+//!       ▲                                   ▲      │
+//!       │                             Wake, │      │ effects
+//!       │                           answers │      ▼
+//!       └──────────── Hold, Seat ◄──────────┴── Performer
 //! ```
 //!
-//! 1. A task locks the shard of its key, and makes one step of the engine: [`waiting`], [`shared`].
+//! 1. A task locks the shard of its key, and makes one step of the engine: [`waiting`], [`extending`], [`releasing`].
 //! 2. The [`Performer`](perform) writes what the engine decides to the [`Hold`](hold::Hold) of each task, or to the
 //!    [`Seat`](seat::Seat) of a task that waits.
 //! 3. Calls, wakers, the log and the observer run [after](after::After) the shard is unlocked, because they are foreign code.
@@ -17,20 +17,27 @@
 //! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 
-pub(crate) mod after;
-pub(crate) mod calls;
+mod after;
+mod alarm;
 mod closing;
-pub(crate) mod env;
+#[allow(clippy::module_inception)]
+pub(crate) mod driver;
+mod extending;
+mod extension_queue;
+pub(crate) mod handle;
 pub(crate) mod hold;
 pub(crate) mod inspect;
+mod notes;
 mod own_call;
 mod perform;
-pub(crate) mod releasing;
+pub(crate) mod questions;
+mod releasing;
 mod renewer;
-pub(crate) mod running;
 pub(crate) mod seat;
+mod services;
 mod shard;
-pub(crate) mod shared;
 pub(crate) mod shutdown;
+pub(crate) mod store;
 mod tasks;
 pub(crate) mod waiting;
+mod watch;

@@ -20,13 +20,13 @@ use crate::shards::lock;
 /// task ever depends on this one.
 pub(super) struct OwnCall {
     runtime: Handle,
-    state: Mutex<State>,
+    state: Mutex<Progress>,
 }
 
 /// Makes a call, and passes its answer to the engine.
 pub(super) type Run = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-enum State {
+enum Progress {
     /// The waker belongs to the task.
     Pending(Run, Option<Waker>),
     /// The task polls the call at this moment.
@@ -37,19 +37,19 @@ enum State {
 
 impl OwnCall {
     pub(super) fn new(runtime: &Handle, run: Run) -> Arc<Self> {
-        Arc::new(OwnCall { runtime: runtime.clone(), state: Mutex::new(State::Pending(run, None)) })
+        Arc::new(OwnCall { runtime: runtime.clone(), state: Mutex::new(Progress::Pending(run, None)) })
     }
 
     pub(super) fn move_to_runtime(&self) {
         let mut state = lock(&self.state);
-        match replace(&mut *state, State::Gone) {
-            State::Pending(run, task) => {
+        match replace(&mut *state, Progress::Gone) {
+            Progress::Pending(run, task) => {
                 drop(state);
                 self.runtime.spawn(run);
                 task.into_iter().for_each(wake);
             }
-            State::Polled { .. } => *state = State::Polled { moves: true },
-            State::Gone => {}
+            Progress::Polled { .. } => *state = Progress::Polled { moves: true },
+            Progress::Gone => {}
         }
     }
 }
@@ -65,16 +65,16 @@ impl Future for Caller {
         // Backends need the runtime's timers.
         if Handle::try_current().is_ok_and(|current| current.id() == runtime.id()) {
             // The old waker is foreign code, which must not run under the mutex.
-            let before = replace(&mut *lock(state), State::Polled { moves: false });
-            let State::Pending(mut run, _) = before else {
-                *lock(state) = State::Gone;
+            let before = replace(&mut *lock(state), Progress::Polled { moves: false });
+            let Progress::Pending(mut run, _) = before else {
+                *lock(state) = Progress::Gone;
                 return Poll::Ready(());
             };
             // Timers panic if their runtime ends. The engine then receives an error, as from a call in the runtime.
             let polled = catch_unwind(AssertUnwindSafe(|| run.as_mut().poll(cx)));
             let is_pending = polled.is_ok_and(|polled| polled.is_pending());
-            let after = if is_pending { State::Pending(run, Some(cx.waker().clone())) } else { State::Gone };
-            if !matches!(replace(&mut *lock(state), after), State::Polled { moves: true }) {
+            let after = if is_pending { Progress::Pending(run, Some(cx.waker().clone())) } else { Progress::Gone };
+            if !matches!(replace(&mut *lock(state), after), Progress::Polled { moves: true }) {
                 return if is_pending { Poll::Pending } else { Poll::Ready(()) };
             }
         }

@@ -13,10 +13,10 @@ use tokio::sync::oneshot;
 
 use super::{
     after::{After, Later},
-    calls::PendingCall,
-    env::Env,
     hold::{End, Hold, Place, Status},
     seat::Acquired,
+    services::Services,
+    store::PendingCall,
     tasks::{PICK_UP, Stage, Task, Tasks},
 };
 use crate::{
@@ -30,7 +30,7 @@ use crate::{
 };
 
 pub(super) struct Performer<'a> {
-    pub(super) env: &'a Env,
+    pub(super) services: &'a Services,
     pub(super) place: Place,
     pub(super) now: Mono,
     pub(super) tasks: &'a mut Tasks,
@@ -51,7 +51,7 @@ impl Effects for Performer<'_> {
                 }
             }
             Effect::Extended { task, result } => {
-                let Some(extension) = self.tasks.extended(task) else { return };
+                let Some(extension) = self.tasks.with_rare().extensions.end(task) else { return };
                 let result = result.map_err(|error| match error {
                     ExtendError::Store(failure) => Some(self.store_error(failure)),
                     ExtendError::NotHeld | ExtendError::InProgress => None,
@@ -74,7 +74,7 @@ impl Effects for Performer<'_> {
             }
             Effect::Released { task, outcome } => self.released(task, outcome),
             Effect::Abandoned { failure, .. } => {
-                let closing = &self.env.closing;
+                let closing = &self.services.closing;
                 closing.unconfirmed.fetch_add(closing.is_closed().into(), Ordering::AcqRel);
                 // A shutdown that reaches its time limit has one line for all of them.
                 if !closing.is_over() {
@@ -82,14 +82,14 @@ impl Effects for Performer<'_> {
                     self.after.report(&self.tasks.key, Report::NotReleased { error });
                 }
             }
-            Effect::Cut => _ = self.env.closing.cut_short.fetch_add(1, Ordering::AcqRel),
+            Effect::Cut => _ = self.services.closing.cut_short.fetch_add(1, Ordering::AcqRel),
         }
     }
 
     fn call(&mut self, call: &StoreCall) -> Option<Answer> {
-        let Performer { env, place, now, tasks, after, .. } = self;
-        if let Some(reply) = env.call_now(&tasks.key, call) {
-            tasks.note(env, *now, call, &reply, after);
+        let Performer { services, place, now, tasks, after, .. } = self;
+        if let Some(reply) = services.store.call_now(&tasks.key, call, services.closing.is_closed_for_calls()) {
+            tasks.note(services, *now, call, &reply, after);
             return Some(reply.answer);
         }
         tasks.waits_ended(|id| id.lease == call.id.lease);
@@ -98,7 +98,7 @@ impl Effects for Performer<'_> {
             tasks.with_rare().waits.push((call.id, stop));
             stopped
         });
-        let value = call.extends.and_then(|task| tasks.extension(task)?.value.take());
+        let value = call.extends.and_then(|task| tasks.with_rare().extensions.under_way(task)?.value.take());
         after.call(PendingCall { place: *place, key: tasks.key.clone(), call: call.clone(), value, stopped });
         None
     }
@@ -111,7 +111,7 @@ impl Effects for Performer<'_> {
 impl Performer<'_> {
     fn granted(&mut self, granted: Granted) {
         let Granted { task: id, options, lease, token, member, deadline } = granted;
-        let Performer { env, place, now, tasks, after, .. } = self;
+        let Performer { services, place, now, tasks, after, .. } = self;
         let (key, now) = (tasks.key.clone(), *now);
         if let Some(rare) = &mut tasks.rare {
             rare.holder = None;
@@ -123,7 +123,7 @@ impl Performer<'_> {
             member,
             token: token.unwrap_or(FencingToken::NONE),
             acquired: now,
-            clock: env.clock,
+            clock: services.clock,
             place: *place,
             task: id,
             deadline: AtomicU64::new(deadline.as_nanos()),
@@ -132,7 +132,7 @@ impl Performer<'_> {
             end: Mutex::new(End::NOT_YET),
         });
         task.warn_at = now;
-        if env.reporter.is_observed() {
+        if services.reporter.is_observed() {
             after.report(&hold.key, Report::Acquired { token: hold.token, waited: now.since(task.since) });
         }
         let seat = if let Stage::Waiting { seat, .. } = &mut task.stage { seat.take() } else { None };
@@ -153,7 +153,7 @@ impl Performer<'_> {
             AcquireError::Held => LockError::Held { key, holder },
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
-            AcquireError::Store(failure) if !self.env.gone.load(Ordering::Acquire) => self.store_error(failure).into(),
+            AcquireError::Store(failure) if !self.services.closing.has_stopped() => self.store_error(failure).into(),
             AcquireError::Store(_) | AcquireError::ShutDown => LockError::ShutDown,
         };
         match task.stage {
@@ -164,7 +164,7 @@ impl Performer<'_> {
 
     fn released(&mut self, id: TaskId, outcome: Result<ReleaseOutcome, Failure>) {
         let Some(Task { stage: Stage::Releasing { hold, reply }, .. }) = self.tasks.remove(id) else { return };
-        if let (Ok(outcome), true) = (outcome, self.env.reporter.is_observed()) {
+        if let (Ok(outcome), true) = (outcome, self.services.reporter.is_observed()) {
             if !matches!(hold.status(), Status::Lost(_)) {
                 let held = self.now.since(hold.acquired);
                 self.after.report(&hold.key, Report::Released { token: hold.token, held, outcome });

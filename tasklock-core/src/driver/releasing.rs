@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 use super::{
-    after::{After, Outcome},
+    after::{After, Released},
+    driver::Driver,
     hold::{Hold, Status},
     own_call::Caller,
-    shared::Shared,
 };
 use crate::{ending::ReleaseOutcome, engine::Input, error::LockError};
 
@@ -17,21 +17,21 @@ const RELEASE_WAIT: Duration = Duration::from_secs(5);
 
 /// A release. It continues in the background if this is dropped.
 pub(crate) enum Releasing {
-    Ended(Outcome),
-    Pending { outcome: oneshot::Receiver<Outcome>, own_call: Option<Caller> },
+    Ended(Released),
+    Pending { outcome: oneshot::Receiver<Released>, own_call: Option<Caller> },
     InBackground,
 }
 
-impl Shared {
+impl Driver {
     /// Releases a lock, on any thread. A lock that was not used has no minimum hold.
     pub(crate) fn release(self: &Arc<Self>, hold: &Hold, was_used: bool, is_awaited: bool) -> Releasing {
-        let now = self.clock.now();
+        let now = self.now();
         let mut after = After::release_of(is_awaited.then_some(hold.task));
         let mut shard = self.shards.at(hold.place.shard.into());
         let Some(slot) = shard.slot(hold.place.slot) else { return Releasing::Ended(Ok(ReleaseOutcome::AlreadyLost)) };
-        slot.tasks.is_done(hold.task);
+        slot.tasks.end(hold.task);
         let input = if was_used { Input::Done(hold.task) } else { Input::Cancelled(hold.task) };
-        shard.step(self, hold.place, now, input, &mut after);
+        shard.step(&self.services, hold.place, now, input, &mut after);
         let has_watchers = hold.finish(Status::Released);
         let releasing = match (after.released.take(), shard.slot(hold.place.slot)) {
             (Some(outcome), _) => Releasing::Ended(outcome),
@@ -39,7 +39,7 @@ impl Shared {
                 let (reply, outcome) = oneshot::channel();
                 slot.tasks.reply_to(hold.task, now.after(RELEASE_WAIT), reply);
                 let own_call = self.own_call(slot, now, &mut after);
-                shard.schedule(self, hold.place.slot);
+                shard.schedule(&self.services, hold.place.slot);
                 Releasing::Pending { outcome, own_call }
             }
             _ => Releasing::InBackground,

@@ -1,24 +1,19 @@
 //! [`Renewer`]: the background task of a locker. It wakes the engine on time, renews many leases with one call to the store, and
 //! receives what the store reports.
 
-use std::{
-    cmp::Reverse,
-    collections::HashMap,
-    convert::Infallible,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{cmp::Reverse, collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
+    time::timeout,
 };
 
 use super::{
     after::After,
-    calls::PendingCall,
+    driver::{Driver, Unanswered, spawn},
     hold::Place,
-    shared::{Shared, renew_together, spawn},
+    store::{PendingCall, Reply, caught, claim, no_answer},
 };
 use crate::{
     backend::{Event, erased::DynLock},
@@ -28,7 +23,7 @@ use crate::{
 
 /// Dropping it closes the locker: the last task has ended, or the runtime ends.
 pub(super) struct Renewer {
-    shared: Arc<Shared>,
+    driver: Arc<Driver>,
 }
 
 /// The longest sleep. While the machine sleeps, timers stand still, but leases do not.
@@ -40,36 +35,36 @@ const BATCHES: [usize; 3] = [512, 8, 1];
 const REPORTS: usize = 4096;
 
 impl Renewer {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
-        Renewer { shared }
+    pub(super) fn new(driver: Arc<Driver>) -> Self {
+        Renewer { driver }
     }
 
     /// Runs until the last locker and the last guard are gone, and all releases are done.
     pub(super) async fn run(self, last_dropped: oneshot::Receiver<Infallible>) {
         let renewer = self;
-        let shared = &renewer.shared;
+        let driver = &renewer.driver;
         let drained = async {
             let _ = last_dropped.await;
-            shared.drain().await;
+            driver.drain().await;
         };
         let (to, mut reports) = mpsc::channel(REPORTS);
         // A task of its own, so that a panic of the backend ends only these reports.
         let mut listener = JoinSet::new();
-        listener.spawn(listen(shared.backend.clone(), to));
+        listener.spawn(listen(driver.services.store.backend.clone(), to));
         let mut reported = Vec::new();
         tokio::pin!(drained);
         loop {
             tokio::select! {
                 () = &mut drained => break,
-                () = shared.wakes_earlier.notified() => {}
-                () = shared.sleep() => shared.handle_timers(),
+                () = driver.services.alarm.moved() => {}
+                () = driver.sleep() => driver.handle_timers(),
                 1.. = reports.recv_many(&mut reported, REPORTS) => {
-                    shared.store_reports(&mut reported);
+                    driver.store_reports(&mut reported);
                     // However much the store reports, other tasks have their turn.
                     tokio::task::yield_now().await;
                 }
                 Some(Err(panic)) = listener.join_next() => {
-                    let backend = shared.backend_name();
+                    let backend = driver.services.reporter.backend;
                     tracing::error!(target: "tasklock", backend, "the backend panicked, and losses are noticed only at renewals: {panic}");
                 }
             }
@@ -80,10 +75,28 @@ impl Renewer {
 
 impl Drop for Renewer {
     fn drop(&mut self) {
-        self.shared.gone.store(true, Ordering::Release);
+        self.driver.services.closing.stop();
         // Releases still work where the backend needs no runtime.
-        self.shared.close(Duration::ZERO);
-        self.shared.input_to_all(&Input::Recheck);
+        self.driver.close(Duration::ZERO);
+        self.driver.input_to_all(&Input::Recheck);
+    }
+}
+
+/// Renews several leases with one call.
+async fn renew_together(driver: Arc<Driver>, calls: Vec<PendingCall>) {
+    let mut unanswered = Unanswered { driver, calls };
+    let calls = &unanswered.calls;
+    let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();
+    let within = calls.iter().map(|call| call.call.within).min().unwrap_or_default();
+    let mut replies = match timeout(within, caught(unanswered.driver.backend().renew(&claims))).await {
+        Ok(replies) => replies.unwrap_or_else(|panic| vec![Err(panic); claims.len()]),
+        Err(_) => Vec::new(),
+    };
+    replies.truncate(claims.len());
+    // A backend may return too few.
+    (replies.len()..claims.len()).for_each(|_| unanswered.answer_last(no_answer(within)));
+    for (reply, claim) in replies.into_iter().zip(&claims).rev() {
+        unanswered.answer_last(Reply::renewed(reply, claim));
     }
 }
 
@@ -91,22 +104,22 @@ async fn listen(backend: Arc<dyn DynLock>, to: mpsc::Sender<Event>) {
     while to.send(backend.event().await).await.is_ok() {}
 }
 
-impl Shared {
+impl Driver {
     async fn sleep(&self) {
-        match Mono::from_nanos(self.wakes_at.load(Ordering::SeqCst)) {
+        match self.services.alarm.at() {
             Mono::NEVER => std::future::pending().await,
-            time => self.clock.sleep_until(time.min(self.clock.now().after(NAP))).await,
+            time => self.services.clock.sleep_until(time.min(self.now().after(NAP))).await,
         }
     }
 
     fn handle_timers(self: &Arc<Self>) {
-        let now = self.clock.now();
-        if now.as_nanos() < self.wakes_at.load(Ordering::SeqCst) {
+        let now = self.now();
+        if now < self.services.alarm.at() {
             return;
         }
-        self.wakes_at.store(u64::MAX, Ordering::SeqCst);
-        if let Some(time) = self.reporter.check_outage(now) {
-            self.wake_by(time);
+        self.services.alarm.clear();
+        if let Some(time) = self.services.reporter.check_outage(now) {
+            self.services.alarm.set_by(time);
         }
         let (mut after, mut due) = (After::default(), Vec::new());
         for number in 0..self.shards.len() {
@@ -116,14 +129,14 @@ impl Shared {
                 let place = Place { shard: number as u16, slot };
                 let inputs = shard.slot(slot).map(|slot| slot.tasks.check(now, &mut after)).unwrap_or_default();
                 for input in inputs.into_iter().chain([Input::Wake]) {
-                    shard.step(self, place, now, input, &mut after);
+                    shard.step(&self.services, place, now, input, &mut after);
                 }
             }
             drop(shard);
-            self.wake_by(next);
+            self.services.alarm.set_by(next);
         }
         let mut renewals = Vec::new();
-        after.finish(self, |call| match call.call.call {
+        after.finish(&self.services, |call| match call.call.call {
             Call::Renew { .. } if call.value.is_none() => renewals.push(call),
             _ => spawn(self, call),
         });
@@ -139,7 +152,7 @@ impl Shared {
             let size = BATCHES[BATCHES.len().min(first.0 as usize + 1) - 1];
             let alike = renewals.iter().rev().take(size).take_while(|call| kind(call) == first).count();
             let batch = renewals.split_off(renewals.len() - alike);
-            self.runtime.spawn(renew_together(self.clone(), batch));
+            self.services.runtime.spawn(renew_together(self.clone(), batch));
         }
     }
 
@@ -176,21 +189,21 @@ mod tests {
     async fn a_lock_is_woken_only_when_its_time_has_come() {
         let locker = Locker::new(MemoryLock::new()).expect("a locker");
         let _guard = locker.acquire("job").await.expect("the lock");
-        let shared = &locker.core().shared;
-        let place = shared.in_use()[0];
+        let driver = locker.driver();
+        let place = driver.in_use()[0];
         let mut due = Mono::NEVER;
         // Every step takes this call away.
-        if let Some(slot) = shared.shards.at(place.shard.into()).slot(place.slot) {
+        if let Some(slot) = driver.shards.at(place.shard.into()).slot(place.slot) {
             due = slot.state.wake_at();
-            slot.own_call = Some(OwnCall::new(&shared.runtime, Box::pin(async {})));
+            slot.own_call = Some(OwnCall::new(&driver.services.runtime, Box::pin(async {})));
         }
         let is_woken = || {
-            let mut shard = shared.shards.at(place.shard.into());
+            let mut shard = driver.shards.at(place.shard.into());
             shard.slot(place.slot).is_some_and(|slot| slot.own_call.is_none())
         };
-        advance(due.since(shared.clock.now()) - Duration::from_millis(10)).await;
-        shared.wake_by(shared.clock.now());
-        shared.handle_timers();
+        advance(due.since(driver.now()) - Duration::from_millis(10)).await;
+        driver.services.alarm.set_by(driver.now());
+        driver.handle_timers();
         assert!(!is_woken(), "10 ms too early");
         advance(Duration::from_millis(11)).await;
         while !is_woken() {

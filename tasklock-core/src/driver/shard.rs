@@ -7,10 +7,10 @@ use slab::Slab;
 
 use super::{
     after::{After, Later},
-    env::Env,
     hold::Place,
     own_call::OwnCall,
     perform::Performer,
+    services::Services,
     tasks::Tasks,
 };
 use crate::{
@@ -93,20 +93,20 @@ impl Shard {
     }
 
     /// Makes one step of the engine, and further ones if holders wait for their extensions.
-    pub(super) fn step(&mut self, env: &Env, place: Place, now: Mono, input: Input, after: &mut After) {
+    pub(super) fn step(&mut self, services: &Services, place: Place, now: Mono, input: Input, after: &mut After) {
         let Some(slot) = self.slots.get_mut(place.slot as usize) else { return };
         let Slot { state, tasks, own_call, .. } = &mut **slot;
         if let Some(call) = own_call.take() {
             after.push(Later::Move(call));
         }
-        let mut effects = Performer { env, place, now, tasks, after };
-        let (policy, next_lease) = (&env.policy, &mut self.next_lease);
+        let mut effects = Performer { services, place, now, tasks, after };
+        let (policy, next_lease) = (&services.store.policy, &mut self.next_lease);
         state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
-        while let Some(extension) = effects.tasks.rare.as_mut().and_then(|rare| rare.due.pop()) {
+        while let Some(extension) = effects.tasks.rare.as_mut().and_then(|rare| rare.extensions.pop_due()) {
             state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, extension);
         }
         if slot.is_in_use() {
-            self.schedule(env, place.slot);
+            self.schedule(services, place.slot);
         } else {
             self.retire(place.slot);
         }
@@ -141,7 +141,7 @@ impl Shard {
 
     /// Sets the timer of a slot, unless it has an earlier one. A slot keeps its timer when its lock is released: so most
     /// acquisitions set none.
-    pub(super) fn schedule(&mut self, env: &Env, number: u32) {
+    pub(super) fn schedule(&mut self, services: &Services, number: u32) {
         let Some(slot) = self.slot(number) else { return };
         let wake_at = slot.state.wake_at().min(slot.tasks.check_at);
         if wake_at < slot.timer {
@@ -150,7 +150,7 @@ impl Shard {
                 self.timers.remove(&(later, number));
             }
             self.timers.insert((wake_at, number));
-            env.wake_by(wake_at);
+            services.alarm.set_by(wake_at);
         }
     }
 
@@ -194,7 +194,7 @@ mod tests {
     #[tokio::test]
     async fn the_memory_for_many_waiters_is_freed() {
         let locker = Locker::new(MemoryLock::new()).expect("a locker");
-        let slots = || locker.core().shared.shards.iter().map(|shard| shard.slots.len()).sum::<usize>();
+        let slots = || locker.driver().shards.iter().map(|shard| shard.slots.len()).sum::<usize>();
         drop(locker.acquire("job").await);
         assert_eq!(slots(), 1, "a spare");
         let guard = locker.acquire("job").await;

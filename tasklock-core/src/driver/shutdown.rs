@@ -16,7 +16,7 @@ use std::{
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{after::After, env::ANSWER_WAIT, hold::Status, shard::Slot, shared::Shared};
+use super::{after::After, driver::Driver, hold::Status, questions::ANSWER_WAIT, shard::Slot};
 use crate::{ending::LossReason, engine::Input};
 
 /// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers are 0.
@@ -36,37 +36,42 @@ pub struct Drained {
 }
 
 /// Held by a task that goes on if its caller is dropped. A shutdown waits for it.
-pub(crate) struct InBackground(Arc<Shared>);
+pub(crate) struct InBackground(Arc<Driver>);
 
 impl InBackground {
-    pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        shared.background.fetch_add(1, Ordering::AcqRel);
-        InBackground(shared.clone())
+    pub(crate) fn new(driver: &Arc<Driver>) -> Self {
+        driver.services.closing.background.fetch_add(1, Ordering::AcqRel);
+        InBackground(driver.clone())
     }
 }
 
 impl Drop for InBackground {
     fn drop(&mut self) {
-        self.0.background.fetch_sub(1, Ordering::AcqRel);
-        self.0.closing.notify();
+        self.0.services.closing.background.fetch_sub(1, Ordering::AcqRel);
+        self.0.services.closing.notify();
     }
 }
 
-impl Shared {
+impl Driver {
+    /// Completes when the locker shuts down.
+    pub(crate) async fn closes(&self) {
+        self.services.closing.until(|| self.services.closing.is_closed()).await;
+    }
+
     pub(crate) async fn shut_down(self: &Arc<Self>) -> Drained {
         let start = Instant::now();
-        let lost = self.close(self.closing.time_limit * 4 / 5);
-        let shared = self.clone();
+        let lost = self.close(self.services.closing.time_limit * 4 / 5);
+        let driver = self.clone();
         // Without a runtime there is nothing to wait for.
-        let _ = self.runtime.spawn(async move { shared.wind_up(start).await }).await;
+        let _ = self.services.runtime.spawn(async move { driver.wind_up(start).await }).await;
         let guards = |slot: &Slot| {
             slot.tasks.guards().filter(|hold| hold.status() == Status::Lost(LossReason::ShutDown)).count()
         };
         Drained {
             lost,
             left: self.shards.iter().map(|shard| shard.in_use().map(|(_, slot)| guards(slot)).sum::<usize>()).sum(),
-            cut_short: self.closing.cut_short.load(Ordering::Acquire),
-            unconfirmed: self.closing.unconfirmed.load(Ordering::Acquire),
+            cut_short: self.services.closing.cut_short.load(Ordering::Acquire),
+            unconfirmed: self.services.closing.unconfirmed.load(Ordering::Acquire),
         }
     }
 
@@ -74,12 +79,12 @@ impl Shared {
     /// holders have lost their locks.
     pub(super) fn close(self: &Arc<Self>, cut_after: Duration) -> usize {
         // An acquisition reads this mark under the mutex of its shard. So it is either refused, or found below.
-        self.closing.close();
-        let (now, mut lost) = (self.clock.now(), 0);
+        self.services.closing.close();
+        let (now, mut lost) = (self.now(), 0);
         for place in self.in_use() {
             let mut after = After::default();
             let input = Input::ShutDown { cut_at: now.after(cut_after) };
-            self.shards.at(place.shard.into()).step(self, place, now, input, &mut after);
+            self.shards.at(place.shard.into()).step(&self.services, place, now, input, &mut after);
             lost += after.lost;
             self.finish(&mut after);
         }
@@ -87,17 +92,17 @@ impl Shared {
     }
 
     async fn wind_up(self: &Arc<Self>, start: Instant) {
-        let by = |tenths| start + self.closing.time_limit * tenths / 10;
+        let by = |tenths| start + self.services.closing.time_limit * tenths / 10;
         let _ = timeout_at(by(5), self.until_each(|slot| slot.tasks.guards().next().is_none())).await;
         let released = async {
-            self.closing.until(|| self.background.load(Ordering::Acquire) == 0).await;
+            self.services.closing.until(|| self.services.closing.background.load(Ordering::Acquire) == 0).await;
             self.until_each(|slot| slot.state.ending() == 0).await;
         };
         if timeout_at(by(9), released).await.is_err() {
-            self.closing.end();
+            self.services.closing.end();
             self.input_to_all(&Input::Abandon);
-            let (backend, timeout) = (self.backend_name(), self.closing.time_limit);
-            let unconfirmed = self.closing.unconfirmed.load(Ordering::Acquire);
+            let (backend, timeout) = (self.services.reporter.backend, self.services.closing.time_limit);
+            let unconfirmed = self.services.closing.unconfirmed.load(Ordering::Acquire);
             tracing::warn!(
                 target: "tasklock", backend, ?timeout, unconfirmed,
                 "shutdown reached its time limit: locks whose release the store has not confirmed are left to expire"
@@ -115,14 +120,14 @@ impl Shared {
     /// Waits until every slot is so. No slot gets a new task in the meantime.
     async fn until_each(&self, is_so: impl Fn(&Slot) -> bool + Send + Sync) {
         for shard in 0..self.shards.len() {
-            self.closing.until(|| self.shards.at(shard).in_use().all(|(_, slot)| is_so(slot))).await;
+            self.services.closing.until(|| self.shards.at(shard).in_use().all(|(_, slot)| is_so(slot))).await;
         }
     }
 
     async fn close_backend(&self, within: Duration) {
-        let mut closed = self.closing.backend_closed.lock().await;
-        if !std::mem::replace(&mut *closed, true) && timeout(within, self.backend.close()).await.is_err() {
-            tracing::warn!(target: "tasklock", backend = self.backend_name(), "backend not closed within {within:?}");
+        let mut closed = self.services.closing.backend_closed.lock().await;
+        if !std::mem::replace(&mut *closed, true) && timeout(within, self.backend().close()).await.is_err() {
+            tracing::warn!(target: "tasklock", backend = self.services.reporter.backend, "backend not closed within {within:?}");
         }
     }
 }

@@ -1,41 +1,37 @@
 //! [`Tasks`]: the tasks of one key that wait for the lock, hold it, or release it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::oneshot;
 
 use super::{
-    after::{After, Extended, Later, Outcome},
-    calls::Reply,
-    env::Env,
+    after::{After, Released},
+    extension_queue::ExtensionQueue,
     hold::{Hold, Status},
     seat::Seat,
+    services::Services,
 };
 use crate::{
-    backend::Intent,
     clock::Mono,
-    engine::{Answer, Call, CallId, Change, Input, StoreCall, TaskId},
+    engine::{CallId, TaskId},
     error::BackendError,
     holder::Holder,
     key::name::Key,
     lease_id::LeaseId,
-    options::{Options, Ttl},
+    options::Options,
     report::reporter::Report,
 };
 
+/// `watch.rs` has the timers of these tasks, and `notes.rs` what they keep of the store's replies.
 pub(super) struct Tasks {
     pub(super) key: Key,
     /// In the order of their IDs.
-    tasks: VecDeque<Task>,
+    pub(super) tasks: VecDeque<Task>,
     pub(super) rare: Option<Box<Rare>>,
     /// When to call [`Tasks::check`].
     pub(super) check_at: Mono,
     /// When the waiters have to show the next sign of life.
-    signs_due: Mono,
+    pub(super) signs_due: Mono,
 }
 
 /// What most locks never need. A process can hold very many locks, so each one should be small.
@@ -43,10 +39,7 @@ pub(super) struct Tasks {
 pub(super) struct Rare {
     /// Waits under way. A dropped sender ends its wait.
     pub(super) waits: Vec<(CallId, oneshot::Sender<()>)>,
-    /// The first one of each task is under way.
-    pub(super) extensions: Vec<Extension>,
-    /// The extensions whose turn has come.
-    pub(super) due: Vec<Input>,
+    pub(super) extensions: ExtensionQueue,
     /// The holder that the store named last, and when.
     pub(super) holder: Option<(Mono, Arc<Holder>)>,
     /// The last error of the store.
@@ -80,27 +73,14 @@ pub(super) enum Stage {
     Releasing {
         hold: Arc<Hold>,
         /// Where the outcome goes, and until when the caller waits for it.
-        reply: Option<(Mono, oneshot::Sender<Outcome>)>,
+        reply: Option<(Mono, oneshot::Sender<Released>)>,
     },
-}
-
-/// A renewal that a holder has requested.
-pub(super) struct Extension {
-    pub(super) task: TaskId,
-    pub(super) change: Change,
-    /// For [`Change::Value`].
-    pub(super) value: Option<(String, Ttl)>,
-    pub(super) reply: oneshot::Sender<Extended>,
 }
 
 /// A task has to pick up its lock within this time.
 pub(super) const PICK_UP: Duration = Duration::from_secs(1);
 /// How often waiters have to show that the runtime polls them.
-const SIGN_OF_LIFE: Duration = Duration::from_secs(10);
-/// The shortest pause between two warnings. It limits the work for a key with many waiters.
-const WARNING_PAUSE: Duration = Duration::from_secs(1);
-/// A lock that is held for this many ttls may be forgotten.
-const LONG_HOLD: u32 = 10;
+pub(super) const SIGN_OF_LIFE: Duration = Duration::from_secs(10);
 /// For how many tasks an unused key keeps room.
 const MOST_KEPT: usize = 16;
 
@@ -128,8 +108,8 @@ impl Tasks {
         self.tasks.capacity() > MOST_KEPT
     }
 
-    pub(super) fn add(&mut self, env: &Env, id: TaskId, since: Mono, options: &Options) {
-        let observed = env.reporter.observer.is_none() || options.is_try();
+    pub(super) fn add(&mut self, services: &Services, id: TaskId, since: Mono, options: &Options) {
+        let observed = services.reporter.observer.is_none() || options.is_try();
         let (warn_at, stage) = (since.after(options.warn_after), Stage::Waiting { seat: None, observed });
         let task = Task { id, since, warn_at, stage };
         if self.tasks.back().is_none_or(|last| last.id < id) {
@@ -157,8 +137,8 @@ impl Tasks {
         new
     }
 
-    /// The task no longer waits for the lock, or no longer needs it.
-    pub(super) fn is_done(&mut self, id: TaskId) {
+    /// The task no longer waits for the lock, or no longer needs it. A holder stays until its release has ended.
+    pub(super) fn end(&mut self, id: TaskId) {
         let Some(task) = self.get(id) else { return };
         // The stage is taken out of the task, because the hold moves from one stage to the next.
         match std::mem::replace(&mut task.stage, Stage::Waiting { seat: None, observed: true }) {
@@ -170,7 +150,7 @@ impl Tasks {
     }
 
     /// Sets the receiver of a release's outcome.
-    pub(super) fn reply_to(&mut self, id: TaskId, until: Mono, to: oneshot::Sender<Outcome>) {
+    pub(super) fn reply_to(&mut self, id: TaskId, until: Mono, to: oneshot::Sender<Released>) {
         if let Some(Task { stage: Stage::Releasing { reply, .. }, .. }) = self.get(id) {
             *reply = Some((until, to));
             self.check_at = self.check_at.min(until);
@@ -186,28 +166,6 @@ impl Tasks {
         if let Some(rare) = &mut self.rare {
             rare.waits.retain(|(id, _)| !ended(*id));
         }
-    }
-
-    /// Adds an extension. Returns the input for the engine, which accepts one of each task at a time.
-    pub(super) fn extend(&mut self, extension: Extension) -> Option<Input> {
-        let Extension { task, change, .. } = extension;
-        let is_first = self.extension(task).is_none();
-        self.with_rare().extensions.push(extension);
-        is_first.then_some(Input::Extend { task, change })
-    }
-
-    /// The extension of this task that is under way.
-    pub(super) fn extension(&mut self, task: TaskId) -> Option<&mut Extension> {
-        self.rare.as_mut()?.extensions.iter_mut().find(|extension| extension.task == task)
-    }
-
-    /// Removes the extension that has ended. The next extension of this task is due.
-    pub(super) fn extended(&mut self, task: TaskId) -> Option<Extension> {
-        let Rare { extensions, due, .. } = self.rare.as_deref_mut()?;
-        let ended = extensions.remove(extensions.iter().position(|extension| extension.task == task)?);
-        let next = extensions.iter().find(|extension| extension.task == task);
-        due.extend(next.map(|next| Input::Extend { task, change: next.change }));
-        Some(ended)
     }
 
     /// The holds of the tasks that have the lock.
@@ -250,156 +208,10 @@ impl Tasks {
         }
         self.tasks.binary_search_by_key(&id, |task| task.id).ok()
     }
-
-    /// The holder, for the errors and warnings of other tasks.
-    pub(super) fn known_holder(&self, now: Mono) -> Option<Arc<Holder>> {
-        let own = self.tasks.iter().find_map(|task| match &task.stage {
-            Stage::Holding { hold, .. } | Stage::Releasing { hold, .. } => Some(hold),
-            Stage::Waiting { .. } => None,
-        });
-        let own = own.map(|hold| {
-            let left = hold.deadline().since(now);
-            let holder = Holder::new(hold.options.owner.clone()).held(now.since(hold.acquired)).token(hold.token);
-            Arc::new(holder.remaining((hold.deadline() != Mono::NEVER).then_some(left)))
-        });
-        own.or_else(|| {
-            let (seen, holder) = self.rare.as_ref()?.holder.as_ref()?;
-            Some(Arc::new(holder.aged(now.since(*seen))))
-        })
-    }
-
-    /// Reports the waiters of a held lock to the observer.
-    pub(super) fn observe_waiters(&mut self, position: Option<u32>, after: &mut After) {
-        for task in &mut self.tasks {
-            if let Stage::Waiting { observed: observed @ false, .. } = &mut task.stage {
-                *observed = true;
-                after.report(&self.key, Report::Waiting { position });
-            }
-        }
-    }
-
-    /// Finds tasks that the runtime does not poll, and tasks that wait for long. Returns inputs for the engine.
-    pub(super) fn check(&mut self, now: Mono, after: &mut After) -> Vec<Input> {
-        let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, Vec::new());
-        if self.check_at > now {
-            return inputs;
-        }
-        let are_signs_due = self.signs_due <= now;
-        if are_signs_due {
-            self.signs_due = if self.waiting() > 0 { now.after(SIGN_OF_LIFE) } else { Mono::NEVER };
-        }
-        for task in &mut self.tasks {
-            let next = match &mut task.stage {
-                Stage::Waiting { seat: Some(seat), .. } => {
-                    if task.warn_at <= now {
-                        warned.push(now.since(task.since));
-                        task.warn_at = twice(task.since, now);
-                    }
-                    if are_signs_due {
-                        match seat.check() {
-                            Some(waker) => after.wake(waker),
-                            None => inputs.push(Input::Silent(task.id)),
-                        }
-                    }
-                    self.signs_due.min(task.warn_at.max(now.after(WARNING_PAUSE)))
-                }
-                Stage::Holding { offered: Some(_), hold, .. } if now < hold.acquired.after(PICK_UP) => {
-                    hold.acquired.after(PICK_UP)
-                }
-                Stage::Holding { offered, hold, .. } => {
-                    if offered.take().is_some_and(|seat| seat.take_back()) {
-                        inputs.push(Input::Cancelled(task.id));
-                        task.stage = Stage::Releasing { hold: hold.clone(), reply: None };
-                        // The next waiters may hang, too.
-                        now.after(PICK_UP)
-                    } else {
-                        Mono::NEVER
-                    }
-                }
-                Stage::Releasing { reply, .. } => {
-                    if let Some((_, to)) = reply.take_if(|(until, _)| *until <= now) {
-                        let message =
-                            "the store has not confirmed the release in time: tasklock continues in the background";
-                        after.push(Later::Released(to, Err(Box::new(BackendError::unknown(message).into()))));
-                    }
-                    reply.as_ref().map_or(Mono::NEVER, |(until, _)| *until)
-                }
-                Stage::Waiting { .. } => Mono::NEVER,
-            };
-            check_at = check_at.min(next);
-        }
-        self.check_at = check_at;
-        for waited in warned {
-            after.report(&self.key, Report::StillWaiting { waited, holder: self.known_holder(now) });
-        }
-        inputs
-    }
-
-    // ── Replies of the store ────────────────────────────────────────────────────────────────────────────────────────
-
-    /// Keeps what errors and the log need of a reply.
-    pub(super) fn note(&mut self, env: &Env, now: Mono, call: &StoreCall, reply: &Reply, after: &mut After) {
-        let Reply { answer, error, holder, position } = reply;
-        if let Call::Wait { .. } = call.call {
-            return self.waits_ended(|id| id == call.id);
-        }
-        match error {
-            None => after.answered = true,
-            Some(error) => {
-                if error.is_retryable() {
-                    after.report(&self.key, Report::CallFailed { call: call.call.name(), error: error.clone() });
-                }
-                self.with_rare().error = Some(error.clone());
-            }
-        }
-        match (answer, &call.call) {
-            (Answer::Busy { .. }, Call::TryAcquire { intent, .. }) => {
-                self.with_rare().holder = holder.clone().map(|holder| (now, holder));
-                if *intent != Intent::Try {
-                    self.observe_waiters(*position, after);
-                }
-            }
-            (Answer::Renewed(_) | Answer::Failed(_), Call::Renew { .. }) => {
-                if env.reporter.is_observed() {
-                    after.report(&self.key, Report::Renewed { error: error.clone() });
-                }
-                self.renewal_ended(env, now, call, error.is_some(), after);
-            }
-            _ => {}
-        }
-    }
-
-    /// Warns of a renewal that was late, and of a lock that is held for long.
-    fn renewal_ended(&mut self, env: &Env, now: Mono, call: &StoreCall, failed: bool, after: &mut After) {
-        let of_lease =
-            |task: &&mut Task| matches!(&task.stage, Stage::Holding { lease, .. } if *lease == call.id.lease);
-        let Some(task) = self.tasks.iter_mut().find(of_lease) else { return };
-        let Stage::Holding { hold, renewed, .. } = &mut task.stage else { return };
-        hold.fails.store(failed, Ordering::Relaxed);
-        let deadline = hold.deadline();
-        if failed || deadline <= now {
-            return;
-        }
-        let (left, lease_lasts) = (deadline.since(now), deadline.since(*renewed));
-        *renewed = now;
-        // Renewals at the longest interval leave a third of the lease. An extension may leave less.
-        if left < lease_lasts / 4
-            && call.extends.is_none()
-            && deadline != hold.max_until()
-            && !env.reporter.outage.is_ongoing()
-        {
-            after.report(&self.key, Report::LateRenewal { left });
-        }
-        let ttl = hold.options.ttl.length();
-        if task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
-            after.report(&self.key, Report::LongHold { held: now.since(hold.acquired), ttl });
-            task.warn_at = twice(hold.acquired, now);
-        }
-    }
 }
 
 /// The next warning, after twice the time.
-fn twice(start: Mono, now: Mono) -> Mono {
+pub(super) fn twice(start: Mono, now: Mono) -> Mono {
     start.after(now.since(start).saturating_mul(2))
 }
 
@@ -428,9 +240,9 @@ mod tests {
             drop(held);
             waiting.await.expect("no panic").expect("a permit");
         }
-        let shared = &locker.core().shared;
-        for place in shared.in_use() {
-            let mut shard = shared.shards.at(place.shard.into());
+        let driver = locker.driver();
+        for place in driver.in_use() {
+            let mut shard = driver.shards.at(place.shard.into());
             assert_eq!(shard.slot(place.slot).map(|slot| slot.tasks.with_rare().waits.len()), Some(0));
         }
     }

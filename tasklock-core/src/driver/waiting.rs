@@ -9,10 +9,10 @@ use std::{
 
 use super::{
     after::After,
+    driver::Driver,
     hold::Place,
     own_call::Caller,
     seat::{Acquired, Seat},
-    shared::Shared,
 };
 use crate::{
     clock::Mono,
@@ -37,7 +37,7 @@ pub(crate) enum Enqueued<'a> {
     Waiting(Waiting<'a>),
 }
 
-impl Shared {
+impl Driver {
     /// Adds a task to the wait queue. If the store answers at once, the result is there without waiting.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
@@ -51,7 +51,7 @@ impl Shared {
         let mut after = After::default();
         let (number, mut shard) = self.shards.numbered(&queue);
         // A shutdown sets this mark before it locks the shard. The engine still receives a finished attempt, to release its lease.
-        if attempt.is_none() && self.closing.is_closed() {
+        if attempt.is_none() && self.services.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { shard: number as u16, slot: shard.slot_for(&queue, key, self.strict) };
@@ -60,7 +60,7 @@ impl Shared {
         let task = task.unwrap_or_else(|| shard.new_task());
         let waiter = Waiter { task, since, options: options.clone() };
         if let Some(slot) = shard.slot(place.slot) {
-            slot.tasks.add(self, task, since, options);
+            slot.tasks.add(&self.services, task, since, options);
         }
         let input = match attempt {
             None => Input::Acquire(waiter),
@@ -68,14 +68,14 @@ impl Shared {
                 Input::Attempted { waiter, lease, sent, answer, in_doubt }
             }
         };
-        shard.step(self, place, now, input, &mut after);
+        shard.step(&self.services, place, now, input, &mut after);
         let result = match (after.acquired.take(), shard.slot(place.slot)) {
             (Some(acquired), _) => Enqueued::Ended(acquired),
             (None, Some(slot)) => {
                 let own_call = self.own_call(slot, now, &mut after);
                 let seat = Some(slot.tasks.seat(task, now, slot.state.is_held(), &mut after));
-                shard.schedule(self, place.slot);
-                Enqueued::Waiting(Waiting { shared: self, place, task, seat, own_call })
+                shard.schedule(&self.services, place.slot);
+                Enqueued::Waiting(Waiting { driver: self, place, task, seat, own_call })
             }
             (None, None) => Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into())),
         };
@@ -83,11 +83,23 @@ impl Shared {
         self.finish(&mut after);
         result
     }
+
+    /// A task no longer waits for the lock.
+    fn leave(self: &Arc<Self>, place: Place, task: TaskId) {
+        let (mut after, now) = (After::default(), self.now());
+        let mut shard = self.shards.at(place.shard.into());
+        if let Some(slot) = shard.slot(place.slot) {
+            slot.tasks.end(task);
+            shard.step(&self.services, place, now, Input::Cancelled(task), &mut after);
+        }
+        drop(shard);
+        self.finish(&mut after);
+    }
 }
 
 /// A task that waits. If it is dropped, the task leaves the wait queue.
 pub(crate) struct Waiting<'a> {
-    shared: &'a Arc<Shared>,
+    driver: &'a Arc<Driver>,
     place: Place,
     task: TaskId,
     /// `None` once the task has its result.
@@ -106,7 +118,7 @@ impl Future for Waiting<'_> {
         let Some(seat) = &self.seat else { return Poll::Pending };
         let (polled, was_silent) = seat.poll(cx);
         if was_silent && polled.is_pending() {
-            self.shared.input(self.place, Input::Responsive(self.task));
+            self.driver.input(self.place, Input::Responsive(self.task));
         }
         let acquired = ready!(polled);
         self.seat = None;
@@ -117,7 +129,7 @@ impl Future for Waiting<'_> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if self.seat.is_some() {
-            self.shared.leave(self.place, self.task);
+            self.driver.leave(self.place, self.task);
         }
     }
 }
@@ -138,10 +150,10 @@ mod tests {
         let (guard, other) = (locker.acquire("job").await.expect("the lock"), locker.key("job"));
         tokio::spawn(async move { other.acquire().await.map(drop) });
         yield_now().await;
-        let (core, hold) = (locker.core(), guard.lease().0.clone());
+        let (driver, hold) = (locker.driver(), guard.lease().0.clone());
         drop(guard);
-        let now = core.shared.clock.now();
-        let Enqueued::Waiting(again) = core.shared.enqueue(&hold.key, &core.options, (now, now), Some(hold.task), None)
+        let now = driver.now();
+        let Enqueued::Waiting(again) = driver.enqueue(&hold.key, locker.options(), (now, now), Some(hold.task), None)
         else {
             panic!("the hand-off needs a call to the store");
         };

@@ -6,7 +6,7 @@ use super::{
     call::{Call, Failure, Renewal},
     effect::{AcquireError, Context},
     ids::TaskId,
-    key_state::{KeyState, Outage},
+    key_state::{FailedAttempts, KeyState},
     lease::{CallUnderWay, FoundHeld, Phase},
     policy::{LONGEST_PAUSE, POLLS_AFTER_MISS, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE},
 };
@@ -141,7 +141,7 @@ impl KeyState {
     pub(super) fn store_failed(&mut self, cx: &mut Context<'_>, sent: Mono, failure: Failure) {
         let (since, attempts) = self.outage.as_ref().map_or((sent, 1), |outage| (outage.since, outage.attempts + 1));
         let next_attempt = cx.now.after(cx.effects.pause(&ERROR_PAUSES, attempts));
-        self.outage = Some(Box::new(Outage { since, failure, attempts, next_attempt }));
+        self.outage = Some(Box::new(FailedAttempts { since, failure, attempts, next_attempt }));
         let now = cx.now;
         self.queue.fail(cx, |waiter| {
             let gives_up = match waiter.options.is_try() {

@@ -5,7 +5,7 @@ use super::{
     effect::{AcquireError, Context, Effect, ExtendError},
     ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
-    lease::{Hold, Phase, StoreLease},
+    lease::{HeldBy, Phase, StoreLease},
     policy::{LONG_ATTEMPT, LONGEST_TURN, SHORTEST_PAUSE, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
@@ -17,7 +17,7 @@ pub struct KeyState {
     pub(super) queue: WaitQueue,
     pub(super) leases: Vec<StoreLease>,
     /// From the first failed attempt to the next answer.
-    pub(super) outage: Option<Box<Outage>>,
+    pub(super) outage: Option<Box<FailedAttempts>>,
     /// Since when tasks of this process get the lock one after the other, or [`Mono::NEVER`].
     pub(super) turn: Mono,
     /// The last provisional grant ended before its confirmation arrived, and no task has got the lock since.
@@ -27,7 +27,7 @@ pub struct KeyState {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Outage {
+pub(super) struct FailedAttempts {
     pub(super) since: Mono,
     pub(super) failure: Failure,
     pub(super) attempts: u32,
@@ -105,7 +105,7 @@ impl KeyState {
     /// The task that holds the lock under the lease with this token.
     pub fn holder(&self, granted: FencingToken) -> Option<TaskId> {
         self.leases.iter().find(|lease| lease.token == Some(granted)).and_then(|lease| match lease.phase {
-            Phase::Held(Hold { task, .. }) => Some(task),
+            Phase::Held(HeldBy { task, .. }) => Some(task),
             _ => None,
         })
     }

@@ -76,7 +76,7 @@ pub(super) enum Phase {
     },
     /// The store has granted the lock for a short time only. No task gets it before a renewal has made it a whole lease.
     Confirming,
-    Held(Hold),
+    Held(HeldBy),
     /// The task is done, and the minimum hold is not over.
     Deferred {
         until: Mono,
@@ -109,7 +109,7 @@ pub(super) enum Phase {
 
 /// One task's part of a lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Hold {
+pub(super) struct HeldBy {
     pub(super) task: TaskId,
     pub(super) renew: Renew,
     pub(super) max_until: Mono,
@@ -251,7 +251,7 @@ impl StoreLease {
                 Call::Wait { until: self.next_call, first_sent: self.requested_at }
             }
             Phase::Confirming => Call::Confirm { ttl: self.ttl() },
-            Phase::Held(Hold { task, extension: Some(change), .. }) => {
+            Phase::Held(HeldBy { task, extension: Some(change), .. }) => {
                 extends = Some(task);
                 let ttl = if let Change::Ttl(ttl) = change { ttl } else { self.ttls.current };
                 Call::Renew { ttl, reserve: 0 }
@@ -360,7 +360,7 @@ impl StoreLease {
         if !cx.policy.queues {
             self.polls_from = cx.now.after(POLL_OWN_LEASE);
         }
-        self.phase = Phase::Held(Hold { task, renew, max_until, min_until, extension: None });
+        self.phase = Phase::Held(HeldBy { task, renew, max_until, min_until, extension: None });
         self.schedule_renewal(renew);
         let deadline = self.deadline.min(max_until);
         cx.effects.push(Effect::Granted(Granted {
@@ -377,7 +377,7 @@ impl StoreLease {
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, sent: Mono, validity: Validity) {
         (self.renewed_at, self.failures) = (sent, 0);
         self.set_deadline(cx, deadline(self.ttls.reliable(), sent, validity));
-        if let Phase::Held(Hold { renew, .. }) | Phase::Deferred { renew, .. } = self.phase {
+        if let Phase::Held(HeldBy { renew, .. }) | Phase::Deferred { renew, .. } = self.phase {
             self.schedule_renewal(renew);
         }
     }
@@ -388,7 +388,7 @@ impl StoreLease {
             self.set_deadline(cx, ended.deadline_before);
         }
         self.failures += 1;
-        let (Phase::Held(Hold { renew, .. }) | Phase::Deferred { renew, .. }) = self.phase else { return };
+        let (Phase::Held(HeldBy { renew, .. }) | Phase::Deferred { renew, .. }) = self.phase else { return };
         self.next_call = match renewal_period(renew, self.ttls.reliable()) {
             None => Mono::NEVER,
             Some(_) => cx.now.after(renewal_pause(self.deadline.since(cx.now), self.ttls.reliable())),
@@ -403,7 +403,7 @@ impl StoreLease {
     fn set_deadline(&mut self, cx: &mut Context<'_>, deadline: Mono) {
         if self.deadline != deadline {
             self.deadline = deadline;
-            if let Phase::Held(Hold { task, max_until, .. }) = self.phase {
+            if let Phase::Held(HeldBy { task, max_until, .. }) = self.phase {
                 cx.effects.push(Effect::Renewed { task, deadline: deadline.min(max_until) });
             }
         }

@@ -4,7 +4,7 @@ use super::{
     call::{Answer, Call, Failure},
     effect::{Context, Effect, ExtendError},
     ids::TaskId,
-    lease::{CallUnderWay, Hold, Phase, StoreLease},
+    lease::{CallUnderWay, HeldBy, Phase, StoreLease},
     policy::{NOTICE, Policy, release_period},
     wait_queue::WaitQueue,
 };
@@ -75,7 +75,7 @@ impl StoreLease {
         self.end_extension(cx, Err(ExtendError::NotHeld));
         match self.phase {
             // The lease stays at the store until the task is done: the task may not have noticed the loss yet.
-            Phase::Held(Hold { task, .. }) => {
+            Phase::Held(HeldBy { task, .. }) => {
                 let free_at = if reason == LossReason::MaxHold { cx.now.after(NOTICE) } else { Mono::NEVER };
                 self.phase = Phase::Lost { task, free_at };
                 cx.effects.push(Effect::Lost { task, reason });

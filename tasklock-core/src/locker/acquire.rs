@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{core::Core, current, guard::Guard, locker::Locker};
+use super::{current, guard::Guard, locker::Locker};
 use crate::{
     clock::Mono,
     driver::{seat::Acquired, waiting::Enqueued},
@@ -30,33 +30,32 @@ impl Locker {
     ///
     /// If this future is dropped, no holder and no waiter remain. The position in the wait queue is lost.
     pub async fn acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
-        let core = self.core();
-        let key = key.into_key_in(&core.prefix)?;
-        acquire(core, &key, &core.options, None).await
+        let key = key.into_key_in(self.prefix())?;
+        acquire(self, &key, self.options(), None).await
     }
 }
 
 /// Acquires `key` for a task that has waited since `since`, or that begins to wait now.
 pub(crate) async fn acquire(
-    core: &Arc<Core>,
+    locker: &Locker,
     key: &Key,
     options: &Arc<Options>,
     since: Option<Mono>,
 ) -> Result<Guard, LockError> {
-    let shared = &core.shared;
+    let driver = locker.driver();
     // A loop over a free lock must let other tasks run, too.
     tokio::task::coop::consume_budget().await;
     // No await may lie between this reading and the attempt, because the lease counts from it.
-    let mut now = shared.clock.now();
+    let mut now = driver.now();
     let since = since.unwrap_or(now);
-    shared.check_open()?;
-    if !options.is_try() && current::would_wait_for_itself(shared, key, options) {
+    driver.check_open()?;
+    if !options.is_try() && current::would_wait_for_itself(driver, key, options) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
     let mut task = None;
     loop {
-        let acquired = match shared.enqueue(key, options, (since, now), task, None) {
-            Enqueued::Ended(Acquired::Lock(hold)) => return Ok(Guard::new(shared.clone(), hold)),
+        let acquired = match driver.enqueue(key, options, (since, now), task, None) {
+            Enqueued::Ended(Acquired::Lock(hold)) => return Ok(locker.guard(hold)),
             Enqueued::Ended(acquired) => acquired,
             Enqueued::Waiting(waiting) => waiting.await,
         };
@@ -65,21 +64,21 @@ pub(crate) async fn acquire(
             Acquired::Lock(hold) => {
                 // The lease may have ended before this task could use it. The task then returns to its position.
                 task = Some(hold.task);
-                let guard = Guard::new(shared.clone(), hold);
+                let guard = locker.guard(hold);
                 if guard.is_held() {
                     return Ok(guard);
                 }
-                shared.check_open()?;
+                driver.check_open()?;
             }
             Acquired::Failed(mut error) => {
                 match &mut *error {
                     LockError::NoMember { member, .. } => *member = options.choice.named().cloned().unwrap_or_default(),
-                    LockError::Timeout { key, waited, .. } => shared.report(key, Report::TimedOut { waited: *waited }),
+                    LockError::Timeout { key, waited, .. } => driver.report(key, Report::TimedOut { waited: *waited }),
                     _ => {}
                 }
                 return Err(*error);
             }
         }
-        now = shared.clock.now();
+        now = driver.now();
     }
 }

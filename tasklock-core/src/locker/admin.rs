@@ -10,7 +10,7 @@ use crate::{
         checkup::Advice,
         erased::{DynLock, gone},
     },
-    driver::shared::Shared,
+    driver::driver::Driver,
     error::LockError,
     holder::{Holder, LockState},
     key::name::{IntoKey, Key},
@@ -67,7 +67,7 @@ impl Locker {
     ///
     /// This future can be dropped at any time.
     pub async fn inspect(&self, key: impl IntoKey) -> Result<LockState, LockError> {
-        let key = key.into_key_in(&self.core().prefix)?;
+        let key = key.into_key_in(self.prefix())?;
         self.look(&key).await
     }
 
@@ -98,7 +98,7 @@ impl Locker {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> Result<Vec<(Key, LockState)>, LockError> {
-        let keys = self.core().keys(keys)?;
+        let keys = self.keys(keys)?;
         let mut states = Vec::with_capacity(keys.len());
         for some in keys.chunks(AT_ONCE) {
             for (key, state) in some.iter().zip(join_all(some.iter().map(|key| self.look(key))).await) {
@@ -153,7 +153,7 @@ impl Locker {
                 None => Ok(Vec::new()),
             }
         };
-        self.core().shared.ask(ask).await
+        self.driver().ask(ask).await
     }
 
     /// Breaks the lock of `key`: ends its lease, and grants the lock to the next waiter. Returns whether the lock was held. If
@@ -175,11 +175,10 @@ impl Locker {
     ///
     /// If this future is dropped, the lock may be broken or not.
     pub async fn break_lock(&self, key: impl IntoKey) -> Result<bool, LockError> {
-        let core = self.core();
-        let key = key.into_key_in(&core.prefix)?;
-        let shared = &core.shared;
-        let broken = end_leases(shared, &key, None).await?;
-        said_broken(shared, &key, broken);
+        let key = key.into_key_in(self.prefix())?;
+        let driver = self.driver();
+        let broken = end_leases(driver, &key, None).await?;
+        said_broken(driver, &key, broken);
         Ok(broken)
     }
 
@@ -211,12 +210,11 @@ impl Locker {
     /// # Ok(()) }
     /// ```
     pub async fn break_if_stale(&self, key: impl IntoKey, silent_for: Duration) -> Result<bool, LockError> {
-        let core = self.core();
-        let key = key.into_key_in(&core.prefix)?;
-        let shared = &core.shared;
-        can_revoke(shared)?;
-        let untold = || shared.unsupported("signs of life of holders");
-        if !shared.backend.capabilities().signs_of_life {
+        let key = key.into_key_in(self.prefix())?;
+        let driver = self.driver();
+        can_revoke(driver)?;
+        let untold = || driver.unsupported("signs of life of holders");
+        if !driver.backend().capabilities().signs_of_life {
             return Err(untold());
         }
         let state = self.look(&key).await?;
@@ -224,33 +222,33 @@ impl Locker {
         for holder in state.holders() {
             let (Some(lease_id), Some(silent)) = (holder.lease_id, holder.silent) else { return Err(untold()) };
             if silent >= silent_for {
-                any |= end_leases(shared, &key, Some(lease_id)).await?;
+                any |= end_leases(driver, &key, Some(lease_id)).await?;
             }
         }
-        said_broken(shared, &key, any);
+        said_broken(driver, &key, any);
         Ok(any)
     }
 
     async fn look(&self, key: &Key) -> Result<LockState, LockError> {
-        let shared = &self.core().shared;
+        let driver = self.driver();
         let asked = key.clone();
-        let state = shared.ask(|store| async move { store.inspect(&asked).await }).await?;
-        Ok(shared.complete(key, state))
+        let state = driver.ask(|store| async move { store.inspect(&asked).await }).await?;
+        Ok(driver.complete(key, state))
     }
 }
 
-fn can_revoke(shared: &Shared) -> Result<(), LockError> {
-    shared.backend.extensions().revoke.map(drop).ok_or_else(|| shared.unsupported("breaking locks"))
+fn can_revoke(driver: &Driver) -> Result<(), LockError> {
+    driver.backend().extensions().revoke.map(drop).ok_or_else(|| driver.unsupported("breaking locks"))
 }
 
-async fn end_leases(shared: &Shared, key: &Key, lease_id: Option<LeaseId>) -> Result<bool, LockError> {
-    can_revoke(shared)?;
+async fn end_leases(driver: &Driver, key: &Key, lease_id: Option<LeaseId>) -> Result<bool, LockError> {
+    can_revoke(driver)?;
     let key = key.clone();
-    shared.ask(|store| async move { store.extensions().revoke.ok_or_else(gone)?.revoke(&key, lease_id).await }).await
+    driver.ask(|store| async move { store.extensions().revoke.ok_or_else(gone)?.revoke(&key, lease_id).await }).await
 }
 
-fn said_broken(shared: &Shared, key: &Key, broken: bool) {
+fn said_broken(driver: &Driver, key: &Key, broken: bool) {
     if broken {
-        shared.report(key, Report::Broken);
+        driver.report(key, Report::Broken);
     }
 }

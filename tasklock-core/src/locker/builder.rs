@@ -4,10 +4,10 @@ use std::{fmt, panic, sync::Arc, time::Duration};
 
 use tokio::runtime::Handle;
 
-use super::{core::Core, locker::Locker};
+use super::locker::Locker;
 use crate::{
     backend::{AsyncLock, capabilities::Demand, erased::DynLock},
-    driver::running::{Running, Setup},
+    driver::handle::{DriverHandle, Setup},
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::Prefix,
@@ -161,8 +161,8 @@ impl LockerBuilder {
         // Only the panic of a new timer shows that a runtime has no timers.
         panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).map_err(|_| LockError::NoRuntime)?;
         let LockerBuilder { backend, options, fairness, shutdown_timeout, observer, redact, .. } = self;
-        let shared = Arc::new(Running::start(Setup { backend, fairness, shutdown_timeout, observer, redact, runtime }));
-        Ok(Locker::from_core(Core { shared, prefix, options: Arc::new(options), owners: Arc::default() }))
+        let handle = DriverHandle::start(Setup { backend, fairness, shutdown_timeout, observer, redact, runtime });
+        Ok(Locker::of(handle, prefix, options))
     }
 }
 

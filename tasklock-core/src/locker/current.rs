@@ -10,7 +10,7 @@ use std::{
 
 use super::{guard::Guard, guards::Guards, lease::Lease};
 use crate::{
-    driver::{hold::Status, shared::Shared},
+    driver::{driver::Driver, hold::Status},
     ending::{LossReason, ReleaseOutcome},
     error::LockError,
     key::name::Key,
@@ -33,7 +33,7 @@ struct Frame {
 /// The guard of a running body.
 pub(crate) trait Releasable {
     fn lease(&self) -> &Lease;
-    fn shared(&self) -> &Arc<Shared>;
+    fn driver(&self) -> &Arc<Driver>;
     /// As [`Guard::release`].
     fn give_back(self) -> impl Future<Output = Result<ReleaseOutcome, LockError>> + Send;
 }
@@ -43,8 +43,8 @@ impl Releasable for Guard {
         self.lease()
     }
 
-    fn shared(&self) -> &Arc<Shared> {
-        self.shared()
+    fn driver(&self) -> &Arc<Driver> {
+        self.driver()
     }
 
     async fn give_back(self) -> Result<ReleaseOutcome, LockError> {
@@ -55,7 +55,7 @@ impl Releasable for Guard {
 impl Frame {
     fn new(guard: &impl Releasable) -> Self {
         let around = RUNNING.try_with(Arc::clone).ok();
-        Frame { lease: guard.lease().clone(), locker: id(guard.shared()), task: tokio::task::try_id(), around }
+        Frame { lease: guard.lease().clone(), locker: id(guard.driver()), task: tokio::task::try_id(), around }
     }
 
     /// Returns one frame for each guard, each inside the one before. `None`: there are no guards, and no body around.
@@ -86,12 +86,12 @@ pub fn current() -> Option<Lease> {
 }
 
 /// Returns whether this acquisition would wait forever for the calling body.
-pub(crate) fn would_wait_for_itself(shared: &Arc<Shared>, key: &Key, options: &Options) -> bool {
+pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &Options) -> bool {
     let holds = |frame: &Frame| {
         let hold = &frame.lease.0;
         // A lease that expires ends the wait. Another task that is polled inside the body may wait while the body continues.
         let certain = !hold.ends_by_itself() && frame.task == tokio::task::try_id();
-        frame.locker == id(shared) && hold.key() == key && hold.is_held() && certain
+        frame.locker == id(driver) && hold.key() == key && hold.is_held() && certain
     };
     let has = |frame: &Frame, member: &Arc<str>| frame.lease.0.member() == Some(member);
     let search = |frame: &Arc<Frame>| {
@@ -139,7 +139,7 @@ where
         drop(guard);
         return Ok(value);
     }
-    let reason = guard.shared().reason_if_gone();
+    let reason = guard.driver().reason_if_gone();
     let released = guard.give_back().await;
     was_held_to_the_end(&lease, on_lost, released, reason).map(|()| value)
 }
@@ -167,7 +167,7 @@ pub(crate) async fn run_all<F: Future>(
         drop(guards);
         return Ok(value);
     }
-    let reasons: Vec<_> = guards.iter().map(|guard| guard.shared().reason_if_gone()).collect();
+    let reasons: Vec<_> = guards.iter().map(|guard| guard.driver().reason_if_gone()).collect();
     let released = guards.release_each().await;
     for ((lease, released), reason) in leases.iter().zip(released).zip(reasons) {
         was_held_to_the_end(lease, on_lost, released, reason)?;
@@ -307,6 +307,6 @@ async fn while_held<F: Future>(
     .await
 }
 
-fn id(shared: &Arc<Shared>) -> usize {
-    Arc::as_ptr(shared) as usize
+fn id(driver: &Arc<Driver>) -> usize {
+    Arc::as_ptr(driver) as usize
 }

@@ -5,7 +5,7 @@ use std::{fmt, ops::Deref, sync::Arc};
 use super::lease::Lease;
 use crate::{
     backend::value_store::{check_keep, check_value},
-    driver::{hold::Hold, running::Running, shared::Shared},
+    driver::{driver::Driver, handle::DriverHandle, hold::Hold},
     ending::ReleaseOutcome,
     engine::Change,
     error::LockError,
@@ -25,7 +25,7 @@ use crate::{
 /// [`max_hold`](crate::LockerBuilder::max_hold) sets a limit.
 #[must_use = "without a name the guard is dropped at once, which releases the lock: write `let _guard = …`"]
 pub struct Guard {
-    shared: Arc<Running>,
+    handle: Arc<DriverHandle>,
     lease: Lease,
     /// The release has begun.
     is_released: bool,
@@ -34,8 +34,8 @@ pub struct Guard {
 }
 
 impl Guard {
-    pub(crate) fn new(shared: Arc<Running>, hold: Arc<Hold>) -> Self {
-        Guard { shared, lease: Lease(hold), is_released: false, is_used: true }
+    pub(super) fn new(handle: Arc<DriverHandle>, hold: Arc<Hold>) -> Self {
+        Guard { handle, lease: Lease(hold), is_released: false, is_used: true }
     }
 
     pub(super) fn set_used(&mut self, is_used: bool) {
@@ -75,7 +75,7 @@ impl Guard {
     /// ```
     pub async fn release(mut self) -> Result<ReleaseOutcome, LockError> {
         self.is_released = true;
-        self.shared.release(&self.lease.0, self.is_used, true).outcome().await
+        self.driver().release(&self.lease.0, self.is_used, true).outcome().await
     }
 
     /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal.
@@ -121,9 +121,9 @@ impl Guard {
         let (value, keep) = (value.into(), keep.into());
         check_value(&value)?;
         check_keep(keep)?;
-        self.shared.check_values()?;
+        self.driver().check_values()?;
         if self.key().is_pool() {
-            return Err(self.shared.unsupported("a value beside a member of a pool"));
+            return Err(self.driver().unsupported("a value beside a member of a pool"));
         }
         self.renew_with(Change::Value, Some((value, keep))).await
     }
@@ -163,20 +163,20 @@ impl Guard {
     /// ```
     pub async fn downgrade(&self) -> Result<(), LockError> {
         match self.lease.0.mode() {
-            Mode::Exclusive => self.shared.backend.capabilities().check(Mode::Shared)?,
+            Mode::Exclusive => self.driver().backend().capabilities().check(Mode::Shared)?,
             Mode::Shared => return self.check(),
-            _ => return Err(self.shared.unsupported("a downgrade of a semaphore or a pool")),
+            _ => return Err(self.driver().unsupported("a downgrade of a semaphore or a pool")),
         }
         self.renew_with(Change::Downgrade, None).await
     }
 
     async fn renew_with(&self, change: Change, value: Option<(String, Ttl)>) -> Result<(), LockError> {
         self.check()?;
-        self.shared.extend(&self.lease.0, change, value).await
+        self.driver().extend(&self.lease.0, change, value).await
     }
 
-    pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.shared
+    pub(crate) fn driver(&self) -> &Arc<Driver> {
+        self.handle.driver()
     }
 }
 
@@ -191,7 +191,7 @@ impl Deref for Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_released {
-            self.shared.release(&self.lease.0, self.is_used, false);
+            self.driver().release(&self.lease.0, self.is_used, false);
         }
     }
 }

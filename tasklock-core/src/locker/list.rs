@@ -59,19 +59,19 @@ impl LockScan {
     /// If this future is dropped, the next call returns this page.
     pub async fn next(&mut self) -> Result<Option<Vec<(Key, LockState)>>, LockError> {
         let Some(from) = self.next.clone() else { return Ok(None) };
-        let core = self.locker.core();
-        if core.shared.backend.extensions().list.is_none() {
-            return Err(core.shared.unsupported("a list of its locks"));
+        let locker = &self.locker;
+        if locker.driver().backend().extensions().list.is_none() {
+            return Err(locker.driver().unsupported("a list of its locks"));
         }
-        let begins_with = format!("{}{}", core.prefix.as_str(), self.begins_with);
-        let page = core.shared.ask(|store| async move {
+        let begins_with = format!("{}{}", locker.prefix().as_str(), self.begins_with);
+        let page = locker.driver().ask(|store| async move {
             store.extensions().list.ok_or_else(gone)?.scan(&begins_with, from.as_deref()).await
         });
         let page = page.await?;
         let (mut seen, mut keys) = (HashSet::new(), Vec::new());
         for text in page.keys {
             // Another program may have left a text that is no key.
-            let key = text.strip_prefix(core.prefix.as_str()).map(|name| name.into_key_in(&core.prefix));
+            let key = text.strip_prefix(locker.prefix().as_str()).map(|name| name.into_key_in(locker.prefix()));
             keys.extend(key.and_then(Result::ok).filter(|key| seen.insert(key.clone())));
         }
         let states = if keys.is_empty() { Vec::new() } else { self.locker.inspect_all(keys).await? };

@@ -2,11 +2,13 @@
 
 use std::{fmt, sync::Arc};
 
-use super::core::Core;
+use super::{guard::Guard, owners::Owners};
 use crate::{
     backend::Capabilities,
-    driver::{inspect::Stats, shutdown::Drained},
-    error::LockError,
+    driver::{driver::Driver, handle::DriverHandle, hold::Hold, inspect::Stats, shutdown::Drained},
+    error::{InvalidOption, LockError},
+    key::name::{IntoKey, Key, Prefix},
+    options::Options,
 };
 
 /// Locks keys, on any backend. Cheap to clone.
@@ -34,19 +36,25 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-pub struct Locker {
-    core: Arc<Core>,
+pub struct Locker(Arc<Inner>);
+
+/// What all clones of a locker share.
+struct Inner {
+    handle: Arc<DriverHandle>,
+    prefix: Prefix,
+    options: Arc<Options>,
+    owners: Arc<Owners>,
 }
 
 impl Locker {
-    pub(crate) fn from_core(core: Core) -> Self {
-        Locker { core: Arc::new(core) }
+    pub(crate) fn of(handle: DriverHandle, prefix: Prefix, options: Options) -> Self {
+        Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners: Arc::default() }))
     }
 
     /// Returns what the backend can do.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
-        self.core().shared.backend.capabilities()
+        self.driver().backend().capabilities()
     }
 
     /// Checks that the store answers, for example in a readiness check.
@@ -59,13 +67,13 @@ impl Locker {
     ///
     /// This future can be dropped at any time.
     pub async fn ping(&self) -> Result<(), LockError> {
-        self.core().shared.ask(|store| async move { store.ping().await }).await
+        self.driver().ask(|store| async move { store.ping().await }).await
     }
 
     /// Counts the held locks, the keys with waiters and the calls in the background, for metrics and tests.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        self.core().shared.stats()
+        self.driver().stats()
     }
 
     /// Shuts down this locker and all its clones. End your work first, because all holders lose their locks.
@@ -85,16 +93,39 @@ impl Locker {
     ///
     /// If this future is dropped, the releases continue in the background, without the time limit.
     pub async fn shutdown(&self) -> Drained {
-        self.core().shared.shut_down().await
+        self.driver().shut_down().await
     }
 
-    pub(crate) fn core(&self) -> &Arc<Core> {
-        &self.core
+    pub(crate) fn driver(&self) -> &Arc<Driver> {
+        self.0.handle.driver()
+    }
+
+    /// Returns the guard for a lock that the driver has granted.
+    pub(crate) fn guard(&self, hold: Arc<Hold>) -> Guard {
+        Guard::new(self.0.handle.clone(), hold)
+    }
+
+    pub(crate) fn prefix(&self) -> &Prefix {
+        &self.0.prefix
+    }
+
+    pub(crate) fn options(&self) -> &Arc<Options> {
+        &self.0.options
+    }
+
+    pub(crate) fn owners(&self) -> &Arc<Owners> {
+        &self.0.owners
+    }
+
+    /// Converts the keys. An empty list is an error.
+    pub(crate) fn keys<K: IntoKey>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Key>, LockError> {
+        let keys = keys.into_iter().map(|key| key.into_key_in(self.prefix())).collect::<Result<Vec<_>, _>>()?;
+        if keys.is_empty() { Err(InvalidOption::new("keys", 0, "name at least one key").into()) } else { Ok(keys) }
     }
 }
 
 impl fmt::Debug for Locker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Locker").field("backend", &self.core().shared.backend).finish_non_exhaustive()
+        f.debug_struct("Locker").field("backend", &self.driver().backend()).finish_non_exhaustive()
     }
 }

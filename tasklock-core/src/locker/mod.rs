@@ -3,7 +3,6 @@
 pub(crate) mod acquire;
 pub(crate) mod admin;
 pub(crate) mod builder;
-pub(crate) mod core;
 pub(crate) mod current;
 pub(crate) mod guard;
 pub(crate) mod guards;

@@ -11,31 +11,31 @@ use tokio::sync::watch;
 use super::guard::Guard;
 use crate::{key::name::Key, shards::lock};
 
-/// What each owner holds. An entry exists while a [`Seat`] uses it.
+/// What each owner holds. An entry exists while an [`OwnerShare`] uses it.
 #[derive(Debug, Default)]
 pub(crate) struct Owners(Mutex<HashMap<(Key, Arc<str>), Owned>>);
 
 #[derive(Debug, Default)]
 struct Owned {
     held: Arc<watch::Sender<Weak<Guard>>>,
-    seated: usize,
+    shares: usize,
 }
 
 /// One guard of an owner, or one acquisition that is not finished.
-pub(crate) struct Seat {
+pub(crate) struct OwnerShare {
     owners: Arc<Owners>,
     of: (Key, Arc<str>),
     /// The guard that the owner's tasks share. A change wakes those that wait for the lock.
     held: Arc<watch::Sender<Weak<Guard>>>,
 }
 
-impl Seat {
+impl OwnerShare {
     pub(crate) fn take(owners: &Arc<Owners>, key: &Key, owner: &Arc<str>) -> Self {
         let of = (key.clone(), owner.clone());
         let mut owned = lock(&owners.0);
         let owned = owned.entry(of.clone()).or_default();
-        owned.seated += 1;
-        Seat { owners: owners.clone(), of, held: owned.held.clone() }
+        owned.shares += 1;
+        OwnerShare { owners: owners.clone(), of, held: owned.held.clone() }
     }
 
     pub(crate) fn there(&self) -> Option<Arc<Guard>> {
@@ -65,18 +65,18 @@ impl Seat {
                     return guard;
                 }
             }
-            // Never reached: the seat keeps the sender alive.
+            // Never reached: the share keeps the sender alive.
             std::future::pending().await
         }
     }
 }
 
-impl Drop for Seat {
+impl Drop for OwnerShare {
     fn drop(&mut self) {
         let mut owners = lock(&self.owners.0);
         if let Some(owned) = owners.get_mut(&self.of) {
-            owned.seated -= 1;
-            if owned.seated == 0 {
+            owned.shares -= 1;
+            if owned.shares == 0 {
                 owners.remove(&self.of);
             }
         }

@@ -59,7 +59,7 @@ impl Locker {
 impl AllKeys {
     pub(crate) fn new<K: IntoKey>(locker: Result<Locker, LockError>, keys: impl IntoIterator<Item = K>) -> Self {
         let sorted = |locker: &Locker| {
-            let mut keys = locker.core().keys(keys)?;
+            let mut keys = locker.keys(keys)?;
             keys.sort_by(|a, b| a.as_str().cmp(b.as_str()));
             keys.dedup();
             Ok(keys)
@@ -82,7 +82,7 @@ impl AllKeys {
     pub async fn acquire(&self) -> Result<Guards, LockError> {
         let Parts { locker, of: keys, options } = self.target.get()?;
         options.check()?;
-        acquire_all(locker.core(), keys, options).await
+        acquire_all(locker, keys, options).await
     }
 
     /// Acquires all keys, without waiting. Returns `None` if another holder has one of them.

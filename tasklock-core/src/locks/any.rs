@@ -57,7 +57,7 @@ impl Locker {
 
 impl AnyKey {
     pub(crate) fn new<K: IntoKey>(locker: &Locker, keys: impl IntoIterator<Item = K>) -> Self {
-        AnyKey { target: Target::new(Ok(locker.clone()), |locker| locker.core().keys(keys)) }
+        AnyKey { target: Target::new(Ok(locker.clone()), |locker| locker.keys(keys)) }
     }
 
     setters!();
@@ -113,11 +113,11 @@ impl AnyKey {
 impl Parts<Vec<Key>> {
     /// The time limit covers both steps: to try each key, and to wait for all.
     async fn try_and_wait(&self) -> Result<Guard, LockError> {
-        let (core, started, mut held) = (self.locker.core(), self.locker.core().shared.clock.now(), None);
+        let (locker, started, mut held) = (&self.locker, self.locker.driver().now(), None);
         let mut outcome = self.try_each(started, &mut held).await;
         if matches!(outcome, Err(LockError::Held { .. })) && !self.options.is_try() {
             let mut waits: Vec<_> =
-                self.in_turn().map(|key| Box::pin(acquire(core, key, &self.options, Some(started)))).collect();
+                self.in_turn().map(|key| Box::pin(acquire(locker, key, &self.options, Some(started)))).collect();
             while !waits.is_empty() {
                 (outcome, _, waits) = select_all(waits).await;
                 // If the caller itself holds this key, another key may still become free.
@@ -141,7 +141,7 @@ impl Parts<Vec<Key>> {
         options.check()?;
         let mut outcome = Err(LockError::ShutDown);
         for key in self.in_turn() {
-            outcome = acquire(self.locker.core(), key, &options, Some(started)).await;
+            outcome = acquire(&self.locker, key, &options, Some(started)).await;
             let Err(LockError::Held { key, holder }) = &outcome else { break };
             *held = Some((key.clone(), holder.clone()));
         }

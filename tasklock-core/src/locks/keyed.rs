@@ -140,7 +140,7 @@ impl Locker {
     /// Creating a lock never fails, here and in the other methods that create locks. The first call that uses the lock reports an invalid key, an
     /// invalid option, or a kind of lock that the backend does not support.
     pub fn key(&self, key: impl IntoKey) -> KeyLock {
-        KeyLock::new(Ok(self.clone()), key.into_key_in(&self.core().prefix))
+        KeyLock::new(Ok(self.clone()), key.into_key_in(self.prefix()))
     }
 
     /// Creates a semaphore on `key`: at most `permits` guards at a time, in all processes together.
@@ -190,7 +190,7 @@ impl KeyLock {
         if let Some(options) = &self.options {
             options.check()?;
         }
-        acquire(locker.core(), key, self.options(locker), None).await
+        acquire(locker, key, self.options(locker), None).await
     }
 
     /// Acquires the lock if it is free. Returns `None`, without waiting, if it is held.
@@ -213,12 +213,12 @@ impl KeyLock {
     synchronized!(self, (self), Lease, identity, current::run);
 
     fn options<'a>(&'a self, locker: &'a Locker) -> &'a Arc<Options> {
-        self.options.as_ref().unwrap_or(&locker.core().options)
+        self.options.as_ref().unwrap_or(locker.options())
     }
 
     pub(crate) fn set(mut self, set: impl Fn(&mut Options)) -> Self {
         if let Ok((locker, _)) = &self.target {
-            set(Arc::make_mut(self.options.get_or_insert_with(|| locker.core().options.clone())));
+            set(Arc::make_mut(self.options.get_or_insert_with(|| locker.options().clone())));
         }
         self
     }

@@ -121,7 +121,7 @@ impl Locker {
     /// The job holds the lock of `key` while it runs. The backend must store values.
     pub fn once(&self, key: impl IntoKey, due: impl Into<Tick>) -> OnceKey {
         let (lock, tick) = (self.key(key), due.into());
-        let lock = match self.core().shared.check_values() {
+        let lock = match self.driver().check_values() {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
         };

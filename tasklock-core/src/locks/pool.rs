@@ -13,7 +13,7 @@ use crate::{
         erased::{DynLock, gone},
         pool_store::Health,
     },
-    driver::{env::ANSWER_WAIT, shared::Shared},
+    driver::{driver::Driver, questions::ANSWER_WAIT},
     error::{Applied, LockError},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
@@ -86,9 +86,9 @@ impl Locker {
 impl Pool {
     pub(crate) fn new(locker: &Locker, name: impl IntoKey) -> Self {
         let key = |locker: &Locker| {
-            let shared = &locker.core().shared;
-            shared.backend.extensions().pools.ok_or_else(|| shared.unsupported(POOLS))?;
-            Ok(pool_key(name, &locker.core().prefix)?)
+            let driver = locker.driver();
+            driver.backend().extensions().pools.ok_or_else(|| driver.unsupported(POOLS))?;
+            Ok(pool_key(name, locker.prefix())?)
         };
         Pool { target: Target::new(Ok(locker.clone()), key).set(|options| options.mode = Mode::Member) }
     }
@@ -310,12 +310,12 @@ impl Pool {
         members: impl IntoIterator<Item = M>,
     ) -> Result<Vec<(Arc<str>, Option<LockState>)>, LockError> {
         let members = names(members)?;
-        let (shared, key) = self.at_store()?;
+        let (driver, key) = self.at_store()?;
         let mut states = Vec::with_capacity(members.len());
         for some in members.chunks(ASKED) {
             let (key, some) = (key.clone(), some.to_vec());
             let asked = |store: Arc<dyn DynLock>| async move { pools(&*store)?.inspect(&key, &some).await };
-            states.extend(shared.ask(asked).await?);
+            states.extend(driver.ask(asked).await?);
         }
         Ok(members.into_iter().zip(states).collect())
     }
@@ -330,13 +330,13 @@ impl Pool {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn health(&self) -> Result<Health, LockError> {
-        let (shared, key) = self.at_store()?;
-        shared.ask(|store| async move { pools(&*store)?.health(&key).await }).await
+        let (driver, key) = self.at_store()?;
+        driver.ask(|store| async move { pools(&*store)?.health(&key).await }).await
     }
 
-    pub(crate) fn at_store(&self) -> Result<(&Shared, Key), LockError> {
+    pub(crate) fn at_store(&self) -> Result<(&Driver, Key), LockError> {
         let Parts { locker, of: key, .. } = self.target.get()?;
-        Ok((&locker.core().shared, key.clone()))
+        Ok((locker.driver(), key.clone()))
     }
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
@@ -351,7 +351,7 @@ impl Pool {
         let Parts { locker, of: key, options } = self.target.get()?;
         let options = Arc::new(Options { wait: wait.unwrap_or(options.wait), ..Options::clone(options) });
         options.check()?;
-        acquire(locker.core(), key, &options, None).await.map(PoolGuard)
+        acquire(locker, key, &options, None).await.map(PoolGuard)
     }
 
     pub(super) fn choosing(self, name: &str, choice: fn(Arc<str>) -> Choice) -> Self {
@@ -365,26 +365,26 @@ impl Pool {
     /// Repeats a change only if it certainly did not happen. An attempt in doubt may still reach the store after a later
     /// change. The caller must know that, and a successful repetition would hide it.
     async fn change(&self, change: PoolChange) -> Result<(), LockError> {
-        let (shared, key) = self.at_store()?;
+        let (driver, key) = self.at_store()?;
         let more = u32::try_from(change.members().len() / AT_ONCE).unwrap_or(u32::MAX);
         let bound = ANSWER_WAIT.saturating_mul(more.saturating_add(1));
         let (change, mut attempt) = (Arc::new(change), 1);
         loop {
             let (pool, change) = (key.clone(), change.clone());
             let changed = |store: Arc<dyn DynLock>| async move { pools(&*store)?.change(&pool, &change).await };
-            let outcome = shared.ask_for(bound, changed).await;
+            let outcome = driver.ask_for(bound, changed).await;
             match outcome {
                 Err(LockError::Backend(error))
                     if error.is_retryable() && error.applied() == Applied::No && attempt < TRY_ATTEMPTS =>
                 {
-                    shared.report(&key, Report::CallFailed { call: "change of a pool", error });
+                    driver.report(&key, Report::CallFailed { call: "change of a pool", error });
                     let pause = ERROR_PAUSES.pause(attempt);
                     // In the runtime of the locker, which has timers.
                     let paused = |_| async move {
                         tokio::time::sleep(pause).await;
                         Ok(())
                     };
-                    shared.ask(paused).await?;
+                    driver.ask(paused).await?;
                     attempt += 1;
                 }
                 outcome => return outcome,
@@ -437,8 +437,8 @@ impl Scan {
     /// ```
     pub async fn next(&mut self) -> Result<Option<Vec<Arc<str>>>, LockError> {
         let Some(from) = self.next else { return Ok(None) };
-        let (shared, key) = self.pool.at_store()?;
-        let page = shared.ask(|store| async move { pools(&*store)?.scan(&key, from).await }).await?;
+        let (driver, key) = self.pool.at_store()?;
+        let page = driver.ask(|store| async move { pools(&*store)?.scan(&key, from).await }).await?;
         self.next = (page.next != 0).then_some(page.next);
         Ok(Some(page.members))
     }

@@ -4,18 +4,17 @@ use std::{convert::identity, fmt, future::Future, ops::Deref, sync::Arc};
 
 use super::keyed::KeyLock;
 use crate::{
-    driver::shared::Shared,
+    driver::driver::Driver,
     ending::ReleaseOutcome,
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::IntoKey,
     locker::{
-        core::Core,
         current::{self, Releasable, synchronized},
         guard::Guard,
         lease::Lease,
         locker::Locker,
-        owners::Seat,
+        owners::OwnerShare,
     },
     options::{OnLost, Options, ReleaseMode, Ttl, Wait, setters},
 };
@@ -87,8 +86,7 @@ impl ReentrantKey {
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
     pub async fn acquire(&self) -> Result<ReentrantGuard, LockError> {
-        let core = self.lock.locker()?.core();
-        self.enter(core).await
+        self.enter(self.lock.locker()?).await
     }
 
     /// Acquires the lock, without waiting. Returns `None` if another owner has it, or if another task of this owner is about to
@@ -119,28 +117,28 @@ impl ReentrantKey {
         self.lock.ending()
     }
 
-    async fn enter(&self, core: &Core) -> Result<ReentrantGuard, LockError> {
+    async fn enter(&self, locker: &Locker) -> Result<ReentrantGuard, LockError> {
         let (key, options) = self.lock.wanted()?;
         options.check()?;
-        core.shared.check_open()?;
+        locker.driver().check_open()?;
         // A loop that acquires its own lock again and again must let other tasks run, too.
         tokio::task::coop::consume_budget().await;
-        let seat = Seat::take(&core.owners, key, &self.owner);
-        let entered = seat.entered();
-        let guard = match seat.there() {
+        let share = OwnerShare::take(locker.owners(), key, &self.owner);
+        let entered = share.entered();
+        let guard = match share.there() {
             Some(guard) => guard,
             None => tokio::select! {
                 biased;
                 guard = entered => guard,
                 acquired = self.lock.acquire() => match acquired {
-                    Ok(guard) => seat.hold(guard),
+                    Ok(guard) => share.hold(guard),
                     // Another task of this owner may have acquired the lock by now.
-                    Err(error) => seat.there().filter(|_| error.is_contended()).ok_or(error)?,
+                    Err(error) => share.there().filter(|_| error.is_contended()).ok_or(error)?,
                 },
             },
         };
         guard.check()?;
-        Ok(ReentrantGuard { guard, seat })
+        Ok(ReentrantGuard { guard, share })
     }
 
     pub(crate) fn set(self, set: impl Fn(&mut Options)) -> Self {
@@ -155,7 +153,7 @@ impl ReentrantKey {
 pub struct ReentrantGuard {
     guard: Arc<Guard>,
     /// Declared after the guard, so that it is dropped after the guard.
-    seat: Seat,
+    share: OwnerShare,
 }
 
 impl ReentrantGuard {
@@ -206,7 +204,7 @@ impl ReentrantGuard {
     ///
     /// As [`Guard::release`].
     pub async fn release(self) -> Result<Option<ReleaseOutcome>, LockError> {
-        let ReentrantGuard { guard, seat: _seat } = self;
+        let ReentrantGuard { guard, share: _share } = self;
         match Arc::into_inner(guard) {
             Some(guard) => guard.release().await.map(Some),
             None => Ok(None),
@@ -219,8 +217,8 @@ impl Releasable for ReentrantGuard {
         self.guard.lease()
     }
 
-    fn shared(&self) -> &Arc<Shared> {
-        self.guard.shared()
+    fn driver(&self) -> &Arc<Driver> {
+        self.guard.driver()
     }
 
     async fn give_back(self) -> Result<ReleaseOutcome, LockError> {

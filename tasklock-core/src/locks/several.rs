@@ -12,10 +12,9 @@ use crate::{
     backend::{AcquireAllReply, Busy, Grant, Intent, Request, StepResult, erased::gone},
     clock::Mono,
     driver::{
-        calls::failure,
-        env::caught,
         seat::Acquired,
         shutdown::InBackground,
+        store::{caught, failure},
         waiting::{Attempt, Enqueued},
     },
     engine::{
@@ -25,28 +24,28 @@ use crate::{
     error::{BackendError, LockError},
     key::name::Key,
     lease_id::LeaseId,
-    locker::{acquire::acquire, core::Core, current, guard::Guard, guards::Guards},
+    locker::{acquire::acquire, current, guards::Guards, locker::Locker},
     options::{Options, Wait},
     report::reporter::Report,
     retry::ERROR_PAUSES,
 };
 
 /// Acquires all of `keys`, which are sorted and without duplicates, or none of them.
-pub(crate) async fn acquire_all(core: &Arc<Core>, keys: &[Key], options: &Arc<Options>) -> Result<Guards, LockError> {
-    let shared = &core.shared;
-    shared.check_open()?;
-    let would_wait = |key: &&Key| !options.is_try() && current::would_wait_for_itself(shared, key, options);
+pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Options>) -> Result<Guards, LockError> {
+    let driver = locker.driver();
+    driver.check_open()?;
+    let would_wait = |key: &&Key| !options.is_try() && current::would_wait_for_itself(driver, key, options);
     if let Some(key) = keys.iter().find(would_wait) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
-    let started = shared.clock.now();
-    let can = shared.backend.extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
+    let started = driver.now();
+    let can = driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
-    if can && (options.is_try() || !keys.iter().any(|key| shared.is_in_use(key))) {
-        let (step, in_background) = (InOneStep::new(core, keys, options, started), InBackground::new(shared));
+    if can && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
+        let (step, in_background) = (InOneStep::new(locker, keys, options, started), InBackground::new(driver));
         let (reply, guards) = oneshot::channel();
         // If the caller drops this future, the task goes on, and its guards release the locks.
-        shared.runtime.spawn(async move {
+        driver.runtime().spawn(async move {
             let outcome = step.run(|| reply.is_closed()).await;
             drop(reply.send(outcome));
             drop(in_background);
@@ -55,32 +54,27 @@ pub(crate) async fn acquire_all(core: &Arc<Core>, keys: &[Key], options: &Arc<Op
             return Ok(guards.complete());
         }
     }
-    one_by_one(core, keys, options, started).await.map(Guards::complete)
+    one_by_one(locker, keys, options, started).await.map(Guards::complete)
 }
 
 /// Acquires the keys in their order, which is the same for all tasks. So one of several tasks with the same keys always succeeds.
-async fn one_by_one(
-    core: &Arc<Core>,
-    keys: &[Key],
-    options: &Arc<Options>,
-    started: Mono,
-) -> Result<Guards, LockError> {
+async fn one_by_one(locker: &Locker, keys: &[Key], options: &Arc<Options>, started: Mono) -> Result<Guards, LockError> {
     const SHORTEST_WAIT: Duration = Duration::from_millis(1);
-    let (clock, mut options) = (core.shared.clock, options.clone());
+    let (driver, mut options) = (locker.driver(), options.clone());
     let give_up = options.end_of_wait(started);
     let mut guards = Guards::none();
     for key in keys {
         if give_up != Mono::NEVER {
-            Arc::make_mut(&mut options).wait = Wait::For(give_up.since(clock.now()).max(SHORTEST_WAIT));
+            Arc::make_mut(&mut options).wait = Wait::For(give_up.since(driver.now()).max(SHORTEST_WAIT));
         }
         let next = tokio::select! {
             biased;
             (lease, _) = guards.first_lost() => Err(lease.0.lost_error()),
-            next = acquire(core, key, &options, None) => next,
+            next = acquire(locker, key, &options, None) => next,
         };
         guards.push(next.map_err(|error| match error {
             LockError::Timeout { key, holder, .. } => {
-                LockError::Timeout { key, waited: clock.now().since(started), holder }
+                LockError::Timeout { key, waited: driver.now().since(started), holder }
             }
             error => error,
         })?);
@@ -90,7 +84,7 @@ async fn one_by_one(
 
 /// Acquires all keys with one call. [`Attempts`] decides when to repeat the call.
 struct InOneStep {
-    core: Arc<Core>,
+    locker: Locker,
     requests: Vec<Request>,
     options: Arc<Options>,
     started: Mono,
@@ -98,22 +92,22 @@ struct InOneStep {
 }
 
 impl InOneStep {
-    fn new(core: &Arc<Core>, keys: &[Key], options: &Arc<Options>, started: Mono) -> Self {
+    fn new(locker: &Locker, keys: &[Key], options: &Arc<Options>, started: Mono) -> Self {
         let request = |key: &Key| {
             let request =
                 Request::new(key.clone(), LeaseId::fresh(), options.ttl, Intent::Try, options.owner.clone(), started);
             Request { mode: options.mode, ..request }
         };
         let (requests, attempts) = (keys.iter().map(request).collect(), Attempts::new(options.clone(), started));
-        InOneStep { core: core.clone(), requests, options: options.clone(), started, attempts }
+        InOneStep { locker: locker.clone(), requests, options: options.clone(), started, attempts }
     }
 
     /// Returns `None` if other holders have some of the keys, and the caller may wait.
     async fn run(mut self, is_cancelled: impl Fn() -> bool) -> Result<Option<Guards>, LockError> {
-        let shared = self.core.shared.clone();
+        let driver = self.locker.driver().clone();
         loop {
             let (mut guards, mut busy) = (Guards::none(), Vec::new());
-            let sent = shared.clock.now();
+            let sent = driver.now();
             let (tried, error) = match self.call(sent).await {
                 Ok(AcquireAllReply::Granted(grants)) => {
                     guards = self.accept(sent, grants).await;
@@ -131,19 +125,19 @@ impl InOneStep {
                 (None, Tried::Busy) => BackendError::transient("a late grant is still being released: try again"),
                 (None, _) => BackendError::transient("the grant arrived after its lease had ended: set a longer ttl"),
             };
-            let need = match shared.check_open() {
+            let need = match driver.check_open() {
                 Err(_) => Need::ShutDown,
                 Ok(()) if is_cancelled() => Need::Cancelled,
                 Ok(()) => Need::Waits,
             };
-            let next = self.attempts.after(shared.clock.now(), tried, need);
+            let next = self.attempts.after(driver.now(), tried, need);
             if let Next::OneByOne { withdraw: true } | Next::Fail { withdraw: true, .. } = next {
                 self.withdraw();
             }
             if let Next::Repeat { .. }
             | Next::Fail { error: AcquireError::Store(Failure::Refused | Failure::Unknown), .. } = next
             {
-                shared.report(&self.requests[0].key, Report::CallFailed { call: "acquisition", error: error() });
+                driver.report(&self.requests[0].key, Report::CallFailed { call: "acquisition", error: error() });
             }
             match next {
                 Next::Keep => return Ok(Some(guards)),
@@ -163,14 +157,14 @@ impl InOneStep {
     }
 
     async fn call(&self, now: Mono) -> StepResult<AcquireAllReply> {
-        let shared = &self.core.shared;
+        let driver = self.locker.driver();
         let call = caught(async {
-            shared.backend.extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
+            driver.backend().extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
         });
         let reply = tokio::select! {
             biased;
             reply = timeout(self.attempts.time_limit(now), call) => reply.ok(),
-            () = shared.closes() => None,
+            () = driver.closes() => None,
         };
         match reply.ok_or_else(|| BackendError::unknown("the store did not answer in time"))??? {
             AcquireAllReply::Granted(grants) if grants.len() != self.requests.len() => {
@@ -193,7 +187,7 @@ impl InOneStep {
                 Enqueued::Ended(acquired) => acquired,
                 Enqueued::Waiting(waiting) => waiting.await,
             };
-            if let Acquired::Lock(hold) = acquired { Some(Guard::new(self.core.shared.clone(), hold)) } else { None }
+            if let Acquired::Lock(hold) = acquired { Some(self.locker.guard(hold)) } else { None }
         };
         let enqueued = self.to_engine(&options, sent, answers);
         let mut guards = Guards::none();
@@ -203,7 +197,7 @@ impl InOneStep {
 
     /// Makes sure that no attempt in doubt is granted later. The task leaves each queue at once, and the engine withdraws.
     fn withdraw(&self) {
-        drop(self.to_engine(&self.options, self.core.shared.clock.now(), repeat(Answer::Retry)));
+        drop(self.to_engine(&self.options, self.locker.driver().now(), repeat(Answer::Retry)));
     }
 
     fn to_engine(
@@ -212,11 +206,11 @@ impl InOneStep {
         sent: Mono,
         answers: impl Iterator<Item = Answer>,
     ) -> Vec<Enqueued<'_>> {
-        let (shared, in_doubt) = (&self.core.shared, self.attempts.in_doubt());
-        let now = shared.clock.now();
+        let (driver, in_doubt) = (self.locker.driver(), self.attempts.in_doubt());
+        let now = driver.now();
         let enqueue = |(request, answer): (&Request, Answer)| {
             let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
-            shared.enqueue(&request.key, options, (self.started, now), None, Some(attempt))
+            driver.enqueue(&request.key, options, (self.started, now), None, Some(attempt))
         };
         self.requests.iter().zip(answers).map(enqueue).collect()
     }

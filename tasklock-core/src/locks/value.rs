@@ -8,7 +8,7 @@ use crate::{
         erased::gone,
         value_store::{When, check_keep, check_value},
     },
-    driver::shared::Shared,
+    driver::driver::Driver,
     error::LockError,
     key::name::{IntoKey, Key},
     locker::locker::Locker,
@@ -54,7 +54,7 @@ impl Locker {
 
 impl LockValue {
     pub(crate) fn new(locker: &Locker, key: impl IntoKey) -> Self {
-        let key = key.into_key_in(&locker.core().prefix).map_err(LockError::from);
+        let key = key.into_key_in(locker.prefix()).map_err(LockError::from);
         LockValue { target: key.map(|key| (locker.clone(), key)) }
     }
 
@@ -67,11 +67,11 @@ impl LockValue {
         self.target.as_ref().map(|(locker, _)| locker).map_err(Clone::clone)
     }
 
-    fn at_store(&self) -> Result<(&Shared, Key), LockError> {
+    fn at_store(&self) -> Result<(&Driver, Key), LockError> {
         let (locker, key) = self.target.as_ref().map_err(Clone::clone)?;
-        let shared = &locker.core().shared;
-        shared.check_values()?;
-        Ok((shared, key.clone()))
+        let driver = locker.driver();
+        driver.check_values()?;
+        Ok((driver, key.clone()))
     }
 
     /// Returns the value, or `None` if there is none.
@@ -85,8 +85,8 @@ impl LockValue {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn get(&self) -> Result<Option<String>, LockError> {
-        let (shared, key) = self.at_store()?;
-        shared.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.value(&key).await }).await
+        let (driver, key) = self.at_store()?;
+        driver.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.value(&key).await }).await
     }
 
     /// Sets the value. The store keeps it for `keep`: 50 ms to 24 h, or [`Ttl::Never`].
@@ -141,8 +141,8 @@ impl LockValue {
 
     async fn change(&self, change: ValueChange) -> Result<bool, LockError> {
         change.when.check()?;
-        let (shared, key) = self.at_store()?;
-        shared.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.change(&key, &change).await }).await
+        let (driver, key) = self.at_store()?;
+        driver.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.change(&key, &change).await }).await
     }
 }
 

@@ -22,7 +22,7 @@ pub use self::faulty::{Call, Fault, Faults, Faulty, Op};
 use crate::{
     ending::LossReason,
     key::name::{IntoKey, pool_key},
-    locker::{core::Core, locker::Locker},
+    locker::locker::Locker,
 };
 
 /// Ends all leases that `locker` has on `key`, as if the store had lost them. Returns how many there were.
@@ -46,11 +46,11 @@ use crate::{
 /// # Ok(()) }
 /// ```
 pub fn lose(locker: &Locker, key: impl IntoKey, reason: LossReason) -> usize {
-    let Core { shared, prefix, .. } = &**locker.core();
+    let prefix = locker.prefix();
     let found =
         key.into_key().and_then(|key| if key.is_pool() { pool_key(key, prefix) } else { key.into_key_in(prefix) });
     let Ok(key) = found else { return 0 };
-    shared.lose_all(&key, reason)
+    locker.driver().lose_all(&key, reason)
 }
 
 /// Polls a future at most `times` times. Returns its value if it was ready by then. Use this function to drop a future at each of

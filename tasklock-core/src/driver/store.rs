@@ -1,29 +1,37 @@
-//! Calls to the store: translates the engine's calls for [`AsyncLock`](crate::backend::AsyncLock), and the answers back.
+//! [`Store`]: translates the engine's calls for [`AsyncLock`](crate::backend::AsyncLock), and the answers back.
 
 use std::{
+    future::Future,
     num::NonZeroU32,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
-use super::{
-    env::{Env, PANICKED},
-    hold::Place,
-};
+use super::hold::Place;
 use crate::{
     backend::{
-        AcquireReply, Busy, Claim, Intent, ReleaseReply, RenewReply, Request, StepResult, WaitReply, erased::gone,
+        AcquireReply, Busy, Claim, Intent, ReleaseReply, RenewReply, Request, StepResult, WaitReply,
+        erased::{DynLock, gone},
     },
     clock::Mono,
-    engine::{Answer, Call, Failure, Renewal, StoreCall},
+    engine::{Answer, Call, Failure, Policy, Renewal, StoreCall},
     error::{Applied, BackendError},
     holder::Holder,
     key::name::Key,
     options::{Options, Ttl},
 };
+
+const PANICKED: &str = "the backend panicked";
+
+/// A backend, and what the engine knows of it.
+pub(super) struct Store {
+    pub(super) backend: Arc<dyn DynLock>,
+    pub(super) policy: Policy,
+}
 
 /// A call that the store does not answer at once.
 pub(super) struct PendingCall {
@@ -44,11 +52,10 @@ pub(super) struct Reply {
     pub(super) position: Option<u32>,
 }
 
-impl Env {
-    /// Makes a call without waiting, if the store can.
+impl Store {
+    /// Makes a call without waiting, if the store can. If the driver `is_closed` for calls, only such a release is made.
     #[inline(always)] // measured: shortens each lock and unlock in memory
-    pub(super) fn call_now(&self, key: &Key, call: &StoreCall) -> Option<Reply> {
-        let is_closed = self.is_closed_for_calls();
+    pub(super) fn call_now(&self, key: &Key, call: &StoreCall, is_closed: bool) -> Option<Reply> {
         match call.call {
             _ if is_closed && !matches!(call.call, Call::Release { .. }) => Some(runtime_ended().into()),
             Call::TryAcquire { intent, first_sent } => {
@@ -148,6 +155,11 @@ pub(crate) fn failure(error: &BackendError) -> Failure {
         Applied::No if error.is_retryable() => Failure::Refused,
         Applied::No => Failure::Fatal,
     }
+}
+
+/// Waits for a call to the backend. A panic of the backend becomes an error.
+pub(crate) async fn caught<T: Send>(call: impl Future<Output = T> + Send) -> Result<T, BackendError> {
+    AssertUnwindSafe(call).catch_unwind().await.map_err(|_| BackendError::unknown(PANICKED))
 }
 
 /// A panic must not reach the task that makes the step: it may be the one that renews all leases.

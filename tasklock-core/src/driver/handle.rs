@@ -1,21 +1,12 @@
-//! [`Running`]: keeps the background task of a locker running.
+//! [`DriverHandle`]: starts a driver, and keeps it running.
 
-use std::{
-    convert::Infallible,
-    ops::Deref,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize},
-    },
-    time::Duration,
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use tokio::{runtime::Handle, sync::oneshot};
+
+use super::{
+    alarm::Alarm, closing::Closing, driver::Driver, renewer::Renewer, services::Services, shard::Shard, store::Store,
 };
-
-use tokio::{
-    runtime::Handle,
-    sync::{Notify, oneshot},
-};
-
-use super::{closing::Closing, env::Env, renewer::Renewer, shared::Shared};
 use crate::{
     backend::{Expiry, erased::DynLock},
     clock::Clock,
@@ -23,20 +14,13 @@ use crate::{
     engine::Policy,
     options::Fairness,
     report::{observer::Observer, outage::Outage, reporter::Reporter},
+    shards::Shards,
 };
 
 /// Lockers and guards hold this. The background task ends after the last one.
-pub(crate) struct Running {
-    shared: Arc<Shared>,
+pub(crate) struct DriverHandle {
+    driver: Arc<Driver>,
     _alive: oneshot::Sender<Infallible>,
-}
-
-impl Deref for Running {
-    type Target = Arc<Shared>;
-
-    fn deref(&self) -> &Arc<Shared> {
-        &self.shared
-    }
 }
 
 /// The settings of a new locker.
@@ -49,7 +33,7 @@ pub(crate) struct Setup {
     pub(crate) runtime: Handle,
 }
 
-impl Running {
+impl DriverHandle {
     /// Starts the background task of a locker. It ends after the handle is dropped.
     pub(crate) fn start(setup: Setup) -> Self {
         let Setup { backend, fairness, shutdown_timeout, observer, redact, runtime } = setup;
@@ -66,20 +50,20 @@ impl Running {
         };
         let strict = can_hand_off && fairness == Fairness::Strict;
         let (alive, last_dropped) = oneshot::channel();
-        let env = Env {
+        let services = Services {
             reporter: Reporter { backend: has.backend, observer, redact, outage: Outage::default() },
-            backend,
+            store: Store { backend, policy },
             clock: Clock::current(),
             runtime: runtime.clone(),
-            gone: AtomicBool::new(false),
+            alarm: Alarm::new(),
             closing: Closing::within(shutdown_timeout),
-            policy,
-            wakes_at: AtomicU64::new(u64::MAX),
-            wakes_earlier: Notify::new(),
-            background: AtomicUsize::new(0),
         };
-        let shared = Arc::new(Shared::new(env, strict));
-        runtime.spawn(Renewer::new(shared.clone()).run(last_dropped));
-        Running { shared, _alive: alive }
+        let driver = Arc::new(Driver { services, strict, shards: Shards::new(Shard::new) });
+        runtime.spawn(Renewer::new(driver.clone()).run(last_dropped));
+        DriverHandle { driver, _alive: alive }
+    }
+
+    pub(crate) fn driver(&self) -> &Arc<Driver> {
+        &self.driver
     }
 }

@@ -1,0 +1,164 @@
+//! [`Driver`]: passes inputs to the engine, and runs the calls that follow.
+
+use std::sync::Arc;
+
+use tokio::{runtime::Handle, time::timeout};
+
+use super::{
+    after::After,
+    hold::Place,
+    own_call::{Caller, OwnCall, Run},
+    services::Services,
+    shard::{Shard, Slot},
+    store::{PendingCall, Reply, caught, no_answer},
+    tasks::PICK_UP,
+};
+use crate::{
+    backend::erased::DynLock,
+    clock::Mono,
+    ending::LossReason,
+    engine::{Answer, Call, Input, StoreCall},
+    error::{BackendError, LockError},
+    key::name::Key,
+    mode::Mode,
+    report::reporter::Report,
+    shards::Shards,
+};
+
+/// All keys of one locker. The locker, its guards and its background tasks share it.
+pub(crate) struct Driver {
+    pub(super) services: Services,
+    /// Each task waits in the store's queue.
+    pub(super) strict: bool,
+    pub(super) shards: Shards<Shard>,
+}
+
+impl Driver {
+    pub(crate) fn backend(&self) -> &(dyn DynLock + 'static) {
+        &*self.services.store.backend
+    }
+
+    pub(crate) fn runtime(&self) -> &Handle {
+        &self.services.runtime
+    }
+
+    pub(crate) fn now(&self) -> Mono {
+        self.services.clock.now()
+    }
+
+    pub(crate) fn report(&self, key: &Key, event: Report) {
+        self.services.report(key, event);
+    }
+
+    /// The reason if the store no longer has a lease.
+    pub(crate) fn reason_if_gone(&self) -> LossReason {
+        self.services.store.policy.not_held
+    }
+
+    pub(crate) fn check_open(&self) -> Result<(), LockError> {
+        if self.services.closing.is_closed() { Err(LockError::ShutDown) } else { Ok(()) }
+    }
+
+    pub(super) fn input(self: &Arc<Self>, place: Place, input: Input) {
+        let mut after = After::default();
+        self.shards.at(place.shard.into()).step(&self.services, place, self.now(), input, &mut after);
+        self.finish(&mut after);
+    }
+
+    /// Passes an input to every lock in use.
+    pub(super) fn input_to_all(self: &Arc<Self>, input: &Input) {
+        for place in self.in_use() {
+            self.input(place, input.clone());
+        }
+    }
+
+    pub(super) fn in_use(&self) -> Vec<Place> {
+        let of_shard = |(number, shard): (usize, std::sync::MutexGuard<'_, Shard>)| -> Vec<_> {
+            shard.in_use().map(|(slot, _)| Place { shard: number as u16, slot }).collect()
+        };
+        self.shards.iter().enumerate().flat_map(of_shard).collect()
+    }
+
+    /// Does what a step has left to do. Calls run in tasks of their own.
+    pub(super) fn finish(self: &Arc<Self>, after: &mut After) {
+        after.finish(&self.services, |call| spawn(self, call));
+    }
+
+    /// Lets a task make the call that it needs, if no other task needs the lock.
+    pub(super) fn own_call(self: &Arc<Self>, slot: &mut Slot, now: Mono, after: &mut After) -> Option<Caller> {
+        let StoreCall { call, options, .. } = &after.calls.last()?.call;
+        // With strict order and in pools, tasks with other slots may need the lock, too.
+        let is_alone = slot.tasks.is_alone() && !self.strict && options.mode != Mode::Member;
+        if !is_alone || !matches!(call, Call::TryAcquire { .. } | Call::Release { .. }) {
+            return None;
+        }
+        let call = OwnCall::new(&self.services.runtime, run(self, after.calls.pop()?));
+        slot.own_call = Some(call.clone());
+        // The timer moves the call to the runtime if the task hangs.
+        slot.tasks.check_at = slot.tasks.check_at.min(now.after(PICK_UP));
+        Some(Caller(call))
+    }
+
+    pub(super) fn answered(self: &Arc<Self>, call: PendingCall, reply: Reply) {
+        let (mut after, now) = (After::default(), self.now());
+        let mut shard = self.shards.at(call.place.shard.into());
+        if let Some(slot) = shard.slot(call.place.slot) {
+            slot.tasks.note(&self.services, now, &call.call, &reply, &mut after);
+            shard.step(&self.services, call.place, now, Input::Answered(call.call.id, reply.answer), &mut after);
+            if self.services.closing.has_stopped() {
+                // No timer will repeat a call that has failed.
+                shard.step(&self.services, call.place, now, Input::Recheck, &mut after);
+            }
+        }
+        drop(shard);
+        self.finish(&mut after);
+    }
+}
+
+/// Makes a call in the locker's runtime, and passes its answer to the engine.
+pub(super) fn spawn(driver: &Arc<Driver>, call: PendingCall) {
+    driver.services.runtime.spawn(run(driver, call));
+}
+
+fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
+    let mut unanswered = Unanswered { driver: driver.clone(), calls: vec![call] };
+    Box::pin(async move {
+        let Some(call) = unanswered.calls.first_mut() else { return };
+        let driver = &unanswered.driver;
+        let stopped = call.stopped.take();
+        let answer = timeout(call.call.within, async {
+            caught(driver.services.store.call(call)).await.unwrap_or_else(Reply::from)
+        });
+        let reply = match stopped {
+            None => answer.await.unwrap_or_else(|_| no_answer(call.call.within)),
+            Some(stopped) => tokio::select! {
+                biased;
+                reply = answer => reply.unwrap_or_else(|_| Answer::Retry.into()),
+                _ = stopped => Answer::Retry.into(),
+            },
+        };
+        unanswered.answer_last(reply);
+    })
+}
+
+/// Calls under way. If their task ends with the runtime, the engine still receives an answer to each.
+pub(super) struct Unanswered {
+    pub(super) driver: Arc<Driver>,
+    pub(super) calls: Vec<PendingCall>,
+}
+
+impl Unanswered {
+    pub(super) fn answer_last(&mut self, reply: Reply) {
+        if let Some(call) = self.calls.pop() {
+            self.driver.answered(call, reply);
+        }
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        while !self.calls.is_empty() {
+            self.answer_last(BackendError::unknown("the runtime of the locker ended during the call").into());
+        }
+    }
+}

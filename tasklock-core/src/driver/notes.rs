@@ -1,0 +1,109 @@
+//! What errors, the log and the observer need of the store's replies. The engine needs none of it.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use super::{
+    after::After,
+    services::Services,
+    store::Reply,
+    tasks::{Stage, Task, Tasks, twice},
+};
+use crate::{
+    backend::Intent,
+    clock::Mono,
+    engine::{Answer, Call, StoreCall},
+    holder::Holder,
+    report::reporter::Report,
+};
+
+/// A lock that is held for this many ttls may be forgotten.
+const LONG_HOLD: u32 = 10;
+
+impl Tasks {
+    /// Keeps what errors and the log need of a reply.
+    pub(super) fn note(&mut self, services: &Services, now: Mono, call: &StoreCall, reply: &Reply, after: &mut After) {
+        let Reply { answer, error, holder, position } = reply;
+        if let Call::Wait { .. } = call.call {
+            return self.waits_ended(|id| id == call.id);
+        }
+        match error {
+            None => after.answered = true,
+            Some(error) => {
+                if error.is_retryable() {
+                    after.report(&self.key, Report::CallFailed { call: call.call.name(), error: error.clone() });
+                }
+                self.with_rare().error = Some(error.clone());
+            }
+        }
+        match (answer, &call.call) {
+            (Answer::Busy { .. }, Call::TryAcquire { intent, .. }) => {
+                self.with_rare().holder = holder.clone().map(|holder| (now, holder));
+                if *intent != Intent::Try {
+                    self.observe_waiters(*position, after);
+                }
+            }
+            (Answer::Renewed(_) | Answer::Failed(_), Call::Renew { .. }) => {
+                if services.reporter.is_observed() {
+                    after.report(&self.key, Report::Renewed { error: error.clone() });
+                }
+                self.renewal_ended(services, now, call, error.is_some(), after);
+            }
+            _ => {}
+        }
+    }
+
+    /// Warns of a renewal that was late, and of a lock that is held for long.
+    fn renewal_ended(&mut self, services: &Services, now: Mono, call: &StoreCall, failed: bool, after: &mut After) {
+        let of_lease =
+            |task: &&mut Task| matches!(&task.stage, Stage::Holding { lease, .. } if *lease == call.id.lease);
+        let Some(task) = self.tasks.iter_mut().find(of_lease) else { return };
+        let Stage::Holding { hold, renewed, .. } = &mut task.stage else { return };
+        hold.fails.store(failed, Ordering::Relaxed);
+        let deadline = hold.deadline();
+        if failed || deadline <= now {
+            return;
+        }
+        let (left, lease_lasts) = (deadline.since(now), deadline.since(*renewed));
+        *renewed = now;
+        // Renewals at the longest interval leave a third of the lease. An extension may leave less.
+        if left < lease_lasts / 4
+            && call.extends.is_none()
+            && deadline != hold.max_until()
+            && !services.reporter.outage.is_ongoing()
+        {
+            after.report(&self.key, Report::LateRenewal { left });
+        }
+        let ttl = hold.options.ttl.length();
+        if task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
+            after.report(&self.key, Report::LongHold { held: now.since(hold.acquired), ttl });
+            task.warn_at = twice(hold.acquired, now);
+        }
+    }
+
+    /// The holder, for the errors and warnings of other tasks.
+    pub(super) fn known_holder(&self, now: Mono) -> Option<Arc<Holder>> {
+        let own = self.tasks.iter().find_map(|task| match &task.stage {
+            Stage::Holding { hold, .. } | Stage::Releasing { hold, .. } => Some(hold),
+            Stage::Waiting { .. } => None,
+        });
+        let own = own.map(|hold| {
+            let left = hold.deadline().since(now);
+            let holder = Holder::new(hold.options.owner.clone()).held(now.since(hold.acquired)).token(hold.token);
+            Arc::new(holder.remaining((hold.deadline() != Mono::NEVER).then_some(left)))
+        });
+        own.or_else(|| {
+            let (seen, holder) = self.rare.as_ref()?.holder.as_ref()?;
+            Some(Arc::new(holder.aged(now.since(*seen))))
+        })
+    }
+
+    /// Reports the waiters of a held lock to the observer.
+    fn observe_waiters(&mut self, position: Option<u32>, after: &mut After) {
+        for task in &mut self.tasks {
+            if let Stage::Waiting { observed: observed @ false, .. } = &mut task.stage {
+                *observed = true;
+                after.report(&self.key, Report::Waiting { position });
+            }
+        }
+    }
+}

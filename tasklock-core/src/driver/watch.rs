@@ -1,0 +1,71 @@
+//! The timers of tasks: finds tasks that hang, that wait for long, or whose release takes too long.
+
+use std::time::Duration;
+
+use super::{
+    after::{After, Later},
+    tasks::{PICK_UP, SIGN_OF_LIFE, Stage, Tasks, twice},
+};
+use crate::{clock::Mono, engine::Input, error::BackendError, report::reporter::Report};
+
+/// The shortest pause between two warnings. It limits the work for a key with many waiters.
+const WARNING_PAUSE: Duration = Duration::from_secs(1);
+
+impl Tasks {
+    /// Finds tasks that the runtime does not poll, and tasks that wait for long. Returns inputs for the engine.
+    pub(super) fn check(&mut self, now: Mono, after: &mut After) -> Vec<Input> {
+        let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, Vec::new());
+        if self.check_at > now {
+            return inputs;
+        }
+        let are_signs_due = self.signs_due <= now;
+        if are_signs_due {
+            self.signs_due = if self.waiting() > 0 { now.after(SIGN_OF_LIFE) } else { Mono::NEVER };
+        }
+        for task in &mut self.tasks {
+            let next = match &mut task.stage {
+                Stage::Waiting { seat: Some(seat), .. } => {
+                    if task.warn_at <= now {
+                        warned.push(now.since(task.since));
+                        task.warn_at = twice(task.since, now);
+                    }
+                    if are_signs_due {
+                        match seat.check() {
+                            Some(waker) => after.wake(waker),
+                            None => inputs.push(Input::Silent(task.id)),
+                        }
+                    }
+                    self.signs_due.min(task.warn_at.max(now.after(WARNING_PAUSE)))
+                }
+                Stage::Holding { offered: Some(_), hold, .. } if now < hold.acquired.after(PICK_UP) => {
+                    hold.acquired.after(PICK_UP)
+                }
+                Stage::Holding { offered, hold, .. } => {
+                    if offered.take().is_some_and(|seat| seat.take_back()) {
+                        inputs.push(Input::Cancelled(task.id));
+                        task.stage = Stage::Releasing { hold: hold.clone(), reply: None };
+                        // The next waiters may hang, too.
+                        now.after(PICK_UP)
+                    } else {
+                        Mono::NEVER
+                    }
+                }
+                Stage::Releasing { reply, .. } => {
+                    if let Some((_, to)) = reply.take_if(|(until, _)| *until <= now) {
+                        let message =
+                            "the store has not confirmed the release in time: tasklock continues in the background";
+                        after.push(Later::Released(to, Err(Box::new(BackendError::unknown(message).into()))));
+                    }
+                    reply.as_ref().map_or(Mono::NEVER, |(until, _)| *until)
+                }
+                Stage::Waiting { .. } => Mono::NEVER,
+            };
+            check_at = check_at.min(next);
+        }
+        self.check_at = check_at;
+        for waited in warned {
+            after.report(&self.key, Report::StillWaiting { waited, holder: self.known_holder(now) });
+        }
+        inputs
+    }
+}
