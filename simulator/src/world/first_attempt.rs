@@ -44,8 +44,11 @@ enum Stage {
         sent: Mono,
         reply: Result<Vec<Grant>, Tried>,
     },
-    /// The engine has the grants, for these parts of the task.
-    Granted(Vec<TaskId>),
+    /// The engine has the grants, for these parts of the task. The task waits only if the engine `confirms` them.
+    Granted {
+        parts: Vec<TaskId>,
+        confirms: bool,
+    },
 }
 
 /// An attempt that reaches the store after its time limit.
@@ -76,16 +79,19 @@ impl World {
             Stage::Pauses => self.send_attempt(process, attempt),
             Stage::Answered { reply: Err(tried), .. } => self.apply_rule(process, attempt, tried, &[]),
             Stage::Answered { sent, reply: Ok(grants) } => {
-                let tries = grants.iter().any(|grant| grant.provisional);
+                let confirms = grants.iter().any(|grant| grant.provisional);
                 let parts =
-                    self.pass_to_engine(process, &attempt, sent, tries, grants.into_iter().map(Answer::Granted))?;
-                self.first_attempt_goes_on(process, FirstAttempt { stage: Stage::Granted(parts), ..attempt })
+                    self.pass_to_engine(process, &attempt, sent, confirms, grants.into_iter().map(Answer::Granted))?;
+                self.first_attempt_goes_on(
+                    process,
+                    FirstAttempt { stage: Stage::Granted { parts, confirms }, ..attempt },
+                )
             }
-            Stage::Granted(parts) => {
+            Stage::Granted { parts, confirms } => {
                 let state =
                     |part: &TaskId| self.locks[key_of_task(*part)].checks.tasks.get(part).map(|task| &task.state);
-                if parts.iter().any(|part| state(part) == Some(&State::Waiting)) {
-                    attempt.stage = Stage::Granted(parts);
+                if confirms && parts.iter().any(|part| state(part) == Some(&State::Waiting)) {
+                    attempt.stage = Stage::Granted { parts, confirms };
                     self.after(CHECK, Event::FirstAttempt { process, attempt });
                     return Ok(());
                 }

@@ -176,16 +176,15 @@ impl InOneStep {
 
     /// Passes each grant to the engine, and returns the guards of the keys that the task has got.
     async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> Guards {
-        // If a confirmation fails, the task must not wait for that key while it has the others.
-        let options = match grants.iter().any(|grant| grant.provisional) {
-            true => Arc::new(Options { tries: true, ..Options::clone(&self.options) }),
-            false => self.options.clone(),
-        };
+        // The task waits for confirmations, but never for a key: it would keep the other keys meanwhile, in no order.
+        let confirms = grants.iter().any(|grant| grant.provisional);
+        let options = Arc::new(Options { tries: confirms, ..Options::clone(&self.options) });
         let answers = grants.into_iter().map(Answer::Granted);
         let guard = async |enqueued| {
             let acquired = match enqueued {
                 Enqueued::Ended(acquired) => acquired,
-                Enqueued::Waiting(waiting) => waiting.await,
+                Enqueued::Waiting(waiting) if confirms => waiting.await,
+                Enqueued::Waiting(_) => return None,
             };
             if let Acquired::Lock(hold) = acquired { Some(self.locker.guard(hold)) } else { None }
         };
