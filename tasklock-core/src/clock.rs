@@ -88,6 +88,10 @@ impl Clock {
         Clock(if paused { Source::Tokio } else { Source::Boot })
     }
 
+    pub(crate) fn is_paused(self) -> bool {
+        self.0 == Source::Tokio
+    }
+
     /// Returns the present moment.
     #[must_use]
     pub fn now(self) -> Mono {

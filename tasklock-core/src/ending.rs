@@ -1,6 +1,6 @@
 //! How a lease ends: [`ReleaseOutcome`] and [`LossReason`].
 
-use std::fmt;
+use std::{fmt, num::NonZeroU16, time::Duration};
 
 /// The outcome of a release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -19,7 +19,7 @@ pub enum ReleaseOutcome {
 #[non_exhaustive]
 #[repr(u8)]
 pub enum LossReason {
-    /// The lease expired: renewal is off, or the process was paused for too long.
+    /// The lease expired: renewal is off, the process was paused, or all workers of the runtime were blocked for too long.
     Expired,
     /// An operator broke the lock, or the store lost it, for example in a restart without data.
     Revoked,
@@ -44,4 +44,25 @@ impl fmt::Display for LossReason {
             LossReason::MaxHold => "it was held for longer than its `max_hold`",
         })
     }
+}
+
+/// For how long the runtime ran no task before a lease expired, in tenths of a second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Stall(NonZeroU16);
+
+impl Stall {
+    pub(crate) fn of(length: Duration) -> Self {
+        let tenths = u16::try_from(length.as_millis() / 100).unwrap_or(u16::MAX);
+        Stall(NonZeroU16::new(tenths).unwrap_or(NonZeroU16::MIN))
+    }
+}
+
+/// The text of a loss, for errors and the log.
+pub(crate) fn explain(reason: LossReason, stall: Option<Stall>) -> String {
+    let (LossReason::Expired, Some(Stall(tenths))) = (reason, stall) else { return reason.to_string() };
+    let seconds = f32::from(tenths.get()) / 10.0;
+    format!(
+        "the lease expired while the tokio runtime stood still for {seconds:.1} s or more: \
+         move work that blocks its thread into `tokio::task::spawn_blocking`"
+    )
 }

@@ -3,7 +3,7 @@
 use std::{error::Error, fmt, sync::Arc, time::Duration};
 
 use crate::{
-    ending::LossReason,
+    ending::{LossReason, explain},
     holder::Holder,
     key::name::{InvalidKey, Key},
     token::FencingToken,
@@ -32,7 +32,7 @@ pub enum LockError {
         holder: Option<Arc<Holder>>,
     },
     /// The caller no longer has the lock.
-    #[error("lost {:?} (token {token}): {reason}", key.name())]
+    #[error("lost {:?} (token {token}): {}", key.name(), explain(*.reason, key.stall()))]
     Lost {
         /// The lock.
         key: Key,

@@ -1,20 +1,53 @@
-//! [`Alarm`]: when the renewer has to run next.
+//! [`Alarm`]: when the renewer has to run next. It runs then even if a worker of the runtime is blocked.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
-use tokio::sync::Notify;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Notify,
+};
 
-use crate::clock::Mono;
+use super::{
+    stalls::Stalls,
+    watchdog::{self, Watched},
+};
+use crate::clock::{Clock, Mono};
+
+/// A timer that has not fired after this time is overdue.
+const GRACE: Duration = Duration::from_millis(5);
+/// The time between two probes, while a timer is overdue or a renewal is under way.
+const PROBE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The earliest timer of all keys of a driver.
 pub(super) struct Alarm {
     at: AtomicU64,
     moved: Notify,
+    /// How many renewals wait for their replies. These need a worker that watches the sockets.
+    renewals: AtomicUsize,
+    clock: Clock,
+    runtime: Handle,
+    /// `None` on paused time, which the watchdog leaves alone.
+    pub(super) stalls: Option<Arc<Stalls>>,
 }
 
+/// A renewal under way.
+pub(super) struct Renewing(Arc<Alarm>);
+
 impl Alarm {
-    pub(super) fn new() -> Self {
-        Alarm { at: AtomicU64::new(Mono::NEVER.as_nanos()), moved: Notify::new() }
+    pub(super) fn new(clock: Clock, runtime: Handle) -> Arc<Self> {
+        let (at, stalls) = (AtomicU64::new(Mono::NEVER.as_nanos()), (!clock.is_paused()).then(Arc::default));
+        let alarm = Arc::new(Alarm { at, moved: Notify::new(), renewals: AtomicUsize::new(0), clock, runtime, stalls });
+        if alarm.stalls.is_some() {
+            let watched: Weak<Alarm> = Arc::downgrade(&alarm);
+            watchdog::watch(watched);
+        }
+        alarm
     }
 
     pub(super) fn at(&self) -> Mono {
@@ -25,6 +58,8 @@ impl Alarm {
     pub(super) fn set_by(&self, time: Mono) {
         if time < self.at() && time.as_nanos() < self.at.fetch_min(time.as_nanos(), Ordering::SeqCst) {
             self.moved.notify_one();
+            share_woken_task(&self.runtime);
+            self.check_by(time.after(GRACE));
         }
     }
 
@@ -36,5 +71,53 @@ impl Alarm {
     /// Completes when the alarm is set to an earlier time.
     pub(super) async fn moved(&self) {
         self.moved.notified().await;
+    }
+
+    /// Keeps a worker awake until the result is dropped.
+    pub(super) fn renewing(self: &Arc<Self>) -> Renewing {
+        self.renewals.fetch_add(1, Ordering::SeqCst);
+        self.check_by(self.clock.now().after(PROBE_PAUSE));
+        Renewing(self.clone())
+    }
+
+    fn check_by(&self, time: Mono) {
+        if self.stalls.is_some() {
+            watchdog::check_by(time);
+        }
+    }
+}
+
+impl Watched for Alarm {
+    /// A task from outside wakes a sleeping worker. Afterwards, that worker waits for the timers and sockets.
+    fn check(self: Arc<Self>, now: Mono) -> Mono {
+        let overdue_at = self.at().after(GRACE);
+        if now < overdue_at && self.renewals.load(Ordering::SeqCst) == 0 {
+            return overdue_at;
+        }
+        if let Some(stalls) = self.stalls.clone().filter(|stalls| stalls.begin_probe(now)) {
+            self.runtime.clone().spawn(async move {
+                let (now, overdue_at) = (self.clock.now(), self.at().after(GRACE));
+                stalls.end_probe(now);
+                self.check_by(now.after(PROBE_PAUSE).min(if now < overdue_at { overdue_at } else { Mono::NEVER }));
+            });
+        }
+        // The probe sets the next check.
+        Mono::NEVER
+    }
+}
+
+impl Drop for Renewing {
+    fn drop(&mut self) {
+        self.0.renewals.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+/// Lets other workers run the task that the running task has woken last.
+///
+/// Tokio keeps that task for this worker alone (the LIFO slot). If the running task goes on to block, a renewal may depend on the
+/// woken task in vain. An empty task takes its place.
+pub(super) fn share_woken_task(runtime: &Handle) {
+    if runtime.runtime_flavor() != RuntimeFlavor::CurrentThread {
+        runtime.spawn(async {});
     }
 }

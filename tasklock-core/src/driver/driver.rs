@@ -126,6 +126,8 @@ fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
         let Some(call) = unanswered.calls.first_mut() else { return };
         let driver = &unanswered.driver;
         let stopped = call.stopped.take();
+        let is_renewal = matches!(call.call.call, Call::Confirm { .. } | Call::Renew { .. });
+        let _renewing = is_renewal.then(|| driver.services.alarm.renewing());
         let answer = timeout(call.call.within, async {
             caught(driver.services.store.call(call)).await.unwrap_or_else(Reply::from)
         });

@@ -50,12 +50,13 @@ impl DriverHandle {
         };
         let strict = can_hand_off && fairness == Fairness::Strict;
         let (alive, last_dropped) = oneshot::channel();
+        let clock = Clock::current();
         let services = Services {
             reporter: Reporter { backend: has.backend, observer, redact, outage: Outage::default() },
             store: Store { backend, policy },
-            clock: Clock::current(),
+            clock,
             runtime: runtime.clone(),
-            alarm: Alarm::new(),
+            alarm: Alarm::new(clock, runtime.clone()),
             closing: Closing::within(shutdown_timeout),
         };
         let driver = Arc::new(Driver { services, strict, shards: Shards::new(Shard::new) });

@@ -1,19 +1,19 @@
 //! [`Hold`]: what a task knows about the lock that it holds.
 
-use std::sync::Arc;
 use std::{
     fmt,
     sync::{
-        Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
 use tokio_util::sync::CancellationToken;
 
+use super::stalls::Stalls;
 use crate::{
     clock::{Clock, Mono},
-    ending::LossReason,
+    ending::{LossReason, Stall},
     engine::{Member, TaskId},
     error::LockError,
     key::name::Key,
@@ -46,6 +46,7 @@ pub(crate) struct Hold {
     pub(super) ended: AtomicBool,
     /// The last renewal failed.
     pub(super) fails: AtomicBool,
+    pub(super) stalls: Option<Arc<Stalls>>,
     pub(super) end: Mutex<End>,
 }
 
@@ -58,6 +59,7 @@ pub(crate) enum Status {
 
 pub(super) struct End {
     status: Status,
+    stall: Option<Stall>,
     /// Most locks are released before anybody needs these.
     signals: Option<Box<Signals>>,
 }
@@ -126,7 +128,17 @@ impl Hold {
             _ if self.fails.load(Ordering::Relaxed) => LossReason::Unreachable,
             _ => LossReason::Expired,
         };
-        LockError::Lost { key: self.key.clone(), token: self.token, reason }
+        LockError::Lost { key: self.key.clone().with_stall(self.stall(reason)), token: self.token, reason }
+    }
+
+    /// The stall of the runtime that has caused this loss, if there is one.
+    pub(super) fn stall(&self, reason: LossReason) -> Option<Stall> {
+        let stalls =
+            self.stalls.as_ref().filter(|_| reason == LossReason::Expired && self.options.renew != Renew::Off)?;
+        // Kept, because the runtime remembers only its last stall.
+        let mut end = self.end();
+        end.stall = end.stall.or_else(|| stalls.before(self.deadline(), self.clock.now()).map(Stall::of));
+        end.stall
     }
 
     /// Returns the signals for the end of this hold. If it has ended already, they are set.
@@ -171,7 +183,7 @@ impl Hold {
 }
 
 impl End {
-    pub(super) const NOT_YET: End = End { status: Status::Held, signals: None };
+    pub(super) const NOT_YET: End = End { status: Status::Held, stall: None, signals: None };
 }
 
 impl fmt::Debug for Hold {

@@ -16,6 +16,7 @@
 //!    Only stores that answer without waiting, such as memory and files, are called within the step.
 //! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
+//! 5. The [`Alarm`](alarm::Alarm) wakes the renewer. If a blocked worker stops the timers, the [`watchdog`] wakes another worker.
 
 mod after;
 mod alarm;
@@ -37,7 +38,9 @@ pub(crate) mod seat;
 mod services;
 mod shard;
 pub(crate) mod shutdown;
+mod stalls;
 pub(crate) mod store;
 mod tasks;
 pub(crate) mod waiting;
 mod watch;
+mod watchdog;

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use super::seat::wake;
+use super::{alarm::share_woken_task, seat::wake};
 use crate::shards::lock;
 
 /// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an acquisition.
@@ -75,7 +75,12 @@ impl Future for Caller {
             let is_pending = polled.is_ok_and(|polled| polled.is_pending());
             let after = if is_pending { Progress::Pending(run, Some(cx.waker().clone())) } else { Progress::Gone };
             if !matches!(replace(&mut *lock(state), after), Progress::Polled { moves: true }) {
-                return if is_pending { Poll::Pending } else { Poll::Ready(()) };
+                if is_pending {
+                    return Poll::Pending;
+                }
+                // The call may have woken a task of the backend, and this task now goes on with the user's code.
+                share_woken_task(runtime);
+                return Poll::Ready(());
             }
         }
         self.0.move_to_runtime();

@@ -67,7 +67,8 @@ impl Effects for Performer<'_> {
                 let is_awaited = hold.finish(Status::Lost(reason));
                 self.after.lost += 1;
                 let held = self.now.since(hold.acquired);
-                self.after.report(&hold.key, Report::Lost { token: hold.token, held, reason });
+                self.after
+                    .report(&hold.key, Report::Lost { token: hold.token, held, reason, stall: hold.stall(reason) });
                 if is_awaited {
                     self.after.push(Later::Signal(hold.clone()));
                 }
@@ -129,6 +130,7 @@ impl Performer<'_> {
             deadline: AtomicU64::new(deadline.as_nanos()),
             ended: AtomicBool::new(false),
             fails: AtomicBool::new(false),
+            stalls: services.alarm.stalls.clone(),
             end: Mutex::new(End::NOT_YET),
         });
         task.warn_at = now;

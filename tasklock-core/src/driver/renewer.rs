@@ -84,6 +84,7 @@ impl Drop for Renewer {
 
 /// Renews several leases with one call.
 async fn renew_together(driver: Arc<Driver>, calls: Vec<PendingCall>) {
+    let _renewing = driver.services.alarm.renewing();
     let mut unanswered = Unanswered { driver, calls };
     let calls = &unanswered.calls;
     let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();

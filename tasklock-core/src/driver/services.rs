@@ -1,5 +1,7 @@
 //! [`Services`]: what all keys of a driver use.
 
+use std::sync::Arc;
+
 use tokio::runtime::Handle;
 
 use super::{alarm::Alarm, closing::Closing, store::Store};
@@ -14,7 +16,7 @@ pub(super) struct Services {
     pub(super) store: Store,
     pub(super) clock: Clock,
     pub(super) runtime: Handle,
-    pub(super) alarm: Alarm,
+    pub(super) alarm: Arc<Alarm>,
     pub(super) closing: Closing,
     pub(super) reporter: Reporter,
 }

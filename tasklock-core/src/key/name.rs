@@ -7,6 +7,8 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use crate::ending::Stall;
+
 const MAX_NAME: usize = 512;
 const MAX_PREFIX: usize = 64;
 
@@ -27,6 +29,8 @@ struct Parts {
     text: Box<str>,
     name_at: u32,
     pool: bool,
+    /// Only in the key of a `LockError::Lost`, for its message. A new field of that variant would break the patterns of users.
+    stall: Option<Stall>,
     /// Calculated once, because every acquisition needs it several times. The seed is random for each process.
     hash: u64,
 }
@@ -87,13 +91,24 @@ impl Key {
         Self::from_parts(format!("{}\n{name}", self.0.text), self.0.name_at)
     }
 
+    pub(crate) fn with_stall(mut self, stall: Option<Stall>) -> Self {
+        if self.0.stall != stall {
+            Arc::make_mut(&mut self.0).stall = stall;
+        }
+        self
+    }
+
+    pub(crate) fn stall(&self) -> Option<Stall> {
+        self.0.stall
+    }
+
     pub(crate) fn hash64(&self) -> u64 {
         self.0.hash
     }
 
     fn from_parts(text: String, name_at: u32) -> Self {
         let hash = HASHER.hash_one(&*text);
-        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, hash }))
+        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, stall: None, hash }))
     }
 
     /// Replaces the prefix.

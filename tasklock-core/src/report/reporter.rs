@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     clock::Mono,
-    ending::{LossReason, ReleaseOutcome},
+    ending::{LossReason, ReleaseOutcome, Stall, explain},
     error::BackendError,
     holder::Holder,
     key::name::Key,
@@ -38,7 +38,7 @@ pub(crate) enum Report {
     Renewed { error: Option<BackendError> },
     LateRenewal { left: Duration },
     LongHold { held: Duration, ttl: Duration },
-    Lost { token: FencingToken, held: Duration, reason: LossReason },
+    Lost { token: FencingToken, held: Duration, reason: LossReason, stall: Option<Stall> },
     Released { token: FencingToken, held: Duration, outcome: ReleaseOutcome },
     NotReleased { error: BackendError },
     Broken,
@@ -80,8 +80,9 @@ impl Reporter {
             Report::LongHold { held, ttl } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, ?held, ?ttl, "lock held for many ttls: a forgotten guard, or a body that hangs?");
             }
-            Report::Lost { token, held, reason } => {
-                tracing::warn!(target: "tasklock", key = %shown, backend, token = token.get(), ?held, "lock lost: {reason}");
+            Report::Lost { token, held, reason, stall } => {
+                let why = explain(reason, stall);
+                tracing::warn!(target: "tasklock", key = %shown, backend, token = token.get(), ?held, "lock lost: {why}");
                 self.observe(&Observed::Lost { key, held, reason });
             }
             Report::Released { token, held, outcome } => {
