@@ -75,8 +75,10 @@ impl Attempts {
         let is_granted = matches!(tried, Tried::Granted { .. });
         self.count += 1;
         self.releases |= is_granted;
+        // A cancelled task leaves nothing behind, even if the network delivers an answered call again.
+        let may_arrive = tried == Tried::Failed(Failure::Unknown) || need == Need::Cancelled;
         // After a grant, the engine ends the doubt.
-        self.in_doubt = !is_granted && (self.in_doubt || tried == Tried::Failed(Failure::Unknown));
+        self.in_doubt = !is_granted && (self.in_doubt || may_arrive);
         let (is_try, withdraw) = (self.options.is_try(), self.in_doubt);
         let failure = match tried {
             // A shutdown ends only the leases that the engine had at its start.
