@@ -80,7 +80,7 @@ pub enum LockError {
         "no lock to use: call `tasklock::install_default`, wrap the call in `tasklock::scope`, or write `lock = …`"
     )]
     NoLocker,
-    /// [`install_default`](crate::install_default) was called twice.
+    /// [`install_default`](crate::install_default) was called twice, and the runtime of the first locker still runs.
     #[error("a default locker is installed already; it can be installed once, by the application")]
     DefaultInstalled,
     /// The locker was shut down, or its runtime has ended.

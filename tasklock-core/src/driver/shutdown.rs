@@ -53,6 +53,11 @@ impl Drop for InBackground {
 }
 
 impl Driver {
+    /// Whether the runtime of the locker has ended.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.services.closing.has_stopped()
+    }
+
     /// Completes when the locker shuts down.
     pub(crate) async fn closes(&self) {
         self.services.closing.until(|| self.services.closing.is_closed()).await;

@@ -1,11 +1,14 @@
 //! The locker of `#[synchronized]` functions that name none.
 
-use std::{future::Future, sync::OnceLock};
+use std::{
+    future::Future,
+    sync::{PoisonError, RwLock},
+};
 
 use super::locker::Locker;
 use crate::error::LockError;
 
-static DEFAULT: OnceLock<Locker> = OnceLock::new();
+static DEFAULT: RwLock<Option<Locker>> = RwLock::new(None);
 
 tokio::task_local! {
     static SCOPED: Locker;
@@ -15,11 +18,21 @@ tokio::task_local! {
 ///
 /// A function uses another locker if it names one (`lock = …`), or if it runs in a [`scope`].
 ///
+/// If the runtime of the installed locker has ended, this call replaces that locker. So tests that run one after the other can each
+/// install their own. Tests that run in parallel need a [`scope`] each: the default ends with the test that has installed it.
+///
 /// # Errors
 ///
-/// [`LockError::DefaultInstalled`] if a locker is installed already.
+/// [`LockError::DefaultInstalled`] if a locker is installed already, and its runtime still runs.
 pub fn install_default(locker: Locker) -> Result<(), LockError> {
-    DEFAULT.set(locker).map_err(|_| LockError::DefaultInstalled)
+    let mut default = DEFAULT.write().unwrap_or_else(PoisonError::into_inner);
+    if default.as_ref().is_some_and(|installed| !installed.driver().has_stopped()) {
+        return Err(LockError::DefaultInstalled);
+    }
+    let ended = default.replace(locker);
+    // The destructors of a backend and an observer may use the default locker.
+    drop((default, ended));
+    Ok(())
 }
 
 /// Runs `body`, in which `#[synchronized]` functions use `locker`. This helps in parallel tests, and in services with several
@@ -52,5 +65,6 @@ pub async fn scope<F: Future>(locker: Locker, body: F) -> F::Output {
 ///
 /// [`LockError::NoLocker`] if there is neither.
 pub fn default_locker() -> Result<Locker, LockError> {
-    SCOPED.try_with(Clone::clone).ok().or_else(|| DEFAULT.get().cloned()).ok_or(LockError::NoLocker)
+    let installed = || DEFAULT.read().unwrap_or_else(PoisonError::into_inner).clone();
+    SCOPED.try_with(Clone::clone).ok().or_else(installed).ok_or(LockError::NoLocker)
 }
