@@ -10,6 +10,9 @@ use std::{
 /// A process may pause for longer than its lease, and then write beside the next holder. No lock can prevent that. Send the token
 /// with every write, and let the database reject a token that is lower than the highest one so far: see [`Fence`].
 ///
+/// Holders that share a lock, such as readers, get their tokens in any order. Each has a higher token than all earlier exclusive
+/// holders, and a lower one than all later exclusive holders.
+///
 /// How reliably tokens rise depends on the store: see [`Fencing`](crate::Fencing).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FencingToken(u64);

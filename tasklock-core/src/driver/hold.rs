@@ -4,7 +4,7 @@ use std::{
     fmt,
     sync::{
         Arc, Mutex, MutexGuard,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
 };
 
@@ -46,6 +46,8 @@ pub(crate) struct Hold {
     pub(super) ended: AtomicBool,
     /// The last renewal failed.
     pub(super) fails: AtomicBool,
+    /// Several only for a reader inside a reader. The last guard releases the lock.
+    pub(super) guards: AtomicU32,
     pub(super) stalls: Option<Arc<Stalls>>,
     pub(super) end: Mutex<End>,
 }
@@ -103,6 +105,16 @@ impl Hold {
             self.ended.store(true, Ordering::Release);
         }
         !self.ended.load(Ordering::Acquire)
+    }
+
+    /// Counts one more guard. Returns `false` if the last guard is gone.
+    pub(crate) fn add_guard(&self) -> bool {
+        self.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count > 0).then(|| count + 1)).is_ok()
+    }
+
+    /// Returns whether this was the last guard.
+    pub(super) fn remove_guard(&self) -> bool {
+        self.guards.fetch_sub(1, Ordering::AcqRel) == 1
     }
 
     pub(crate) fn within_its_time(&self) -> bool {

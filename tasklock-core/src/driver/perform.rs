@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::{
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU32, AtomicU64},
     },
     time::Duration,
 };
@@ -130,6 +130,7 @@ impl Performer<'_> {
             deadline: AtomicU64::new(deadline.as_nanos()),
             ended: AtomicBool::new(false),
             fails: AtomicBool::new(false),
+            guards: AtomicU32::new(1),
             stalls: services.alarm.stalls.clone(),
             end: Mutex::new(End::NOT_YET),
         });

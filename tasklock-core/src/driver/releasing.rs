@@ -25,6 +25,10 @@ pub(crate) enum Releasing {
 impl Driver {
     /// Releases a lock, on any thread. A lock that was not used has no minimum hold.
     pub(crate) fn release(self: &Arc<Self>, hold: &Hold, was_used: bool, is_awaited: bool) -> Releasing {
+        if !hold.remove_guard() {
+            let outcome = if hold.is_held() { ReleaseOutcome::Released } else { ReleaseOutcome::AlreadyLost };
+            return Releasing::Ended(Ok(outcome));
+        }
         let now = self.now();
         let mut after = After::release_of(is_awaited.then_some(hold.task));
         let mut shard = self.shards.at(hold.place.shard.into());

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use super::{current, guard::Guard, locker::Locker};
+use super::{current, guard::Guard, lease::Lease, locker::Locker};
 use crate::{
     clock::Mono,
     driver::{seat::Acquired, waiting::Enqueued},
     error::LockError,
     key::name::{IntoKey, Key},
+    mode::Mode,
     options::Options,
     report::reporter::Report,
 };
@@ -52,7 +53,27 @@ pub(crate) async fn acquire(
     if !options.is_try() && current::would_wait_for_itself(driver, key, options) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
-    let mut task = None;
+    // A writer that waits blocks later readers, and waits for the calling body. So a reader inside a reader does not wait.
+    let around = (options.mode == Mode::Shared && !options.is_try()).then(|| current::reading(driver, key)).flatten();
+    if let Some(Lease(hold)) = around {
+        let once = Arc::new(Options { tries: true, ..Options::clone(options) });
+        match wait(locker, key, &once, (since, now)).await {
+            Err(LockError::Held { .. }) if hold.is_held() && hold.add_guard() => return Ok(locker.guard(hold)),
+            Err(LockError::Held { .. }) => now = driver.now(),
+            outcome => return outcome,
+        }
+    }
+    wait(locker, key, options, (since, now)).await
+}
+
+/// Waits in the queue of this process until the task has a lock that it can use.
+async fn wait(
+    locker: &Locker,
+    key: &Key,
+    options: &Arc<Options>,
+    (since, mut now): (Mono, Mono),
+) -> Result<Guard, LockError> {
+    let (driver, mut task) = (locker.driver(), None);
     loop {
         let acquired = match driver.enqueue(key, options, (since, now), task, None) {
             Enqueued::Ended(Acquired::Lock(hold)) => return Ok(locker.guard(hold)),

@@ -2,6 +2,7 @@
 
 use std::{
     future::{Future, poll_fn},
+    iter::successors,
     pin::{Pin, pin},
     slice,
     sync::Arc,
@@ -58,6 +59,10 @@ impl Frame {
         Frame { lease: guard.lease().clone(), locker: id(guard.driver()), task: tokio::task::try_id(), around }
     }
 
+    fn holds(&self, driver: &Arc<Driver>, key: &Key) -> bool {
+        self.locker == id(driver) && self.lease.key() == key && self.lease.is_held()
+    }
+
     /// Returns one frame for each guard, each inside the one before. `None`: there are no guards, and no body around.
     fn of_all(guards: &Guards) -> Option<Arc<Self>> {
         let around = RUNNING.try_with(Arc::clone).ok();
@@ -87,17 +92,13 @@ pub fn current() -> Option<Lease> {
 
 /// Returns whether this acquisition would wait forever for the calling body.
 pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &Options) -> bool {
-    let holds = |frame: &Frame| {
-        let hold = &frame.lease.0;
-        // A lease that expires ends the wait. Another task that is polled inside the body may wait while the body continues.
-        let certain = !hold.ends_by_itself() && frame.task == tokio::task::try_id();
-        frame.locker == id(driver) && hold.key() == key && hold.is_held() && certain
-    };
+    // A lease that expires ends the wait. Another task that is polled inside the body may wait while the body continues.
+    let is_certain = |frame: &Frame| !frame.lease.0.ends_by_itself() && frame.task == tokio::task::try_id();
     let has = |frame: &Frame, member: &Arc<str>| frame.lease.0.member() == Some(member);
     let search = |frame: &Arc<Frame>| {
         let (mut next, mut permits) = (Some(frame), 0);
         while let Some(frame) = next {
-            if holds(frame) {
+            if frame.holds(driver, key) && is_certain(frame) {
                 permits += 1;
                 match (frame.lease.0.mode(), options.mode) {
                     (Mode::Shared, Mode::Shared) => {}
@@ -112,6 +113,16 @@ pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &O
         false
     };
     RUNNING.try_with(search).unwrap_or(false)
+}
+
+/// Returns the lease under which the calling body reads `key` already.
+pub(crate) fn reading(driver: &Arc<Driver>, key: &Key) -> Option<Lease> {
+    let search = |frame: &Arc<Frame>| {
+        let mut frames = successors(Some(frame), |frame| frame.around.as_ref());
+        let reads = |frame: &&Arc<Frame>| frame.holds(driver, key) && frame.lease.0.mode() == Mode::Shared;
+        frames.find(reads).map(|frame| frame.lease.clone())
+    };
+    RUNNING.try_with(search).ok().flatten()
 }
 
 /// Runs `body` under `guard`, then releases the lock.

@@ -10,13 +10,19 @@ use crate::{
 
 /// A read-write lock on one key, made by [`Locker::rw`](crate::Locker::rw): many readers, or one writer.
 ///
-/// Each reader has its own lease and its own fencing token. If the backend serves waiters in order, a waiting writer blocks
-/// later readers. On other backends, a steady stream of readers can keep a writer waiting.
+/// Each reader has its own lease and its own fencing token. That token is higher than the tokens of all earlier writers, and lower
+/// than those of all later writers. Between two writers, readers get their tokens in any order, even within one task.
+///
+/// If the backend serves waiters in order, a waiting writer blocks later readers. On other backends, a steady stream of readers
+/// can keep a writer waiting.
 ///
 /// A writer becomes a reader with [`Guard::downgrade`]. A reader cannot become a writer.
 ///
-/// **Do not acquire the lock again while you read.** If a writer has begun to wait, your second call waits for the writer, and
-/// the writer waits for you.
+/// A `synchronized` body that reads may read again. If a writer has begun to wait, the second read shares the lease, the token
+/// and the options of the first.
+///
+/// **Do not read again under a plain guard, or in a task that the body has spawned.** tasklock cannot see that first read. If a
+/// writer has begun to wait, your second call waits for the writer, and the writer waits for you.
 ///
 /// # Examples
 ///
