@@ -1,17 +1,18 @@
 //! The file backend passes the conformance suite, also with delayed or repeated calls. Afterwards no lock is left.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use tasklock::{
     Reach,
     backend::Expiry,
-    testing::{Fault, conformance},
+    testing::{Fault, Faulty, Op, conformance},
 };
 use tasklock_tests::{
     conformance::{run_late, run_twice},
     local::{drop_everywhere_in_a_folder, files, is_free},
     servers::Folder,
 };
+use tokio::time::timeout;
 
 #[tokio::test(start_paused = true)]
 async fn files_conform() {
@@ -34,6 +35,18 @@ async fn files_behind_delays() {
         run_late(delayed, async || files(folder.path())).await;
         assert!(is_free(folder.path()));
     }
+}
+
+/// Values end by the wall clock, and paused time runs ahead of it: the more so, the longer each call takes.
+#[tokio::test(start_paused = true)]
+async fn values_end_in_real_time_while_the_test_is_paused() {
+    let folder = Folder::new();
+    let slow = async || {
+        let (backend, faults) = Faulty::new(files(folder.path()));
+        faults.always(Op::Value, Fault::DelayReply(Duration::from_millis(150)));
+        backend
+    };
+    timeout(Duration::from_secs(90), conformance::Suite::new(slow).values_end()).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

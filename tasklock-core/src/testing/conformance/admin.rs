@@ -194,7 +194,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             }
             assert_eq!(there.as_deref(), Some("short"));
             while value.get().await.expect("an answer").is_some() {
-                clock.sleep_until(clock.now().after(Duration::from_millis(20))).await;
+                pass_on_every_clock(Duration::from_millis(20)).await;
             }
             assert!(passed() >= ttl, "ended before its time");
             value.set("long", Ttl::Never).await.expect("a change");
@@ -244,4 +244,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 /// Whether the backend keeps values.
 async fn keeps_values(value: &LockValue) -> bool {
     !matches!(value.get().await, Err(LockError::Unsupported { .. }))
+}
+
+/// Waits for real time, too. Paused time alone would reach the time limit of the case before the store's clock has moved.
+async fn pass_on_every_clock(time: Duration) {
+    let real = tokio::task::spawn_blocking(move || std::thread::sleep(time));
+    tokio::join!(real, tokio::time::sleep(time)).0.expect("a thread");
 }
