@@ -3,6 +3,8 @@
 
 use std::{fmt, sync::Arc};
 
+use tokio::sync::SetOnce;
+
 use crate::{
     error::LockError,
     key::{
@@ -52,6 +54,33 @@ pub fn all_keys<const N: usize>(locker: Result<Locker, LockError>, keys: [Result
 /// The option `reentrant`.
 pub fn reentrant(lock: KeyLock, owner: &(impl fmt::Display + ?Sized)) -> ReentrantKey {
     ReentrantKey::new(lock, &owner.to_string())
+}
+
+/// Runs the statements of a function, and catches their `return`. The bound lets the result borrow from the arguments.
+pub fn call<T>(body: impl FnOnce() -> T) -> T {
+    body()
+}
+
+/// Brings the lease to an async block that was made before the lock was acquired: the option `guard`.
+#[derive(Clone, Debug)]
+pub struct LeaseCell<T>(Arc<SetOnce<T>>);
+
+impl<T: Clone + Send + Sync> LeaseCell<T> {
+    /// A cell without a lease.
+    #[must_use]
+    pub fn empty() -> Self {
+        LeaseCell(Arc::new(SetOnce::new()))
+    }
+
+    /// The lock is held now.
+    pub fn set(self, lease: T) {
+        drop(self.0.set(lease));
+    }
+
+    /// Waits until the lock is held.
+    pub async fn get(self) -> T {
+        self.0.wait().await.clone()
+    }
 }
 
 /// A value that the option `lock` accepts.

@@ -3,14 +3,11 @@
 use proc_macro2::{Delimiter, Group, Span, TokenStream};
 use quote::ToTokens;
 use syn::parse::{Parse, ParseStream};
-use syn::visit::{self, Visit};
-use syn::visit_mut::{self, VisitMut};
-use syn::{
-    Attribute, Block, Expr, ExprAsync, GenericArgument, Pat, PathArguments, ReturnType, Signature, Stmt, Token, Type,
-    TypePath, Visibility, braced,
-};
+use syn::{Attribute, Block, Expr, ExprAsync, Pat, ReturnType, Signature, Stmt, Token, Type, Visibility, braced};
 
+use crate::exits;
 use crate::names::Names;
+use crate::types::{bare, erase_impl_trait, has_bound, is_box_of_future};
 
 /// A function. Its body keeps the tokens that the user wrote.
 pub(crate) struct Function {
@@ -27,6 +24,8 @@ pub(crate) enum Kind {
     Async(Group),
     /// A function that returns a future it builds in its last expression.
     Future(Box<FutureFn>),
+    /// A function that returns a future, and makes it in any other way.
+    AnyFuture(Box<AnyFutureFn>),
     /// A function that runs its body when it is called.
     Sync(Group),
 }
@@ -41,8 +40,17 @@ pub(crate) struct FutureFn {
     /// `let Path(id) = __arg1;`, `let id = id;`: the arguments as `#[async_trait]` binds them in the future.
     pub(crate) arguments: Vec<Stmt>,
     pub(crate) body: Group,
-    /// The output of the future, if the signature shows it.
-    pub(crate) output: Option<Type>,
+    /// The return type, unless it is `impl Future`.
+    pub(crate) returns: Option<Type>,
+}
+
+/// `fn f() -> BoxFuture<…> { if … { Box::pin(async move { … }) } else { other() } }`
+pub(crate) struct AnyFutureFn {
+    pub(crate) body: Block,
+    /// With `_` for `impl Future`.
+    pub(crate) returns: Type,
+    /// Whether the function must return a `Pin<Box<…>>`.
+    pub(crate) is_boxed: bool,
 }
 
 impl Function {
@@ -91,6 +99,8 @@ impl Parse for Function {
             Kind::Async(body)
         } else if let Some(future) = FutureFn::recognise(&body, &sig) {
             Kind::Future(Box::new(future))
+        } else if let Some(future) = AnyFutureFn::recognise(&body, &sig) {
+            Kind::AnyFuture(Box::new(future))
         } else {
             Kind::Sync(body)
         };
@@ -115,6 +125,11 @@ impl FutureFn {
             },
             _ => return None,
         };
+        let returns = Some(erase_impl_trait(bare(output))).filter(|ty| !matches!(ty, Type::Infer(_)));
+        // With `impl Future`, all paths have one type. A call of the function itself has that type, and a lock of its own.
+        if returns.is_none() && !exits::returned(&block.stmts).iter().all(|value| exits::calls(value, &sig.ident)) {
+            return None;
+        }
         let names = Names::of(sig);
         let mut arguments = take_arguments(&mut future.block, &names);
         if let Some(inner) = instrumented(&mut future.block) {
@@ -123,26 +138,31 @@ impl FutureFn {
         let statements = std::mem::take(&mut future.block.stmts).into_iter();
         let body =
             in_braces(statements.map(ToTokens::into_token_stream).collect(), future.block.brace_token.span.join());
-        Some(Self { before: block.stmts, boxed, arguments, body, future, output: future_output(output) })
+        Some(Self { before: block.stmts, boxed, arguments, body, future, returns })
     }
 }
 
-/// Replaces `impl Trait` by `_`, because a body cannot name that type.
-pub(crate) fn erase_impl_trait(ty: &Type) -> Type {
-    struct Erase;
-    impl VisitMut for Erase {
-        fn visit_type_mut(&mut self, ty: &mut Type) {
-            if let Type::ImplTrait(anonymous) = ty {
-                let underscore = Token![_](anonymous.impl_token.span);
-                *ty = Type::Infer(syn::TypeInfer { attrs: Vec::new(), underscore_token: underscore });
-            } else {
-                visit_mut::visit_type_mut(self, ty);
+impl AnyFutureFn {
+    fn recognise(body: &Group, sig: &Signature) -> Option<Self> {
+        let ReturnType::Type(_, output) = &sig.output else {
+            return None;
+        };
+        let body: Block = syn::parse2(body.to_token_stream()).ok()?;
+        // An alias hides that it is a future, but the values show it.
+        let is_boxed_future = |value: &Expr| match value {
+            Expr::Call(call) => is_box_pin(&call.func) && matches!(call.args.first(), Some(Expr::Async(_))),
+            Expr::MethodCall(call) => {
+                matches!(*call.receiver, Expr::Async(_)) && (call.method == "boxed" || call.method == "boxed_local")
             }
-        }
+            _ => false,
+        };
+        let is_boxed = match bare(output) {
+            Type::ImplTrait(ty) if has_bound(&ty.bounds, "Future") => has_bound(&ty.bounds, "Unpin"),
+            ty if is_box_of_future(ty) || exits::values(&body).iter().any(is_boxed_future) => true,
+            _ => return None,
+        };
+        Some(Self { body, returns: erase_impl_trait(output), is_boxed })
     }
-    let mut ty = ty.clone();
-    Erase.visit_type_mut(&mut ty);
-    ty
 }
 
 /// Encloses the body in braces with the span of the macro. Otherwise, a lint reports them as needless.
@@ -227,37 +247,10 @@ fn rebinds_argument(statement: &Stmt, names: &Names) -> bool {
     names.params.contains(argument) && (same || argument.to_string().starts_with("__arg"))
 }
 
-/// `T` of `… Future<Output = T> …`, or of `BoxFuture<'_, T>`.
-fn future_output(ty: &Type) -> Option<Type> {
-    #[derive(Default)]
-    struct Find(Option<Type>);
-    impl Visit<'_> for Find {
-        fn visit_assoc_type(&mut self, assoc: &syn::AssocType) {
-            if self.0.is_none() && assoc.ident == "Output" {
-                self.0 = Some(assoc.ty.clone());
-            }
-        }
-
-        fn visit_type_path(&mut self, ty: &TypePath) {
-            let last = ty.path.segments.last();
-            if let Some(last) = last.filter(|s| s.ident.to_string().ends_with("BoxFuture")) {
-                if let PathArguments::AngleBracketed(arguments) = &last.arguments {
-                    if let Some(GenericArgument::Type(output)) = arguments.args.last() {
-                        self.0.get_or_insert_with(|| output.clone());
-                    }
-                }
-            }
-            visit::visit_type_path(self, ty);
-        }
-    }
-    let mut find = Find::default();
-    find.visit_type(ty);
-    find.0
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::future_output;
 
     fn parse_str(source: &str) -> syn::Result<Function> {
         syn::parse_str(source)
@@ -293,15 +286,21 @@ mod tests {
 
     #[test]
     fn tells_futures_from_plain_bodies() {
-        let kind = |source| match parse_str(source).unwrap().kind {
-            Kind::Async(_) => "async".to_owned(),
-            Kind::Sync(_) => "sync".to_owned(),
-            Kind::Future(f) => {
-                let output = f.output.map_or("?".to_owned(), |ty| ty.to_token_stream().to_string().replace(' ', ""));
-                let wrap = if f.boxed.is_some() { "boxed" } else { "bare" };
-                format!("{wrap} {output}")
+        let kind = |source| {
+            let Function { kind, sig, .. } = parse_str(source).unwrap();
+            let output = if let ReturnType::Type(_, ty) = &sig.output { future_output(ty) } else { None };
+            let output = output.map_or("?".to_owned(), |ty| ty.to_token_stream().to_string().replace(' ', ""));
+            match kind {
+                Kind::Async(_) => "async".to_owned(),
+                Kind::Sync(_) => "sync".to_owned(),
+                Kind::Future(f) => format!("{} {output}", if f.boxed.is_some() { "boxed" } else { "bare" }),
+                Kind::AnyFuture(f) => format!("any {} {output}", if f.is_boxed { "boxed" } else { "bare" }),
             }
         };
+        assert_eq!(kind("fn f() -> Pin<Box<dyn Future<Output = u8>>> { other() }"), "any boxed u8");
+        assert_eq!(kind("fn f() -> impl Future<Output = u8> { other() }"), "any bare u8");
+        assert_eq!(kind("fn f() -> Alias { match x { 1 => other(), _ => async { 1 }.boxed() } }"), "any boxed ?");
+        assert_eq!(kind("fn f() -> Result<BoxFuture<'_, u8>, E> { Ok(Box::pin(async { 1 })) }"), "sync");
         assert_eq!(kind("async fn f() { 1 }"), "async");
         assert_eq!(kind("fn f() -> u8 { 1 }"), "sync");
         assert_eq!(kind("fn f() -> u8 { Box::pin(async move { 1 }) ; 2 }"), "sync");

@@ -5,11 +5,15 @@
 mod attr;
 mod ctxt;
 mod derive;
+mod exits;
 mod expand;
 mod function;
+mod future;
 mod key;
+mod locked;
 mod moved;
 mod names;
+mod types;
 mod vague;
 
 use proc_macro::TokenStream;
@@ -124,9 +128,20 @@ use proc_macro::TokenStream;
 /// - Functions and methods, also with generics, lifetimes and `impl Trait`.
 /// - Async functions in implementations of traits, also with `#[async_trait]`. If the trait declares `-> Result<(), LockError>`,
 ///   you can omit the return type, except with `#[async_trait]`.
-/// - Functions whose last expression is `async move { … }` or `Box::pin(async move { … })`.
+/// - Functions that [return a future](#functions-that-return-a-future): `impl Future`, `Pin<Box<dyn Future>>` or `BoxFuture`.
 /// - With `blocking`, synchronous functions. tasklock cannot stop their bodies. If the lock is lost, the body runs to its end.
 ///   Then the function returns the error, except with `on_lost = finish`.
+///
+/// # Functions that return a future
+///
+/// The future runs under the lock, on whichever path the function returns it: by `return`, `if` or `match`. The statements that
+/// make the future run when the function is called, without the lock.
+///
+/// - Keys and options see the parameters. If the function ends with an async block, they also see the variables before it. Declare
+///   those variables before the first `return`.
+/// - If you return the future of another `#[synchronized]` function with the same key, that future fails with `WouldDeadlock`.
+/// - If the function ends with an async block, a `return` from inside another macro needs simple options. No option may pass a
+///   variable by value, and `on_error` may use no variable. Otherwise that future runs **without the lock**.
 ///
 /// # Cancel safety
 ///

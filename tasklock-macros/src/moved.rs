@@ -1,4 +1,4 @@
-//! Finds arguments that both the body and `on_error` use.
+//! Finds out which variables a piece of code uses or moves, such as arguments that both the body and `on_error` use.
 //!
 //! The body moves these arguments, so `on_error` can use them only if they are `Copy`. The compiler's own error would point at
 //! generated code. Therefore, the expansion requires `Copy` of each argument found here, with a clear message. In doubt, nothing
@@ -33,6 +33,42 @@ pub(crate) fn shared(on_error: &Expr, body: &Group, names: &Names) -> Vec<Ident>
         uses.found().is_some()
     };
     std::iter::once(first).chain(used).filter(|(param, _)| in_body(param)).map(|(_, used)| used).collect()
+}
+
+/// Whether this code contains the name, also in a format string.
+pub(crate) fn mentions(code: &dyn ToTokens, name: &Ident) -> bool {
+    code.to_token_stream().into_iter().any(|token| match token {
+        TokenTree::Group(group) => mentions(&group.stream(), name),
+        TokenTree::Ident(ident) => ident == *name,
+        TokenTree::Literal(literal) => literal.to_string().contains(&format!("{{{name}")),
+        TokenTree::Punct(_) => false,
+    })
+}
+
+/// Whether the expression passes one of these variables to a function, or calls a method such as `into_string` on it.
+pub(crate) fn may_move(expr: &Expr, variables: &[Ident]) -> bool {
+    struct Calls<'a>(&'a [Ident], bool);
+    impl Visit<'_> for Calls<'_> {
+        fn visit_expr(&mut self, expr: &Expr) {
+            let is_variable = |value: &Expr| {
+                matches!(value, Expr::Path(_) | Expr::Field(_)) && self.0.iter().any(|name| mentions(value, name))
+            };
+            self.1 |= match expr {
+                Expr::Call(call) => call.args.iter().any(is_variable),
+                Expr::MethodCall(call) => {
+                    let consumes = ["into", "unwrap", "expect", "map"]
+                        .iter()
+                        .any(|start| call.method.to_string().starts_with(start));
+                    call.args.iter().any(is_variable) || consumes && is_variable(&call.receiver)
+                }
+                _ => false,
+            };
+            visit::visit_expr(self, expr);
+        }
+    }
+    let mut calls = Calls(variables, false);
+    calls.visit_expr(expr);
+    calls.1
 }
 
 /// Finds uses of a whole variable. `req.id` is no such use, because it moves only the field.

@@ -4,7 +4,9 @@
 #[allow(unreachable_pub)]
 #[path = "../../../src/child.rs"]
 mod child;
+mod macro_default;
 mod macro_functions;
+mod macro_futures;
 mod macro_keys;
 mod macro_lock_key;
 mod macro_modes;

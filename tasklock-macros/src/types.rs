@@ -1,0 +1,76 @@
+//! What a return type says about futures.
+
+use syn::visit::{self, Visit};
+use syn::visit_mut::{self, VisitMut};
+use syn::{GenericArgument, PathArguments, Token, TraitBound, Type, TypeGroup, TypeParamBound, TypeParen, TypePath};
+
+/// The type without parentheses, and without the invisible group of a `$type:ty`.
+pub(crate) fn bare(ty: &Type) -> &Type {
+    match ty {
+        Type::Group(TypeGroup { elem, .. }) | Type::Paren(TypeParen { elem, .. }) => bare(elem),
+        ty => ty,
+    }
+}
+
+pub(crate) fn has_bound<'a>(bounds: impl IntoIterator<Item = &'a TypeParamBound>, name: &str) -> bool {
+    let is_named = |bound: &TraitBound| bound.path.segments.last().is_some_and(|last| last.ident == name);
+    bounds.into_iter().any(|bound| matches!(bound, TypeParamBound::Trait(bound) if is_named(bound)))
+}
+
+/// `Pin<Box<dyn Future<…>>>`, `BoxFuture<…>` or `LocalBoxFuture<…>`.
+pub(crate) fn is_box_of_future(ty: &Type) -> bool {
+    fn inside<'a>(ty: &'a Type, name: &str) -> Option<&'a Type> {
+        let Type::Path(ty) = bare(ty) else { return None };
+        let last = ty.path.segments.last().filter(|last| last.ident.to_string().ends_with(name))?;
+        let PathArguments::AngleBracketed(arguments) = &last.arguments else { return None };
+        if let GenericArgument::Type(inner) = arguments.args.last()? { Some(bare(inner)) } else { None }
+    }
+    let boxed = inside(ty, "Pin").and_then(|ty| inside(ty, "Box"));
+    inside(ty, "BoxFuture").is_some() || matches!(boxed, Some(Type::TraitObject(ty)) if has_bound(&ty.bounds, "Future"))
+}
+
+/// Replaces `impl Trait` by `_`, because a body cannot name that type.
+pub(crate) fn erase_impl_trait(ty: &Type) -> Type {
+    struct Erase;
+    impl VisitMut for Erase {
+        fn visit_type_mut(&mut self, ty: &mut Type) {
+            if let Type::ImplTrait(anonymous) = ty {
+                let underscore = Token![_](anonymous.impl_token.span);
+                *ty = Type::Infer(syn::TypeInfer { attrs: Vec::new(), underscore_token: underscore });
+            } else {
+                visit_mut::visit_type_mut(self, ty);
+            }
+        }
+    }
+    let mut ty = ty.clone();
+    Erase.visit_type_mut(&mut ty);
+    ty
+}
+
+/// `T` of `… Future<Output = T> …`, or of `BoxFuture<'_, T>`.
+pub(crate) fn future_output(ty: &Type) -> Option<Type> {
+    #[derive(Default)]
+    struct Find(Option<Type>);
+    impl Visit<'_> for Find {
+        fn visit_assoc_type(&mut self, assoc: &syn::AssocType) {
+            if self.0.is_none() && assoc.ident == "Output" {
+                self.0 = Some(assoc.ty.clone());
+            }
+        }
+
+        fn visit_type_path(&mut self, ty: &TypePath) {
+            let last = ty.path.segments.last();
+            if let Some(last) = last.filter(|s| s.ident.to_string().ends_with("BoxFuture")) {
+                if let PathArguments::AngleBracketed(arguments) = &last.arguments {
+                    if let Some(GenericArgument::Type(output)) = arguments.args.last() {
+                        self.0.get_or_insert_with(|| output.clone());
+                    }
+                }
+            }
+            visit::visit_type_path(self, ty);
+        }
+    }
+    let mut find = Find::default();
+    find.visit_type(ty);
+    find.0
+}

@@ -1,0 +1,217 @@
+//! A future runs under its lock, on whichever path the function returns it.
+
+use std::{
+    future::{Future, ready},
+    pin::Pin,
+    rc::Rc,
+    time::Duration,
+};
+
+use tasklock::{LockError, Locker, MemoryLock, current, scope, synchronized};
+
+type Held = Result<String, LockError>;
+type Boxed<'a> = Pin<Box<dyn Future<Output = Held> + Send + 'a>>;
+
+/// The key under which the caller runs.
+async fn key() -> Held {
+    tokio::task::yield_now().await;
+    Ok(current().map_or_else(|| "no lock".to_owned(), |lease| lease.key().to_string()))
+}
+
+fn other<T: Send + 'static>(_moved: T) -> Boxed<'static> {
+    Box::pin(key())
+}
+
+fn locker() -> Locker {
+    Locker::new(MemoryLock::new()).unwrap()
+}
+
+/// Takes each path. The futures are made outside the scope of their locker.
+async fn assert_paths<F: Future<Output = Held>>(paths: u8, expected: &str, function: impl Fn(u8) -> F) {
+    for path in 0..paths {
+        let (lock, future) = (locker(), function(path));
+        assert_eq!(scope(lock.clone(), future).await.unwrap(), expected, "path {path}");
+        assert_eq!(lock.stats().held, 0);
+    }
+}
+
+#[tokio::test]
+async fn early_returns() {
+    #[synchronized("team")]
+    fn load(team: String, path: u8) -> Pin<Box<dyn Future<Output = Held> + Send>> {
+        if path == 0 {
+            return Box::pin(async move {
+                drop(team);
+                key().await
+            });
+        }
+        if path == 1 {
+            let moved = team;
+            return other(moved);
+        }
+        let Some(path) = path.checked_sub(3) else { return if team.is_empty() { other(()) } else { Box::pin(key()) } };
+        for round in 0..2 {
+            if round == path {
+                return other(team);
+            }
+        }
+        Box::pin(async move { key().await })
+    }
+    assert_paths(6, "team=acme", |path| load("acme".into(), path)).await;
+}
+
+#[tokio::test]
+async fn returns_of_closures_blocks_and_items_stay_as_they_are() {
+    #[allow(clippy::needless_return)]
+    #[synchronized("team")]
+    fn load(team: &'static str) -> Boxed<'static> {
+        fn one() -> u8 {
+            return 1;
+        }
+        let (two, three) = (|| return 2, async { return 3 });
+        let sum = one() + two();
+        Box::pin(async move {
+            assert_eq!(sum + three.await, 6);
+            key().await
+        })
+    }
+    assert_paths(1, "team=acme", |_| load("acme")).await;
+}
+
+#[tokio::test]
+async fn branches_at_the_end() {
+    #[synchronized("team")]
+    fn by_if(team: &str, path: u8) -> Pin<Box<dyn Future<Output = Held> + Send + '_>> {
+        if path == 0 {
+            Box::pin(async move {
+                assert_eq!(team, "acme");
+                key().await
+            })
+        } else {
+            other(())
+        }
+    }
+    #[synchronized("team")]
+    fn by_match(team: String, path: u8) -> Boxed<'static> {
+        match path {
+            0 => Box::pin(async move { key().await }),
+            1 => other(team),
+            _ => {
+                if team.is_empty() {
+                    return Box::pin(ready(Ok(team)));
+                }
+                other(())
+            }
+        }
+    }
+    #[synchronized("team")]
+    fn by_call(team: &mut String) -> impl Future<Output = Held> + Send {
+        team.clear();
+        key()
+    }
+    #[synchronized("team")]
+    fn not_send(team: Rc<str>, path: u8) -> Pin<Box<dyn Future<Output = Held>>> {
+        if path == 0 {
+            return Box::pin(async move {
+                let held = key().await;
+                drop(team);
+                held
+            });
+        }
+        Box::pin(async move { key().await })
+    }
+    assert_paths(2, "team=acme", |path| by_if("acme", path)).await;
+    assert_paths(3, "team=acme", |path| by_match("acme".into(), path)).await;
+    assert_paths(1, "team=acme", async |_| by_call(&mut "acme".into()).await).await;
+    assert_paths(2, "team=acme", |path| not_send("acme".into(), path)).await;
+}
+
+#[tokio::test]
+async fn a_return_inside_another_macro() {
+    macro_rules! return_if {
+        ($condition:expr, $moved:expr) => {
+            if $condition {
+                return other($moved);
+            }
+        };
+    }
+    #[synchronized("team", guard = lease)]
+    fn load<'a>(team: &str, path: u8, calls: &'a mut u8) -> Boxed<'a> {
+        return_if!(path == 0, ());
+        let team = team.to_owned();
+        return_if!(path == 1, team);
+        if path == 2 {
+            return Box::pin(async move { Ok(lease.key().to_string()) });
+        }
+        Box::pin(async move {
+            *calls += 1;
+            Ok(lease.key().to_string())
+        })
+    }
+    assert_paths(4, "team=acme", async |path| load("acme", path, &mut 0).await).await;
+}
+
+struct Service {
+    locker: Locker,
+    name: String,
+}
+
+impl Service {
+    #[synchronized("team", lock = locker, ttl = ttl, reentrant = owner, on_error = |error| Ok(format!("{label}: {error}")), try_only)]
+    fn with_variables(&self, team: &str, path: u8) -> Boxed<'static> {
+        let (locker, ttl, owner) = (self.locker.clone(), Duration::from_secs(5), self.name.clone());
+        let (label, team) = (format!("load {path}"), team.to_lowercase());
+        if path == 0 {
+            return other(team);
+        }
+        Box::pin(async move { key().await })
+    }
+
+    #[synchronized(key = name_of(team), lock = self.locker, permits = 2)]
+    fn with_moved_key(&self, team: String, path: u8) -> Boxed<'_> {
+        if path == 0 {
+            return other(());
+        }
+        Box::pin(async move { key().await })
+    }
+
+    #[synchronized(all("account:{from}", "account:{to}"), lock = self.locker, guard = leases)]
+    fn with_leases(&self, from: u8, to: u8) -> Boxed<'_> {
+        match from {
+            0 => Box::pin(async move { Ok(leases[0].key().to_string()) }),
+            _ => Box::pin(async move { Ok(format!("{} leases for {to}", leases.len())) }),
+        }
+    }
+
+    #[synchronized("team", lock = self.locker, blocking, on_error = |error| Box::pin(ready(Err(error))), try_only)]
+    fn blocking(&self, team: &str) -> Pin<Box<dyn Future<Output = Held> + Send>> {
+        if current().is_some() { other(()) } else { Box::pin(ready(Ok("made without the lock".into()))) }
+    }
+}
+
+fn name_of(team: String) -> String {
+    format!("team={team}")
+}
+
+#[tokio::test]
+async fn options_apply_on_every_path() {
+    let service = Service { locker: locker(), name: "worker".into() };
+    assert_paths(2, "team=acme", |path| service.with_variables("ACME", path)).await;
+    assert_paths(2, "team=acme", |path| service.with_moved_key("acme".into(), path)).await;
+    assert_eq!(service.with_leases(0, 1).await.unwrap(), "account:0");
+    assert_eq!(service.with_leases(2, 1).await.unwrap(), "2 leases for 1");
+    let _held = service.locker.acquire("team=acme").await.unwrap();
+    let refused = service.with_variables("ACME", 0).await.unwrap();
+    assert!(refused.starts_with("load 0: \"team=acme\" is held"), "{refused}");
+}
+
+#[tokio::test]
+async fn the_future_of_a_blocking_function() {
+    let service = Service { locker: locker(), name: String::new() };
+    let lock = service.locker.clone();
+    let make = move || [service.blocking("acme"), service.blocking("acme")];
+    let [first, second] = tokio::task::spawn_blocking(make).await.unwrap();
+    assert_eq!(first.await.unwrap(), "team=acme");
+    let _held = lock.acquire("team=acme").await.unwrap();
+    assert!(second.await.unwrap_err().is_contended());
+}
