@@ -3,6 +3,7 @@
 pub mod cancellation;
 pub mod child;
 pub mod conformance;
+pub mod holding;
 pub mod load;
 pub mod local;
 pub mod pools;

@@ -15,6 +15,7 @@ mod growth;
 mod handoff;
 mod handoff_leases;
 mod handoff_lost;
+mod holding;
 mod hung_waiters;
 mod input;
 mod leader;

@@ -27,6 +27,7 @@ mod redis_crowds;
 mod redis_faults;
 mod redis_format;
 mod redis_handoff;
+mod redis_holding;
 mod redis_input;
 mod redis_load;
 mod redis_modes;

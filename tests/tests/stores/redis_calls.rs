@@ -103,9 +103,10 @@ async fn several_locks_share_a_call() {
     assert!(work(&server).await["evalsha"] <= 3, "to release all locks");
 }
 
-/// Clients compete for a lock. Each acquisition takes about two calls: a request that waits, and a release.
+/// Clients compete for a lock. Each acquisition takes about three calls: a request that waits, a confirmation, and a
+/// release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_contended_lock_takes_two_calls() {
+async fn a_contended_lock_takes_three_calls() {
     const CLIENTS: u64 = 8;
     const TURNS: u64 = 25;
     let server = RedisServer::start();
@@ -129,7 +130,7 @@ async fn a_contended_lock_takes_two_calls() {
     }
     let calls = work(&server).await;
     let all = calls["evalsha"] + calls.get("eval").unwrap_or(&0);
-    assert!(all <= CLIENTS * TURNS * 5 / 2, "{all} calls for {} acquisitions", CLIENTS * TURNS);
+    assert!(all <= CLIENTS * TURNS * 7 / 2, "{all} calls for {} acquisitions", CLIENTS * TURNS);
 }
 
 #[tokio::test]

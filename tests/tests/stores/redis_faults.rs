@@ -11,7 +11,7 @@ use tasklock::{
     keys::Key,
     locks::ReleaseOutcome,
     redis::Value,
-    testing::until_quiet,
+    testing::{Fault, Faulty, Op, until_quiet},
 };
 use tasklock_tests::{
     eventually, is_lost,
@@ -353,32 +353,34 @@ async fn an_unconfirmed_provisional_grant_is_no_lease() {
     assert!(matches!(here.release(&Claim::of(&held)).await, Ok(ReleaseReply::Released)));
     let granted = async || matches!(here.try_acquire(&next).await, Ok(AcquireReply::Granted(_)));
     eventually("the provisional grant expires, and the next waiter gets the lock", granted).await;
-    let reply = soon("the late waiter is notified to poll", slow.wait(&late)).await.unwrap();
-    assert!(matches!(reply, tasklock::backend::WaitReply::Retry), "{reply:?}");
+    let reply = soon("the late waiter is notified", slow.wait(&late)).await.unwrap();
+    assert!(matches!(&reply, tasklock::backend::WaitReply::Granted(grant) if grant.provisional), "{reply:?}");
     assert!(matches!(slow.renew(&[Claim::of(&late)]).await[..], [Ok(RenewReply::NotHeld)]));
     assert!(matches!(here.renew(&[Claim::of(&next)]).await[..], [Ok(RenewReply::Held { .. })]));
 }
 
-/// A lock without expiry is granted for a short time, and its first renewal makes it permanent. So the lock becomes
-/// free if its client dies right after the acquisition.
+/// A lock without expiry is granted for a short time, and its confirmation makes it permanent. So the lock becomes
+/// free if its client dies during the acquisition.
 #[tokio::test]
 async fn a_lock_without_expiry_begins_with_a_short_lease() {
     let server = RedisServer::start();
-    let lock = locker(&server).await;
+    let (backend, faults) = Faulty::new(client(&server).await);
+    let lock = Locker::builder(backend).ttl(Ttl::Never).build().unwrap();
     let ttl = async |name: &str| server.ask::<i64>(&["PTTL", &format!("{{tasklock:{name}}}:1:owner")]).await;
-    let guard = lock.key("alone").ttl(Ttl::Never).acquire().await.unwrap();
-    let names = ["one", "two"];
-    let both = lock.all(names).ttl(Ttl::Never).acquire().await.unwrap();
-    let reader = lock.rw("shared").reader().ttl(Ttl::Never).acquire().await.unwrap();
-    for name in ["alone", "one", "two", "shared"] {
-        let first = ttl(name).await;
-        assert!(first > 0 && first <= 12_000, "{name}: {first} ms");
+    let (names, both, reader) = (["alone", "one", "two", "shared"], lock.all(["one", "two"]), lock.rw("shared"));
+    faults.always(Op::Renew, Fault::Refuse);
+    let unconfirmed = async {
+        for name in names {
+            eventually("a short lease", async || (1..=12_000).contains(&ttl(name).await)).await;
+        }
+        faults.clear();
+    };
+    let (guard, both, reader, ()) = tokio::join!(lock.acquire("alone"), both.acquire(), reader.read(), unconfirmed);
+    let guards = (guard.unwrap(), both.unwrap(), reader.unwrap());
+    for name in names {
+        assert_eq!(ttl(name).await, -1, "{name}");
     }
-    for name in ["alone", "one", "two", "shared"] {
-        eventually("a renewal makes it permanent", async || ttl(name).await == -1).await;
-    }
-    assert!(guard.is_held() && reader.is_held());
-    drop((guard, both, reader));
+    drop(guards);
     until_quiet(&lock).await;
 }
 

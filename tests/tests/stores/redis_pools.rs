@@ -151,9 +151,7 @@ async fn all_keys_except_members_expire() {
     pool.assign(["a", "b"]).await.unwrap();
     let guard = pool.clone().affinity("tenant 7").acquire().await.unwrap();
     let endless = pool.clone().ttl(Ttl::Never).acquire().await.unwrap();
-    let first: i64 = server.ask(&["PTTL", "{tasklock:licences}:1:pool:lock:b"]).await;
-    assert!(first > 0 && first < 12_000, "permanent before its first renewal: {first} ms");
-    endless.extend(Ttl::Never).await.unwrap();
+    assert_eq!(server.ask::<i64>(&["PTTL", "{tasklock:licences}:1:pool:lock:b"]).await, -1);
     let waiting = tokio::spawn({
         let pool = pool.clone();
         async move { pool.acquire().await }

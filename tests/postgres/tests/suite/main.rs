@@ -6,6 +6,7 @@ mod conformance;
 mod deadlocks;
 mod faults;
 mod growth;
+mod holding;
 mod migration;
 mod pools;
 mod processes;

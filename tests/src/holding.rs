@@ -1,0 +1,242 @@
+//! A task that gets a lock keeps it. Each store that notifies its waiters runs these tests.
+//!
+//! Each call of `make` returns a new client of one store.
+
+use std::{sync::mpsc, time::Duration};
+
+use tasklock::{
+    Locker, Ttl,
+    backend::{AsyncLock, LeaseId},
+    testing::{Fault, Faulty, Op},
+};
+use tokio::{
+    sync::oneshot,
+    task::{JoinSet, spawn},
+    time::sleep,
+};
+
+use crate::{eventually, soon};
+
+/// Longer than a provisional grant.
+const TOO_LONG: Duration = Duration::from_millis(1_400);
+
+fn locker(backend: impl AsyncLock) -> Locker {
+    Locker::new(backend).expect("a locker")
+}
+
+fn fresh_key() -> String {
+    LeaseId::fresh().to_string()
+}
+
+async fn until_waiters(lock: &Locker, key: &str, count: u64) {
+    eventually("the waiters are in the queue", async || {
+        lock.inspect(key).await.is_ok_and(|state| state.waiters == Some(count))
+    })
+    .await;
+}
+
+/// A body that has waited for its lock blocks its thread. Needs a runtime with several workers.
+///
+/// # Panics
+///
+/// If another task gets the lock meanwhile, or the body starts with a short lease.
+pub async fn a_task_that_has_waited_may_block<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let (first, second, third, key) = (locker(make().await), locker(make().await), locker(make().await), fresh_key());
+    let held = first.acquire(&key).await.expect("a free lock");
+    let ((started, has_started), (end, may_end)) = (oneshot::channel(), mpsc::channel());
+    let waiter = second.key(&key);
+    let body = spawn(async move {
+        let body = async move |lease: tasklock::Lease| {
+            let left = lease.remaining();
+            sleep(Duration::from_millis(20)).await;
+            started.send(left).expect("the test");
+            may_end.recv().expect("the test");
+        };
+        waiter.synchronized_with(body).await
+    });
+    until_waiters(&first, &key, 1).await;
+    held.release().await.expect("a release");
+    let left = soon("the body starts", has_started).await.expect("the body");
+    // The timers of the runtime may stand still.
+    std::thread::sleep(TOO_LONG);
+    let beside = third.try_acquire(&key).await.expect("an answer");
+    end.send(()).expect("the body");
+    assert!(beside.is_none(), "two tasks have the lock");
+    assert!(left > Duration::from_secs(10), "the body started with {left:?}");
+    body.await.expect("no panic").expect("the lock to the end");
+}
+
+/// The first round trip after the wait takes longer than the provisional grant.
+///
+/// # Panics
+///
+/// If the task loses the lock, or never gets it.
+pub async fn a_slow_call_after_the_wait_loses_no_lock<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    for slow in [Fault::DelayReply(TOO_LONG), Fault::DelayRequest(TOO_LONG)] {
+        let (backend, faults) = Faulty::new(make().await);
+        let (first, second, key) = (locker(make().await), locker(backend), fresh_key());
+        let (held, waiter) = (first.acquire(&key).await.expect("a free lock"), second.key(&key));
+        faults.always(Op::Renew, slow);
+        let body = spawn(async move { waiter.synchronized(sleep(TOO_LONG)).await });
+        until_waiters(&first, &key, 1).await;
+        held.release().await.expect("a release");
+        let outcome = soon("the body ends", body).await.expect("no panic");
+        assert!(outcome.is_ok(), "{slow:?}: {outcome:?}");
+    }
+}
+
+/// No confirmation of one client arrives in time, and two other clients keep the lock busy.
+///
+/// # Panics
+///
+/// If the slow client never gets the lock.
+pub async fn slow_confirmations_starve_no_waiter<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let ((backend, faults), key) = (Faulty::new(make().await), fresh_key());
+    faults.always(Op::Renew, Fault::DelayRequest(TOO_LONG));
+    let (first, mut rivals) = (locker(make().await), JoinSet::new());
+    let held = first.acquire(&key).await.expect("a free lock");
+    for _ in 0..2 {
+        let rival = locker(make().await).key(&key);
+        rivals
+            .spawn(async move { while rival.clone().synchronized(sleep(Duration::from_millis(50))).await.is_ok() {} });
+    }
+    let waiter = locker(backend).key(&key);
+    let slow = spawn(async move { waiter.acquire().await });
+    until_waiters(&first, &key, 3).await;
+    held.release().await.expect("a release");
+    let guard = soon("the slow client gets the lock", slow).await.expect("no panic").expect("the lock");
+    assert!(guard.remaining() > Duration::from_secs(10));
+}
+
+/// A lock without expiry has none from the first moment, however the task has acquired it.
+///
+/// # Panics
+///
+/// If the holder or the store knows of an end.
+pub async fn a_lock_without_expiry_has_none_at_once<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let lock = Locker::builder(make().await).ttl(Ttl::Never).build().expect("a locker");
+    let keys = [(); 4].map(|()| fresh_key());
+    let single = [
+        lock.acquire(&keys[0]).await.expect("a free lock"),
+        lock.try_acquire(&keys[1]).await.expect("an answer").expect("a free lock"),
+    ];
+    let both = lock.all(&keys[2..]).acquire().await.expect("free locks");
+    for guard in single.iter().chain(&both) {
+        assert_eq!(guard.remaining(), Duration::MAX);
+        let holder = lock.inspect(guard.key().name()).await.expect("an answer").holder.expect("a holder");
+        assert_eq!(holder.remaining, None);
+    }
+}
+
+/// One body blocks its worker for longer than the ttl, and another task holds another key. Needs a runtime with several
+/// workers, and nothing else to do.
+///
+/// # Panics
+///
+/// If a lease is lost with each ttl. On a busy machine, a short lease may expire correctly.
+pub async fn a_blocked_worker_starves_no_renewal<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    // A task that blocks directly after its acquisition may have woken tasks that only its own worker can run.
+    for awaits_first in [true, false] {
+        let mut outcomes = Vec::new();
+        for ttl in [1, 3, 9].map(Duration::from_secs) {
+            let lock = Locker::builder(make().await).ttl(ttl).build().expect("a locker");
+            let beside = match awaits_first {
+                true => Some(lock.acquire(fresh_key()).await.expect("a free lock")),
+                false => None,
+            };
+            let blocked = lock.key(fresh_key());
+            let body = spawn(async move {
+                sleep(Duration::from_millis(20)).await;
+                let body = async {
+                    if awaits_first {
+                        sleep(Duration::from_millis(20)).await;
+                    }
+                    std::thread::sleep(ttl * 3 / 2);
+                };
+                blocked.synchronized(body).await
+            });
+            outcomes.push(body.await.expect("no panic").and(beside.map_or(Ok(()), |guard| guard.check())));
+            if outcomes.iter().any(Result::is_ok) {
+                break;
+            }
+        }
+        assert!(outcomes.iter().any(Result::is_ok), "awaits first: {awaits_first}: {outcomes:?}");
+    }
+}
+
+/// A body reads again after a writer has begun to wait.
+///
+/// # Panics
+///
+/// If the second read hangs or fails, or if the writer gets the lock too early.
+pub async fn a_reader_inside_a_reader_does_not_wait<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let (here, there) = (locker(make().await), locker(make().await));
+    for writes in [&here, &there] {
+        let key = fresh_key();
+        let (reader, writer) = (here.rw(&key).reader(), writes.rw(&key));
+        let body = async {
+            let writer = spawn(async move { writer.write().await });
+            until_waiters(&there, &key, 1).await;
+            assert_eq!(reader.clone().synchronized(async { 7 }).await.expect("the second read"), 7);
+            assert!(tasklock::current().is_some_and(|lease| lease.is_held()), "the second read has ended the first");
+            (writer, reader.acquire().await.expect("the third read"))
+        };
+        let (writer, guard) = soon("the reads", reader.clone().synchronized(body)).await.expect("the first read");
+        // This guard has outlived the body.
+        assert!(guard.is_held() && there.inspect(&key).await.expect("an answer").waiters == Some(1));
+        let token = guard.fencing_token();
+        guard.release().await.expect("a release");
+        assert!(soon("the writer", writer).await.expect("no panic").expect("the lock").fencing_token() > token);
+    }
+}
+
+/// Tasks of one process read again and again, and some write.
+///
+/// # Panics
+///
+/// If a reader's token is not above those of earlier writers, or a writer's token is not above all earlier ones.
+pub async fn tokens_of_readers_lie_between_those_of_writers<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let (lock, mut tasks) = (locker(make().await).rw(fresh_key()), JoinSet::new());
+    let seen = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+    for _ in 0..4 {
+        let (lock, seen) = (lock.clone(), seen.clone());
+        tasks.spawn(async move {
+            for turn in 0..200 {
+                let writes = turn % 20 == 0;
+                let guard = if writes { lock.write().await } else { lock.read().await }.expect("the lock");
+                seen.lock().expect("no panic").push((writes, guard.fencing_token()));
+                guard.release().await.expect("a release");
+            }
+        });
+    }
+    tasks.join_all().await;
+    let (mut last_writer, mut highest) = (None, None);
+    for &(writes, token) in seen.lock().expect("no panic").iter() {
+        assert!(Some(token) > if writes { highest } else { last_writer }, "{token} follows {highest:?}");
+        highest = highest.max(Some(token));
+        last_writer = if writes { Some(token) } else { last_writer };
+    }
+}
+
+/// Declares one test for each function of this module. `$make` is an expression that starts a store, and returns `make`.
+#[macro_export]
+macro_rules! holding_tests {
+    ($make:expr) => {
+        $crate::holding_tests!(
+            $make;
+            a_task_that_has_waited_may_block
+            a_slow_call_after_the_wait_loses_no_lock
+            slow_confirmations_starve_no_waiter
+            a_lock_without_expiry_has_none_at_once
+            a_blocked_worker_starves_no_renewal
+            a_reader_inside_a_reader_does_not_wait
+            tokens_of_readers_lie_between_those_of_writers
+        );
+    };
+    ($make:expr; $($test:ident)+) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+        async fn $test() {
+            $crate::holding::$test($make).await;
+        }
+    )+};
+}
