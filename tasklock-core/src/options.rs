@@ -23,8 +23,7 @@ pub enum Ttl {
     For(Duration),
     /// The lease does not expire. If its holder dies, the lock stays taken until an operator breaks it.
     ///
-    /// On Redis, the first renewal makes the lease permanent, about 3 s after the grant. A lease that is not renewed until then
-    /// expires after 10 s.
+    /// On Redis, the acquisition takes a second round trip, which makes the lease permanent.
     Never,
 }
 

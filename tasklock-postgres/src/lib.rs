@@ -22,9 +22,9 @@
 //!    see everything that earlier steps have committed.
 //! 2. *Acquire.* The first client gets the lock. Later clients enter the queue, or return at once if they only try. The same lease
 //!    ID always receives the same grant.
-//! 3. *Release.* The release grants the lock to the first waiter for 1 s, and notifies this waiter. A renewal within this second
-//!    confirms the grant. The notification has the server's time of the grant. The client knows when the server answered its last
-//!    attempt, by both clocks, and calculates the end of the second from that.
+//! 3. *Release.* The release grants the lock to the first waiter for 1 s, and notifies this waiter. A renewal confirms the grant
+//!    before the task starts. The notification also has the server's time of the grant, for clients that start without waiting
+//!    for the confirmation.
 //! 4. *Dead waiters.* Each client keeps an advisory lock on the connection that receives its notifications. If nobody holds this
 //!    lock, the next step removes the waiters of that client.
 //! 5. *Hanging waiters.* A release also notifies the second waiter. It calls `acquire` after 1 s, in case the first one hangs.
