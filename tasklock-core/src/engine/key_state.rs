@@ -342,8 +342,7 @@ impl KeyState {
 
     /// Makes requests for the waiters in front, and withdraws the requests that no waiter needs.
     fn match_requests_to_queue(&mut self, cx: &mut Context<'_>) {
-        // A task that does not wait must not find the lock held by a release under way.
-        let waits_for_release = self.queue.has_only_tries() && self.leases.iter().any(StoreLease::is_being_released);
+        let waits_for_release = self.waits_for_release();
         if self.leases.iter().any(|lease| lease.excludes_all() || lease.is_busy() && !waits_for_release) {
             self.queue.fail_tries(cx);
         }
@@ -366,7 +365,8 @@ impl KeyState {
             }
         }
         let Some(options) = front.filter(|_| missing > 0) else { return };
-        if waits_for_release {
+        // Again, because a request may have just been withdrawn.
+        if self.waits_for_release() {
             return;
         }
         let mut first_call = self.outage.as_ref().map_or(cx.now, |outage| outage.next_attempt);
@@ -377,6 +377,11 @@ impl KeyState {
         for _ in 0..missing {
             self.leases.push(StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call));
         }
+    }
+
+    /// A task that does not wait must not find the lock held by a release under way.
+    fn waits_for_release(&self) -> bool {
+        self.queue.has_only_tries() && self.leases.iter().any(StoreLease::is_being_released)
     }
 
     /// Until when waiters do not poll, because this process holds the lock itself, and the store has no wait queue.

@@ -204,3 +204,14 @@ fn a_task_that_does_not_wait_has_patience() {
     process.try_acquire(1);
     assert_eq!(failed(&process.wake_after(S(10))), Some(AcquireError::Store(Failure::Unknown)));
 }
+
+#[test]
+fn a_try_waits_for_the_withdrawal_of_a_request_with_another_ttl() {
+    let mut process = Process::new();
+    let waiter = process.waiter_with(1, |options| options.ttl = S(5).into());
+    let attempt = call(&process.step(Input::Acquire(waiter)));
+    process.try_acquire(2);
+    assert!(process.cancel(1).is_empty(), "the try would find the lock held by the first attempt");
+    let release = call(&process.answer(&attempt, grant(7)));
+    assert!(matches!(call(&process.answer(&release, Answer::Released)).call, Call::TryAcquire { .. }));
+}
