@@ -1,6 +1,6 @@
 //! The names of commit 79d1d8b, so that its programs still build. `docs/upgrading.md` lists what cannot be served here.
 //!
-//! Everything here forwards to the public API, and nothing else in this crate uses it.
+//! Everything here forwards to its successor, and nothing else in this crate uses it.
 
 #![allow(deprecated, clippy::future_not_send)]
 
@@ -132,6 +132,30 @@ impl RwKey {
     #[deprecated = "write `writer().synchronized(body)`"]
     pub async fn synchronized_write<F: Future>(&self, body: F) -> Result<F::Output, LockError> {
         self.writer().synchronized(body).await
+    }
+}
+
+impl KeyLock {
+    #[doc(hidden)]
+    #[deprecated = "write `lock.rw(key).reader()`"]
+    pub fn shared(self) -> Self {
+        self.for_reader()
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "write `lock.semaphore(key, permits)`"]
+    pub fn permits(self, permits: u32) -> Self {
+        self.with_permits(permits)
+    }
+}
+
+impl Pool {
+    /// Empty if the name is invalid, or the backend has no pools.
+    #[doc(hidden)]
+    #[deprecated = "keep the name that you have passed to `lock.pool`"]
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.key().map_or("", Key::name)
     }
 }
 

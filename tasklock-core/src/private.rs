@@ -38,12 +38,12 @@ pub fn key_lock(locker: Result<Locker, LockError>, key: Result<Key, InvalidKey>)
 
 /// The option `shared`.
 pub fn shared(lock: KeyLock) -> KeyLock {
-    lock.shared()
+    lock.for_reader()
 }
 
 /// The option `permits`.
 pub fn permits(lock: KeyLock, permits: u32) -> KeyLock {
-    lock.permits(permits)
+    lock.with_permits(permits)
 }
 
 /// The option `all`.

@@ -163,7 +163,7 @@ impl Locker {
     /// # Ok(()) }
     /// ```
     pub fn semaphore(&self, key: impl IntoKey, permits: u32) -> KeyLock {
-        self.key(key).permits(permits)
+        self.key(key).with_permits(permits)
     }
 }
 
@@ -224,12 +224,12 @@ impl KeyLock {
     }
 
     /// Makes this the lock of a reader.
-    pub(crate) fn shared(self) -> Self {
+    pub(crate) fn for_reader(self) -> Self {
         self.in_mode(Ok(Mode::Shared))
     }
 
     /// Makes this a semaphore with `of` permits.
-    pub(crate) fn permits(self, of: u32) -> Self {
+    pub(crate) fn with_permits(self, of: u32) -> Self {
         let mode = NonZeroU32::new(of).map(|of| Mode::Permit { of });
         self.in_mode(mode.ok_or_else(|| InvalidOption::new("permits", of, "it is at least 1")))
     }

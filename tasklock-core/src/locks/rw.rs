@@ -55,7 +55,7 @@ impl Locker {
 
 impl RwKey {
     pub(crate) fn new(lock: KeyLock) -> Self {
-        let reader = lock.clone().shared();
+        let reader = lock.clone().for_reader();
         let writer = match reader.locker() {
             Ok(_) => lock,
             Err(error) => lock.failing(error),

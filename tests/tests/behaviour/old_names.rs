@@ -110,3 +110,13 @@ async fn capabilities_are_declared_and_demanded() {
     let build = |demand| Locker::builder(MemoryLock::new()).demand(demand).build();
     assert!(build(Demand::default().push()).is_ok() && build(Demand::default().scope(Scope::Host)).is_err());
 }
+
+#[tokio::test]
+async fn modes_of_a_key_and_the_name_of_a_pool() {
+    let lock = tasklock::Locker::new(tasklock::MemoryLock::new()).unwrap();
+    for of_two in [lock.key("catalogue").shared(), lock.key("exports").permits(2)] {
+        let _first = of_two.acquire().await.unwrap();
+        assert!(of_two.try_acquire().await.unwrap().is_some());
+    }
+    assert_eq!(lock.pool("licences").name(), "licences");
+}

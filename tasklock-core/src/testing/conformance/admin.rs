@@ -33,7 +33,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             let holder = match mode {
                 "alone" => wanted,
                 "never" => wanted.ttl(Ttl::Never),
-                _ => wanted.shared(),
+                _ => wanted.for_reader(),
             };
             let holder = holder.acquire().await.expect("a free key");
             let broken = there.break_if_stale(&name, Duration::from_secs(3600)).await;
@@ -216,8 +216,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             let wanted = here.key(self.name("update")).renew(Renew::Off);
             let wanted = match mode {
                 0 => wanted,
-                1 => wanted.shared(),
-                _ => wanted.permits(2),
+                1 => wanted.for_reader(),
+                _ => wanted.with_permits(2),
             };
             let guard = wanted.ttl(Duration::from_secs(20)).acquire().await.expect("a free key");
             guard.set_value("half", Duration::from_secs(600)).await.expect("an update");
