@@ -138,10 +138,12 @@ async fn schema(cli: &Cli) -> Finding {
     use tasklock::postgres::SCHEMA_REVISION;
 
     match crate::schema::revision(cli).await {
-        Ok(revision) if revision < SCHEMA_REVISION => Finding::bad(
+        // Locks work on every revision. So a check that passed before an upgrade of this program still passes.
+        Ok(revision) if revision < SCHEMA_REVISION => Finding::good(
             "schema",
-            format!("revision {revision}"),
-            format!("upgrade to revision {SCHEMA_REVISION}: run `tasklock schema --apply` as the owner of the schema"),
+            format!(
+                "revision {revision}; for revision {SCHEMA_REVISION}, run `tasklock schema --apply` as the owner of the schema"
+            ),
         ),
         Ok(revision) => Finding::good("schema", crate::schema::describe(revision)),
         Err(error) => Finding::failed("schema", error, UNREACHABLE),

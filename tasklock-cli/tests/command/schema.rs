@@ -34,7 +34,7 @@ async fn the_script_is_applied_and_the_doctor_shows_the_revision() {
     server.admin("GRANT USAGE ON SCHEMA tasklock TO service").await;
     server.admin("GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA tasklock TO service").await;
     let report = text(&service.show("doctor").await.stdout);
-    assert!(report.contains("!!  schema    revision 1\n") && report.contains("tasklock schema --apply"), "{report}");
+    assert!(report.contains("ok  schema    revision 1; ") && report.contains("tasklock schema --apply"), "{report}");
     let refused = service.show("schema --apply").await;
     assert_eq!(status(&refused), 69);
     assert!(text(&refused.stderr).contains("only the role \"postgres\""), "{refused:?}");
