@@ -135,3 +135,14 @@ fn a_lease_that_the_store_does_not_have_needs_no_release() {
     assert!(matches!(effects[..], [Effect::Released { outcome: Ok(ReleaseOutcome::AlreadyLost), .. }]), "{effects:?}");
     assert!(process.state.is_idle());
 }
+
+/// A backend may date a lease from an earlier attempt.
+#[test]
+fn a_holder_relies_on_no_more_time_than_the_store_promises() {
+    let mut process = Process::new();
+    let attempt = call(&process.acquire(1));
+    let until = Validity::Until(process.now.after(S(20)));
+    let effects = process.answer(&attempt, Answer::Granted(Grant::new(Some(FencingToken::new(7)), until)));
+    let [Effect::Granted(granted)] = &effects[..] else { panic!("{effects:?}") };
+    assert_eq!(granted.deadline.since(process.now), MS(19_798));
+}
