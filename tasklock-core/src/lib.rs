@@ -53,6 +53,7 @@ mod shards;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod token;
+mod workers;
 
 pub use crate::{
     backend::{

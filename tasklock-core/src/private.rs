@@ -15,7 +15,7 @@ use crate::{
     locks::{AllKeys, KeyLock, ReentrantKey},
 };
 
-pub use crate::{hosts::split_hosts, key::encode::KeyBuilder};
+pub use crate::{hosts::split_hosts, key::encode::KeyBuilder, workers::let_others_run};
 
 /// Returns the key of a lock that the store has named. `text` includes the prefix.
 #[must_use]

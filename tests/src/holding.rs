@@ -164,6 +164,64 @@ pub async fn a_blocked_worker_starves_no_renewal<B: AsyncLock>(make: impl AsyncF
     }
 }
 
+/// A task blocks its worker as soon as tasklock has woken it: with its lock, in a crowd, and with the news of a loss.
+///
+/// # Panics
+///
+/// If another lease is lost with each ttl. On a busy machine, a short lease may expire correctly.
+pub async fn a_woken_task_may_block_its_worker<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    for after_loss in [true, false] {
+        let mut outcomes = Vec::new();
+        for ttl in [1, 3, 9].map(Duration::from_secs) {
+            let (lock, mut tasks) = (Locker::builder(make().await).ttl(ttl).build().expect("a locker"), JoinSet::new());
+            let beside = lock.acquire(fresh_key()).await.expect("a free lock");
+            let block = move || std::thread::sleep(ttl * 3 / 2);
+            if after_loss {
+                let (key, (waits, is_waiting)) = (fresh_key(), oneshot::channel());
+                let guard = lock.acquire(&key).await.expect("a free lock");
+                tasks.spawn(async move {
+                    tokio::join!(guard.lost(), async { waits.send(()).expect("the test") });
+                    block();
+                });
+                is_waiting.await.expect("the task");
+                lock.break_lock(&key).await.expect("an answer");
+            } else {
+                for number in 0..50 {
+                    let wanted = lock.key(fresh_key());
+                    tasks.spawn(async move {
+                        let _guard = wanted.acquire().await.expect("a free lock");
+                        (number == 10).then(block);
+                    });
+                }
+            }
+            tasks.join_all().await;
+            outcomes.push(beside.check());
+            if outcomes.iter().any(Result::is_ok) {
+                break;
+            }
+        }
+        assert!(outcomes.iter().any(Result::is_ok), "after a loss: {after_loss}: {outcomes:?}");
+    }
+}
+
+/// A task drops its guard, and then blocks its worker until another client has the lock.
+///
+/// # Panics
+///
+/// If the release waits for that worker.
+pub async fn a_dropped_guard_is_released_while_its_task_blocks<B: AsyncLock>(make: impl AsyncFn() -> B) {
+    let (first, second, key) = (locker(make().await), locker(make().await), fresh_key());
+    let guard = first.key(&key).ttl(Duration::from_secs(3_600)).acquire().await.expect("a free lock");
+    let (end, may_end) = mpsc::channel();
+    let blocked = spawn(async move {
+        drop(guard);
+        may_end.recv_timeout(crate::servers::PATIENCE)
+    });
+    let _next = second.acquire(&key).await.expect("the lock");
+    let _ = end.send(());
+    assert!(blocked.await.expect("no panic").is_ok(), "the release has waited for the blocked worker");
+}
+
 /// A body reads again after a writer has begun to wait.
 ///
 /// # Panics
@@ -229,6 +287,8 @@ macro_rules! holding_tests {
             slow_confirmations_starve_no_waiter
             a_lock_without_expiry_has_none_at_once
             a_blocked_worker_starves_no_renewal
+            a_woken_task_may_block_its_worker
+            a_dropped_guard_is_released_while_its_task_blocks
             a_reader_inside_a_reader_does_not_wait
             tokens_of_readers_lie_between_those_of_writers
         );

@@ -12,7 +12,7 @@ use super::documents::{root, rust_files};
 const CRATES: [(&str, &str); 2] = [
     (
         "tasklock-core",
-        "ending key hosts token clock shards lease_id mode holder error http retry options report backend engine driver \
+        "workers ending key hosts token clock shards lease_id mode holder error http retry options report backend engine driver \
          memory locker locks blocking testing private",
     ),
     ("tasklock-redis", "settings protocol connection topology quorum backend"),

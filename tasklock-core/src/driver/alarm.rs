@@ -8,16 +8,16 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::Notify,
-};
+use tokio::{runtime::Handle, sync::Notify};
 
 use super::{
     stalls::Stalls,
     watchdog::{self, Watched},
 };
-use crate::clock::{Clock, Mono};
+use crate::{
+    clock::{Clock, Mono},
+    workers::share_woken_task,
+};
 
 /// A timer that has not fired after this time is overdue.
 const GRACE: Duration = Duration::from_millis(5);
@@ -109,15 +109,5 @@ impl Watched for Alarm {
 impl Drop for Renewing {
     fn drop(&mut self) {
         self.0.renewals.fetch_sub(1, Ordering::SeqCst);
-    }
-}
-
-/// Lets other workers run the task that the running task has woken last.
-///
-/// Tokio keeps that task for this worker alone (the LIFO slot). If the running task goes on to block, a renewal may depend on the
-/// woken task in vain. An empty task takes its place.
-pub(super) fn share_woken_task(runtime: &Handle) {
-    if runtime.runtime_flavor() != RuntimeFlavor::CurrentThread {
-        runtime.spawn(async {});
     }
 }

@@ -11,8 +11,8 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use super::{alarm::share_woken_task, seat::wake};
-use crate::shards::lock;
+use super::seat::wake;
+use crate::{shards::lock, workers::share_woken_task};
 
 /// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an acquisition.
 ///

@@ -10,7 +10,7 @@ use super::{
     hold::{Hold, Status},
     own_call::Caller,
 };
-use crate::{ending::ReleaseOutcome, engine::Input, error::LockError};
+use crate::{ending::ReleaseOutcome, engine::Input, error::LockError, workers::share_woken_task};
 
 /// How long a caller waits for its release, which then continues in the background.
 const RELEASE_WAIT: Duration = Duration::from_secs(5);
@@ -49,7 +49,12 @@ impl Driver {
             _ => Releasing::InBackground,
         };
         drop(shard);
+        let calls_in_background = !is_awaited && !after.calls.is_empty();
         self.finish(&mut after);
+        if calls_in_background {
+            // Code that blocks often follows the drop of a guard.
+            share_woken_task(self.runtime());
+        }
         if has_watchers {
             hold.signal();
         }

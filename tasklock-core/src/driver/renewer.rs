@@ -19,6 +19,7 @@ use crate::{
     backend::{Event, erased::DynLock},
     clock::Mono,
     engine::{Call, Input},
+    workers::let_others_run,
 };
 
 /// Dropping it closes the locker: the last task has ended, or the runtime ends.
@@ -61,7 +62,7 @@ impl Renewer {
                 1.. = reports.recv_many(&mut reported, REPORTS) => {
                     driver.store_reports(&mut reported);
                     // However much the store reports, other tasks have their turn.
-                    tokio::task::yield_now().await;
+                    let_others_run().await;
                 }
                 Some(Err(panic)) = listener.join_next() => {
                     let backend = driver.services.reporter.backend;

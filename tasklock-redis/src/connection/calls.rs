@@ -7,7 +7,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::let_others_run,
+    backend::{BackendError, StepResult},
+};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use crate::{
@@ -255,7 +258,7 @@ impl<S: ScriptStep> Lane<S> {
                 let _ = reply.send(answers.by_ref().take(count).collect());
             }
             // The callers continue now, and their next steps can share a call.
-            tokio::task::yield_now().await;
+            let_others_run().await;
         }
     }
 }
