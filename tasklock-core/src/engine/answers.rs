@@ -1,6 +1,6 @@
 //! What a grant, a refusal or an error of the store changes.
 
-use std::time::Duration;
+use std::{mem::take, time::Duration};
 
 use super::{
     call::{Call, Failure, Renewal},
@@ -8,7 +8,7 @@ use super::{
     ids::TaskId,
     key_state::{FailedAttempts, KeyState},
     lease::{CallUnderWay, FoundHeld, Phase},
-    policy::{LONGEST_PAUSE, POLLS_AFTER_MISS, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE},
+    policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE, SLOW_ATTEMPT, polls_after_miss},
 };
 use crate::{
     backend::{Grant, Validity},
@@ -115,8 +115,10 @@ impl KeyState {
             false => cx.effects.pause(&front.options.retry, attempts).min(latest),
         };
         lease.next_call = ended.sent.after(pause).max(cx.now.after(SHORTEST_PAUSE));
+        let round_trip = cx.now.since(ended.sent);
+        self.missed_grant |= take(&mut lease.was_notified) && round_trip >= SLOW_ATTEMPT;
         if self.missed_grant {
-            lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&POLLS_AFTER_MISS, 1)));
+            lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&polls_after_miss(round_trip), 1)));
         }
         if attempts >= front.options.retry.attempts_allowed() && !front.options.is_try() {
             let (task, waited) = (front.task, cx.now.since(front.since));

@@ -20,7 +20,7 @@ pub struct KeyState {
     pub(super) outage: Option<Box<FailedAttempts>>,
     /// Since when tasks of this process get the lock one after the other, or [`Mono::NEVER`].
     pub(super) turn: Mono,
-    /// The last provisional grant ended before its confirmation arrived, and no task has got the lock since.
+    /// A provisional grant has ended before this process could confirm it, and no task has got the lock since.
     pub(super) missed_grant: bool,
     closed: bool,
     wake_at: Mono,
@@ -272,7 +272,10 @@ impl KeyState {
                 self.queue
                     .fail(cx, |waiter| waiter.options.are_served_with(&options).then_some(AcquireError::NoMember));
             }
-            (Phase::Requested { .. }, Answer::Retry) => lease.retry_after(cx.now, SHORTEST_PAUSE),
+            (Phase::Requested { .. }, Answer::Retry) => {
+                lease.was_notified = matches!(ended.call, Call::Wait { until, .. } if cx.now < until);
+                lease.retry_after(cx.now, SHORTEST_PAUSE);
+            }
             (Phase::Requested { .. }, Answer::Failed(_)) if matches!(ended.call, Call::Wait { .. }) => {
                 lease.failures += 1;
                 let pause = cx.effects.pause(&ERROR_PAUSES, lease.failures);

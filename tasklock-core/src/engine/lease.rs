@@ -50,6 +50,8 @@ pub(super) struct StoreLease {
     renewed_at: Mono,
     /// The store may have a position in its wait queue for this lease.
     pub(super) enqueued: bool,
+    /// The store has prompted the next attempt. It may have a provisional grant for that attempt.
+    pub(super) was_notified: bool,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store.
     pub(super) in_doubt: bool,
     /// The attempts that found the lock held.
@@ -148,6 +150,7 @@ impl StoreLease {
             requested_at: now,
             renewed_at: now,
             enqueued: false,
+            was_notified: false,
             in_doubt: false,
             found_held: None,
             polls_from: Mono::from_nanos(0),

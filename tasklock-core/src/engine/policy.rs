@@ -50,9 +50,8 @@ pub(super) const LONGEST_TURN: Duration = Duration::from_secs(1);
 pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
 /// If the holder has changed, the lock may soon be free again. The waiter then uses the pause for this attempt number.
 pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
-/// The pauses of a waiter whose provisional grant has ended unconfirmed. They are shorter than such a grant, and vary, so that a
-/// poll reaches the store during the waiter's next turn.
-pub(super) const POLLS_AFTER_MISS: RetryPolicy = RetryPolicy::fixed(Duration::from_millis(300)).jitter(0.9);
+/// An attempt that takes this long after a notification may have missed a provisional grant.
+pub(super) const SLOW_ATTEMPT: Duration = Duration::from_millis(500);
 /// The shortest ttl that a store has to accept.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);
 
@@ -98,6 +97,12 @@ pub(super) fn next_renewal(last: Mono, period: Duration) -> Mono {
     let interval = (nanos(period) / 16).clamp(1, 20_000_000);
     let due = last.after(period);
     due.before(Duration::from_nanos(due.as_nanos() % interval))
+}
+
+/// The pauses of a waiter that has missed its turn, so that a poll reaches the store during the next turn. They vary by much of
+/// the round trip: otherwise each poll could miss each turn by the same time.
+pub(super) fn polls_after_miss(round_trip: Duration) -> RetryPolicy {
+    RetryPolicy::fixed((round_trip / 3).max(Duration::from_millis(300))).jitter(0.9)
 }
 
 /// A renewal may take a quarter of the time that is left. So there is time for another one.

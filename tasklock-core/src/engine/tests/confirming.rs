@@ -77,3 +77,18 @@ fn a_confirmed_lease_goes_to_the_next_waiter_or_back_to_the_store() {
     assert!(process.cancel(1).is_empty(), "the release waits for the confirmation");
     assert!(matches!(call(&process.answer(&confirmation, renewed())).call, Call::Release { .. }));
 }
+
+/// In a pool, the notification only prompts an attempt.
+#[test]
+fn a_task_whose_attempt_was_too_slow_for_its_turn_polls_often() {
+    for (round_trip, polls_often) in [(MS(10), false), (MS(1_200), true)] {
+        let mut process = Process::new();
+        let attempt = call(&process.acquire(1));
+        let wait = call(&process.answer(&attempt, enqueued()));
+        process.answer(&wait, Answer::Retry);
+        let attempt = call(&process.wake_after(MS(1)));
+        process.wake_after(round_trip);
+        let wait = call(&process.answer(&attempt, enqueued()));
+        assert_eq!(wait.within < S(1), polls_often, "{wait:?}");
+    }
+}
