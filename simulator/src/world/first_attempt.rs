@@ -194,7 +194,7 @@ impl World {
             false if self.rng.chance(50) => Need::Cancelled,
             false => Need::Waits,
         };
-        let next = attempt.rule.after(now, tried, need);
+        let next = attempt.rule.attempt_ended(now, tried, need);
         let first = trace::lease(attempt.leases[0]);
         self.trace
             .note(self.now, || format!("process {process}: the attempt with {first} ends: {tried:?}, so {next:?}"));

@@ -40,7 +40,7 @@ mod shard;
 pub(crate) mod shutdown;
 mod stalls;
 pub(crate) mod store;
+mod task_timers;
 mod tasks;
 pub(crate) mod waiting;
-mod watch;
 mod watchdog;

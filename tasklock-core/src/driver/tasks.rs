@@ -22,7 +22,7 @@ use crate::{
     report::reporter::Report,
 };
 
-/// `watch.rs` has the timers of these tasks, and `notes.rs` what they keep of the store's replies.
+/// `task_timers.rs` has the timers of these tasks, and `notes.rs` what they keep of the store's replies.
 pub(super) struct Tasks {
     pub(super) key: Key,
     /// In the order of their IDs.

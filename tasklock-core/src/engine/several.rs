@@ -19,7 +19,7 @@ pub struct Attempts {
     count: u32,
     in_doubt: bool,
     /// Leases of an earlier attempt may not be released yet.
-    releases: bool,
+    has_unused_leases: bool,
 }
 
 /// How an attempt has ended.
@@ -57,7 +57,7 @@ pub enum Next {
 
 impl Attempts {
     pub fn new(options: Arc<Options>, started: Mono) -> Self {
-        Attempts { options, started, count: 0, in_doubt: false, releases: false }
+        Attempts { options, started, count: 0, in_doubt: false, has_unused_leases: false }
     }
 
     /// Whether an earlier attempt with the present lease IDs may still reach the store.
@@ -71,10 +71,10 @@ impl Attempts {
     }
 
     /// Takes over the end of an attempt. With `withdraw`, the driver passes the lease IDs to the engine, which withdraws them.
-    pub fn after(&mut self, now: Mono, tried: Tried, need: Need) -> Next {
+    pub fn attempt_ended(&mut self, now: Mono, tried: Tried, need: Need) -> Next {
         let is_granted = matches!(tried, Tried::Granted { .. });
         self.count += 1;
-        self.releases |= is_granted;
+        self.has_unused_leases |= is_granted;
         // A cancelled task leaves nothing behind, even if the network delivers an answered call again.
         let may_arrive = tried == Tried::Failed(Failure::Unknown) || need == Need::Cancelled;
         // After a grant, the engine ends the doubt.
@@ -85,7 +85,7 @@ impl Attempts {
             _ if need == Need::ShutDown => return Next::Fail { error: AcquireError::ShutDown, withdraw },
             Tried::Granted { all_held: true } => return Next::Keep,
             Tried::Busy if !is_try => return Next::OneByOne { withdraw },
-            Tried::Busy if !self.releases => return Next::Fail { error: AcquireError::Held, withdraw },
+            Tried::Busy if !self.has_unused_leases => return Next::Fail { error: AcquireError::Held, withdraw },
             // A lease of the task itself is no contention.
             Tried::Busy | Tried::Granted { all_held: false } => Failure::Refused,
             Tried::Failed(failure) => failure,

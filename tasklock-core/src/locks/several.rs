@@ -130,7 +130,7 @@ impl InOneStep {
                 Ok(()) if is_cancelled() => Need::Cancelled,
                 Ok(()) => Need::Waits,
             };
-            let next = self.attempts.after(driver.now(), tried, need);
+            let next = self.attempts.attempt_ended(driver.now(), tried, need);
             if let Next::OneByOne { withdraw: true } | Next::Fail { withdraw: true, .. } = next {
                 self.withdraw();
             }
