@@ -1,7 +1,7 @@
 //! What `#[synchronized]` functions use in addition to the public API, and what the crates of this project share. It can change
 //! in every version.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, ops::Deref, sync::Arc};
 
 use tokio::sync::SetOnce;
 
@@ -15,7 +15,7 @@ use crate::{
     locks::{AllKeys, KeyLock, ReentrantKey},
 };
 
-pub use crate::{hosts::split_hosts, key::encode::KeyBuilder, workers::let_others_run};
+pub use crate::{hosts::split_hosts, key::encode::KeyBuilder, locker::current::lend, workers::let_others_run};
 
 /// Returns the key of a lock that the store has named. `text` includes the prefix.
 #[must_use]
@@ -82,6 +82,61 @@ impl<T: Clone + Send + Sync> LeaseCell<T> {
         self.0.wait().await.clone()
     }
 }
+
+/// A value of a key that a later statement declares again. It may not name a lock yet, like an `Option` before its check.
+///
+/// `(&&&Early(&value)).value(&mut exists)` selects the first of the three traits below that fits the type.
+#[derive(Debug)]
+pub struct Early<'a, T: ?Sized>(pub &'a T);
+
+macro_rules! early {
+    ($(#[$doc:meta])* $name:ident for $early:ty, [$($bound:tt)*], $value:ty, $(#[$warning:meta])? |$this:ident, $exists:pat_param| $get:expr) => {
+        $(#[$doc])*
+        pub trait $name<'a, T: ?Sized $($bound)*> {
+            /// Returns the value, or sets `exists` to false.
+            fn value(&self, exists: &mut bool) -> &'a $value;
+
+            /// Like `value`, and the compiler warns if there is none.
+            $(#[$warning])?
+            fn value_at_return(&self, exists: &mut bool) -> &'a $value {
+                self.value(exists)
+            }
+        }
+
+        impl<'a, T: ?Sized $($bound)*> $name<'a, T> for $early {
+            fn value(&self, $exists: &mut bool) -> &'a $value {
+                let $this = self;
+                $get
+            }
+        }
+    };
+}
+
+early! {
+    /// The value names a lock.
+    EarlyKey for &&Early<'a, T>, [+ LockKey], T, |early, _| early.0
+}
+
+early! {
+    /// The value points to one that names a lock.
+    EarlyPointer for &Early<'a, T>, [+ Deref<Target: LockKey + 'a>], T::Target, |early, _| early.0
+}
+
+early! {
+    /// The value names no lock.
+    EarlyOther for Early<'a, T>, [], str,
+    #[deprecated = "a `return` comes before this value can name a lock, so its future runs without a lock: move the `return`, \
+                    or accept this with `#[allow(deprecated)]`"]
+    |_early, exists| {
+        *exists = false;
+        ""
+    }
+}
+
+/// Makes the compiler warn of a `return` that comes before a variable of the options.
+#[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \
+                the variable first, or accept this with `#[allow(deprecated)]`"]
+pub fn returns_without_lock() {}
 
 /// A value that the option `lock` accepts.
 #[diagnostic::on_unimplemented(

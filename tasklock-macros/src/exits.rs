@@ -5,9 +5,9 @@ use syn::visit::{self, Visit};
 use syn::visit_mut::{self, VisitMut};
 use syn::{Block, Expr, Item, Macro, Stmt};
 
-/// Macros of the standard library, `log` and `tracing` that never return from the function.
+/// Macros of the standard library, `log` and `tracing` that never return from the function. Users may have their own `error!`.
 const NEVER_RETURN: &str = "assert assert_eq assert_ne cfg concat dbg debug debug_assert debug_assert_eq debug_assert_ne debug_span \
-    env eprint eprintln error error_span event format format_args info info_span log matches panic print println span stringify \
+    env eprint eprintln error_span event format format_args info info_span log matches panic print println span stringify \
     todo trace trace_span unimplemented unreachable vec warn warn_span write writeln";
 
 /// Calls `visit` with the value of each `return` of the function. Closures, async blocks and items have their own.
@@ -59,11 +59,11 @@ pub(crate) fn values(body: &Block) -> Vec<Expr> {
 }
 
 /// Whether `value` is a call of a function or method with this name.
-pub(crate) fn calls(value: &Expr, name: &Ident) -> bool {
+pub(crate) fn calls(value: &Expr, name: &str) -> bool {
     match value {
-        Expr::MethodCall(call) => call.method == *name,
+        Expr::MethodCall(call) => call.method == name,
         Expr::Call(call) => {
-            matches!(&*call.func, Expr::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == *name))
+            matches!(&*call.func, Expr::Path(path) if path.path.segments.last().is_some_and(|last| last.ident == name))
         }
         _ => false,
     }

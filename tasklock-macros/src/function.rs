@@ -40,8 +40,8 @@ pub(crate) struct FutureFn {
     /// `let Path(id) = __arg1;`, `let id = id;`: the arguments as `#[async_trait]` binds them in the future.
     pub(crate) arguments: Vec<Stmt>,
     pub(crate) body: Group,
-    /// The return type, unless it is `impl Future`.
-    pub(crate) returns: Option<Type>,
+    /// With `_` for `impl Future`.
+    pub(crate) returns: Type,
 }
 
 /// `fn f() -> BoxFuture<…> { if … { Box::pin(async move { … }) } else { other() } }`
@@ -125,11 +125,7 @@ impl FutureFn {
             },
             _ => return None,
         };
-        let returns = Some(erase_impl_trait(bare(output))).filter(|ty| !matches!(ty, Type::Infer(_)));
-        // With `impl Future`, all paths have one type. A call of the function itself has that type, and a lock of its own.
-        if returns.is_none() && !exits::returned(&block.stmts).iter().all(|value| exits::calls(value, &sig.ident)) {
-            return None;
-        }
+        let returns = erase_impl_trait(bare(output));
         let names = Names::of(sig);
         let mut arguments = take_arguments(&mut future.block, &names);
         if let Some(inner) = instrumented(&mut future.block) {

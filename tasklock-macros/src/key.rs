@@ -78,6 +78,18 @@ impl Access {
         Ok(Self { text: text.to_owned(), span, root, fields, declared })
     }
 
+    /// The parameter, or `self`.
+    pub(crate) fn root(&self) -> &Ident {
+        &self.root
+    }
+
+    /// Returns an expression for a reference to the value, whether or not its type can name a lock.
+    pub(crate) fn reference(&self) -> TokenStream {
+        let (place, span) = (self.place(), Span::mixed_site().located_at(self.span));
+        let stars = (0..self.declared.references).map(|_| quote_spanned!(span=> *));
+        quote_spanned!(span=> &#(#stars)* #place)
+    }
+
     fn place(&self) -> TokenStream {
         let Self { root, fields, .. } = self;
         quote_spanned!(self.span=> #root #(.#fields)*)

@@ -2,19 +2,21 @@
 //!
 //! Use them through the crate `tasklock`. The generated code needs that crate.
 
+mod any_future;
 mod attr;
 mod ctxt;
 mod derive;
+mod early;
 mod exits;
 mod expand;
 mod function;
-mod future;
 mod key;
 mod locked;
 mod moved;
 mod names;
 mod types;
 mod vague;
+mod wrap;
 
 use proc_macro::TokenStream;
 
@@ -137,11 +139,19 @@ use proc_macro::TokenStream;
 /// The future runs under the lock, on whichever path the function returns it: by `return`, `if` or `match`. The statements that
 /// make the future run when the function is called, without the lock.
 ///
-/// - Keys and options see the parameters. If the function ends with an async block, they also see the variables before it. Declare
-///   those variables before the first `return`.
-/// - If you return the future of another `#[synchronized]` function with the same key, that future fails with `WouldDeadlock`.
-/// - If the function ends with an async block, a `return` from inside another macro needs simple options. No option may pass a
-///   variable by value, and `on_error` may use no variable. Otherwise that future runs **without the lock**.
+/// The returned future may come from another `#[synchronized]` function with the same key. That function then shares the lock.
+///
+/// If the function ends with an async block, keys and options also see the variables before that block. An early `return` locks the
+/// key as it is before that statement. So compute the key before the first `return`, or the paths lock different keys.
+///
+/// In these cases, an early future runs **without the lock**:
+///
+/// | case | the compiler | what to do |
+/// |---|---|---|
+/// | The `return` comes before the key exists, as in `let Some(team) = team else { return … }`. | warns | If that future does no work, add `#[allow(deprecated)]`. |
+/// | The `return` comes before a variable that an option uses. | warns | Declare the variable first. |
+/// | Another macro contains the `return`, and `on_error` uses a variable, or an option moves a variable or needs a later one. | is silent | Write the `return` yourself. |
+/// | The function has `blocking`, returns a type alias, and contains no `Box::pin(async …)`. | is silent | Write `Pin<Box<dyn Future<…>>>` in the signature. |
 ///
 /// # Cancel safety
 ///

@@ -116,18 +116,23 @@ impl Expansion {
 
     /// The terms as the attribute has them. The expressions borrow the arguments.
     pub(crate) fn terms(&self) -> Terms {
+        self.terms_with(&Access::value)
+    }
+
+    /// The terms, with this expression for each value in a key.
+    pub(crate) fn terms_with(&self, value: &dyn Fn(&Access) -> TokenStream) -> Terms {
         let Self { krate, args, .. } = self;
         // By reference, so that `lock = self.locker` or `reentrant = self.name` moves nothing.
-        let reference = |value: &Expr| {
-            let span = Span::mixed_site().located_at(value.span());
-            quote_spanned!(span=> &(#value))
+        let reference = |option: &Expr| {
+            let span = Span::mixed_site().located_at(option.span());
+            quote_spanned!(span=> &(#option))
         };
         let keys = match &self.all {
             Some(keys) => {
-                let keys = keys.iter().map(|key| self.built(std::slice::from_ref(key)));
+                let keys = keys.iter().map(|key| self.built(std::slice::from_ref(key), value));
                 quote!([#(#keys),*])
             }
-            None => self.key(),
+            None => self.key(value),
         };
         Terms {
             keys,
@@ -181,7 +186,7 @@ impl Expansion {
     }
 
     /// Returns an expression of type `Result<Key, InvalidKey>` that borrows the arguments.
-    fn key(&self) -> TokenStream {
+    fn key(&self, value: &dyn Fn(&Access) -> TokenStream) -> TokenStream {
         let krate = &self.krate;
         let scope = self.scope();
         if let Some(key) = self.args.key.get() {
@@ -204,12 +209,12 @@ impl Expansion {
                 },
             };
         }
-        self.built(&self.keys)
+        self.built(&self.keys, value)
     }
 
     /// Returns an expression that builds a key from these literals.
-    fn built(&self, keys: &[Key]) -> TokenStream {
-        let (krate, scope, parts) = (&self.krate, self.scope(), key_parts(keys));
+    fn built(&self, keys: &[Key], value: &dyn Fn(&Access) -> TokenStream) -> TokenStream {
+        let (krate, scope, parts) = (&self.krate, self.scope(), key_parts(keys, value));
         quote! {
             {
                 use #krate::__private::{AsLockKey as _, OptionalKey as _};
@@ -286,9 +291,9 @@ impl Expansion {
 }
 
 /// Generates the calls that add the keys to the `KeyBuilder`, separated by commas.
-fn key_parts(keys: &[Key]) -> TokenStream {
+fn key_parts(keys: &[Key], value: &dyn Fn(&Access) -> TokenStream) -> TokenStream {
     let value = |access: &Access| {
-        let value = access.value();
+        let value = value(access);
         quote!(.value(#value))
     };
     let part = |(index, key): (usize, &Key)| {

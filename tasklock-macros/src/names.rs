@@ -4,7 +4,7 @@ use proc_macro2::{Ident, Span};
 use quote::ToTokens;
 use syn::ext::IdentExt;
 use syn::visit::{self, Visit};
-use syn::{FnArg, Pat, PatIdent, Signature, Type};
+use syn::{FnArg, Pat, PatIdent, Signature, Stmt, Type};
 
 #[derive(Default)]
 pub(crate) struct Names {
@@ -39,6 +39,17 @@ impl Names {
             }
         }
         names
+    }
+
+    /// The variables that these statements declare.
+    pub(crate) fn declared_by(statements: &[Stmt]) -> Vec<Ident> {
+        let mut names = Self::default();
+        for statement in statements {
+            if let Stmt::Local(local) = statement {
+                names.collect(&local.pat);
+            }
+        }
+        names.params
     }
 
     pub(crate) fn collect(&mut self, pattern: &Pat) {

@@ -46,7 +46,7 @@ pub(crate) struct Hold {
     pub(super) ended: AtomicBool,
     /// The last renewal failed.
     pub(super) fails: AtomicBool,
-    /// Several only for a reader inside a reader. The last guard releases the lock.
+    /// Several only if a body shares its lease with a call inside it. The last guard releases the lock.
     pub(super) guards: AtomicU32,
     pub(super) stalls: Option<Arc<Stalls>>,
     pub(super) end: Mutex<End>,
@@ -107,9 +107,10 @@ impl Hold {
         !self.ended.load(Ordering::Acquire)
     }
 
-    /// Counts one more guard. Returns `false` if the last guard is gone.
-    pub(crate) fn add_guard(&self) -> bool {
-        self.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| (count > 0).then(|| count + 1)).is_ok()
+    /// Counts one more guard, unless there are more than `most`, or the last one is gone. Returns whether it was counted.
+    pub(crate) fn add_guard(&self, most: u32) -> bool {
+        let added = |count| (1..=most).contains(&count).then(|| count + 1);
+        self.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, added).is_ok()
     }
 
     /// Returns whether this was the last guard.

@@ -50,6 +50,12 @@ pub(crate) async fn acquire(
     let mut now = driver.now();
     let since = since.unwrap_or(now);
     driver.check_open()?;
+    // A further guard would belong to a call beside this one.
+    if let Some((Lease(hold), _)) =
+        current::lender(driver, key, options.mode).filter(|(lease, bodies)| lease.0.add_guard(*bodies))
+    {
+        return Ok(locker.guard(hold));
+    }
     if !options.is_try() && current::would_wait_for_itself(driver, key, options) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
@@ -58,7 +64,9 @@ pub(crate) async fn acquire(
     if let Some(Lease(hold)) = around {
         let once = Arc::new(Options { tries: true, ..Options::clone(options) });
         match wait(locker, key, &once, (since, now)).await {
-            Err(LockError::Held { .. }) if hold.is_held() && hold.add_guard() => return Ok(locker.guard(hold)),
+            Err(LockError::Held { .. }) if hold.is_held() && hold.add_guard(u32::MAX - 1) => {
+                return Ok(locker.guard(hold));
+            }
             Err(LockError::Held { .. }) => now = driver.now(),
             outcome => return outcome,
         }

@@ -5,7 +5,10 @@ use std::{
     iter::successors,
     pin::{Pin, pin},
     slice,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     task::Poll,
 };
 
@@ -28,6 +31,8 @@ struct Frame {
     lease: Lease,
     locker: usize,
     task: Option<tokio::task::Id>,
+    /// The body is a future that may acquire this lock itself: see [`lend`].
+    lends: AtomicBool,
     around: Option<Arc<Frame>>,
 }
 
@@ -56,7 +61,13 @@ impl Releasable for Guard {
 impl Frame {
     fn new(guard: &impl Releasable) -> Self {
         let around = RUNNING.try_with(Arc::clone).ok();
-        Frame { lease: guard.lease().clone(), locker: id(guard.driver()), task: tokio::task::try_id(), around }
+        Frame {
+            lease: guard.lease().clone(),
+            locker: id(guard.driver()),
+            task: tokio::task::try_id(),
+            lends: AtomicBool::new(false),
+            around,
+        }
     }
 
     fn holds(&self, driver: &Arc<Driver>, key: &Key) -> bool {
@@ -113,6 +124,29 @@ pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &O
         false
     };
     RUNNING.try_with(search).unwrap_or(false)
+}
+
+/// Lets the running body acquire these leases again, for one caller at a time.
+///
+/// `#[synchronized]` wraps a future that its function returns. That future may come from a function with the same key.
+pub fn lend(leases: &[Lease]) {
+    let _ = RUNNING.try_with(|frame| {
+        let frames = successors(Some(frame), |frame| frame.around.as_ref());
+        frames.take(leases.len()).for_each(|frame| frame.lends.store(true, Ordering::Relaxed));
+    });
+}
+
+/// Returns the lease of `key` that the calling body [lends](lend), and the number of bodies around the caller that have it.
+pub(crate) fn lender(driver: &Arc<Driver>, key: &Key, mode: Mode) -> Option<(Lease, u32)> {
+    let search = |frame: &Arc<Frame>| {
+        let frames = successors(Some(frame), |frame| frame.around.as_ref());
+        let innermost = frames.clone().find(|frame| frame.holds(driver, key))?;
+        let Lease(hold) = &innermost.lease;
+        let lends = innermost.lends.load(Ordering::Relaxed) && innermost.task == tokio::task::try_id();
+        let bodies = frames.filter(|frame| Arc::ptr_eq(&frame.lease.0, hold)).count() as u32;
+        (lends && (hold.mode() == Mode::Exclusive || hold.mode() == mode)).then(|| (innermost.lease.clone(), bodies))
+    };
+    RUNNING.try_with(search).ok().flatten()
 }
 
 /// Returns the lease under which the calling body reads `key` already.

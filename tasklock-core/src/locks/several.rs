@@ -34,14 +34,16 @@ use crate::{
 pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Options>) -> Result<Guards, LockError> {
     let driver = locker.driver();
     driver.check_open()?;
-    let would_wait = |key: &&Key| !options.is_try() && current::would_wait_for_itself(driver, key, options);
+    let is_lent = |key: &Key| current::lender(driver, key, options.mode).is_some();
+    let would_wait =
+        |key: &&Key| !options.is_try() && !is_lent(key) && current::would_wait_for_itself(driver, key, options);
     if let Some(key) = keys.iter().find(would_wait) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
     let started = driver.now();
     let can = driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
-    if can && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
+    if can && !keys.iter().any(is_lent) && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
         let (step, in_background) = (InOneStep::new(locker, keys, options, started), InBackground::new(driver));
         let (reply, guards) = oneshot::channel();
         // If the caller drops this future, the task goes on, and its guards release the locks.

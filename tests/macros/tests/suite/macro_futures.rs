@@ -215,3 +215,99 @@ async fn the_future_of_a_blocking_function() {
     let _held = lock.acquire("team=acme").await.unwrap();
     assert!(second.await.unwrap_err().is_contended());
 }
+
+#[tokio::test]
+async fn a_returned_future_may_have_the_same_lock() {
+    #[synchronized("team")]
+    fn load(team: &'static str, depth: u8) -> Boxed<'static> {
+        if depth > 0 {
+            return load(team, depth - 1);
+        }
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("team")]
+    fn twice(team: &'static str) -> impl Future<Output = Held> {
+        let both = async move { tokio::join!(load(team, 0), load(team, 0)) };
+        Box::pin(async move { Ok(format!("{:?}", both.await.1.unwrap_err())) })
+    }
+    #[synchronized("team")]
+    fn twice_early(team: &'static str, is_early: bool) -> Boxed<'static> {
+        if is_early {
+            return Box::pin(
+                async move { Ok(format!("{:?}", tokio::join!(load(team, 0), load(team, 0)).1.unwrap_err())) },
+            );
+        }
+        Box::pin(async move { key().await })
+    }
+    assert_paths(3, "team=acme", |depth| load("acme", depth)).await;
+    for refused in [scope(locker(), twice("acme")).await, scope(locker(), twice_early("acme", true)).await] {
+        assert!(refused.unwrap().starts_with("WouldDeadlock"), "two calls have shared the lock at once");
+    }
+}
+
+#[tokio::test]
+async fn a_return_before_the_key_or_an_option_exists() {
+    #[allow(deprecated)]
+    #[synchronized("team")]
+    fn checked(team: Option<&str>) -> Boxed<'static> {
+        let Some(team) = team else { return other(()) };
+        let team = team.to_owned();
+        Box::pin(async move { key().await })
+    }
+    #[allow(deprecated)]
+    #[synchronized(key = name)]
+    fn named_later(path: u8) -> Boxed<'static> {
+        if path == 0 {
+            return other(());
+        }
+        let name = "team=acme";
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("team", ttl = ttl)]
+    fn ttl_later(team: Box<str>, path: u8) -> Boxed<'static> {
+        if path == 0 {
+            return other(team);
+        }
+        let (ttl, team) = (Duration::from_secs(5), team.into_string());
+        Box::pin(async move { key().await })
+    }
+    assert_paths(1, "no lock", |_| checked(None)).await;
+    assert_paths(1, "no lock", named_later).await;
+    assert_paths(1, "team=acme", |_| checked(Some("acme"))).await;
+    assert_paths(1, "team=acme", |_| named_later(1)).await;
+    assert_paths(2, "team=acme", |path| ttl_later("acme".into(), path)).await;
+}
+
+#[tokio::test]
+async fn an_early_future_may_move_what_the_options_use() {
+    #[synchronized(key = format!("team={team}"), lock = lock, on_error = |error| Ok(format!("{team}: {error}")))]
+    fn load(team: String, lock: Locker, path: u8) -> Boxed<'static> {
+        if path == 0 {
+            let moved = (team, lock);
+            return other(moved);
+        }
+        Box::pin(async move { key().await })
+    }
+    assert_paths(2, "team=acme", |path| load("acme".into(), locker(), path)).await;
+}
+
+#[tokio::test]
+async fn boxes_behind_impl_future() {
+    macro_rules! error {
+        ($condition:expr) => {
+            if $condition {
+                return other(());
+            }
+        };
+    }
+    #[synchronized("team")]
+    fn load(team: String, path: u8) -> impl Future<Output = Held> {
+        let team = team.to_lowercase();
+        if path == 0 {
+            return other(team);
+        }
+        error!(path == 1);
+        Box::pin(async move { key().await })
+    }
+    assert_paths(3, "team=acme", |path| load("ACME".into(), path)).await;
+}

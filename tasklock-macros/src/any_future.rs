@@ -1,0 +1,65 @@
+//! Generates the body of a function that returns a future, and does not end with an async block. A closure makes the future, on
+//! whichever path. The function returns a wrapper that runs this future under the lock.
+
+use proc_macro2::TokenStream;
+use quote::quote;
+
+use crate::attr::OnError;
+use crate::function::AnyFutureFn;
+use crate::locked::Expansion;
+use crate::wrap::hidden;
+
+impl Expansion {
+    /// For a function that makes its future in any way. The terms come from the arguments, as in an `async fn`.
+    pub(crate) fn any_future(&self, function: &AnyFutureFn) -> TokenStream {
+        let AnyFutureFn { body, returns, is_boxed } = function;
+        let (krate, terms, future) = (&self.krate, hidden("terms"), hidden("future"));
+        let evaluate = self.evaluate(&self.terms());
+        let boxed = |future| if *is_boxed { quote!(::std::boxed::Box::pin(#future)) } else { future };
+        if self.args.blocking.is_given() {
+            let (first, locked) = self.blocking_future(function);
+            let locked = boxed(locked);
+            return quote!(let #terms = #evaluate; #first #locked);
+        }
+        let mut statements = body.stmts.clone();
+        let (cell, share_cell) = self.pass_lease(&mut statements);
+        let locked = boxed(self.wrap(&self.terms(), !cell.is_empty()));
+        quote! {
+            #cell
+            let #terms = #evaluate;
+            let #future = #krate::__private::call::<#returns>({ #share_cell move || { #(#statements)* } });
+            #locked
+        }
+    }
+
+    /// With `blocking`, the function makes its future under the lock, and the future acquires the lock again. Returns the
+    /// statements that make the future, and the future that the function returns.
+    fn blocking_future(&self, AnyFutureFn { body, returns, .. }: &AnyFutureFn) -> (TokenStream, TokenStream) {
+        let (lock, future, made, error) = (&self.lock, hidden("future"), hidden("made"), hidden("error"));
+        let (take, lease, edge) = (self.take_lock(&self.terms()), self.lease(), self.return_edge(Some(returns)));
+        let first = quote!(#take let #made = #lock.blocking().synchronized_with(move |#lease| { #edge #body }););
+        let held = self.run_future(&self.terms(), false);
+        let held = quote! {
+            match #made {
+                ::core::result::Result::Ok(#future) => #held,
+                ::core::result::Result::Err(#error) => ::core::result::Result::Err(#error),
+            }
+        };
+        if !matches!(self.args.on_error.get(), Some(OnError::Call(_))) {
+            let answer = self.answer(&held);
+            return (first, quote!(async move { #answer }));
+        }
+        // Here, `on_error` returns what the function returns: a future.
+        let refused = self.answer(&quote!(::core::result::Result::<#returns, _>::Err(#error)));
+        let answer = quote! {
+            async move {
+                let #made = #held;
+                match #made {
+                    ::core::result::Result::Ok(#made) => #made,
+                    ::core::result::Result::Err(#error) => #refused.await,
+                }
+            }
+        };
+        (first, answer)
+    }
+}
