@@ -144,7 +144,7 @@ use proc_macro::TokenStream;
 /// If the function ends with an async block, keys and options also see the variables before that block. An early `return` locks the
 /// key as it is before that statement. So compute the key before the first `return`, or the paths lock different keys.
 ///
-/// In these cases, an early future runs **without the lock**:
+/// In these cases, a future runs **without the lock**:
 ///
 /// | case | the compiler | what to do |
 /// |---|---|---|
@@ -152,6 +152,7 @@ use proc_macro::TokenStream;
 /// | The `return` comes before a variable that an option uses. | warns | Declare the variable first. |
 /// | Another macro contains the `return`, and `on_error` uses a variable, or an option moves a variable or needs a later one. | is silent | Write the `return` yourself. |
 /// | The function has `blocking`, returns a type alias, and contains no `Box::pin(async …)`. | is silent | Write `Pin<Box<dyn Future<…>>>` in the signature. |
+/// | The future is only the result: of an `async fn`, or inside a `Result`. | is silent | Await the future in the body. |
 ///
 /// # Cancel safety
 ///
