@@ -8,7 +8,7 @@ use super::{
     ids::TaskId,
     key_state::{FailedAttempts, KeyState},
     lease::{CallUnderWay, FoundHeld, Phase},
-    policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE, SLOW_ATTEMPT, polls_after_miss},
+    policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE, SLOW_ATTEMPT, TOO_SLOW, polls_after_miss},
 };
 use crate::{
     backend::{Grant, Validity},
@@ -117,6 +117,7 @@ impl KeyState {
         lease.next_call = ended.sent.after(pause).max(cx.now.after(SHORTEST_PAUSE));
         let round_trip = cx.now.since(ended.sent);
         self.missed_grant |= take(&mut lease.was_notified) && round_trip >= SLOW_ATTEMPT;
+        lease.only_polls = self.missed_grant && round_trip >= TOO_SLOW;
         if self.missed_grant {
             lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&polls_after_miss(round_trip), 1)));
         }

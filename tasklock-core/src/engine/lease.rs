@@ -52,6 +52,8 @@ pub(super) struct StoreLease {
     pub(super) enqueued: bool,
     /// The store has prompted the next attempt. It may have a provisional grant for that attempt.
     pub(super) was_notified: bool,
+    /// Notifications would only time each attempt so that it misses the turn.
+    pub(super) only_polls: bool,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store.
     pub(super) in_doubt: bool,
     /// The attempts that found the lock held.
@@ -151,6 +153,7 @@ impl StoreLease {
             renewed_at: now,
             enqueued: false,
             was_notified: false,
+            only_polls: false,
             in_doubt: false,
             found_held: None,
             polls_from: Mono::from_nanos(0),
@@ -250,7 +253,7 @@ impl StoreLease {
                 };
                 Call::TryAcquire { intent, first_sent: self.requested_at }
             }
-            Phase::Requested { busy: true } if cx.policy.notifies => {
+            Phase::Requested { busy: true } if cx.policy.notifies && !self.only_polls => {
                 Call::Wait { until: self.next_call, first_sent: self.requested_at }
             }
             Phase::Confirming => Call::Confirm { ttl: self.ttl() },

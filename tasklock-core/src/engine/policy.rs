@@ -52,6 +52,8 @@ pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
 pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
 /// An attempt that takes this long after a notification may have missed a provisional grant.
 pub(super) const SLOW_ATTEMPT: Duration = Duration::from_millis(500);
+/// With this round trip, the answer to a notification arrives after the provisional grant has ended.
+pub(super) const TOO_SLOW: Duration = Duration::from_secs(1);
 /// The shortest ttl that a store has to accept.
 pub(super) const SHORTEST_TTL: Duration = Duration::from_millis(50);
 

@@ -88,7 +88,8 @@ fn a_task_whose_attempt_was_too_slow_for_its_turn_polls_often() {
         process.answer(&wait, Answer::Retry);
         let attempt = call(&process.wake_after(MS(1)));
         process.wake_after(round_trip);
-        let wait = call(&process.answer(&attempt, enqueued()));
-        assert_eq!(wait.within < S(1), polls_often, "{wait:?}");
+        let effects = process.answer(&attempt, enqueued());
+        assert_eq!(effects.is_empty(), polls_often, "a notification would come too late: {effects:?}");
+        assert_eq!(process.state.wake_at().since(process.now) < S(1), polls_often);
     }
 }
