@@ -51,7 +51,7 @@ enum Stage {
     },
 }
 
-/// An attempt that reaches the store after its time limit.
+/// An attempt that reaches the store when its outcome is in doubt already.
 pub(super) struct LateAttempt {
     sent: Mono,
     options: Arc<Options>,
@@ -127,20 +127,23 @@ impl World {
             return Err(format!("the driver repeats an attempt with {}, which the engine has", trace::lease(*used)));
         }
         let (limit, delay, unknown) = (rule.time_limit(sent), self.delay(), Err(Tried::Failed(Failure::Unknown)));
+        // A broken connection ends a call before its time limit.
+        let fails_after = if self.rng.chance(500) { delay.min(limit) } else { limit };
         let (delay, reply) = if self.rng.chance(self.faults.refusals) {
             (delay.min(limit), Err(Tried::Failed(Failure::Refused)))
         } else if self.rng.chance(self.faults.fatal_errors) {
             (delay.min(limit), Err(Tried::Failed(Failure::Fatal)))
         } else if self.rng.chance(self.faults.lost_requests) || self.store_down_until > self.now {
-            (limit, unknown)
+            (fails_after, unknown)
         } else if self.rng.chance(self.faults.slow_messages) {
             let late = LateAttempt { sent, options: options.clone(), leases: leases.clone() };
-            self.after(limit + delay, Event::LateAttempt { process, late });
-            (limit, unknown)
+            let arrives_after = fails_after + self.rng.time(10..5_000_000);
+            self.after(arrives_after, Event::LateAttempt { process, late });
+            (fails_after, unknown)
         } else {
             let grants = self.store_receives(process, leases, options, sent)?;
             let is_lost = delay > limit || self.rng.chance(self.faults.lost_replies);
-            if is_lost { (limit, unknown) } else { (delay, grants.ok_or(Tried::Busy)) }
+            if is_lost { (fails_after, unknown) } else { (delay, grants.ok_or(Tried::Busy)) }
         };
         attempt.stage = Stage::Answered { sent, reply };
         self.after(delay, Event::FirstAttempt { process, attempt });
