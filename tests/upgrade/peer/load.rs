@@ -69,7 +69,7 @@ impl Shared {
     async fn work(self: Arc<Self>) -> Result<(), Failure> {
         while !self.stops.load(SeqCst) {
             let guard = self.lock.acquire("load").await?;
-            // A waiter's grant lasts for 1 s until a renewal confirms it. A busy machine can take longer.
+            // In the first release, a waiter starts with a lease of 1 s. A round on a busy machine can take longer.
             match guard.extend(TTL).await {
                 Err(error) if error.is_retryable() => {
                     eprintln!("before the round: {error}");

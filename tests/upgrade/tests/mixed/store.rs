@@ -77,7 +77,7 @@ impl Store {
     }
 }
 
-/// The server of all tests. It does not wait for the disk: on a busy machine, a waiter could not confirm its grant in time.
+/// The server of all tests. It does not wait for the disk: a waiter of the first release must confirm its grant in 1 s.
 fn server() -> &'static Postgres {
     static SERVER: OnceLock<Postgres> = OnceLock::new();
     SERVER
