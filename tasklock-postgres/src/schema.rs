@@ -8,7 +8,10 @@ use tasklock_core::{
 };
 use tokio::{runtime::Handle, time::sleep};
 
-use crate::{config::PostgresConfig, connection::Connections, pool::Pool, statement::single};
+use crate::{
+    config::PostgresConfig, connection::Connections, error::GRANT, pool::Pool, setup::refuse_later_format,
+    statement::single,
+};
 
 /// The script that creates or upgrades the schema of tasklock, for the migrations of your service: `schema.sql` of this crate.
 ///
@@ -24,6 +27,9 @@ const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL TH
     WHEN has_schema_privilege(to_regnamespace('tasklock')::oid, 'USAGE') THEN coalesce(\
     substring(pg_get_functiondef(to_regprocedure('tasklock.revision()')) FROM '[0-9]+')::integer, \
     (to_regprocedure('tasklock.check(text, bigint)') IS NOT NULL)::integer) END";
+/// Returns the owner of the functions, if this role may not act as that owner.
+const OTHER_OWNER: &str = "SELECT (SELECT pg_get_userbyid(proowner) FROM pg_proc \
+    WHERE pronamespace = to_regnamespace('tasklock') AND proname = 'version' AND NOT pg_has_role(proowner, 'MEMBER'))";
 /// Without a limit, each client that has timed out would leave a session behind that waits for a stuck migration.
 const LIMIT_WAIT: &str = "SET LOCAL lock_timeout = '2s'";
 /// A transaction has an ID only if it has changed something.
@@ -55,8 +61,8 @@ impl PostgresConfig {
 
     /// Creates the schema `tasklock`, or upgrades an older revision. Returns the revision before the call, or 0 for none.
     ///
-    /// After success, the schema has at least [`SCHEMA_REVISION`]. An upgrade needs the owner of the schema, a member of that
-    /// role, or a superuser. Locks may be in use meanwhile.
+    /// After success, the schema has at least [`SCHEMA_REVISION`]. An upgrade needs the role that has created the schema, a member
+    /// of that role, or a superuser. Locks may be in use meanwhile.
     ///
     /// # Errors
     ///
@@ -68,6 +74,10 @@ impl PostgresConfig {
     pub async fn apply_schema(&self) -> Result<u32, LockError> {
         let pool = self.own_connections()?;
         let before = installed(&pool).await?.unwrap_or(0);
+        // A role that may not read the format cannot change the schema either.
+        if before > 0 {
+            pool.query("SELECT tasklock.version()").await.and_then(single).map_or(Ok(()), refuse_later_format)?;
+        }
         if before >= SCHEMA_REVISION || run_script(&pool).await? {
             return Ok(before);
         }
@@ -140,15 +150,35 @@ async fn installed(pool: &dyn Pool) -> StepResult<Option<u32>> {
 
 /// Returns whether the script has changed anything.
 async fn run_script(pool: &dyn Pool) -> StepResult<bool> {
+    // The server would log the whole script with its refusal, at each start of each client.
+    if let Some(owner) = single(pool.query(OTHER_OWNER).await?)? {
+        let refusal = format!("postgres: only the role {owner:?} and its members can upgrade the schema tasklock");
+        return Err(BackendError::fatal(refusal));
+    }
     // One query with several statements is one transaction.
     let script = format!("{LIMIT_WAIT}; {SCHEMA} {HAS_CHANGED}");
     let mut attempt = 1;
     loop {
         match pool.query(&script).await {
             Err(error) if error.is_retryable() && attempt < ATTEMPTS => sleep(PAUSE).await,
-            answer => return Ok(single(answer?)?.as_deref() == Some("t")),
+            answer => return Ok(single(answer.map_err(with_advice)?)?.as_deref() == Some("t")),
         }
         attempt += 1;
+    }
+}
+
+/// Replaces the advice for a service by that for an administrator.
+fn with_advice(error: BackendError) -> BackendError {
+    let text = error.to_string();
+    if let Some(denied) = text.strip_suffix(GRANT) {
+        BackendError::fatal(format!("{denied}: log in as the role that owns the schema, or as a superuser"))
+            .with_source(error)
+    } else if text.contains("lock timeout") {
+        let advice =
+            "another migration, or a transaction that has locked a table of tasklock, is in the way: try again";
+        BackendError::transient(format!("{text}: {advice}")).with_source(error)
+    } else {
+        error
     }
 }
 

@@ -47,7 +47,12 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<()> {
             "postgres: the server is a replica: name the primary server, or all of them",
         ));
     }
-    match single(pool.query("SELECT tasklock.version()").await?)?.unwrap_or_default().as_str() {
+    refuse_later_format(single(pool.query("SELECT tasklock.version()").await?)?)
+}
+
+/// Checks the result of `tasklock.version()`.
+pub(crate) fn refuse_later_format(version: Option<String>) -> StepResult<()> {
+    match version.unwrap_or_default().as_str() {
         "1" => Ok(()),
         format => Err(BackendError::fatal(format!(
             "postgres: the schema `tasklock` has format {format}, and this program knows only format 1: upgrade tasklock \

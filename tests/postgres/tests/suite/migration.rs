@@ -328,3 +328,26 @@ async fn an_upgrade_works_through_a_pooler_and_through_sqlx() {
     config(&format!("{}?migrate=true", server.admin_url())).pool(pool).connect().await.unwrap();
     assert_eq!(config(&server.admin_url()).schema_revision().await.unwrap(), SCHEMA_REVISION);
 }
+
+#[tokio::test]
+async fn a_role_that_may_not_upgrade_learns_the_owner_without_sending_the_script() {
+    let server = old_server().await;
+    server.admin("CREATE ROLE stranger LOGIN").await;
+    // The script would wait for this lock.
+    let migrating = server.client().await;
+    migrating.batch_execute("SELECT pg_advisory_lock(8386103190061048428)").await.unwrap();
+    for role in ["service", "stranger"] {
+        let error = config(&as_role(&server, role)).apply_schema().await.unwrap_err();
+        assert!(error.to_string().contains("only the role \"keeper\" and its members"), "{role}: {error}");
+    }
+    let error = config(&server.admin_url()).apply_schema().await.unwrap_err();
+    assert!(error.is_retryable() && error.to_string().ends_with("try again"), "{error}");
+}
+
+#[tokio::test]
+async fn no_upgrade_succeeds_on_a_later_format() {
+    let server = own_server().await;
+    server.admin("CREATE OR REPLACE FUNCTION tasklock.version() RETURNS integer LANGUAGE sql AS 'SELECT 2'").await;
+    let error = config(&server.admin_url()).apply_schema().await.unwrap_err();
+    assert!(error.to_string().contains("upgrade tasklock in this program"), "{error}");
+}
