@@ -21,6 +21,8 @@ const SLOW: Duration = Duration::from_millis(100);
 const HELD: Duration = Duration::from_millis(300);
 
 const UNREACHABLE: &str = "start the server, or correct the address, user, password or schema";
+/// All backends say this of a store that has a later format.
+const UPGRADE: &str = "upgrade tasklock in this program";
 const REFUSES: &str = "the server must accept writes: it must not be a replica or full, and the user needs all rights";
 
 struct Finding {
@@ -53,7 +55,8 @@ pub(crate) async fn check(cli: &Cli, as_json: bool) -> Result<u8, Failure> {
             findings
         }
         Err(failure) if failure.code == STORE => {
-            vec![Finding::failed("store", failure, UNREACHABLE)]
+            let is_too_old = failure.message.as_ref().is_some_and(|message| message.contains(UPGRADE));
+            vec![Finding::failed("store", failure, if is_too_old { UPGRADE } else { UNREACHABLE })]
         }
         Err(failure) => return Err(failure),
     };

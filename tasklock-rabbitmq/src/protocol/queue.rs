@@ -49,7 +49,7 @@ pub(crate) async fn refuse_later_format(session: &Arc<Session>) -> StepResult<()
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(BackendError::fatal(format!(
             "rabbitmq: the queue `{MARKER}` marks a later format, and this program knows only format 1: upgrade tasklock in \
-             this program"
+             this program, and do not remove the marker"
         ))),
         // No request for a lock was sent, so the outcome of the caller's step is known.
         Err(error) if error.is_retryable() => Err(BackendError::transient(error.to_string()).with_source(error)),

@@ -103,7 +103,7 @@ impl FormatCheck {
                 self.due().remove(prefix);
                 return Err(BackendError::fatal(format!(
                     "redis: the key `{}` marks a later format, and this program knows only format 1: upgrade tasklock in \
-                     this program",
+                     this program, and do not remove the marker",
                     Marker::of(prefix)
                 )));
             }
