@@ -109,6 +109,10 @@ fn check(address: &Address) -> Result<(), Failure> {
         Store::DynamoDb => ("dynamodb", cfg!(feature = "dynamodb")),
         Store::RabbitMq => ("rabbitmq", cfg!(feature = "rabbitmq")),
         Store::Postgres => ("postgres", cfg!(feature = "postgres")),
+        Store::Kubernetes => ("kubernetes", false),
+        Store::S3 => ("s3", false),
+        Store::MySql => ("mysql", false),
+        Store::Etcd => ("etcd", false),
         Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster | Store::RedisQuorum => {
             ("redis", cfg!(feature = "redis"))
         }

@@ -103,13 +103,11 @@ pub(crate) async fn connect_over(
 ) -> Result<LockerBuilder, LockError> {
     let mut address = Address::parse(url)?;
     let common = Common::take(&mut address)?;
-    let builder = match address.scheme() {
-        Some(scheme) => schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?,
-        None => {
-            let make = registered().get(address.url().scheme()).cloned();
-            let unknown = || address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>());
-            make.ok_or_else(unknown)?(&mut address)
-        }
+    let make = registered().get(address.url().scheme()).cloned();
+    let builder = match (make, address.scheme()) {
+        (Some(make), _) => make(&mut address),
+        (None, Some(scheme)) => schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?,
+        (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
     };
     // Reports unknown parameters before the first connection.
     address.finish()?;
@@ -128,6 +126,8 @@ fn registered() -> MutexGuard<'static, HashMap<String, Make>> {
 ///
 /// `make` must take its parameters out of the [`Address`] before it returns its future. If any parameter is left, the call
 /// fails with an error that names it, and the future never runs.
+///
+/// You may register `kubernetes`, `s3`, `mysql`, `mariadb`, `etcd` and `etcds`. Your backend then replaces that of tasklock.
 ///
 /// # Errors
 ///
@@ -161,7 +161,7 @@ where
     if !valid {
         return wrong("a scheme is a lower-case letter, then lower-case letters, digits, `+`, `-` or `.`");
     }
-    if Scheme::named(scheme).is_some() {
+    if Scheme::named(scheme).is_some_and(Scheme::is_reserved) {
         return wrong("this scheme belongs to tasklock itself");
     }
     let mut schemes = registered();

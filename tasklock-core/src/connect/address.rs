@@ -31,6 +31,8 @@ pub struct Address {
     shown: Shown,
     /// What to write instead, if the scheme turns out to be unknown.
     hint: Option<String>,
+    /// Why tasklock's own backend refuses this address. A backend that a program has registered for the scheme may accept it.
+    refusal: Option<String>,
     is_keywords: bool,
 }
 
@@ -124,14 +126,17 @@ impl Address {
     fn new(parts: Parts, parameters: Vec<Parameter>, is_keywords: bool) -> Result<Self, InvalidUrl> {
         let broken = |reason: &str| InvalidUrl::new("the address", reason);
         let scheme = Scheme::named(&parts.scheme);
-        if let Some(scheme) = scheme.filter(|scheme| scheme.has_host() && parts.hosts.is_empty()) {
-            return Err(broken(&hint::slashes(scheme, &parts)));
-        }
         let doubt = doubt::find(&parts, &parameters);
-        let url = match (parts.url(), doubt) {
-            (_, Some(Doubt { advice, is_certain: true })) | (Err(_), Some(Doubt { advice, .. })) => Err(broken(advice)),
-            (Err(error), None) => Err(broken(&format!("is not a URL ({error}): {EXAMPLES}"))),
-            (Ok(url), _) => Ok(url),
+        let refusal = match (scheme, doubt) {
+            (Some(scheme), _) if scheme.has_host() && parts.hosts.is_empty() => Some(hint::slashes(scheme, &parts)),
+            (_, Some(Doubt { advice, is_certain: true })) => Some(advice.to_owned()),
+            _ => None,
+        };
+        let url = match (parts.url(), &refusal, doubt) {
+            (url, Some(refusal), _) if url.is_err() || scheme.is_some_and(Scheme::is_reserved) => Err(broken(refusal)),
+            (Err(_), _, Some(Doubt { advice, .. })) => Err(broken(advice)),
+            (Err(error), _, None) => Err(broken(&format!("is not a URL ({error}): {EXAMPLES}"))),
+            (Ok(url), ..) => Ok(url),
         }?;
         let shown = match doubt {
             Some(doubt) => Shown::hidden(doubt.advice),
@@ -143,7 +148,7 @@ impl Address {
             }
         }
         let others = parts.hosts.iter().skip(1).cloned().collect();
-        Ok(Address { parts, url, others, parameters, known: Vec::new(), shown, hint: None, is_keywords })
+        Ok(Address { parts, url, others, parameters, known: Vec::new(), shown, hint: None, refusal, is_keywords })
     }
 
     /// Returns the scheme if it is one of tasklock's own. That of a keyword string is `postgres`.
@@ -154,6 +159,9 @@ impl Address {
 
     /// Returns the scheme, if it belongs to one of these stores.
     pub fn scheme_of(&self, stores: &[Store]) -> Result<Scheme, InvalidUrl> {
+        if let Some(refusal) = &self.refusal {
+            return Err(InvalidUrl::new("the address", refusal));
+        }
         self.scheme().filter(|scheme| stores.contains(&scheme.store)).ok_or_else(|| {
             let known = Scheme::all().filter(|scheme| stores.contains(&scheme.store)).map(|scheme| scheme.name);
             self.unknown_scheme_among(&known.collect::<Vec<_>>(), |known| format!("known: {}", known.join(", ")))
@@ -294,6 +302,7 @@ fn is_userinfo(text: &str) -> bool {
 /// Joins the parts that are known to be harmless.
 fn harmless(parts: &Parts, parameters: &[Parameter], is_keywords: bool) -> String {
     let store = Scheme::named(&parts.scheme).map(|scheme| scheme.store);
+    let scheme_is_reserved = Scheme::named(&parts.scheme).is_some_and(Scheme::is_reserved);
     let is_place =
         |given: &&Parameter| store == Some(Store::Postgres) && ["host", "port", "dbname"].contains(&&*given.name);
     let place: Vec<_> =
@@ -303,7 +312,7 @@ fn harmless(parts: &Parts, parameters: &[Parameter], is_keywords: bool) -> Strin
         (_, false) if is_keywords => place.join(" "),
         (false, true) => format!("{scheme}://{}{path}", hosts.join(",")),
         (false, false) => format!("{scheme}://{}{path}?{}", hosts.join(","), place.join("&")),
-        _ if store.is_some() || path.is_empty() || hint::server(&format!("{scheme}:{path}")).is_some() => {
+        _ if scheme_is_reserved || path.is_empty() || hint::server(&format!("{scheme}:{path}")).is_some() => {
             format!("{scheme}:{path}")
         }
         // This may be `user:password`.

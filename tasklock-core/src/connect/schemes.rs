@@ -15,6 +15,10 @@ pub enum Store {
     DynamoDb,
     RabbitMq,
     Postgres,
+    Kubernetes,
+    S3,
+    MySql,
+    Etcd,
 }
 
 /// A scheme of tasklock's own backends.
@@ -29,7 +33,7 @@ pub struct Scheme {
 }
 
 /// Each store, its schemes, and its schemes with TLS.
-const TABLE: [(Store, &[&str], &[&str]); 11] = [
+const TABLE: [(Store, &[&str], &[&str]); 15] = [
     (Store::Memory, &["memory"], &[]),
     (Store::File, &["file"], &[]),
     (Store::Socket, &["socket"], &[]),
@@ -41,6 +45,10 @@ const TABLE: [(Store, &[&str], &[&str]); 11] = [
     (Store::DynamoDb, &["dynamodb"], &[]),
     (Store::RabbitMq, &["amqp"], &["amqps"]),
     (Store::Postgres, &["postgres", "postgresql"], &[]),
+    (Store::Kubernetes, &["kubernetes"], &[]),
+    (Store::S3, &["s3"], &[]),
+    (Store::MySql, &["mysql", "mariadb"], &[]),
+    (Store::Etcd, &["etcd"], &["etcds"]),
 ];
 
 impl Scheme {
@@ -67,9 +75,20 @@ impl Scheme {
             Store::DynamoDb => "dynamodb",
             Store::RabbitMq => "rabbitmq",
             Store::Postgres => "postgres",
+            Store::Kubernetes => "kubernetes",
+            Store::S3 => "s3",
+            Store::MySql => "mysql",
+            Store::Etcd => "etcd",
             _ if self.tls => "redis-tls",
             _ => "redis",
         })
+    }
+
+    /// Returns whether programs cannot register this scheme for a backend of their own. Released programs may have registered
+    /// the newer schemes, and keep them.
+    #[must_use]
+    pub fn is_reserved(self) -> bool {
+        !matches!(self.store, Store::Kubernetes | Store::S3 | Store::MySql | Store::Etcd)
     }
 
     /// Returns whether addresses with this scheme begin with `scheme://host`.
@@ -83,8 +102,10 @@ impl Scheme {
             Store::Memory | Store::File | Store::Socket => "",
             Store::RedisSocket => "///run/redis.sock",
             Store::DynamoDb => "//table",
-            Store::RedisQuorum => "//a,b,c",
-            Store::Postgres => "//localhost/database",
+            Store::Kubernetes => "//namespace",
+            Store::S3 => "//bucket/prefix",
+            Store::RedisQuorum | Store::Etcd => "//a,b,c",
+            Store::Postgres | Store::MySql => "//localhost/database",
             _ => "//localhost",
         };
         format!("{}:{rest}", self.name)

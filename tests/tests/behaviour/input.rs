@@ -153,7 +153,7 @@ async fn the_error_for_an_invalid_address_shows_a_valid_one() {
         ("dynamodb:locks", "write `dynamodb://locks`"),
         ("reids://localhost", "unknown scheme `reids`, did you mean `redis`?"),
         ("rabbitmq://localhost", "did you mean `amqp`?"),
-        ("mysql://localhost", "unknown scheme `mysql`; write for example `redis://localhost:6379`"),
+        ("mongodb://localhost", "unknown scheme `mongodb`; write for example `redis://localhost:6379`"),
         ("/var/lock/app", "write `file:///var/lock/app`"),
         ("./locks", "is a relative path: write `file:///absolute/directory`"),
         ("~/locks", "is a relative path: write `file:///absolute/directory`"),
