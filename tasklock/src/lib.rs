@@ -132,6 +132,8 @@ pub use tasklock_postgres as postgres;
 #[cfg(feature = "rabbitmq")]
 #[doc(no_inline)]
 pub use tasklock_rabbitmq::lapin;
+#[cfg(feature = "record")]
+pub use tasklock_record as record;
 #[cfg(feature = "redis")]
 #[doc(no_inline)]
 pub use tasklock_redis::redis;
