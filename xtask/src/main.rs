@@ -143,6 +143,7 @@ mod tests {
             "tests/macros",
             "tests/postgres",
             "tests/rabbitmq",
+            "tests/records",
             "tests/upgrade",
             "examples",
             "examples/jobs",

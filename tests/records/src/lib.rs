@@ -1,0 +1,29 @@
+//! Servers and common tests for the stores that keep records: Kubernetes, S3, MySQL and etcd.
+//!
+//! A store implements [`Server`], usually with a [`Process`]. Its test file then calls [`shared_tests!`].
+
+// Tests run their futures with `block_on`.
+#![allow(async_fn_in_trait)]
+
+mod process;
+mod scene;
+mod server;
+pub mod shared;
+
+pub use crate::{
+    process::{Process, accepts, http_status, program, run},
+    scene::{Scene, status, text},
+    server::{Server, with_parameters},
+};
+
+#[cfg(feature = "kubernetes")]
+pub mod kubernetes;
+
+#[cfg(feature = "s3")]
+pub mod s3;
+
+#[cfg(feature = "mysql")]
+pub mod mysql;
+
+#[cfg(feature = "etcd")]
+pub mod etcd;

@@ -1,0 +1,13 @@
+//! Kubernetes, S3, MySQL and etcd, each on its real server. The name of each module begins with its feature.
+
+#[cfg(feature = "kubernetes")]
+mod kubernetes;
+
+#[cfg(feature = "s3")]
+mod s3;
+
+#[cfg(feature = "mysql")]
+mod mysql;
+
+#[cfg(feature = "etcd")]
+mod etcd;

@@ -1,0 +1,1 @@
+//! The common tests on S3.
