@@ -16,7 +16,7 @@ env:
   CARGO_TERM_COLOR: always
 
 jobs:
-  # Format, clippy, documentation, each crate alone, the releases, the examples and every test.
+  # Format, clippy, documentation, the site, each crate alone, the releases, the examples and every test.
   run:
     runs-on: ubuntu-latest
     steps:
@@ -24,7 +24,11 @@ jobs:
         with:
           fetch-depth: 0 # the commits in releases.txt
       # The script installs these servers only as root.
-      - run: sudo apt-get update && sudo apt-get install --yes lua-check pgbouncer postgresql rabbitmq-server redis-server
+      - run: |
+          sudo apt-get update
+          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
+      # For kube-apiserver, MinIO, and the programs that build the site.
+      - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
       - run: .ci/run
 
@@ -42,16 +46,10 @@ jobs:
           check() { cargo semver-checks --baseline-rev "$release" --release-type minor "$@"; }
           check --package tasklock-core --default-features --features axum
           check --package tasklock --default-features --features axum,dynamodb,local,postgres-tls,rabbitmq,redis-tls
-          check --workspace --exclude tasklock --exclude tasklock-core --all-features
-
-  # By itself, because .ci/run leaves it out without micromamba.
-  book:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
-      - run: cargo xtask book
+          # A crate that the release lacks has nothing to be compared with.
+          new=()
+          for crate in tasklock-*; do git cat-file -e "$release:$crate" 2>/dev/null || new+=(--exclude "$crate"); done
+          check --workspace --exclude tasklock --exclude tasklock-core "${new[@]}" --all-features
 
   deny:
     runs-on: ubuntu-latest
@@ -69,7 +67,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install 1.85 --profile minimal
-      - run: cargo +1.85 check --locked -p tasklock-core -p tasklock-macros -p tasklock --features tasklock/testing
+      - run: cargo +1.85 check --locked -p tasklock-core -p tasklock-macros -p tasklock-record -p tasklock --features tasklock/testing
 
   # By itself for the same reason.
   elsewhere:

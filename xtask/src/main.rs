@@ -27,7 +27,9 @@ usage: cargo xtask <task>
                  by themselves and the simulator, then the tests of all parts;
                  further arguments go to cargo test
   test PART      runs the tests of one part, and needs only its servers: core,
-                 macros, local, redis, postgres, dynamodb, rabbitmq, cli, examples
+                 macros, local, redis, postgres, dynamodb, rabbitmq, record,
+                 kubernetes, s3, mysql, etcd, cli, examples
+  servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
                  store; further arguments go to cargo test
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
         Some("test") => test::run(&rest),
+        Some("servers") if rest.is_empty() => programs::ensure(&programs::all()),
         Some("upgrade") => upgrade::run(&rest),
         Some("api") => api::run(&rest),
         Some("simulate") => simulate::run(&rest),

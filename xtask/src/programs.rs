@@ -1,79 +1,123 @@
-//! Programs the tests start, and where they come from. What is missing is installed or is a failure.
+//! Programs that the tests start, and where they come from.
 
 use std::{
     env, fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-use crate::{Failure, cargo};
+use self::Source::{CondaForge, Debian, DebianUnpacked};
+use crate::{Failure, cargo, target};
 
-/// Every program the tests start: its name, the Debian package that has it, who needs it.
-const NEEDED: &[(&str, &str, &str)] = &[
-    ("luacheck", "lua-check", "the check of the scripts for Redis"),
-    ("openssl", "openssl", "the tests of TLS"),
-    ("pgbouncer", "pgbouncer", "the tests of Postgres"),
-    ("postgres", "postgresql", "the tests of Postgres"),
-    ("rabbitmq-server", "rabbitmq-server", "the tests of RabbitMQ"),
-    ("redis-server", "redis-server", "the tests of Redis"),
+const NEEDED: &[Program] = &[
+    Program::new("etcd", DebianUnpacked, "etcd-server"),
+    Program::new("etcdctl", DebianUnpacked, "etcd-client"),
+    Program::new("kube-apiserver", CondaForge, "kubernetes-server"),
+    Program::new("kube-scheduler", CondaForge, "kubernetes-server"),
+    Program::new("luacheck", Debian, "lua-check"),
+    Program::new("mariadb", Debian, "mariadb-client-core"),
+    Program::new("mariadbd", Debian, "mariadb-server-core"),
+    Program::new("minio", CondaForge, "minio-server"),
+    Program::new("openssl", Debian, "openssl"),
+    Program::new("pgbouncer", Debian, "pgbouncer"),
+    Program::new("postgres", Debian, "postgresql"),
+    Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
+    Program::new("redis-server", Debian, "redis-server"),
 ];
 
-/// A program can be started, or will be after an installation.
+/// The folders in the target folder for packages of conda-forge, and for unpacked packages of Debian. The tests search there.
+const CONDA_FOLDER: &str = "servers";
+const DEBIAN_FOLDER: &str = "debian";
+const APT: &str = "/usr/bin/apt-get";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Source {
+    /// Installed for the whole machine, if root runs xtask.
+    Debian,
+    /// Only unpacked, because an installation would start a service, now and at each boot.
+    DebianUnpacked,
+    CondaForge,
+}
+
 #[derive(Debug, Clone, Copy)]
 struct Program {
     name: &'static str,
+    source: Source,
     package: &'static str,
-    needed_by: &'static str,
 }
 
 impl Program {
-    fn is_there(self) -> bool {
-        let path = env::var_os("PATH").unwrap_or_default();
-        // Debian keeps servers where a plain user's PATH does not look.
-        let system = ["/usr/sbin", "/usr/local/sbin", "/sbin"].map(Into::into);
-        let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-        let postgres = versions.map(|version| version.path().join("bin"));
-        env::split_paths(&path).chain(system).chain(postgres).any(|folder| folder.join(self.name).is_file())
+    const fn new(name: &'static str, source: Source, package: &'static str) -> Self {
+        Program { name, source, package }
     }
 
     fn missing(self) -> String {
-        let Self { name, package, needed_by } = self;
-        format!("{name} is missing, and {needed_by} needs it: install the package {package}")
+        let Self { name, source, package } = self;
+        let repair = match source {
+            Debian | DebianUnpacked => format!("install the package {package}"),
+            CondaForge => format!("install micromamba, which gets {package} from conda-forge, or put {name} into PATH"),
+        };
+        format!("{name} is missing: {repair}")
     }
 }
 
 /// The names of all programs.
 pub(crate) fn all() -> Vec<&'static str> {
-    NEEDED.iter().map(|(name, ..)| *name).collect()
+    NEEDED.iter().map(|program| program.name).collect()
 }
 
-/// Installs those of these programs that are missing, where that can be done: with Debian's apt-get, as root.
+/// The programs that are missing, and that only the missing `micromamba` could install.
+pub(crate) fn out_of_reach() -> Vec<&'static str> {
+    let is_out_of_reach = |program: &&Program| program.source == CondaForge && !is_there(program.name);
+    NEEDED.iter().filter(is_out_of_reach).filter(|_| !is_there("micromamba")).map(|program| program.name).collect()
+}
+
+/// Installs those of these programs that are missing. Fails if one is still missing after that.
 pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
-    let needed = NEEDED.iter().map(|&(name, package, needed_by)| Program { name, package, needed_by });
-    let needed = needed.filter(|program| names.contains(&program.name));
-    let missing: Vec<Program> = needed.filter(|program| !program.is_there()).collect();
-    if missing.is_empty() {
-        return Ok(());
+    let missing = || NEEDED.iter().filter(|program| names.contains(&program.name) && !is_there(program.name));
+    let [installed, unpacked, from_conda] = [Debian, DebianUnpacked, CondaForge].map(|source| {
+        missing().filter(|program| program.source == source).map(|program| program.package).collect::<Vec<_>>()
+    });
+    if Path::new(APT).is_file() && !(installed.is_empty() && unpacked.is_empty()) {
+        if is_root() {
+            cargo::run(apt().arg("update"))?;
+            install(&installed)?;
+        }
+        unpack(&unpacked)?;
     }
-    if can_install() {
-        install(missing.iter().map(|program| program.package))?;
+    if !from_conda.is_empty() && is_there("micromamba") {
+        install_from_conda(&from_conda)?;
     }
-    let still: Vec<String> = missing.iter().filter(|p| !p.is_there()).map(|p| p.missing()).collect();
+    let still: Vec<String> = missing().map(|program| program.missing()).collect();
     if still.is_empty() { Ok(()) } else { Err(still.join("\n").into()) }
 }
 
-fn can_install() -> bool {
-    let root = Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout.trim_ascii() == b"0");
-    root && Path::new("/usr/bin/apt-get").is_file()
+fn is_there(name: &str) -> bool {
+    let lists = ["TASKLOCK_TEST_PROGRAMS", "PATH"].map(env::var_os);
+    // Debian keeps servers where a plain user's PATH does not look.
+    let system = ["/usr/sbin", "/usr/local/sbin", "/sbin"].map(PathBuf::from);
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let postgres = versions.map(|version| version.path().join("bin"));
+    let own =
+        target().map(|target| [target.join(CONDA_FOLDER).join("bin"), target.join(DEBIAN_FOLDER).join("usr/bin")]);
+    let folders = lists.iter().flatten().flat_map(env::split_paths).chain(system).chain(postgres);
+    folders.chain(own.into_iter().flatten()).any(|folder| folder.join(name).is_file())
 }
 
-fn install(packages: impl Iterator<Item = &'static str>) -> Result<(), Failure> {
-    let apt = || {
-        let mut apt = Command::new("/usr/bin/apt-get");
-        apt.env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null()).arg("--quiet");
-        apt
-    };
-    cargo::run(apt().arg("update"))?;
+fn is_root() -> bool {
+    Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout.trim_ascii() == b"0")
+}
+
+fn apt() -> Command {
+    let mut apt = Command::new(APT);
+    apt.env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null()).arg("--quiet");
+    apt
+}
+
+fn install(packages: &[&str]) -> Result<(), Failure> {
+    if packages.is_empty() {
+        return Ok(());
+    }
     // Without this file, the package `postgresql` also creates and starts a server for the whole machine.
     let folder = Path::new("/etc/postgresql-common/createcluster.d");
     let file = folder.join("tasklock.conf");
@@ -84,19 +128,43 @@ fn install(packages: impl Iterator<Item = &'static str>) -> Result<(), Failure> 
     installed
 }
 
+fn unpack(packages: &[&str]) -> Result<(), Failure> {
+    let folder = target()?.join(DEBIAN_FOLDER);
+    for package in packages {
+        fs::create_dir_all(&folder)?;
+        cargo::run(apt().args(["download", package]).current_dir(&folder))
+            .map_err(|error| format!("{error}\nRun `apt-get update` as root, or install the package {package}."))?;
+        for file in fs::read_dir(&folder)? {
+            let file = file?.path();
+            if file.extension().is_some_and(|extension| extension == "deb") {
+                cargo::run(Command::new("dpkg-deb").arg("--extract").arg(&file).arg(&folder))?;
+                fs::remove_file(file)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn install_from_conda(packages: &[&str]) -> Result<(), Failure> {
+    let prefix = target()?.join(CONDA_FOLDER);
+    let mut install = Command::new("micromamba");
+    install.arg(if prefix.join("conda-meta").is_dir() { "install" } else { "create" });
+    install.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
+    cargo::run(install.arg(prefix).args(packages))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_program_on_the_path_is_there() {
-        assert!(Program { name: "sh", package: "dash", needed_by: "a test" }.is_there());
+    fn only_a_program_that_exists_is_there() {
+        assert!(is_there("sh") && !is_there("tasklock-no-such"));
     }
 
     #[test]
     fn a_missing_program_names_its_package() {
-        let program = Program { name: "tasklock-no-such", package: "nothing", needed_by: "a test" };
-        assert!(!program.is_there());
-        assert_eq!(program.missing(), "tasklock-no-such is missing, and a test needs it: install the package nothing");
+        assert_eq!(Program::new("a", Debian, "b").missing(), "a is missing: install the package b");
+        assert!(Program::new("a", CondaForge, "b").missing().contains("install micromamba, which gets b from"));
     }
 }

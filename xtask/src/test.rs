@@ -15,6 +15,10 @@ struct Part {
     skipped: &'static [&'static str],
 }
 
+/// The folders of the two test programs that several parts share.
+const STORES: &str = "tests/tests/stores";
+const RECORDS: &str = "tests/records/tests/suite";
+
 const PARTS: &[Part] = &[
     Part {
         name: "core",
@@ -48,6 +52,31 @@ const PARTS: &[Part] = &[
         programs: &["rabbitmq-server", "openssl"],
         skipped: &[],
     },
+    Part { name: "record", selection: "-p tasklock-record --all-features", programs: &[], skipped: &[] },
+    Part {
+        name: "kubernetes",
+        selection: "-p tasklock-kubernetes -p tasklock-tests-records --features tasklock-tests-records/kubernetes",
+        programs: &["kube-apiserver", "kube-scheduler", "etcd", "openssl"],
+        skipped: &[],
+    },
+    Part {
+        name: "s3",
+        selection: "-p tasklock-s3 -p tasklock-tests-records --features tasklock-tests-records/s3",
+        programs: &["minio", "openssl"],
+        skipped: &[],
+    },
+    Part {
+        name: "mysql",
+        selection: "-p tasklock-mysql -p tasklock-tests-records --features tasklock-tests-records/mysql",
+        programs: &["mariadbd", "mariadb", "openssl"],
+        skipped: &[],
+    },
+    Part {
+        name: "etcd",
+        selection: "-p tasklock-etcd -p tasklock-tests-records --features tasklock-tests-records/etcd",
+        programs: &["etcd", "etcdctl", "openssl"],
+        skipped: &[],
+    },
     Part { name: "cli", selection: "-p tasklock-cli", programs: &["redis-server", "postgres"], skipped: &[] },
     Part {
         name: "examples",
@@ -69,10 +98,51 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
 
 /// The tests come last, so that what a reader sees at the end is their result.
 fn all(arguments: &[String]) -> Result<(), Failure> {
-    programs::ensure(&programs::all())?;
+    let missing = programs::out_of_reach();
+    let needed: Vec<&str> = programs::all().into_iter().filter(|name| !missing.contains(name)).collect();
+    programs::ensure(&needed)?;
     examples::run()?;
     simulate::test()?;
-    cargo::run(command()?.args(cargo::EVERYTHING).args(arguments))
+    let left_out = parts_that_need(&missing);
+    let arguments = skipping(arguments, RECORDS, &left_out)?;
+    let tested = cargo::run(command()?.args(cargo::EVERYTHING).args(arguments));
+    if !left_out.is_empty() {
+        eprintln!("\n{}", not_run(&left_out, &missing));
+    }
+    tested
+}
+
+fn parts_that_need(programs: &[&str]) -> Vec<&'static str> {
+    let parts = PARTS.iter().filter(|part| part.programs.iter().any(|name| programs.contains(name)));
+    parts.map(|part| part.name).collect()
+}
+
+fn not_run(parts: &[&str], missing: &[&str]) -> String {
+    let commands: Vec<String> = parts.iter().map(|part| format!("`cargo xtask test {part}`")).collect();
+    format!(
+        "NOT RUN: the tests of {} on real servers. These programs are missing: {}.\n\
+         Install micromamba, which gets them from conda-forge, or put them into PATH. Then run {}.",
+        parts.join(" and "),
+        missing.join(", "),
+        commands.join(" and "),
+    )
+}
+
+/// Adds `--skip` for each module in this folder whose name has one of these beginnings. A second filter would add tests to those
+/// that the user selects.
+fn skipping(of_the_user: &[String], folder: &str, beginnings: &[&str]) -> Result<Vec<String>, Failure> {
+    let mut arguments = of_the_user.to_vec();
+    if !arguments.iter().any(|word| word == "--") {
+        arguments.push("--".into());
+    }
+    for file in fs::read_dir(workspace().join(folder))? {
+        let file = file?.file_name().to_string_lossy().into_owned();
+        let Some(module) = file.strip_suffix(".rs") else { continue };
+        if beginnings.iter().any(|beginning| module.starts_with(beginning)) {
+            arguments.extend(["--skip".into(), format!("{module}::")]);
+        }
+    }
+    Ok(arguments)
 }
 
 /// `cargo test`, without a selection of packages.
@@ -87,20 +157,9 @@ pub(crate) fn command() -> Result<Command, Failure> {
 }
 
 impl Part {
-    /// Other modules are skipped, because a second filter would add tests to those that the user selects.
     fn arguments(&self, of_the_user: &[String]) -> Result<Vec<String>, Failure> {
-        let mut arguments: Vec<String> = self.selection.split(' ').map(Into::into).collect();
-        arguments.extend_from_slice(of_the_user);
-        if !of_the_user.iter().any(|word| word == "--") {
-            arguments.push("--".into());
-        }
-        for file in fs::read_dir(workspace().join("tests/tests/stores"))? {
-            let name = file?.file_name().to_string_lossy().replace(".rs", "::");
-            if self.skipped.iter().any(|begin| name.starts_with(begin)) {
-                arguments.extend(["--skip".into(), name]);
-            }
-        }
-        Ok(arguments)
+        let selection = self.selection.split(' ').map(Into::into);
+        Ok(selection.chain(skipping(of_the_user, STORES, self.skipped)?).collect())
     }
 }
 
@@ -117,6 +176,16 @@ mod tests {
         assert!(line(&["pools"]).contains("--test stores pools -- --skip "));
         assert!(line(&["--", "--nocapture"]).contains("--test stores -- --nocapture --skip "));
         assert!(line(&[]).contains("--skip file_loss::") && !line(&[]).contains("--skip redis_"));
+    }
+
+    #[test]
+    fn without_conda_forge_two_parts_are_left_out_and_named() {
+        let missing = ["kube-apiserver", "minio"];
+        let parts = parts_that_need(&missing);
+        let line = skipping(&[], RECORDS, &parts).unwrap().join(" ");
+        assert!(line.contains("--skip kubernetes::") && line.contains("--skip s3::"), "{line}");
+        assert!(!line.contains("etcd") && !line.contains("mysql"), "{line}");
+        assert!(not_run(&parts, &missing).ends_with("run `cargo xtask test kubernetes` and `cargo xtask test s3`."));
     }
 
     #[test]

@@ -151,8 +151,8 @@ fn is_alive(pid: u32) -> bool {
     status.is_ok_and(|status| status.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with('Z')))
 }
 
-/// A command for this program. The search begins in `TASKLOCK_TEST_PROGRAMS`, and ends in `servers/bin` of the target folder,
-/// where `cargo xtask test` installs the packages of conda-forge.
+/// A command for this program. The search begins in `TASKLOCK_TEST_PROGRAMS`, and ends in the target folder, where
+/// `cargo xtask test` installs servers.
 ///
 /// # Panics
 ///
@@ -162,7 +162,8 @@ pub fn program(name: &str, package: &str) -> Command {
     let lists = ["TASKLOCK_TEST_PROGRAMS", "PATH"].map(env::var_os);
     let test = env::current_exe().expect("the path of this program");
     let folders = lists.iter().flatten().flat_map(env::split_paths).chain(["/usr/sbin".into()]);
-    let folders = folders.chain(test.ancestors().map(|folder| folder.join("servers/bin")));
+    let folders = folders
+        .chain(test.ancestors().flat_map(|folder| ["servers/bin", "debian/usr/bin"].map(|own| folder.join(own))));
     let file = folders.map(|folder| folder.join(name)).find(|file| file.is_file());
     Command::new(file.unwrap_or_else(|| panic!("{name} is missing: install the package {package}")))
 }
