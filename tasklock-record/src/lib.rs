@@ -1,11 +1,69 @@
-//! Locks in any store with conditional writes.
+//! Locks in any store that can write on condition of a version: the feature `record` of the crate `tasklock`. The backends for
+//! Kubernetes, S3, MySQL and etcd are adapters of this crate. For a store of your own, implement [`RecordStore`].
+//!
+//! # Layout
+//!
+//! Each key has one [`Record`]: a JSON object. Times count microseconds since 1970, by the store's clock.
+//!
+//! | field | content |
+//! |---|---|
+//! | `format` | 1 |
+//! | `key` | prefix and key |
+//! | `write`, `written` | 128 random bits, and the time of the last write |
+//! | `token` | the highest fencing token that was granted or reserved |
+//! | `holders` | for each: lease ID, owner, mode, kind, token, number of renewals, ttl, times of grant and expiry |
+//! | `waiters` | for each, in order: lease ID, owner, mode, time of its last write |
+//! | `value` | the value beside the lock, and its expiry |
+//!
+//! # Protocol
+//!
+//! Each step takes a record, applies a pure function, and writes if the version is unchanged. After a conflict, it begins again.
+//! A seeded simulation with lost, late and repeated writes fails without any one of the rules 1 to 8.
+//!
+//! 1. *A lease expires by the store's time.* The writer stores the latest time that the store's clock can show, plus the ttl. A
+//!    reader removes the lease when the earliest such time has passed that expiry by the
+//!    [margin](RecordOptions::clock_margin). So a new process can replace a dead holder at its first attempt.
+//! 2. *A lease also expires by observation*: this process has seen no renewal for a whole ttl. That compares no clocks.
+//! 3. *Each write has a random ID*, so that no old version is ever valid again.
+//! 4. *A withdrawal always writes.* The new version defeats an attempt that is still on its way.
+//! 5. *A reply without a write needs a fresh read.* A cached record is only the base of a write.
+//! 6. *A token is at least the store's time*, so that tokens rise after a record was deleted.
+//! 7. *A create grants nothing.* A late create would grant an old token.
+//! 8. *A release never deletes.* A sweep deletes records after an idle hour, on condition of their version.
+//! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can defeat a renewal. The first
+//!    waiter gets a provisional grant, and loses its position if it does not confirm the grant within 3 s.
+//! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other steps pause.
+//!
+//! # Cost
+//!
+//! | operation | requests |
+//! |---|---|
+//! | acquire a free lock | 1 write with a current cached record; otherwise 1 read more; for a new key 1 create more |
+//! | renew, release, set a value | 1 write, if no other process has written since |
+//! | poll, inspect, read a value | 1 read |
+//!
+//! # Failure modes
+//!
+//! - *The holder dies*: a waiter gets the lock after the ttl. A new process gets it after the ttl and the margin.
+//! - *A waiter dies*: it delays the next waiter by 3 s, or leaves the queue after 3 minutes.
+//! - *The store's clock jumps ahead by more than the margin*: a lease can end before its holder's deadline. The next holder has a
+//!   higher token.
+//! - *The store loses writes, or somebody deletes a record by hand*: two processes can hold the lock until the next renewal.
 
+mod backend;
+mod clock;
 mod name;
 mod options;
+mod protocol;
 mod record;
 mod store;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 
 pub use crate::{
+    backend::RecordLock,
     name::{name_of, name_prefix},
     options::RecordOptions,
     record::{Lease, Record},

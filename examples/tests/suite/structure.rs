@@ -18,6 +18,7 @@ const CRATES: &[(&str, &str)] = &[
     ("tasklock-redis", "config layout error protocol connection backend"),
     ("tasklock-dynamo", "error layout config connection protocol backend"),
     ("tasklock-rabbitmq", "error layout config connection protocol backend"),
+    ("tasklock-record", "name options record store clock protocol backend testing"),
     ("tasklock-postgres", "error protocol layout config connection backend"),
 ];
 

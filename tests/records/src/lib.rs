@@ -16,6 +16,10 @@ pub use crate::{
     server::{Server, with_parameters},
 };
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/records.md")]
+pub mod records {}
+
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 

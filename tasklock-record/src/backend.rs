@@ -1,0 +1,228 @@
+//! [`RecordLock`]: each call of core is one step of the protocol.
+
+mod call;
+mod client;
+mod mutex;
+mod slots;
+mod upkeep;
+mod waiting;
+mod writer;
+
+use std::{
+    fmt,
+    future::pending,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream};
+use tasklock_core::{
+    Fencing, Reach, Ttl,
+    backend::{
+        AcquireReply, Advice, AsyncLock, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions, Keys, LeaseId,
+        LockList, Mono, ReleaseReply, RenewReply, Request, Revoke, StepResult, ValueChange, ValueStore, WaitReply,
+        Withdrawn,
+    },
+    inspect::LockState,
+    keys::Key,
+};
+
+use self::{client::limited, mutex::locked, waiting::Waiting, writer::Writer};
+use crate::{options::RecordOptions, record::Record, store::RecordStore};
+
+/// The most renewals of one call that are under way at once.
+const CONCURRENT: usize = 64;
+/// The time between two sweeps of one client. The first comes after a tenth to a fifth of it.
+const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
+
+/// Locks in a [`RecordStore`]. Pass it to `Locker::new`.
+///
+/// Clones are cheap, and share the store and the cached records.
+pub struct RecordLock<S: RecordStore> {
+    writer: Arc<Writer<S>>,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    capabilities: Capabilities,
+    withdrawn: Withdrawn,
+    waiting: Waiting,
+    next_sweep: Mutex<Option<Mono>>,
+}
+
+impl<S: RecordStore> RecordLock<S> {
+    /// Creates the backend, without a request to the store.
+    pub fn new(store: S, options: RecordOptions) -> Self {
+        let capabilities = Capabilities::new(S::NAME)
+            .fencing(Fencing::Strong)
+            .expiry(Expiry::Server)
+            .reach(Reach::Cluster)
+            .shared(true)
+            .permits(true)
+            .notifies(S::WATCHES)
+            .fair(options.queue)
+            .reserves_tokens(options.queue);
+        let (withdrawn, waiting, next_sweep) = Default::default();
+        let shared = Arc::new(Shared { capabilities, withdrawn, waiting, next_sweep });
+        RecordLock { writer: Arc::new(Writer::new(store, options)), shared }
+    }
+
+    /// Returns the store.
+    pub fn store(&self) -> &S {
+        &self.writer.client.store
+    }
+
+    /// Checks that the store refuses a second create, and a write with an old version. Leaves one small record.
+    ///
+    /// # Errors
+    ///
+    /// A fatal error if the store accepts one of them, and any error of the store.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future at any time.
+    pub async fn check_conditions(&self) -> StepResult<()> {
+        self.writer.check_conditions().await
+    }
+
+    /// Deletes the records that have had no holder, waiter or value for an hour, and returns their number. A client that acquires
+    /// locks does this once an hour by itself. It does nothing on a store without [`DELETES`](RecordStore::DELETES).
+    ///
+    /// # Errors
+    ///
+    /// Any error of the store, such as a missing right to list or delete.
+    ///
+    /// # Cancel safety
+    ///
+    /// You can drop the future at any time.
+    pub async fn sweep(&self) -> StepResult<u64> {
+        if S::DELETES { self.writer.sweep().await } else { Ok(0) }
+    }
+
+    fn sweep_if_due(&self) {
+        let (now, mut next) = (self.writer.client.mono(), locked(&self.shared.next_sweep));
+        let next = next.get_or_insert_with(|| now.after(SWEEP_PAUSE.mul_f64(0.1 + fastrand::f64() / 10.0)));
+        if S::DELETES && now >= *next {
+            *next = now.after(SWEEP_PAUSE);
+            let writer = self.writer.clone();
+            // A failed sweep only leaves idle records. `doctor` reports a missing right.
+            tokio::spawn(async move { writer.sweep().await });
+        }
+    }
+}
+
+impl<S: RecordStore> AsyncLock for RecordLock<S> {
+    fn capabilities(&self) -> &Capabilities {
+        &self.shared.capabilities
+    }
+
+    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        self.sweep_if_due();
+        let (key, own, shared, now) =
+            (request.key.as_str(), request.clone(), self.shared.clone(), self.writer.client.mono());
+        let reply = self.writer.run(key, move |draft| {
+            // Checked after the base of each write was read. A later withdrawal then defeats this write, or finds its lease.
+            shared.withdrawn.check(own.lease_id, || now)?;
+            draft.acquire(&own)
+        });
+        let mut reply = reply.await?;
+        if let (AcquireReply::Busy(busy), false) = (&mut reply, S::WATCHES) {
+            let pause = waiting::poll_pause(&self.writer, &self.writer.slot(key), busy);
+            busy.retry_in = Some(pause).filter(|pause| *pause < Duration::MAX);
+        }
+        Ok(reply)
+    }
+
+    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
+        if !S::WATCHES {
+            return pending().await;
+        }
+        self.shared.waiting.wait(&self.writer, request).await;
+        Ok(WaitReply::Retry)
+    }
+
+    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
+        let renew = |claim: Claim| async move {
+            let key = claim.key.clone();
+            self.writer.run(key.as_str(), move |draft| Ok(draft.renew(&claim))).await
+        };
+        stream::iter(claims.to_vec()).map(renew).buffered(CONCURRENT).collect().await
+    }
+
+    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
+        if claim.in_doubt {
+            self.shared.withdrawn.note(claim.lease_id, self.writer.client.mono());
+        }
+        let own = claim.clone();
+        self.writer.run(claim.key.as_str(), move |draft| Ok(draft.release(&own))).await
+    }
+
+    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
+        self.writer.run(key.as_str(), |draft| Ok(draft.inspect())).await
+    }
+
+    async fn ping(&self) -> StepResult<()> {
+        limited(self.store().ping()).await
+    }
+
+    async fn close(&self) {
+        self.store().close().await;
+    }
+
+    fn extensions(&self) -> Extensions<'_> {
+        Extensions::default().with_revoke(self).with_values(self).with_list(self).with_checkup(self)
+    }
+}
+
+impl<S: RecordStore> Revoke for RecordLock<S> {
+    fn revoke<'a>(&'a self, key: &'a Key, seen: Option<LeaseId>) -> BoxFuture<'a, StepResult<bool>> {
+        Box::pin(async move { self.writer.run(key.as_str(), move |draft| Ok(draft.revoke(seen))).await })
+    }
+}
+
+impl<S: RecordStore> ValueStore for RecordLock<S> {
+    fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>> {
+        Box::pin(async move { self.writer.run(key.as_str(), |draft| Ok(draft.value().map(str::to_owned))).await })
+    }
+
+    fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>> {
+        let change = change.clone();
+        Box::pin(async move { self.writer.run(key.as_str(), move |draft| Ok(draft.change_value(&change))).await })
+    }
+
+    fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
+        let (own, value) = (claim.clone(), value.to_owned());
+        Box::pin(async move {
+            self.writer.run(claim.key.as_str(), move |draft| Ok(draft.renew_with_value(&own, &value, keep))).await
+        })
+    }
+}
+
+impl<S: RecordStore> LockList for RecordLock<S> {
+    fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
+        Box::pin(async move {
+            let page = limited(self.store().list(prefix, from)).await?;
+            let is_listed = |record: &&Record| !record.holders.is_empty() && record.key().starts_with(prefix);
+            let keys = page.records.iter().filter(is_listed).map(|record| record.key().to_owned()).collect();
+            Ok(Keys { keys, next: page.next })
+        })
+    }
+}
+
+impl<S: RecordStore> Checkup for RecordLock<S> {
+    fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
+        Box::pin(self.store().advice())
+    }
+}
+
+impl<S: RecordStore> Clone for RecordLock<S> {
+    fn clone(&self) -> Self {
+        RecordLock { writer: self.writer.clone(), shared: self.shared.clone() }
+    }
+}
+
+impl<S: RecordStore> fmt::Debug for RecordLock<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RecordLock").field("store", &S::NAME).field("options", &self.writer.options).finish()
+    }
+}

@@ -1,0 +1,56 @@
+//! [`Call`]: one step that waits for the next write of its key.
+
+use std::future::Future;
+
+use tasklock_core::backend::{BackendError, StepResult};
+use tokio::sync::oneshot;
+
+use crate::protocol::Draft;
+
+pub(super) struct Call {
+    pub(super) step: Box<dyn Step>,
+    /// Ends when the caller has gone.
+    pub(super) caller: oneshot::Receiver<()>,
+}
+
+pub(super) trait Step: Send {
+    /// Applies the step, unless its caller has gone. After a conflict, it is applied again to another draft.
+    fn apply(&mut self, draft: &mut Draft<'_>);
+
+    /// Sends the reply of the last application, or the error of the store.
+    fn reply(self: Box<Self>, outcome: StepResult<()>);
+}
+
+struct Typed<F, T> {
+    step: F,
+    last: Option<StepResult<T>>,
+    to: oneshot::Sender<StepResult<T>>,
+}
+
+impl Call {
+    /// Returns the call, and its reply.
+    pub(super) fn new<T: Send + 'static>(
+        step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
+    ) -> (Self, impl Future<Output = StepResult<T>> + Send) {
+        let ((to, reply), (waiting, caller)) = (oneshot::channel(), oneshot::channel());
+        let reply = async move {
+            let _waiting = waiting;
+            reply.await.unwrap_or_else(|_| Err(BackendError::unknown("the task that called the store has ended")))
+        };
+        (Call { step: Box::new(Typed { step, last: None, to }), caller }, reply)
+    }
+}
+
+impl<T: Send, F: Fn(&mut Draft<'_>) -> StepResult<T> + Send> Step for Typed<F, T> {
+    fn apply(&mut self, draft: &mut Draft<'_>) {
+        self.last = (!self.to.is_closed()).then(|| (self.step)(draft));
+    }
+
+    fn reply(self: Box<Self>, outcome: StepResult<()>) {
+        let Typed { last, to, .. } = *self;
+        if let Some(reply) = outcome.map_or_else(|error| Some(Err(error)), |()| last) {
+            // The caller may have gone.
+            let _ = to.send(reply);
+        }
+    }
+}

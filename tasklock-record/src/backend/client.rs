@@ -1,0 +1,97 @@
+//! [`Client`]: the store, with time limits for its requests, and its clock.
+
+use std::{
+    future::Future,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
+
+use tasklock_core::backend::{Applied, BackendError, Clock, Mono, StepResult};
+
+use super::mutex::locked;
+use crate::{
+    clock::{Now, StoreClock},
+    store::{RecordStore, Reply, Stored},
+};
+
+/// The longest time for one request.
+const REQUEST_LIMIT: Duration = Duration::from_secs(10);
+/// The least time between two calls of [`RecordStore::time`], once one of them has succeeded.
+const TIME_PAUSE: Duration = Duration::from_secs(60);
+
+pub(super) struct Client<S> {
+    pub(super) store: S,
+    clock: OnceLock<Clock>,
+    store_clock: Mutex<StoreClock>,
+    /// When the time was last requested, and whether the store has had one.
+    time_requested: Mutex<Option<(Mono, bool)>>,
+}
+
+impl<S: RecordStore> Client<S> {
+    pub(super) fn new(store: S) -> Self {
+        Client { store, clock: OnceLock::new(), store_clock: Mutex::default(), time_requested: Mutex::default() }
+    }
+
+    pub(super) fn mono(&self) -> Mono {
+        self.clock.get_or_init(Clock::current).now()
+    }
+
+    pub(super) fn now(&self) -> Now {
+        locked(&self.store_clock).now(self.mono())
+    }
+
+    /// Requests the store's time, if the last reading is old. Returns `false` if only the reply to a read can bring it.
+    pub(super) async fn update_time(&self) -> StepResult<bool> {
+        let now = self.mono();
+        if locked(&self.store_clock).is_fresh(now) {
+            return Ok(true);
+        }
+        let last = *locked(&self.time_requested);
+        if last.is_none_or(|(requested, _)| now.since(requested) >= TIME_PAUSE) {
+            // If this request hangs, the next renewal goes on with the old reading.
+            *locked(&self.time_requested) = last.map(|(_, has_time)| (now, has_time));
+            match self.send(async { self.store.time().await.map(|time| Reply::new(time.is_some(), time)) }).await {
+                Ok((has_time, _)) => *locked(&self.time_requested) = Some((now, has_time)),
+                Err(error) if last.is_none() => return Err(without_effect(error)),
+                Err(_) => {}
+            }
+        }
+        let has_time = locked(&self.time_requested).is_some_and(|(_, has_time)| has_time);
+        Ok(has_time || !locked(&self.store_clock).is_known())
+    }
+
+    pub(super) async fn read(&self, key: &str) -> StepResult<Option<Stored<S::Version>>> {
+        let (stored, _) = self.send(self.store.read(key)).await.map_err(without_effect)?;
+        match stored {
+            Some(stored) if stored.record.key() != key => Err(BackendError::fatal(format!(
+                "the record for {key:?} belongs to the lock {:?}: give each lock a name of its own at the store",
+                stored.record.key()
+            ))),
+            stored => Ok(stored),
+        }
+    }
+
+    /// Returns the reply, and by how much the store's clock was later than expected.
+    pub(super) async fn send<T>(
+        &self,
+        request: impl Future<Output = StepResult<Reply<T>>>,
+    ) -> StepResult<(T, Duration)> {
+        let sent = self.mono();
+        let Reply { value, time } = limited(request).await?;
+        let jump = time.map(|time| locked(&self.store_clock).note(time, sent, self.mono()));
+        Ok((value, jump.unwrap_or_default()))
+    }
+}
+
+pub(super) async fn limited<T>(request: impl Future<Output = StepResult<T>>) -> StepResult<T> {
+    let silent = |_| Err(BackendError::unknown(format!("the store has not answered within {REQUEST_LIMIT:?}")));
+    tokio::time::timeout(REQUEST_LIMIT, request).await.unwrap_or_else(silent)
+}
+
+/// For requests that change no lock, whether or not they arrive. Core then need not withdraw anything.
+pub(super) fn without_effect(error: BackendError) -> BackendError {
+    match error.applied() {
+        Applied::Unknown => BackendError::transient(error.to_string()),
+        Applied::No => error,
+    }
+}

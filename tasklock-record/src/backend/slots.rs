@@ -1,0 +1,101 @@
+//! [`Slots`]: what this process keeps for each key that it has used lately.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use tasklock_core::backend::Mono;
+use tokio::sync::{Mutex as AsyncMutex, watch};
+
+use super::{call::Call, mutex::locked};
+use crate::{protocol::Observations, store::Stored};
+
+/// The table keeps about this many slots that no call uses.
+const KEPT: usize = 2048;
+/// A large table loses the slots that were not used for this time.
+const UNUSED: Duration = Duration::from_secs(60);
+
+pub(super) struct Slot<V> {
+    pub(super) key: String,
+    /// Waiters subscribe to it.
+    pub(super) known: watch::Sender<Known<V>>,
+    /// The calls for the next write.
+    pub(super) pending: Mutex<Vec<Call>>,
+    /// Held by the task that writes.
+    pub(super) writer: AsyncMutex<()>,
+    /// Held by the waiter that watches the record for all waiters of this process.
+    pub(super) watcher: AsyncMutex<()>,
+}
+
+pub(super) struct Known<V> {
+    /// The record may have changed since. So it is only the base of a write, and never that of a reply.
+    pub(super) cached: Option<Stored<V>>,
+    pub(super) observations: Observations,
+}
+
+impl<V: Clone> Slot<V> {
+    /// Notes the state that a reply has shown.
+    pub(super) fn note(&self, stored: Option<&Stored<V>>, now: Mono) {
+        self.known.send_modify(|known| {
+            if let Some(stored) = stored {
+                known.observations.note(&stored.record, now);
+            }
+            known.cached = stored.cloned();
+        });
+    }
+}
+
+/// A slot that is removed costs one read, and the observation of its holders begins again.
+pub(super) struct Slots<V> {
+    /// Each with its last use.
+    slots: HashMap<String, (Arc<Slot<V>>, Mono)>,
+    cleanup_at: usize,
+}
+
+impl<V> Slots<V> {
+    pub(super) fn new() -> Self {
+        Slots { slots: HashMap::new(), cleanup_at: KEPT }
+    }
+
+    pub(super) fn get(table: &Mutex<Self>, key: &str, now: Mono) -> Arc<Slot<V>> {
+        let mut table = locked(table);
+        if table.slots.len() >= table.cleanup_at {
+            table.clean_up(now);
+        }
+        let (slot, used) = table.slots.entry(key.to_owned()).or_insert_with(|| {
+            let known = watch::Sender::new(Known { cached: None, observations: Observations::default() });
+            let (pending, writer, watcher) = Default::default();
+            (Arc::new(Slot { key: key.to_owned(), known, pending, writer, watcher }), now)
+        });
+        *used = now;
+        slot.clone()
+    }
+
+    /// Keeps the slots in use, and those lately used that have a holder.
+    fn clean_up(&mut self, now: Mono) {
+        let is_held =
+            |slot: &Slot<V>| slot.known.borrow().cached.as_ref().is_some_and(|it| !it.record.holders.is_empty());
+        self.slots
+            .retain(|_, (slot, used)| Arc::strong_count(slot) > 1 || (now.since(*used) < UNUSED && is_held(slot)));
+        self.cleanup_at = self.slots.len() * 2 + KEPT;
+        self.slots.shrink_to(self.cleanup_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_follows_the_keys_in_use() {
+        let (table, now) = (Mutex::new(Slots::<()>::new()), Mono::from_nanos(0));
+        let in_use = Slots::get(&table, "in use", now);
+        for number in 0..10 * KEPT {
+            Slots::get(&table, &number.to_string(), now);
+            assert!(locked(&table).slots.len() <= KEPT + 2);
+        }
+        assert!(Arc::ptr_eq(&in_use, &Slots::get(&table, "in use", now)));
+    }
+}

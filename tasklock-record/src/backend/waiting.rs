@@ -1,0 +1,95 @@
+//! How a waiter learns of its turn: by a watch, or by polls.
+
+use std::{future::pending, sync::Mutex, time::Duration};
+
+use tasklock_core::{
+    __private::connect::warn,
+    backend::{AcquireReply, Busy, Mono, Request},
+};
+use tokio::time::sleep;
+
+use super::{mutex::locked, slots::Slot, writer::Writer};
+use crate::{protocol::Draft, store::RecordStore};
+
+/// The shortest pause between two polls, for each position in the queue.
+const POLL_STEP: Duration = Duration::from_millis(25);
+/// A waiter must poll several times within its turn.
+const LONGEST_POLL: Duration = Duration::from_secs(1);
+/// After the store has refused a watch, waiters poll for this time.
+const NO_WATCH: Duration = Duration::from_secs(600);
+
+#[derive(Default)]
+pub(super) struct Waiting {
+    watch_refused: Mutex<Option<Mono>>,
+}
+
+impl Waiting {
+    /// Returns when another attempt would change the record, or when that is no longer known.
+    pub(super) async fn wait<S: RecordStore>(&self, writer: &Writer<S>, request: &Request) {
+        let slot = writer.slot(request.key.as_str());
+        let watch = async {
+            if self.may_watch(writer.client.mono()) {
+                self.watch(writer, &slot).await;
+            }
+            let pause = busy(writer, &slot, request).map(|busy| poll_pause(writer, &slot, &busy));
+            sleep(pause.unwrap_or_default().min(LONGEST_POLL)).await;
+        };
+        tokio::select! {
+            biased;
+            () = until_turn(writer, &slot, request) => {}
+            () = watch => {}
+        }
+    }
+
+    fn may_watch(&self, now: Mono) -> bool {
+        locked(&self.watch_refused).is_none_or(|refused| now.since(refused) >= NO_WATCH)
+    }
+
+    /// One waiter watches for all. If it goes, the next one watches.
+    async fn watch<S: RecordStore>(&self, writer: &Writer<S>, slot: &Slot<S::Version>) {
+        let (_watcher, client) = (slot.watcher.lock().await, &writer.client);
+        let since = slot.known.borrow().cached.as_ref().map(|cached| cached.version.clone());
+        let Some(since) = since.filter(|_| self.may_watch(client.mono())) else { return };
+        let ended = client.store.watch(&slot.key, &since, &|stored| slot.note(Some(&stored), client.mono())).await;
+        if let Some(error) = ended.err().filter(|error| !error.is_retryable()) {
+            if locked(&self.watch_refused).replace(client.mono()).is_none() {
+                warn(format_args!("waiters poll, because the store refuses to notify them: {error}"));
+            }
+        }
+    }
+}
+
+async fn until_turn<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, request: &Request) {
+    let mut changes = slot.known.subscribe();
+    while let Some(busy) = busy(writer, slot, request) {
+        let expiry = async {
+            match busy.retry_in {
+                Some(left) => sleep(left).await,
+                None => pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = changes.changed() => {}
+            () = expiry => return,
+        }
+    }
+}
+
+/// Returns the reply to another attempt, if by the cached record it would change nothing.
+fn busy<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, request: &Request) -> Option<Busy> {
+    let known = slot.known.borrow();
+    let mut draft =
+        Draft::new(&known.cached.as_ref()?.record, writer.client.now(), &writer.options, &known.observations);
+    match draft.acquire(request) {
+        Ok(AcquireReply::Busy(busy)) if !draft.needs_write() => Some(busy),
+        _ => None,
+    }
+}
+
+/// The first waiter of a busy lock polls often. The longer one holder keeps the lock, the rarer the polls become.
+pub(super) fn poll_pause<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, busy: &Busy) -> Duration {
+    let unchanged = slot.known.borrow().observations.since_last_grant(writer.client.mono());
+    let pause = busy.position.map(|position| (POLL_STEP * (position + 1)).max(unchanged / 4).min(LONGEST_POLL));
+    pause.into_iter().chain(busy.retry_in).min().unwrap_or(Duration::MAX)
+}

@@ -1,0 +1,174 @@
+//! [`Writer`]: reads a record, applies the steps of this process, and writes if the version is unchanged.
+
+use std::{
+    future::Future,
+    mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use tasklock_core::backend::{BackendError, StepResult};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    call::{Call, Step},
+    client::{Client, without_effect},
+    mutex::locked,
+    slots::{Slot, Slots},
+};
+use crate::{
+    options::RecordOptions,
+    protocol::Draft,
+    record::Record,
+    store::{RecordStore, Stored, Write},
+};
+
+/// Calls wait this long for the write before theirs. Then they go ahead, so that one hung request stops no renewal.
+const PATIENCE: Duration = Duration::from_secs(1);
+const LONGEST_CONFLICT_PAUSE: Duration = Duration::from_millis(250);
+
+pub(super) struct Writer<S: RecordStore> {
+    pub(super) client: Client<S>,
+    pub(super) options: RecordOptions,
+    slots: Mutex<Slots<S::Version>>,
+}
+
+/// A changed record, ready to be written.
+struct Change {
+    record: Record,
+    has_renewal: bool,
+    has_promise: bool,
+}
+
+impl<S: RecordStore> Writer<S> {
+    pub(super) fn new(store: S, options: RecordOptions) -> Self {
+        Writer { client: Client::new(store), options, slots: Mutex::new(Slots::new()) }
+    }
+
+    pub(super) fn slot(&self, key: &str) -> Arc<Slot<S::Version>> {
+        Slots::get(&self.slots, key, self.client.mono())
+    }
+
+    /// Carries out a step. All steps of this process that wait for one key share one write.
+    pub(super) fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        key: &str,
+        step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
+    ) -> impl Future<Output = StepResult<T>> + Send {
+        let ((call, reply), slot, writer) = (Call::new(step), self.slot(key), self.clone());
+        locked(&slot.pending).push(call);
+        // In a task of its own, because the first caller may hang or go.
+        tokio::spawn(async move { writer.serve(&slot).await });
+        reply
+    }
+
+    async fn serve(&self, slot: &Slot<S::Version>) {
+        let _turn = timeout(PATIENCE, slot.writer.lock()).await;
+        let calls = mem::take(&mut *locked(&slot.pending));
+        let (mut steps, callers): (Vec<_>, Vec<_>) = calls.into_iter().map(|call| (call.step, call.caller)).unzip();
+        tokio::select! {
+            biased;
+            _ = join_all(callers) => {}
+            outcome = self.commit(slot, &mut steps) => steps.into_iter().for_each(|step| step.reply(outcome.clone())),
+        }
+    }
+
+    /// Returns when the last replies of the steps are true.
+    async fn commit(&self, slot: &Slot<S::Version>, steps: &mut [Box<dyn Step>]) -> StepResult<()> {
+        let knows_time = self.client.update_time().await?;
+        let mut next = slot.known.borrow().cached.clone().filter(|_| knows_time);
+        let (mut is_fresh, mut conflicts) = (false, 0);
+        loop {
+            let base = match next.take() {
+                Some(base) => Some(base),
+                None => {
+                    is_fresh = true;
+                    self.read(slot).await?
+                }
+            };
+            let Some(change) = self.apply(slot, base.as_ref(), steps) else {
+                // Only a write proves that a cached record is current.
+                if is_fresh {
+                    return Ok(());
+                }
+                continue;
+            };
+            let sent = self.client.mono();
+            let present = match base {
+                Some(base) => match self.replace(slot, &change, &base.version).await? {
+                    Write::Written(_) => return Ok(()),
+                    Write::Conflict(present) => present,
+                },
+                None => {
+                    next = self.create(slot).await?;
+                    continue;
+                }
+            };
+            if mem::replace(&mut is_fresh, true) && !change.has_renewal {
+                // Another process writes at this moment, and may be a holder that renews.
+                conflicts = (conflicts + 1).min(8);
+                let longest = (self.client.mono().since(sent) * (1 << conflicts)).min(LONGEST_CONFLICT_PAUSE);
+                sleep(longest.mul_f64(fastrand::f64())).await;
+            } else {
+                next = present;
+            }
+        }
+    }
+
+    fn apply(
+        &self,
+        slot: &Slot<S::Version>,
+        base: Option<&Stored<S::Version>>,
+        steps: &mut [Box<dyn Step>],
+    ) -> Option<Change> {
+        let (missing, known) = (Record::new(&slot.key), slot.known.borrow());
+        let base = base.map_or(&missing, |base| &base.record);
+        let mut draft = Draft::new(base, self.client.now(), &self.options, &known.observations);
+        steps.iter_mut().for_each(|step| step.apply(&mut draft));
+        let (has_renewal, has_promise) = (draft.has_renewal, draft.has_promise);
+        draft.needs_write().then(|| Change { record: draft.finish(), has_renewal, has_promise })
+    }
+
+    async fn read(&self, slot: &Slot<S::Version>) -> StepResult<Option<Stored<S::Version>>> {
+        let stored = self.client.read(&slot.key).await?;
+        slot.note(stored.as_ref(), self.client.mono());
+        Ok(stored)
+    }
+
+    /// The new record is empty. A create that arrives after the sweep would otherwise grant an old token.
+    async fn create(&self, slot: &Slot<S::Version>) -> StepResult<Option<Stored<S::Version>>> {
+        let mut record = Record::new(&slot.key);
+        record.written = self.client.now().latest;
+        match self.client.send(self.client.store.create(&record)).await.map_err(without_effect)?.0 {
+            Write::Written(version) => Ok(Some(Stored::new(record, version))),
+            Write::Conflict(_) => Ok(None),
+        }
+    }
+
+    async fn replace(
+        &self,
+        slot: &Slot<S::Version>,
+        change: &Change,
+        version: &S::Version,
+    ) -> StepResult<Write<S::Version>> {
+        let (write, jump) = self.client.send(self.client.store.replace(&change.record, version)).await?;
+        let stored = match write {
+            Write::Written(version) => Stored::new(change.record.clone(), version),
+            // A proxy has sent the write twice.
+            Write::Conflict(Some(present)) if present.record.write == change.record.write => present,
+            Write::Conflict(present) => {
+                if present.is_some() {
+                    slot.note(present.as_ref(), self.client.mono());
+                }
+                return Ok(Write::Conflict(present));
+            }
+        };
+        slot.note(Some(&stored), self.client.mono());
+        if change.has_promise && jump > self.options.clock_margin {
+            // The stored expiry is too early. Core repeats the step, which then knows the right time.
+            return Err(BackendError::unknown(format!("the store's clock has jumped ahead by {jump:.1?}")));
+        }
+        Ok(Write::Written(stored.version))
+    }
+}

@@ -1,0 +1,133 @@
+//! The steps that acquire, renew, release, break and inspect a lock.
+
+use std::{sync::Arc, time::Duration};
+
+use tasklock_core::{
+    FencingToken,
+    backend::{
+        AcquireReply, BackendError, Busy, Claim, Grant, Intent, LeaseId, Mode, ReleaseReply, RenewReply, Request,
+        ReservedTokens, StepResult, Validity,
+    },
+    inspect::LockState,
+};
+
+use super::draft::Draft;
+use crate::record::{Id, Kind, Process, Sharing, Waiter, micros};
+
+/// The sweep deletes a record after this time without use. It is longer than any request lives, and than any clocks of a store
+/// differ.
+const IDLE: Duration = Duration::from_secs(3600);
+
+impl Draft<'_> {
+    pub(crate) fn acquire(&mut self, request: &Request) -> StepResult<AcquireReply> {
+        let (id, mode) = (Id(request.lease_id), sharing(request.mode)?);
+        let waiter = Waiter { id, owner: Process::of(&request.owner), mode, seen: self.now.latest };
+        self.settle(Some(id));
+        if self.index_of(id).is_none() && self.record.waiters.is_empty() && self.admits(mode) {
+            self.admit(waiter.clone(), self.now.latest);
+        }
+        let Some(index) = self.index_of(id) else {
+            let enqueues = request.intent != Intent::Try && self.options.queue;
+            let position = if enqueues { self.enqueue(waiter) } else { None };
+            return Ok(AcquireReply::Busy(self.busy(position)));
+        };
+        let (lease, mut ttl) = (&self.record.holders[index], request.ttl.duration());
+        if lease.kind == Kind::Confirmed {
+            // A late repeat of the first request must not shorten the lease.
+            ttl = ttl.zip(lease.ttl()).map(|(requested, present)| requested.max(present));
+        }
+        let token = self.begin_ttl(index, ttl);
+        Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(self.now.mono)))))
+    }
+
+    /// A lease that has expired, but is still in the record, has had no successor. So it can be renewed.
+    pub(crate) fn renew(&mut self, claim: &Claim) -> RenewReply {
+        let id = Id(claim.lease_id);
+        if self.index_of(id).is_none() {
+            return RenewReply::NotHeld;
+        }
+        self.settle(Some(id));
+        let Some(index) = self.index_of(id) else { return RenewReply::NotHeld };
+        self.has_renewal = true;
+        let token = self.begin_ttl(index, claim.ttl.duration());
+        let reserved = claim
+            .reserve
+            .map(|count| ReservedTokens { first: FencingToken::new(self.take_tokens(count.get())), count });
+        let lease = &mut self.record.holders[index];
+        if (lease.mode, claim.mode) == (Sharing::Exclusive, Mode::Shared) {
+            lease.mode = Sharing::Shared;
+            self.settle(Some(id));
+        }
+        let until = claim.ttl.duration().unwrap_or(Duration::MAX);
+        let reply = RenewReply::held(Validity::Until(self.now.mono.after(until)), Some(token)).with_reserved(reserved);
+        reply.with_waiters(u32::try_from(self.record.waiters.len()).unwrap_or(u32::MAX))
+    }
+
+    pub(crate) fn release(&mut self, claim: &Claim) -> ReleaseReply {
+        let id = Id(claim.lease_id);
+        // The new version defeats an attempt that is still on its way.
+        self.must_write |= claim.in_doubt;
+        self.record.waiters.retain(|waiter| waiter.id != id);
+        self.settle(Some(id));
+        let lease = self.index_of(id).map(|index| self.record.holders.remove(index));
+        self.settle(None);
+        if lease.is_some() { ReleaseReply::Released } else { ReleaseReply::NotHeld }
+    }
+
+    pub(crate) fn revoke(&mut self, seen: Option<LeaseId>) -> bool {
+        self.settle(None);
+        let holders = self.record.holders.len();
+        self.record.holders.retain(|lease| seen.is_some_and(|seen| seen != lease.id.0));
+        let is_revoked = self.record.holders.len() < holders;
+        self.settle(None);
+        is_revoked
+    }
+
+    /// Returns the state as the next attempt would find it. Changes nothing, so it needs no right to write.
+    pub(crate) fn inspect(&self) -> LockState {
+        let mut settled = self.clone();
+        settled.settle(None);
+        let mut holders = settled.record.holders.iter().map(|lease| Arc::new(settled.describe(lease)));
+        LockState::new(holders.next(), Some(settled.record.waiters.len() as u64)).shared_with(holders.collect())
+    }
+
+    /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last token.
+    pub(crate) fn is_idle(mut self) -> bool {
+        let last_use = self.record.written.max(self.record.token);
+        self.settle(None);
+        self.remove_expired_value();
+        self.now.is_of_store && self.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
+    }
+
+    /// Confirms a lease, and lets its ttl begin now.
+    fn begin_ttl(&mut self, index: usize, ttl: Option<Duration>) -> FencingToken {
+        let lease = &mut self.record.holders[index];
+        (lease.kind, lease.ttl, lease.dated) = (Kind::Confirmed, ttl.map(micros), self.now.is_of_store);
+        lease.renewals = lease.renewals.wrapping_add(1);
+        lease.expires = lease.ttl.map(|ttl| self.now.latest.saturating_add(ttl));
+        self.has_promise = true;
+        FencingToken::new(lease.token)
+    }
+
+    /// Names the holder whose lease ends first.
+    fn busy(&self, position: Option<usize>) -> Busy {
+        let first = self.record.holders.iter().min_by_key(|lease| self.time_left(lease).unwrap_or(Duration::MAX));
+        let holder = first.map(|lease| Arc::new(self.describe(lease)));
+        let mut busy = Busy::new(holder, first.and_then(|lease| self.time_left(lease)));
+        busy.position = position.and_then(|position| u32::try_from(position).ok());
+        busy
+    }
+
+    fn index_of(&self, id: Id) -> Option<usize> {
+        self.record.holders.iter().position(|lease| lease.id == id)
+    }
+}
+
+fn sharing(mode: Mode) -> StepResult<Sharing> {
+    match mode {
+        Mode::Exclusive => Ok(Sharing::Exclusive),
+        Mode::Shared => Ok(Sharing::Shared),
+        Mode::Permit { of } => Ok(Sharing::Permit(of)),
+        _ => Err(BackendError::fatal("this store has no pools: choose Redis or PostgreSQL")),
+    }
+}
