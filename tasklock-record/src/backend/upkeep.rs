@@ -43,9 +43,12 @@ impl<S: RecordStore> Writer<S> {
         }
         let lost = || BackendError::transient("the store does not return a record that it has just stored");
         let stored = client.read(PROBE).await?.ok_or_else(lost)?;
-        // Whether this write succeeds or meets a conflict, the version is stale after it.
-        client.send(store.replace(&probe(), &stored.version)).await?;
-        let stale = client.send(store.replace(&probe(), &stored.version)).await?.0;
+        let replace = async || client.send(store.replace(&probe(), &stored.version)).await.map(|reply| reply.0);
+        let stale = match (replace().await?, replace().await?) {
+            // S3 may refuse two overlapping writes and apply neither. Then only the second write has made the version stale.
+            (Write::Conflict(_), Write::Written(_)) => replace().await?,
+            (_, second) => second,
+        };
         let second = client.send(store.create(&probe())).await?.0;
         let accepted = match (stale, second) {
             (Write::Conflict(_), Write::Conflict(_)) => return Ok(()),
