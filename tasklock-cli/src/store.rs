@@ -110,7 +110,7 @@ fn check(address: &Address) -> Result<(), Failure> {
         Store::RabbitMq => ("rabbitmq", cfg!(feature = "rabbitmq")),
         Store::Postgres => ("postgres", cfg!(feature = "postgres")),
         Store::Kubernetes => ("kubernetes", false),
-        Store::S3 => ("s3", false),
+        Store::S3 => ("s3", cfg!(feature = "s3")),
         Store::MySql => ("mysql", false),
         Store::Etcd => ("etcd", false),
         Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster | Store::RedisQuorum => {

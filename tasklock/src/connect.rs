@@ -33,6 +33,7 @@ use self::schemes::Connecting;
 /// | `rediss://…`, `rediss-sentinel://…`, `rediss-cluster://…`, `rediss-quorum://…` | Redis, over TLS | `redis-tls` |
 /// | `postgres://user:password@host:5432/database`, `postgresql://…` | a PostgreSQL database | `postgres`; with TLS, `postgres-tls` |
 /// | `dynamodb://table?region=…&endpoint=…` | a DynamoDB table; the AWS SDK finds the credentials | `dynamodb` |
+/// | `s3://bucket/folder?region=…&endpoint=…` | a bucket of S3, or of a server with its API | `s3` |
 /// | `amqp://user:password@host:5672/vhost`, `amqps://…` | a RabbitMQ broker | `rabbitmq` |
 /// | a scheme of your own | your backend: see [`register_scheme`] | none |
 ///

@@ -50,6 +50,7 @@
 //! | on several machines, even while one of three Redis servers is down | `redis-quorum://a,b,c` | `redis` |
 //! | on several machines, with PostgreSQL | `postgres://host/database` | `postgres`, `postgres-tls` |
 //! | on several machines, with AWS | `dynamodb://table` | `dynamodb` |
+//! | on several machines, with a bucket; for leaders and jobs | `s3://bucket/folder` | `s3` |
 //! | on several machines, with RabbitMQ | `amqp://host` | `rabbitmq` |
 //!
 //! # Where to go next
@@ -137,6 +138,8 @@ pub use tasklock_record as record;
 #[cfg(feature = "redis")]
 #[doc(no_inline)]
 pub use tasklock_redis::redis;
+#[cfg(feature = "s3")]
+pub use tasklock_s3 as s3;
 
 #[doc(hidden)]
 pub mod __private {

@@ -24,6 +24,8 @@ pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -
         Store::RedisQuorum => redis_quorum(address, prefix.map(str::to_owned)),
         #[cfg(feature = "dynamodb")]
         Store::DynamoDb => dynamodb(address),
+        #[cfg(feature = "s3")]
+        Store::S3 => s3(address),
         #[cfg(feature = "rabbitmq")]
         Store::RabbitMq => rabbitmq(address),
         #[cfg(feature = "postgres")]
@@ -102,6 +104,12 @@ fn redis_quorum(address: &mut Address, prefix: Option<String>) -> Result<Connect
 #[cfg(feature = "dynamodb")]
 fn dynamodb(address: &mut Address) -> Result<Connecting, LockError> {
     Ok(Box::pin(tasklock_dynamo::DynamoBuilder::from_address(address)?.connect()))
+}
+
+#[cfg(feature = "s3")]
+fn s3(address: &mut Address) -> Result<Connecting, LockError> {
+    let config = tasklock_s3::S3Config::from_address(address)?;
+    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
 }
 
 #[cfg(feature = "rabbitmq")]

@@ -26,6 +26,11 @@ pub mod kubernetes;
 #[cfg(feature = "s3")]
 pub mod s3;
 
+/// The examples of `docs/s3.md`.
+#[cfg(all(doctest, feature = "s3"))]
+#[doc = include_str!("../../../docs/s3.md")]
+pub mod s3_page {}
+
 #[cfg(feature = "mysql")]
 pub mod mysql;
 

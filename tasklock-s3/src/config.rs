@@ -1,0 +1,209 @@
+//! [`S3Config`]: the address of the bucket, and the settings of the client.
+
+pub(crate) mod keys;
+#[cfg(test)]
+mod tests;
+
+use std::{fmt, path::PathBuf};
+
+use tasklock_core::{
+    __private::connect::{Address, Login, Store, Tls},
+    LockError,
+    errors::InvalidOption,
+};
+use tasklock_record::RecordOptions;
+use url::Url;
+
+use self::keys::KeySource;
+use crate::layout::Folder;
+
+/// Returns the value of an environment variable, unless it is empty.
+pub(crate) type Variables<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
+
+/// Connection settings of an [`S3Lock`](crate::S3Lock). The address is `s3://bucket` or `s3://bucket/folder`.
+///
+/// | parameter | default | effect |
+/// |---|---|---|
+/// | `region` | `AWS_REGION`, `AWS_DEFAULT_REGION`; with an endpoint, `us-east-1` | region of the bucket |
+/// | `endpoint` | `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or that of the region | `http://…` or `https://…` of the server |
+/// | `ca` | `AWS_CA_BUNDLE`, or the system's authorities | file of the trusted authorities |
+/// | `password_file` | none | file with the secret of the access key in `s3://ACCESS_KEY@bucket` |
+/// | `clock_margin`, `queue` | see [`RecordOptions`] | expiry and the wait queue |
+///
+/// The keys come from the first of these sources. Profiles and the files in `~/.aws` are not read.
+///
+/// 1. `s3://ACCESS_KEY:SECRET@bucket`, or [`keys`](S3Config::keys).
+/// 2. `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
+/// 3. The role of a web identity, of a container, or of the instance. `AWS_EC2_METADATA_DISABLED=true` excludes the instance.
+///
+/// # Examples
+///
+/// ```no_run
+/// # mod tasklock { pub use tasklock_core::*; pub use tasklock_s3 as s3; }
+/// use tasklock::{Locker, s3::S3Config};
+///
+/// # async fn f() -> Result<(), tasklock::LockError> {
+/// let backend = S3Config::from_url("s3://acme/locks")?.region("eu-central-1").connect().await?;
+/// let lock = Locker::builder(backend).prefix("billing").build()?;
+/// # drop(lock);
+/// # Ok(()) }
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct S3Config {
+    bucket: String,
+    folder: Folder,
+    region: Option<String>,
+    endpoint: Option<String>,
+    authorities: Option<PathBuf>,
+    login: Login,
+    pub(crate) options: RecordOptions,
+}
+
+/// The checked settings, completed from the environment.
+pub(crate) struct Settings {
+    pub(crate) bucket: String,
+    pub(crate) folder: Folder,
+    pub(crate) region: String,
+    pub(crate) endpoint: Url,
+    pub(crate) tls: Tls,
+    pub(crate) keys: KeySource,
+    /// For the service that issues keys. `ca=` names only the authority of the store.
+    pub(crate) tls_for_keys: Tls,
+}
+
+impl S3Config {
+    /// Reads an address.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::InvalidUrl`] or [`LockError::InvalidOption`]. The message says what to write.
+    pub fn from_url(url: &str) -> Result<Self, LockError> {
+        Address::read(url, Self::from_address)
+    }
+
+    /// Takes the settings out of an address, and leaves other parameters in it.
+    ///
+    /// # Errors
+    ///
+    /// As [`from_url`](S3Config::from_url).
+    pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
+        address.scheme_of(&[Store::S3])?;
+        address.refuse_fragment()?;
+        let bucket = address.url().host_str().unwrap_or_default().to_owned();
+        // Messages name bucket and folder, so an address that cannot be shown is refused.
+        if address.shown().is_hidden() || address.url().port().is_some() || !is_bucket(&bucket) {
+            let reason = "write `s3://bucket/folder`, and a server as `?endpoint=https://host:port`; the name of a bucket has \
+                          3 to 255 of the characters a-z A-Z 0-9 . - _";
+            return Err(address.wrong(reason).into());
+        }
+        let folder = Folder::parse(&address.path("folder")?).ok_or_else(|| {
+            address.wrong("the folder has at most 900 bytes, 255 between two slashes, and no `//` or control character")
+        })?;
+        let mut login = Login::of(address)?;
+        let (region, endpoint) = (address.take("region"), address.take("endpoint"));
+        let authorities = address.take("ca").map(PathBuf::from);
+        if let Some(file) = address.take("password_file") {
+            login.set_file(file);
+        }
+        if login.user().is_some() != login.has_password() {
+            let reason = "has half of the keys: write `s3://ACCESS_KEY:SECRET@bucket`, or `s3://ACCESS_KEY@bucket` with \
+                          `password_file`, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead";
+            return Err(address.wrong(reason).into());
+        }
+        region.as_deref().map(|region| check_region("region", region)).transpose()?;
+        endpoint.as_deref().map(|endpoint| check_endpoint("endpoint", endpoint)).transpose()?;
+        let options = RecordOptions::from_address(address)?;
+        Ok(S3Config { bucket, folder, region, endpoint, authorities, login, options })
+    }
+
+    /// Sets the region of the bucket.
+    pub fn region(mut self, region: impl Into<String>) -> Self {
+        self.region = Some(region.into());
+        self
+    }
+
+    /// Sets the `http://` or `https://` address of the server. Requests name the bucket in their path.
+    pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
+        self.endpoint = Some(endpoint.into());
+        self
+    }
+
+    /// Uses these keys, and not those of the environment.
+    pub fn keys(mut self, access_key: impl Into<String>, secret: impl Into<String>) -> Self {
+        self.login.set_user(&access_key.into());
+        self.login.set_password(secret.into());
+        self
+    }
+
+    /// Sets the options that all stores of records have.
+    pub fn options(mut self, options: RecordOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    pub(crate) fn settings(&self, variables: Variables<'_>) -> Result<Settings, LockError> {
+        let first = |option, given: &Option<String>, names: [&'static str; 2]| {
+            let of_environment = || names.into_iter().find_map(|name| Some((name, variables(name)?)));
+            given.clone().map(|value| (option, value)).or_else(of_environment)
+        };
+        let endpoint = first("endpoint", &self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let region = match first("region", &self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]) {
+            Some((name, region)) => check_region(name, &region)?,
+            None if endpoint.is_some() => "us-east-1".to_owned(),
+            None => return Err(invalid("region", "no region is known: add `region=…`, or set AWS_REGION")),
+        };
+        let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", format!("https://s3.{region}.amazonaws.com")));
+        let bundle = variables("AWS_CA_BUNDLE").map(PathBuf::from);
+        Ok(Settings {
+            bucket: self.bucket.clone(),
+            folder: self.folder.clone(),
+            region,
+            endpoint: check_endpoint(name, &endpoint)?,
+            tls: trusting(self.authorities.clone().or_else(|| bundle.clone())),
+            keys: KeySource::choose(&self.login, variables)?,
+            tls_for_keys: trusting(bundle),
+        })
+    }
+}
+
+/// Without the endpoint, which is not checked yet and may contain a password.
+impl fmt::Debug for S3Config {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("S3Config").field("bucket", &self.bucket).field("folder", &self.folder).finish_non_exhaustive()
+    }
+}
+
+/// As in the AWS CLI, a file replaces the system's authorities.
+fn trusting(authorities: Option<PathBuf>) -> Tls {
+    let mut tls = Tls::default();
+    (tls.system_roots, tls.authorities) = (authorities.is_none(), authorities);
+    tls
+}
+
+/// Old buckets have capitals and underscores.
+fn is_bucket(name: &str) -> bool {
+    (3..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+}
+
+fn check_region(name: &'static str, region: &str) -> Result<String, LockError> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_valid = (1..=63).contains(&region.len()) && region.bytes().all(is_allowed);
+    if is_valid { Ok(region.to_owned()) } else { Err(invalid(name, "write a region like `eu-central-1`")) }
+}
+
+fn check_endpoint(name: &'static str, endpoint: &str) -> Result<Url, LockError> {
+    let is_plain = |url: &Url| {
+        let has_secrets = url.as_str().contains('@') || url.query().is_some() || url.fragment().is_some();
+        // `object_store` panics for a URL that the crate `http` refuses.
+        let is_uri = url.as_str().len() <= 2000 && url.as_str().parse::<http::Uri>().is_ok();
+        matches!(url.scheme(), "http" | "https") && is_uri && !has_secrets
+    };
+    let limit = "write `http://host:port` or `https://host`, without user, password and parameters";
+    Url::parse(endpoint).ok().filter(is_plain).ok_or_else(|| invalid(name, limit))
+}
+
+/// Any part of a wrong value may be a secret, so the error shows none.
+fn invalid(name: &'static str, limit: &str) -> LockError {
+    InvalidOption::new(name, format_args!("…"), limit).into()
+}

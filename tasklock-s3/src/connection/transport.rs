@@ -1,0 +1,144 @@
+//! Sends the requests of `object_store`, and keeps what that crate drops: the store's time, and the code of an error.
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, UNIX_EPOCH},
+};
+
+use async_trait::async_trait;
+use http::{HeaderMap, Method, header::DATE};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use hyper_util::{
+    client::legacy::{self, Client, connect::capture_connection},
+    rt::{TokioExecutor, TokioTimer},
+};
+use object_store::{
+    ClientOptions,
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
+    },
+};
+use tasklock_core::{
+    __private::connect::{Tls, tls_failure},
+    backend::BackendError,
+};
+use tasklock_record::StoreTime;
+use tokio::time::Instant;
+
+use super::dial::Dialer;
+use crate::{
+    error::{Failure, Refusal, causes},
+    layout::LARGEST,
+};
+
+/// Servers close idle connections. A write that meets such a close has an unknown outcome, so the client closes first.
+const IDLE: Duration = Duration::from_secs(15);
+/// A request that is dropped after this time casts doubt on all open connections.
+const SILENCE: Duration = Duration::from_secs(1);
+
+type Pool = Client<Dialer, HttpRequestBody>;
+
+/// A pool of connections with HTTP/1.1. It follows no redirect.
+#[derive(Clone)]
+pub(super) struct Transport {
+    dialer: Dialer,
+    pool: Arc<Mutex<Option<Pool>>>,
+}
+
+/// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
+struct Unanswered<'a> {
+    transport: &'a Transport,
+    since: Option<Instant>,
+}
+
+impl Transport {
+    pub(super) fn new(tls: Tls) -> Self {
+        Transport { dialer: Dialer::new(tls), pool: Arc::default() }
+    }
+
+    pub(super) fn close_idle(&self) {
+        *self.pool.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    fn pool(&self) -> Pool {
+        let new = || {
+            let mut pool = Client::builder(TokioExecutor::new());
+            pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone())
+        };
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(new).clone()
+    }
+
+    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
+        let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
+        let mut unanswered = Unanswered { transport: self, since: Some(Instant::now()) };
+        let (mut head, body) = self.pool().request(request).await.map_err(|error| unsent_or_lost(&error))?.into_parts();
+        unanswered.since = None;
+        // MinIO closes the connection after a refused write, and does not announce it.
+        if is_write && !head.status.is_success() {
+            connection.connection_metadata().iter().for_each(|connection| connection.poison());
+        }
+        let body = match Limited::new(body, LARGEST).collect().await {
+            Ok(body) => body.to_bytes(),
+            Err(error) if error.is::<LengthLimitError>() && !is_write => {
+                let problem =
+                    format!("a reply of S3 exceeds {} MiB: move other files out of the locks' folder", LARGEST >> 20);
+                return Err(Failure::Explained(BackendError::fatal(problem)));
+            }
+            Err(error) => return Err(Failure::Broken(error.to_string())),
+        };
+        let time = date(&head.headers);
+        if !head.status.is_success() {
+            let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
+            return Err(Failure::Refused(Box::new(Refusal::new(head.status, &body, region, time))));
+        }
+        if let Some(time) = time {
+            head.extensions.insert(time);
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        if self.since.is_some_and(|since| since.elapsed() >= SILENCE) {
+            self.transport.close_idle();
+        }
+    }
+}
+
+#[async_trait]
+impl HttpService for Transport {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        self.send(request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))
+    }
+}
+
+impl HttpConnector for Transport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+impl fmt::Debug for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Transport")
+    }
+}
+
+fn unsent_or_lost(error: &legacy::Error) -> Failure {
+    if let Some(own) = Failure::among(error) {
+        return own;
+    }
+    let why = causes(error).last().map(ToString::to_string).unwrap_or_default();
+    if error.is_connect() {
+        tls_failure(error).map_or(Failure::Unreachable(why), Failure::Tls)
+    } else {
+        Failure::Broken(why)
+    }
+}
+
+fn date(headers: &HeaderMap) -> Option<StoreTime> {
+    let date = httpdate::parse_http_date(headers.get(DATE)?.to_str().ok()?).ok()?;
+    Some(StoreTime::new(date.duration_since(UNIX_EPOCH).ok()?, Duration::from_secs(1)))
+}

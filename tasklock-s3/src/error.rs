@@ -1,0 +1,195 @@
+//! Failures of requests, and their meaning for a lock.
+
+use std::{error::Error, iter};
+
+use http::StatusCode;
+use serde::Deserialize;
+use tasklock_core::backend::BackendError;
+use tasklock_record::StoreTime;
+
+/// Why a request has failed. It passes through `object_store` as a source, because the errors of that crate lack the code and the
+/// headers of a reply.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum Failure {
+    #[error("status {} {}", .0.status.as_u16(), .0.code)]
+    Refused(Box<Refusal>),
+    /// Nothing was sent.
+    #[error("{0}")]
+    Unreachable(String),
+    /// Nothing was sent, and a setting is the cause.
+    #[error("{0}")]
+    Tls(String),
+    /// The reply is missing, incomplete or invalid.
+    #[error("{0}")]
+    Broken(String),
+    /// The failure already has its message and its meaning.
+    #[error("{0}")]
+    Explained(BackendError),
+}
+
+/// A reply with a status of 300 or more.
+#[derive(Clone, Debug)]
+pub(crate) struct Refusal {
+    pub(crate) status: StatusCode,
+    /// Empty if the reply has no error document of S3.
+    pub(crate) code: String,
+    message: String,
+    region: Option<String>,
+    pub(crate) time: Option<StoreTime>,
+}
+
+/// What a request does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Action {
+    Read,
+    Write,
+    List,
+}
+
+/// The source of an error that a missing right has caused.
+#[derive(Debug, thiserror::Error)]
+#[error("access denied")]
+struct Denied(Action);
+
+/// What messages say about a client.
+#[derive(Debug)]
+pub(crate) struct Subject {
+    /// `s3://bucket/folder`
+    pub(crate) place: String,
+    pub(crate) host: String,
+    /// Where the keys come from.
+    pub(crate) keys: &'static str,
+    pub(crate) renews_keys: bool,
+}
+
+impl Failure {
+    pub(crate) fn of(error: &(dyn Error + 'static)) -> Self {
+        Self::among(error).unwrap_or_else(|| Failure::Broken(printable(&error.to_string())))
+    }
+
+    pub(crate) fn among(error: &(dyn Error + 'static)) -> Option<Self> {
+        causes(error).find_map(|cause| cause.downcast_ref()).cloned()
+    }
+
+    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+        if let Failure::Refused(refusal) = self { Some(refusal) } else { None }
+    }
+
+    pub(crate) fn has_code(&self, code: &str) -> bool {
+        self.refusal().is_some_and(|refusal| refusal.code == code)
+    }
+
+    /// Returns whether the same request may succeed later.
+    pub(crate) fn is_outage(&self) -> bool {
+        match self {
+            Failure::Refused(refusal) => match refusal.status.as_u16() {
+                501 => false,
+                // MinIO sends 499 for a request that it has cancelled.
+                408 | 429 | 499.. => true,
+                _ => refusal.code == "RequestTimeout",
+            },
+            Failure::Unreachable(_) | Failure::Broken(_) => true,
+            Failure::Tls(_) => false,
+            Failure::Explained(error) => error.is_retryable(),
+        }
+    }
+}
+
+impl Refusal {
+    pub(crate) fn new(status: StatusCode, body: &[u8], region: Option<&str>, time: Option<StoreTime>) -> Self {
+        /// Other elements may repeat the access key or the session token.
+        #[derive(Deserialize, Default)]
+        #[serde(rename_all = "PascalCase", default)]
+        struct Document {
+            code: String,
+            message: String,
+            region: Option<String>,
+        }
+        let document: Document = quick_xml::de::from_reader(body).unwrap_or_default();
+        let region = region.or(document.region.as_deref()).filter(|region| !region.is_empty()).map(printable);
+        Refusal { status, code: printable(&document.code), message: printable(&document.message), region, time }
+    }
+
+    /// Returns whether the condition of a write has failed. S3 answers 409 if two writes overlap.
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self.status.as_u16(), 304 | 409 | 412) || self.code == "NoSuchKey"
+    }
+}
+
+impl Subject {
+    pub(crate) fn explain(&self, action: Action, failure: Failure) -> BackendError {
+        let Subject { place, host, .. } = self;
+        let outage = if action == Action::Write { BackendError::unknown } else { BackendError::transient };
+        match &failure {
+            Failure::Explained(error) => error.clone(),
+            Failure::Unreachable(why) => BackendError::transient(format!("cannot reach S3 at {host}: {why}")),
+            Failure::Tls(why) => BackendError::fatal(format!(
+                "no TLS with S3 at {host}: {why}; check `endpoint`, and name a private authority in `ca=` or AWS_CA_BUNDLE"
+            )),
+            Failure::Broken(why) => outage(format!("no valid reply from S3 at {host}: {why}")),
+            Failure::Refused(refusal) if failure.is_outage() => {
+                let is_unprocessed = refusal.status.as_u16() < 499;
+                let error = if is_unprocessed { BackendError::transient } else { outage };
+                error(format!("S3 at {host} cannot serve {place} now: {}", failure.to_string().trim_end()))
+            }
+            Failure::Refused(refusal) => self.refused(action, refusal),
+        }
+    }
+
+    fn refused(&self, action: Action, refusal: &Refusal) -> BackendError {
+        let (Subject { place, host, keys, .. }, Refusal { code, message, .. }) = (self, refusal);
+        let status = refusal.status.as_u16();
+        BackendError::fatal(match (code.as_str(), &refusal.region) {
+            ("AccessDenied", _) => {
+                let (verb, rights) = match action {
+                    Action::Read => ("read", "s3:GetObject on its objects, and s3:ListBucket on the bucket"),
+                    Action::Write => ("write", "s3:PutObject and s3:GetObject on its objects"),
+                    Action::List => ("list", "s3:ListBucket on the bucket"),
+                };
+                let text = format!("no right to {verb} {place} with the keys of {keys} ({message}): allow {rights}");
+                return BackendError::fatal(text).with_source(Denied(action));
+            }
+            ("ExpiredToken", _) if self.renews_keys => {
+                return BackendError::transient(format!("the keys of {keys} have expired, and await their renewal"));
+            }
+            ("ExpiredToken", _) => {
+                format!("the keys of {keys} have expired: get new keys, and start the program again")
+            }
+            ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId", _) => format!(
+                "S3 at {host} refuses the keys of {keys} ({code}): check the access key, its secret and its session token"
+            ),
+            ("NoSuchBucket", _) => format!(
+                "the bucket of {place} does not exist at {host}: create it with `aws s3 mb`, or correct the address"
+            ),
+            ("RequestTimeTooSkewed", _) => {
+                format!("the clock of this machine is too far from that of S3 at {host}: set the clock")
+            }
+            (
+                "PermanentRedirect" | "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException",
+                Some(region),
+            ) => {
+                format!("the bucket of {place} is in another region: write `region={region}`")
+            }
+            ("NotImplemented", _) if action == Action::Write => {
+                format!("S3 at {host} has no conditional writes ({message}): upgrade the server, or use another store")
+            }
+            ("", _) => {
+                format!("{host} answers with status {status}, and not like S3: check scheme and port of `endpoint`")
+            }
+            _ => format!("S3 at {host} refuses a request for {place}: status {status} {code} ({message})"),
+        })
+    }
+}
+
+pub(crate) fn is_denied(action: Action, error: &BackendError) -> bool {
+    error.source().and_then(|source| source.downcast_ref()).is_some_and(|Denied(denied)| *denied == action)
+}
+
+pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    iter::successors(Some(error), |error| (*error).source())
+}
+
+/// Texts of a server reach terminals and logs.
+pub(crate) fn printable(text: &str) -> String {
+    text.chars().take(400).map(|c| if c.is_control() { ' ' } else { c }).collect()
+}

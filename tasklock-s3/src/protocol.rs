@@ -1,0 +1,146 @@
+//! Reads, conditional writes and lists.
+
+mod checkup;
+
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use object_store::{
+    Attribute, Attributes, ObjectStore as _, ObjectStoreExt as _, PutMode, PutOptions, UpdateVersion,
+    list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore as _},
+    path::Path,
+};
+use tasklock_core::{
+    __private::connect::Pauses,
+    backend::{BackendError, StepResult},
+};
+use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};
+use tokio::time::timeout;
+
+use crate::{
+    connection::Connection,
+    error::{Action, Failure},
+    layout::{LARGEST, may_be_record},
+};
+
+/// The objects on a page of a list. Their reads must fit into the time limit of one request.
+const PAGE: usize = 100;
+const READS_AT_ONCE: usize = 16;
+/// A first attempt that takes longer may be on a dead connection.
+const FIRST_ATTEMPT: Duration = Duration::from_secs(3);
+
+struct Object {
+    content: Vec<u8>,
+    etag: String,
+}
+
+impl Connection {
+    pub(crate) async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<String>>>> {
+        let path = self.folder.object(key);
+        let found = self.find(&path).await.map_err(|failure| self.subject.explain(Action::Read, failure))?;
+        let Some(Object { content, etag }) = found.value else { return Ok(Reply::new(None, found.time)) };
+        let invalid =
+            |why: String| BackendError::fatal(format!("the object `{path}` of {}: {why}", self.subject.place));
+        let record = Record::decode(&content).map_err(|error| invalid(error.to_string()))?;
+        if record.key() != key {
+            return Err(invalid("it has the record of another key: delete it while no process uses this lock".into()));
+        }
+        Ok(Reply::new(Some(Stored::new(record, etag)), found.time))
+    }
+
+    /// Replaces the object with this `ETag`, or creates the object.
+    pub(crate) async fn write(&self, record: &Record, etag: Option<&str>) -> StepResult<Reply<Write<String>>> {
+        let update = |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(etag.to_owned()), version: None });
+        let attributes = Attributes::from_iter([
+            (Attribute::ContentType, "application/json"),
+            (Attribute::CacheControl, "no-store"),
+        ]);
+        let options = PutOptions { mode: etag.map_or(PutMode::Create, update), attributes, ..PutOptions::default() };
+        let failure =
+            match self.objects.put_opts(&self.folder.object(record.key()), record.encode().into(), options).await {
+                Ok(put) => match put.e_tag {
+                    Some(etag) => return Ok(Reply::new(Write::Written(etag), put.extensions.get().copied())),
+                    None => no_etag(),
+                },
+                Err(error) => Failure::of(&error),
+            };
+        match failure.refusal() {
+            Some(refusal) if refusal.is_conflict() => Ok(Reply::new(Write::Conflict(None), refusal.time)),
+            _ => Err(self.subject.explain(Action::Write, failure)),
+        }
+    }
+
+    pub(crate) async fn list(&self, prefix: &str, from: Option<&str>) -> StepResult<Page> {
+        let names = self.names(&self.folder.start_of(prefix), from, PAGE).await;
+        let names = names.map_err(|failure| self.subject.explain(Action::List, failure))?;
+        let objects = names.result.objects.into_iter();
+        let objects = objects.filter(|object| may_be_record(&object.location) && object.size <= LARGEST as u64);
+        let reads = stream::iter(objects).map(|object| self.listed(object.location)).buffered(READS_AT_ONCE);
+        let records: Vec<_> = reads.try_collect().await?;
+        Ok(Page::new(records.into_iter().flatten().collect(), names.page_token.filter(|token| !token.is_empty())))
+    }
+
+    async fn listed(&self, path: Path) -> StepResult<Option<Record>> {
+        let found = self.find(&path).await.map_err(|failure| self.subject.explain(Action::Read, failure))?;
+        let record = found.value.and_then(|object| Record::decode(&object.content).ok());
+        Ok(record.filter(|record| self.folder.object(record.key()) == path))
+    }
+
+    /// S3 hides a missing object behind `AccessDenied`, unless the client may list the whole bucket. A guess could call a held
+    /// lock free, so a list must confirm that the object is missing.
+    async fn find(&self, path: &Path) -> Result<Reply<Option<Object>>, Failure> {
+        let denial = match repeated(|| self.get(path)).await {
+            Err(failure) if failure.has_code("AccessDenied") => failure,
+            found => return found,
+        };
+        match self.names(path.as_ref(), None, 1).await {
+            Ok(names) if names.result.objects.iter().all(|object| object.location != *path) => {
+                Ok(Reply::new(None, names.result.extensions.get().copied()))
+            }
+            // Another client may have created the object between the two requests.
+            Ok(_) => repeated(|| self.get(path)).await,
+            Err(failure) if failure.has_code("AccessDenied") => Err(denial),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn get(&self, path: &Path) -> Result<Reply<Option<Object>>, Failure> {
+        let object = match self.objects.get(path).await.map_err(|error| Failure::of(&error)) {
+            Ok(object) => object,
+            // Any other 404 may come from a missing bucket, or from a gateway without a server.
+            Err(Failure::Refused(refusal)) if refusal.code == "NoSuchKey" => return Ok(Reply::new(None, refusal.time)),
+            Err(failure) => return Err(failure),
+        };
+        let (time, etag) =
+            (object.extensions.get::<StoreTime>().copied(), object.meta.e_tag.clone().ok_or_else(no_etag)?);
+        let content = object.bytes().await.map_err(|error| Failure::of(&error))?.into();
+        Ok(Reply::new(Some(Object { content, etag }), time))
+    }
+
+    /// Lists the objects whose names begin with `start`, without those in deeper folders.
+    async fn names(&self, start: &str, from: Option<&str>, most: usize) -> Result<PaginatedListResult, Failure> {
+        repeated(|| async {
+            let (delimiter, max_keys, page_token) = (Some("/".into()), Some(most), from.map(str::to_owned));
+            let options = PaginatedListOptions { delimiter, max_keys, page_token, ..PaginatedListOptions::default() };
+            self.objects.list_paginated(Some(start), options).await.map_err(|error| Failure::of(&error))
+        })
+        .await
+    }
+}
+
+fn no_etag() -> Failure {
+    Failure::Broken("the header ETag is missing; check `endpoint`, and each proxy before the server".to_owned())
+}
+
+/// Makes up to three attempts at a request that changes nothing.
+async fn repeated<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
+    let mut pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(1));
+    for limit in [FIRST_ATTEMPT, Duration::MAX] {
+        match timeout(limit, attempt()).await {
+            Ok(result) if !result.as_ref().is_err_and(Failure::is_outage) => return result,
+            _ => {}
+        }
+        pauses.wait().await;
+    }
+    attempt().await
+}
