@@ -112,7 +112,7 @@ fn check(address: &Address) -> Result<(), Failure> {
         Store::Kubernetes => ("kubernetes", false),
         Store::S3 => ("s3", cfg!(feature = "s3")),
         Store::MySql => ("mysql", false),
-        Store::Etcd => ("etcd", false),
+        Store::Etcd => ("etcd", cfg!(feature = "etcd")),
         Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster | Store::RedisQuorum => {
             ("redis", cfg!(feature = "redis"))
         }

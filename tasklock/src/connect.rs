@@ -35,6 +35,7 @@ use self::schemes::Connecting;
 /// | `dynamodb://table?region=…&endpoint=…` | a DynamoDB table; the AWS SDK finds the credentials | `dynamodb` |
 /// | `s3://bucket/folder?region=…&endpoint=…` | a bucket of S3, or of a server with its API | `s3` |
 /// | `amqp://user:password@host:5672/vhost`, `amqps://…` | a RabbitMQ broker | `rabbitmq` |
+/// | `etcd://user:password@a:2379,b,c/folder`, `etcds://…` | an etcd cluster | `etcd` |
 /// | a scheme of your own | your backend: see [`register_scheme`] | none |
 ///
 /// You can write `valkey` instead of `redis`, and `valkeys` instead of `rediss`.

@@ -52,6 +52,7 @@
 //! | on several machines, with AWS | `dynamodb://table` | `dynamodb` |
 //! | on several machines, with a bucket; for leaders and jobs | `s3://bucket/folder` | `s3` |
 //! | on several machines, with RabbitMQ | `amqp://host` | `rabbitmq` |
+//! | on several machines, with etcd | `etcd://a,b,c` | `etcd` |
 //!
 //! # Where to go next
 //!
@@ -128,6 +129,8 @@ pub use tasklock_core::testing;
 pub use tasklock_core::{auth, inspect, keys, locks};
 #[cfg(feature = "dynamodb")]
 pub use tasklock_dynamo as dynamodb;
+#[cfg(feature = "etcd")]
+pub use tasklock_etcd as etcd;
 #[cfg(feature = "postgres")]
 pub use tasklock_postgres as postgres;
 #[cfg(feature = "rabbitmq")]

@@ -30,6 +30,8 @@ pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -
         Store::RabbitMq => rabbitmq(address),
         #[cfg(feature = "postgres")]
         Store::Postgres => postgres(address),
+        #[cfg(feature = "etcd")]
+        Store::Etcd => etcd(address),
         #[allow(unreachable_patterns)] // with all features
         _ => {
             let feature = scheme.feature().unwrap_or_default();
@@ -109,6 +111,12 @@ fn dynamodb(address: &mut Address) -> Result<Connecting, LockError> {
 #[cfg(feature = "s3")]
 fn s3(address: &mut Address) -> Result<Connecting, LockError> {
     let config = tasklock_s3::S3Config::from_address(address)?;
+    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
+}
+
+#[cfg(feature = "etcd")]
+fn etcd(address: &mut Address) -> Result<Connecting, LockError> {
+    let config = tasklock_etcd::EtcdConfig::from_address(address)?;
     Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
 }
 

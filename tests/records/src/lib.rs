@@ -36,3 +36,6 @@ pub mod mysql;
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(all(doctest, feature = "etcd"))]
+#[doc = include_str!("../../../docs/etcd.md")]
+pub mod etcd_page {}

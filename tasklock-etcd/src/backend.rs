@@ -1,0 +1,177 @@
+//! [`EtcdStore`]: the trait `RecordStore` on top of the requests.
+
+mod checkup;
+
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use tasklock_core::{
+    __private::connect::warn,
+    LockError,
+    backend::{Advice, BackendError, StepResult},
+};
+use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, StoreTime, Stored, Write};
+use tokio::time::timeout;
+
+use crate::{
+    config::EtcdConfig,
+    connection::{Cluster, link::Link, socket},
+    error::{Failure, Kind},
+    layout::Folder,
+    protocol::{self, EtcdVersion},
+};
+
+/// A port that ignores HTTP/1 must leave an acquisition enough of its time.
+const PAGE_LIMIT: Duration = Duration::from_millis(2_500);
+
+/// The backend for etcd. Create it with [`EtcdConfig::connect`].
+pub type EtcdLock = RecordLock<EtcdStore>;
+
+/// The records in one folder of an etcd cluster. Clones share the connection.
+#[derive(Clone)]
+pub struct EtcdStore {
+    cluster: Arc<Cluster>,
+}
+
+impl EtcdConfig {
+    /// Connects to the first member that answers, and checks the user's rights. A user who may only read gets a warning.
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::InvalidUrl`] if a file of certificates is invalid.
+    /// - [`LockError::Backend`] if no member works, if the login fails, or if the user may not read the folder.
+    pub async fn connect(self) -> Result<EtcdLock, LockError> {
+        self.check_certificates()?;
+        let options = self.options.clone();
+        let store = EtcdStore { cluster: Arc::new(Cluster::connect(self).await.map_err(BackendError::from)?) };
+        if let Err(failure) = store.cluster.call(&protocol::trial_write(store.folder())).await {
+            store.ping().await?;
+            // `doctor` must be able to connect to a full database, too.
+            warn(format_args!("locks can be inspected, but a write has failed: {}", failure.text()));
+        }
+        Ok(RecordLock::new(store, options))
+    }
+}
+
+impl EtcdStore {
+    fn folder(&self) -> &Folder {
+        &self.cluster.config.folder
+    }
+
+    async fn write(&self, record: &Record, version: Option<&EtcdVersion>) -> StepResult<Reply<Write<EtcdVersion>>> {
+        let (folder, value) = (self.folder(), Bytes::from(record.encode()));
+        let reply = self.cluster.call(&protocol::write(folder.key(record.key()), value.clone(), version)).await?;
+        let revision = reply.header.revision;
+        let outcome = match reply.responses.into_iter().find_map(|reply| reply.range) {
+            _ if reply.succeeded => Write::Written(EtcdVersion::written(revision, value)),
+            Some(present) => Write::Conflict(protocol::found(folder, present, revision)?),
+            None => Write::Conflict(None),
+        };
+        Ok(Reply::new(outcome, None))
+    }
+}
+
+impl RecordStore for EtcdStore {
+    type Version = EtcdVersion;
+
+    const NAME: &'static str = "etcd";
+    const WATCHES: bool = true;
+    const DELETES: bool = true;
+
+    async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<EtcdVersion>>>> {
+        let reply = self.cluster.call(&protocol::read(self.folder().key(key))).await?;
+        let revision = reply.header.revision;
+        Ok(Reply::new(protocol::found(self.folder(), reply, revision)?, None))
+    }
+
+    async fn create(&self, record: &Record) -> StepResult<Reply<Write<EtcdVersion>>> {
+        self.write(record, None).await
+    }
+
+    async fn replace(&self, record: &Record, version: &EtcdVersion) -> StepResult<Reply<Write<EtcdVersion>>> {
+        self.write(record, Some(version)).await
+    }
+
+    async fn list(&self, prefix: &str, from: Option<&str>) -> StepResult<Page> {
+        let reply = self.cluster.call(&protocol::page(self.folder(), prefix, from)).await?;
+        Ok(protocol::listed(self.folder(), reply))
+    }
+
+    async fn delete(&self, key: &str, version: &EtcdVersion) -> StepResult<bool> {
+        Ok(self.cluster.call(&protocol::delete(self.folder().key(key), version)).await?.succeeded)
+    }
+
+    async fn watch(
+        &self,
+        key: &str,
+        since: &EtcdVersion,
+        changed: &(dyn Fn(Stored<EtcdVersion>) + Sync),
+    ) -> StepResult<()> {
+        let request = &protocol::watch(self.folder().key(key), since);
+        let start = |link: Arc<Link>| async move {
+            let member = &link.member().shown;
+            let full =
+                || Failure::new(Kind::Busy, member, "no stream is left for a watch: raise `--max-concurrent-streams`");
+            let place = link.reserve_watch().ok_or_else(full)?;
+            let mut call = link.start(request).await?;
+            match call.next().await? {
+                first if first.canceled => Err(Failure::of_status(member, "3", &first.cancel_reason)),
+                _ => Ok((call, place, link)),
+            }
+        };
+        // The next read notices a failure of the member.
+        let (mut call, _place, _link) = self.cluster.run(false, start).await?;
+        while let Some(mut reply) = call.next().await.ok().filter(|reply| !reply.canceled) {
+            if reply.events.iter().any(|event| event.is_delete) {
+                break;
+            }
+            let Some(last) = reply.events.pop() else { continue };
+            let revision = last.kv.mod_revision;
+            changed(protocol::stored(self.folder(), last.kv, revision)?);
+        }
+        Ok(())
+    }
+
+    async fn time(&self) -> StepResult<Option<StoreTime>> {
+        let config = &self.cluster.config;
+        let get = |link: Arc<Link>| async move {
+            let page = tokio::select! {
+                page = timeout(PAGE_LIMIT.min(config.timeout / 2), socket::get(config, link.member(), "/version")) => page,
+                () = link.retired() => return Err(Failure::new(Kind::Closed, &link.member().shown, "the connection has ended")),
+            };
+            match page.ok().flatten().and_then(|page| page.date?.duration_since(UNIX_EPOCH).ok()) {
+                // Only a member that works has no time. Otherwise another member may have it.
+                None => link.test().await.map(|()| None),
+                date => Ok(date),
+            }
+        };
+        let date = self.cluster.run(false, get).await?;
+        Ok(date.map(|date| StoreTime::new(date, Duration::from_secs(1))))
+    }
+
+    async fn advice(&self) -> StepResult<Vec<Advice>> {
+        let mut advice = checkup::advice(&self.cluster).await?;
+        if self.time().await?.is_none() {
+            advice.push(Advice::new(
+                "no `Date` from `GET /version`",
+                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for a whole \
+                 ttl, and unused records stay",
+            ));
+        }
+        Ok(advice)
+    }
+
+    async fn close(&self) {
+        self.cluster.close();
+    }
+}
+
+impl fmt::Debug for EtcdStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "EtcdStore({})", self.cluster.config.shown)
+    }
+}

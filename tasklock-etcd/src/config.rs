@@ -1,0 +1,233 @@
+//! [`EtcdConfig`]: what the user sets, and the address that fills it.
+
+use std::{fmt, time::Duration};
+
+use http::uri::Authority;
+use tasklock_core::{
+    __private::connect::{Address, Host, Login, Shown, Store, Tls, Verify, warn},
+    LockError,
+    auth::CredentialsProvider,
+    errors::{InvalidOption, InvalidUrl},
+};
+use tasklock_record::RecordOptions;
+
+use crate::layout::Folder;
+
+const PORT: u16 = 2_379;
+/// That of `etcdctl`.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The backend drops a request after 10 s.
+const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
+
+/// Address and connection settings of an etcd cluster.
+///
+/// `etcd://user:password@a:2379,b,c/folder` names members of **one** cluster. Only one host is required. The path is the folder of
+/// the keys, by default `/tasklock/`. `etcds://` uses TLS.
+///
+/// | parameter | default | effect |
+/// |---|---|---|
+/// | `timeout=5s` | 5 s | longest time for a reply and for a connection attempt, 10 ms to 10 s |
+/// | `password_file=/path` | none | file with the password, which may change while clients run |
+/// | `ca=/path.pem` | system authorities | TLS: trusted authorities |
+/// | `cert=/path.pem`, `key=/path.pem` | none | TLS: certificate and key of this client |
+/// | `clock_margin`, `queue` | 5 s, `on` | see [`RecordOptions`] |
+///
+/// `#insecure` at the end accepts every certificate of a server, with a warning.
+///
+/// # Examples
+///
+/// ```no_run
+/// # mod tasklock { pub use tasklock_core::*; pub use tasklock_etcd as etcd; }
+/// use tasklock::{Locker, etcd::EtcdConfig};
+///
+/// # async fn example() -> Result<(), tasklock::LockError> {
+/// let config = EtcdConfig::from_url("etcds://a,b,c/shop?ca=/etc/etcd/ca.pem")?.credentials("shop", "hunter2");
+/// let lock = Locker::builder(config.connect().await?).build()?;
+/// # drop(lock); Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct EtcdConfig {
+    pub(crate) members: Vec<Member>,
+    pub(crate) folder: Folder,
+    pub(crate) shown: Shown,
+    pub(crate) timeout: Duration,
+    pub(crate) login: Login,
+    pub(crate) tls: Option<Tls>,
+    pub(crate) options: RecordOptions,
+}
+
+/// One host of the address.
+#[derive(Clone)]
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) port: u16,
+    pub(crate) authority: Authority,
+    pub(crate) shown: Shown,
+}
+
+impl EtcdConfig {
+    /// Reads an address with its parameters.
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::InvalidUrl`] describes a mistake in the address, without its secrets.
+    /// - [`LockError::InvalidOption`] means that the timeout is out of range.
+    pub fn from_url(url: &str) -> Result<Self, LockError> {
+        Address::read(url, Self::from_address)
+    }
+
+    /// Takes the hosts and the parameters of this backend from an address.
+    #[doc(hidden)]
+    pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
+        let has_tls = address.scheme_of(&[Store::Etcd])?.tls;
+        let path = address.path("folder")?;
+        if path.starts_with('/') || path.contains("//") {
+            let reason = "has `//` in its folder: write the hosts without `http://`, as in `etcd://a,b,c/folder`";
+            return Err(address.wrong(reason).into());
+        }
+        let members = members(address)?;
+        let timeout = address.take_duration("timeout")?.unwrap_or(TIMEOUT);
+        if timeout < TIMEOUTS.0 || timeout > TIMEOUTS.1 {
+            return Err(InvalidOption::new("timeout", timeout, "must be 10 ms to 10 s").into());
+        }
+        let mut login = Login::of(address)?;
+        if let Some(path) = file(address, "password_file")? {
+            login.set_file(path);
+        }
+        let (tls, options) = (tls(address, has_tls)?, RecordOptions::from_address(address)?);
+        let (folder, shown) = (Folder::new(&path), address.shown().clone());
+        Ok(EtcdConfig { members, folder, shown, timeout, login, tls, options })
+    }
+
+    /// Sets user and password, in place of those of the address.
+    #[must_use]
+    pub fn credentials(mut self, user: &str, password: &str) -> Self {
+        self.login.set_user(user);
+        self.login.set_password(password);
+        self
+    }
+
+    /// Gets user and password from this provider for each login. This replaces the password of the address.
+    #[must_use]
+    pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {
+        self.login.set_provider(provider);
+        self
+    }
+
+    /// Sets the options that all stores of records share, in place of those of the address.
+    #[must_use]
+    pub fn options(mut self, options: RecordOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Reads the certificates at the start, because a wrong file is then a mistake in the address.
+    pub(crate) fn check_certificates(&self) -> Result<(), InvalidUrl> {
+        let Some(tls) = &self.tls else { return Ok(()) };
+        tls.client_config().map_err(|reason| self.shown.wrong(reason))?;
+        if tls.verify == Verify::Nothing {
+            warn(format_args!(
+                "etcd at {}: the certificate of the server is not checked, so an impostor could read the password; if you have \
+                 the server's authority, write `ca=` instead",
+                self.shown
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns how to give the user its right.
+    pub(crate) fn grant(&self) -> String {
+        let folder = if self.shown.is_hidden() { "FOLDER" } else { self.folder.as_str() }.escape_debug();
+        format!("for a role of this user, run `etcdctl role grant-permission ROLE --prefix readwrite {folder}`")
+    }
+}
+
+fn members(address: &mut Address) -> Result<Vec<Member>, InvalidUrl> {
+    let hosts = address.take_hosts()?;
+    let member = |host: Host| {
+        if host.name.is_empty() {
+            return Err(address.wrong("names no host: write `etcd://a,b,c`"));
+        }
+        let port = host.port.unwrap_or(PORT);
+        let text = Host { port: Some(port), ..host.clone() }.to_string();
+        let authority = text.parse().map_err(|_| address.wrong("has a host with `%` or with letters outside ASCII"))?;
+        Ok(Member { name: host.name, port, authority, shown: address.shown().part(text) })
+    };
+    hosts.into_iter().map(member).collect()
+}
+
+fn file(address: &mut Address, name: &'static str) -> Result<Option<String>, InvalidUrl> {
+    match address.take(name) {
+        Some(path) if path.is_empty() => Err(address.wrong(format!("`{name}` is empty"))),
+        path => Ok(path),
+    }
+}
+
+fn tls(address: &mut Address, has_tls: bool) -> Result<Option<Tls>, InvalidUrl> {
+    let is_insecure = address.url().fragment() == Some("insecure");
+    if !is_insecure {
+        address.refuse_fragment()?;
+    }
+    if !has_tls {
+        let given = ["ca", "cert", "key"].into_iter().find(|name| address.peek(name).is_some());
+        return match given.or(is_insecure.then_some("#insecure")) {
+            Some(name) => Err(address.wrong(format!("has `{name}`, which needs TLS: write `etcds://`"))),
+            None => Ok(None),
+        };
+    }
+    let mut tls = Tls::default();
+    tls.authorities = file(address, "ca")?.map(Into::into);
+    tls.system_roots = tls.authorities.is_none();
+    tls.certificate = file(address, "cert")?.map(Into::into);
+    tls.key = file(address, "key")?.map(Into::into);
+    if tls.certificate.is_some() != tls.key.is_some() {
+        return Err(address.wrong("`cert` and `key` go together"));
+    }
+    if is_insecure {
+        tls.verify = Verify::Nothing;
+    }
+    Ok(Some(tls))
+}
+
+/// Without user, password and files.
+impl fmt::Debug for EtcdConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut config = f.debug_struct("EtcdConfig");
+        config.field("address", &self.shown).field("timeout", &self.timeout).field("options", &self.options);
+        config.finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_get_the_default_port() {
+        let config = EtcdConfig::from_url("etcd://a,b:1,[::1]/shop%20locks").unwrap();
+        let hosts: Vec<_> = config.members.iter().map(|member| member.authority.as_str()).collect();
+        assert_eq!((hosts, config.folder.as_str()), (vec!["a:2379", "b:1", "[::1]:2379"], "/shop locks/"));
+    }
+
+    #[test]
+    fn mistakes_are_named() {
+        for (address, message) in [
+            ("etcd://", "names no host"),
+            ("etcd://a,,b", "names no host"),
+            ("etcd://a,b%20c", "has a host with `%`"),
+            ("etcd://http://a:2379,http://b:2379", "without `http://`"),
+            ("etcd://a?ca=/ca.pem", "write `etcds://`"),
+            ("etcd://a#insecure", "write `etcds://`"),
+            ("etcds://a#other", "after `#`"),
+            ("etcds://a?cert=/a.pem", "`cert` and `key` go together"),
+            ("etcds://a?ca=", "`ca` is empty"),
+            ("etcd://a?timeout=11s", "10 ms to 10 s"),
+            ("etcd://a?timeuot=1s", "did you mean `timeout`"),
+            ("etcd://me:secret@a?password_file=/a", "remove one of them"),
+            ("redis://a", "known: etcd, etcds"),
+        ] {
+            let error = EtcdConfig::from_url(address).unwrap_err().to_string();
+            assert!(error.contains(message), "{address}: {error}");
+        }
+    }
+}

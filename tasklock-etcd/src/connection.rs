@@ -1,0 +1,120 @@
+//! [`Cluster`]: sends each request to a member that works.
+
+mod grpc;
+pub(crate) mod link;
+mod search;
+pub(crate) mod socket;
+
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
+
+use tokio::{
+    sync::{Notify, watch},
+    time::timeout,
+};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::{
+    link::{Link, within},
+    search::{Found, keep, search},
+};
+use crate::{
+    config::EtcdConfig,
+    error::{Failure, Kind},
+    protocol::messages::Method,
+};
+
+/// After this time without a reply, the client tests the member.
+const SLOW: Duration = Duration::from_millis(500);
+/// The most connections that one request tries.
+const ATTEMPTS: usize = 3;
+
+pub(crate) struct Cluster {
+    pub(crate) config: Arc<EtcdConfig>,
+    /// The result of the last search.
+    found: watch::Receiver<Found>,
+    /// Starts a search.
+    doubt: Arc<Notify>,
+    _keeping: AbortOnDropHandle<()>,
+}
+
+impl Cluster {
+    pub(crate) async fn connect(config: EtcdConfig) -> Result<Self, Failure> {
+        let (config, doubt) = (Arc::new(config), Arc::new(Notify::new()));
+        let link = search(&config, None).await?;
+        let (sender, found) = watch::channel(Ok(link.clone()));
+        let keeping = tokio::spawn(keep(config.clone(), link, doubt.clone(), sender));
+        Ok(Cluster { config, found, doubt, _keeping: AbortOnDropHandle::new(keeping) })
+    }
+
+    /// Sends a request with one reply.
+    pub(crate) async fn call<M: Method>(&self, message: &M) -> Result<M::Reply, Failure> {
+        self.run(M::WRITES, |link| async move { link.call(message).await }).await
+    }
+
+    /// Runs a request, and repeats it on a new connection where that is safe. A write that may have taken effect is not repeated.
+    pub(crate) async fn run<T, F>(&self, writes: bool, request: impl Fn(Arc<Link>) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut attempts = 1;
+        loop {
+            let link = self.link().await?;
+            let failure = match within(&self.config, link.member(), self.observe(request(link.clone()))).await {
+                Ok(reply) => return Ok(reply),
+                Err(failure) if failure.kind == Kind::Denied => return Err(failure.advise(self.config.grant())),
+                Err(failure) => failure,
+            };
+            if failure.ends_connection() {
+                link.retire();
+            }
+            let is_in_doubt = writes && failure.may_have_effect();
+            if is_in_doubt || !failure.ends_connection() || attempts == ATTEMPTS {
+                let is_harmless = failure.may_have_effect() && !writes;
+                return Err(if is_harmless { failure.into_kind(Kind::Refused) } else { failure });
+            }
+            attempts += 1;
+        }
+    }
+
+    /// Closes the connection. A later request opens a new one.
+    pub(crate) fn close(&self) {
+        if let Ok(link) = &*self.found.borrow() {
+            link.retire();
+        }
+    }
+
+    async fn link(&self) -> Found {
+        let mut found = self.found.clone();
+        if let Some(link) = found.borrow_and_update().as_ref().ok().filter(|link| !link.is_retired()) {
+            return Ok(link.clone());
+        }
+        self.doubt.notify_one();
+        let ended =
+            |_| Failure::new(Kind::Invalid, &self.config.shown, "the runtime of `connect` has ended: connect again");
+        found.changed().await.map_err(ended)?;
+        found.borrow().clone()
+    }
+
+    /// Starts a search if the request is slow, or is dropped without a reply.
+    async fn observe<T>(&self, request: impl Future<Output = T>) -> T {
+        let (mut request, mut doubt) = (pin!(request), Doubt(Some(&self.doubt)));
+        let reply = loop {
+            match timeout(SLOW, &mut request).await {
+                Ok(reply) => break reply,
+                Err(_) => self.doubt.notify_one(),
+            }
+        };
+        doubt.0 = None;
+        reply
+    }
+}
+
+struct Doubt<'a>(Option<&'a Notify>);
+
+impl Drop for Doubt<'_> {
+    fn drop(&mut self) {
+        if let Some(doubt) = self.0 {
+            doubt.notify_one();
+        }
+    }
+}

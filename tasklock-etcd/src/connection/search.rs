@@ -1,0 +1,93 @@
+//! Finds a member that works, and replaces it when it fails.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tasklock_core::__private::connect::Pauses;
+use tokio::{
+    sync::{Notify, watch},
+    time::{sleep, timeout},
+};
+
+use super::link::{Link, within};
+use crate::{
+    config::EtcdConfig,
+    error::{Failure, Kind},
+};
+
+/// The head start of each member before the next one.
+const HEAD_START: Duration = Duration::from_millis(250);
+/// A watch on a silent member looks like a key that does not change. So the member is tested at this interval.
+const WATCH_CHECK: Duration = Duration::from_secs(5);
+/// The first and the longest pause after a search without success.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+pub(super) type Found = Result<Arc<Link>, Failure>;
+
+/// Searches whenever `doubt` is notified. It runs in a task of its own, because the requests that notice a silent member are
+/// often dropped before any timeout.
+pub(super) async fn keep(
+    config: Arc<EtcdConfig>,
+    mut link: Arc<Link>,
+    doubt: Arc<Notify>,
+    found: watch::Sender<Found>,
+) {
+    let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    loop {
+        while timeout(WATCH_CHECK, doubt.notified()).await.is_err() && !link.is_watched() {}
+        let result = search(&config, Some(&link)).await;
+        if !result.as_ref().is_ok_and(|next| Arc::ptr_eq(next, &link)) {
+            link.retire();
+        }
+        match result {
+            Ok(next) => {
+                link = next;
+                let _ = found.send_replace(Ok(link.clone()));
+                pauses.reset();
+            }
+            Err(failure) => {
+                // The address has worked before. The server may have changed a password or a certificate before this client.
+                let _ = found.send_replace(Err(failure.into_kind(Kind::Refused)));
+                pauses.wait().await;
+            }
+        }
+    }
+}
+
+/// Returns the first connection that passes its test. A slow member is not given up before another one has answered.
+pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -> Found {
+    let open = last.filter(|link| !link.is_retired());
+    // After a doubt, a second connection to the same member comes last.
+    let first = last.map_or(0, |link| link.index) + usize::from(open.is_some());
+    let count = config.members.len();
+    let new = (first..first + count).map(|index| (index % count, None));
+    let candidates: Vec<_> = open.map(|link| (link.index, Some(link))).into_iter().chain(new).collect();
+    let attempt = |number: usize, pause| {
+        let (index, open) = candidates[number];
+        async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+            }
+            (number, test(config, index, open).await)
+        }
+    };
+    let (mut attempts, mut failures, mut waiting) = (FuturesUnordered::new(), BTreeMap::new(), 0..candidates.len());
+    while failures.len() < candidates.len() {
+        attempts.extend(waiting.next().map(|number| attempt(number, None)));
+        let Ok(Some((number, found))) = timeout(HEAD_START, attempts.next()).await else { continue };
+        let Err(failure) = found else { return found };
+        // While a silent leader keeps the search open, the other members elect a new one.
+        if failure.kind != Kind::Invalid && candidates[number].1.is_none() {
+            attempts.push(attempt(number, Some(HEAD_START)));
+        }
+        failures.insert(number, failure);
+    }
+    Err(Failure::of_all(failures.values()))
+}
+
+async fn test(config: &Arc<EtcdConfig>, index: usize, open: Option<&Arc<Link>>) -> Found {
+    match open {
+        Some(link) => within(config, link.member(), link.test()).await.map(|()| link.clone()),
+        None => Link::open(config.clone(), index).await.map(Arc::new),
+    }
+}

@@ -1,0 +1,78 @@
+//! Opens a connection to a member, and reads pages of plain HTTP.
+
+use std::{io, sync::Arc, time::SystemTime};
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
+use tokio_util::either::Either;
+
+use crate::config::{EtcdConfig, Member};
+
+/// The longest page, in bytes. The metrics of etcd have about 200 kB.
+const LONGEST: u64 = 4 << 20;
+
+pub(super) type Socket = Either<TcpStream, TlsStream<TcpStream>>;
+
+/// `protocol` is the name that TLS negotiates.
+pub(super) async fn open(config: &EtcdConfig, member: &Member, protocol: &str) -> io::Result<Socket> {
+    let socket = TcpStream::connect((member.name.as_str(), member.port)).await?;
+    socket.set_nodelay(true)?;
+    let Some(tls) = &config.tls else { return Ok(Either::Left(socket)) };
+    let mut settings = tls.client_config().map_err(io::Error::other)?;
+    settings.alpn_protocols = vec![protocol.into()];
+    let name = ServerName::try_from(member.name.clone()).map_err(io::Error::other)?;
+    Ok(Either::Right(TlsConnector::from(Arc::new(settings)).connect(name, socket).await?))
+}
+
+pub(crate) struct WebPage {
+    pub(crate) date: Option<SystemTime>,
+    pub(crate) text: String,
+}
+
+/// Returns `None` unless the member itself has sent the page. Without TLS, etcd takes all HTTP/2 for gRPC. With HTTP/1.0, the body
+/// has no chunks, and ends with the connection.
+pub(crate) async fn get(config: &EtcdConfig, member: &Member, path: &str) -> Option<WebPage> {
+    let mut socket = open(config, member, "http/1.1").await.ok()?;
+    let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\nCache-Control: no-cache\r\n\r\n", member.authority);
+    socket.write_all(request.as_bytes()).await.ok()?;
+    socket.flush().await.ok()?;
+    let mut reply = Vec::new();
+    // Some proxies close the connection without the last message of TLS.
+    let _ = socket.take(LONGEST).read_to_end(&mut reply).await;
+    parse(&reply)
+}
+
+fn parse(reply: &[u8]) -> Option<WebPage> {
+    let mut headers = [httparse::EMPTY_HEADER; 64];
+    let mut head = httparse::Response::new(&mut headers);
+    let httparse::Status::Complete(length) = head.parse(reply).ok()? else { return None };
+    let header = |name: &str| head.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name));
+    // `Age` marks the reply of a cache. Its old `Date` would make leases expire early.
+    if head.code != Some(200) || header("age").is_some() {
+        return None;
+    }
+    let date = header("date").and_then(|date| httpdate::parse_http_date(&String::from_utf8_lossy(date.value)).ok());
+    Some(WebPage { date, text: String::from_utf8_lossy(&reply[length..]).into_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    #[test]
+    fn only_a_fresh_page_has_a_date() {
+        let date = |head: &str| parse(head.as_bytes()).and_then(|page| page.date);
+        let line = "date: Thu, 01 Jan 1970 00:01:00 GMT\r\n";
+        assert_eq!(date(&format!("HTTP/1.0 200 OK\r\n{line}\r\n")), Some(UNIX_EPOCH + Duration::from_secs(60)));
+        assert_eq!(date(&format!("HTTP/1.0 200 OK\r\n{line}Age: 9\r\n\r\n")), None);
+        assert_eq!(date(&format!("HTTP/1.0 502 Bad Gateway\r\n{line}\r\n")), None);
+        for other in ["", "\0\0\0\x04\0", "HTTP/1.0 200 OK\r\n\r\n", "HTTP/1.0 200 OK\r\nDate: today\r\n\r\n"] {
+            assert_eq!(date(other), None);
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Locks in the keys of an etcd cluster: the feature `etcd` of the crate `tasklock`.
+//!
+//! This crate is an adapter for `tasklock::record`, which has the rules for holders, waiters and expiry.
+//!
+//! # Layout
+//!
+//! Each lock is one key of etcd: the folder, by default `/tasklock/`, and then the whole key of the lock. Its value is the record,
+//! one line of JSON. The key has no lease of etcd, because the end of that lease would delete the last fencing token.
+//!
+//! # Protocol
+//!
+//! The client speaks gRPC over one HTTP/2 connection to one member. Each request demands that the member has a leader.
+//!
+//! 1. *Read.* A linearizable `Range`.
+//! 2. *Write and delete.* One `Txn` compares the key's revision and value. It then writes, or returns the present record. The
+//!    revision alone would not be enough: a cluster that is restored from a snapshot uses revisions again.
+//! 3. *Watch.* One stream for each key, from the cluster's revision at the last read or write. The key's own revision may be
+//!    compacted long ago. Watches take at most half of the streams that the server allows.
+//! 4. *Time.* gRPC has no clock. The client takes the header `Date` of `GET /version`, on a connection of its own.
+//! 5. *Choice of a member.* If a request fails, is dropped or has no reply for 500 ms, a background task tests the member with a
+//!    linearizable read. Every 250 ms it also connects to one more address. The first member that completes the read is used.
+//!    While a watch is open, the task also tests the member every 5 s.
+//! 6. *Login.* Each connection logs in once. If etcd refuses the token later, the client opens a new connection.
+//!
+//! The client repeats a write only if it was not sent, or if etcd has refused it before proposing or applying it.
+//!
+//! # Cost
+//!
+//! | operation | requests |
+//! |---|---|
+//! | acquire and release a free lock | 2 with a cached record, 3 without, 4 for a new key |
+//! | renew one lock | 1 |
+//! | wait | 1 watch for each key, and 1 read every 5 s for all keys |
+//! | read the time | 1 connection, about once a minute |
+//!
+//! Each write adds a revision, which stays in the database until a compaction.
+//!
+//! # Failure modes
+//!
+//! - *A member is down, silent or without a majority*: the client changes to another member. A write in flight has an unknown
+//!   outcome.
+//! - *The cluster has no majority*: no lock is granted or renewed, and holders lose their locks at their deadlines.
+//! - *The database is full*: etcd refuses all writes. It may apply the write that exceeds the quota, and still report an error.
+//! - *The port answers only gRPC*: there is no time of the store. A process must observe a dead holder for a whole ttl.
+//! - *The cluster is restored from a snapshot*: it forgets later grants, so two processes may hold a lock until the next renewal.
+
+mod backend;
+mod config;
+mod connection;
+mod error;
+mod layout;
+mod protocol;
+
+pub use crate::{
+    backend::{EtcdLock, EtcdStore},
+    config::EtcdConfig,
+    protocol::EtcdVersion,
+};
