@@ -3,7 +3,7 @@
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
 use tasklock_core::{__private::connect::Login, LockError, backend::BackendError};
 
-use super::{Variables, check_endpoint};
+use super::values::{Variables, check_endpoint};
 
 /// The way out for users who have no source of keys.
 pub(crate) const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. tasklock reads no profiles of `~/.aws` for \
