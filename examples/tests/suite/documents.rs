@@ -57,7 +57,15 @@ fn the_architecture_is_up_to_date() {
 /// The blocks of Rust in the documents are compiled, each with the tests of what it is about, and run where they can be.
 #[test]
 fn every_page_with_code_is_a_test() {
-    let members = ["examples", "examples/service", "tests", "tests/dynamodb", "tests/postgres", "tests/rabbitmq"];
+    let members = [
+        "examples",
+        "examples/service",
+        "tests",
+        "tests/dynamodb",
+        "tests/postgres",
+        "tests/rabbitmq",
+        "tests/records",
+    ];
     let sources = members.map(|member| read(&format!("{member}/src/lib.rs")));
     for page in pages() {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
@@ -98,8 +106,7 @@ fn the_root_of_the_crate_is_as_decided() {
         LockerBuilder LossReason MemoryLock Observed Observer OnLost QuorumConfig QuorumLock RabbitConfig RabbitLock Reach \
         RedisConfig RedisLock ReleaseMode Renew RetryPolicy SocketLock Ttl Wait When connect connector connector_from_env current \
         default_locker from_env install_default scope synchronized";
-    const MODULES: &str =
-        "__private auth backend blocking dynamodb errors etcd inspect keys lapin locks postgres prelude redis s3 testing";
+    const MODULES: &str = "__private auth backend blocking dynamodb errors etcd inspect keys lapin locks postgres prelude redis s3 testing";
     // Old names are hidden, and no part of that decision.
     let code = read("tasklock/src/lib.rs").replace("\npub use crate::deprecated::*;", "");
     let mut found = BTreeSet::new();
