@@ -111,7 +111,7 @@ fn check(address: &Address) -> Result<(), Failure> {
         Store::Postgres => ("postgres", cfg!(feature = "postgres")),
         Store::Kubernetes => ("kubernetes", false),
         Store::S3 => ("s3", cfg!(feature = "s3")),
-        Store::MySql => ("mysql", false),
+        Store::MySql => ("mysql", cfg!(feature = "mysql")),
         Store::Etcd => ("etcd", cfg!(feature = "etcd")),
         Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster | Store::RedisQuorum => {
             ("redis", cfg!(feature = "redis"))

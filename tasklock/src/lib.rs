@@ -49,6 +49,7 @@
 //! | on several machines, with Redis or Valkey | `redis://host`, over TLS `rediss://host` | `redis`, `redis-tls` |
 //! | on several machines, even while one of three Redis servers is down | `redis-quorum://a,b,c` | `redis` |
 //! | on several machines, with PostgreSQL | `postgres://host/database` | `postgres`, `postgres-tls` |
+//! | on several machines, with MySQL or MariaDB; for leaders and jobs | `mysql://host/database` | `mysql` |
 //! | on several machines, with AWS | `dynamodb://table` | `dynamodb` |
 //! | on several machines, with a bucket; for leaders and jobs | `s3://bucket/folder` | `s3` |
 //! | on several machines, with RabbitMQ | `amqp://host` | `rabbitmq` |
@@ -74,7 +75,7 @@
 //!
 //! # Features
 //!
-//! The features of the stores are above. `redis`, `dynamodb` and `rabbitmq` need Rust 1.88.
+//! The features of the stores are above. `redis`, `dynamodb`, `mysql` and `rabbitmq` need Rust 1.88.
 //!
 //! | feature | effect |
 //! |---|---|
@@ -131,6 +132,8 @@ pub use tasklock_core::{auth, inspect, keys, locks};
 pub use tasklock_dynamo as dynamodb;
 #[cfg(feature = "etcd")]
 pub use tasklock_etcd as etcd;
+#[cfg(feature = "mysql")]
+pub use tasklock_mysql as mysql;
 #[cfg(feature = "postgres")]
 pub use tasklock_postgres as postgres;
 #[cfg(feature = "rabbitmq")]

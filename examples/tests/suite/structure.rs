@@ -16,6 +16,7 @@ const CRATES: &[(&str, &str)] = &[
          memory locker locks blocking testing private",
     ),
     ("tasklock-redis", "config layout error protocol connection backend"),
+    ("tasklock-mysql", "error layout protocol config connection backend"),
     ("tasklock-dynamo", "error layout config connection protocol backend"),
     ("tasklock-s3", "error layout config connection protocol backend"),
     ("tasklock-etcd", "error layout config protocol connection backend"),
@@ -27,7 +28,7 @@ const CRATES: &[(&str, &str)] = &[
 #[test]
 fn all_backends_have_the_same_modules() {
     const MODULES: [&str; 7] = ["backend", "config", "connection", "error", "layout", "lib", "protocol"];
-    for backend in ["dynamo", "etcd", "local", "postgres", "rabbitmq", "redis", "s3"] {
+    for backend in ["dynamo", "etcd", "local", "mysql", "postgres", "rabbitmq", "redis", "s3"] {
         let (source, mut files) = (root().join(format!("tasklock-{backend}/src")), Vec::new());
         rust_files(&source, &mut files);
         assert!(!files.iter().any(|file| file.ends_with("mod.rs")), "{backend}: write `room.rs`, not `room/mod.rs`");

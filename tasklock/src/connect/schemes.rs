@@ -26,6 +26,8 @@ pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -
         Store::DynamoDb => dynamodb(address),
         #[cfg(feature = "s3")]
         Store::S3 => s3(address),
+        #[cfg(feature = "mysql")]
+        Store::MySql => mysql(address),
         #[cfg(feature = "rabbitmq")]
         Store::RabbitMq => rabbitmq(address),
         #[cfg(feature = "postgres")]
@@ -117,6 +119,12 @@ fn s3(address: &mut Address) -> Result<Connecting, LockError> {
 #[cfg(feature = "etcd")]
 fn etcd(address: &mut Address) -> Result<Connecting, LockError> {
     let config = tasklock_etcd::EtcdConfig::from_address(address)?;
+    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
+}
+
+#[cfg(feature = "mysql")]
+fn mysql(address: &mut Address) -> Result<Connecting, LockError> {
+    let config = tasklock_mysql::MySqlConfig::from_address(address)?;
     Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
 }
 

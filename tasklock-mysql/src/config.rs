@@ -1,0 +1,253 @@
+//! [`MySqlConfig`]: what an address says.
+
+use std::{fmt, path::PathBuf};
+
+use tasklock_core::{
+    __private::connect::{Address, Host, Login, Shown, Store},
+    LockError,
+    auth::CredentialsProvider,
+    errors::InvalidUrl,
+};
+use tasklock_record::RecordOptions;
+
+use crate::layout::Table;
+
+const CONNECTIONS: usize = 4;
+const MOST_CONNECTIONS: usize = 100;
+/// How other drivers and stores switch TLS on.
+const NOT_SSL_MODE: [&str; 8] = ["ssl", "tls", "use_ssl", "use_tls", "useSSL", "require_ssl", "sslmode", "sslMode"];
+
+/// Address and settings of a MySQL or MariaDB server: `mysql://user:password@host:3306/database`, or `mariadb://…`.
+///
+/// Without a user, tasklock logs in as the user of this process. It reads no option file such as `~/.my.cnf`.
+///
+/// | parameter | default | effect |
+/// |---|---|---|
+/// | `table` | `tasklock` | the table of locks |
+/// | `migrate` | `false` | `true` creates the table, as [`migrate`](MySqlConfig::migrate) does |
+/// | `password_file=/path` | none | a file with the password, which is read for each new connection |
+/// | `socket=/path` | none | connects through this Unix socket instead of the host, without TLS |
+/// | `connections` | 4 | highest number of connections, 1 to 100 |
+/// | `ssl-mode` | `PREFERRED`; with `ssl-ca`, `VERIFY_CA` | also `DISABLED`, `REQUIRED` or `VERIFY_IDENTITY`, as in the client `mysql` |
+/// | `ssl-ca=/path` | the system's authorities | the trusted authorities |
+/// | `ssl-cert=/path`, `ssl-key=/path` | none | the certificate and the key of this client |
+///
+/// [`RecordOptions`] has further parameters.
+///
+/// # Examples
+///
+/// ```no_run
+/// # mod tasklock { pub use tasklock_core::*; pub mod mysql { pub use tasklock_mysql::*; } }
+/// use tasklock::{Locker, mysql::MySqlConfig};
+///
+/// # async fn example() -> Result<(), tasklock::LockError> {
+/// let config = MySqlConfig::from_url("mysql://service@db/shop?password_file=/run/secrets/db")?;
+/// let lock = Locker::new(config.connect().await?)?;
+/// # drop(lock); Ok(()) }
+/// ```
+#[derive(Clone)]
+pub struct MySqlConfig {
+    pub(crate) shown: Shown,
+    pub(crate) host: Host,
+    pub(crate) socket: Option<String>,
+    pub(crate) database: String,
+    pub(crate) login: Login,
+    pub(crate) ssl: Ssl,
+    pub(crate) table: Table,
+    pub(crate) connections: usize,
+    pub(crate) migrate: bool,
+    pub(crate) options: RecordOptions,
+}
+
+#[derive(Clone)]
+pub(crate) struct Ssl {
+    pub(crate) mode: SslMode,
+    pub(crate) authorities: Option<PathBuf>,
+    pub(crate) certificate: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
+}
+
+/// From the weakest to the strongest.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum SslMode {
+    Disabled,
+    Preferred,
+    Required,
+    VerifyCa,
+    VerifyIdentity,
+}
+
+impl MySqlConfig {
+    /// Reads an address with its parameters.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::InvalidUrl`] describes a mistake in the address, without its secrets.
+    pub fn from_url(url: &str) -> Result<Self, LockError> {
+        Address::read(url, Self::from_address)
+    }
+
+    /// Takes the parts and parameters that belong to MySQL out of an address.
+    #[doc(hidden)]
+    pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
+        let scheme = address.scheme_of(&[Store::MySql])?.name;
+        address.refuse_fragment()?;
+        let (shown, mut login) = (address.shown().clone(), Login::of(address)?);
+        if let Some(path) = address.take("password_file") {
+            login.set_file(path);
+        }
+        let socket = address.take("socket");
+        let host = match address.take_hosts()?.as_slice() {
+            [host] if !host.name.is_empty() || socket.is_some() => host.clone(),
+            [_] => return Err(shown.wrong(format!("names no host: write `{scheme}://user@host/database`")).into()),
+            _ => {
+                return Err(shown.wrong("names several hosts: write one name that leads to the primary server").into());
+            }
+        };
+        let database = address.path("database")?;
+        if database.is_empty() || database.contains('\0') {
+            return Err(shown.wrong(format!("names no database: write `{scheme}://user@host/database`")).into());
+        }
+        let table = address.take("table").map_or(Ok(Table::default()), |name| {
+            Table::named(&name).ok_or_else(|| shown.wrong(format!("`table={name}`: {}", Table::LIMIT)))
+        })?;
+        let connections = address.take("connections").map_or(Ok(CONNECTIONS), |text| {
+            let number = text.parse().ok().filter(|number| (1..=MOST_CONNECTIONS).contains(number));
+            number.ok_or_else(|| shown.wrong(format!("`connections={text}`: write 1 to {MOST_CONNECTIONS}")))
+        })?;
+        let migrate = address.take("migrate").map_or(Ok(false), |text| shown.flag("migrate", &text))?;
+        let (ssl, options) = (Ssl::of(address, socket.is_some())?, RecordOptions::from_address(address)?);
+        Ok(MySqlConfig { shown, host, socket, database, login, ssl, table, connections, migrate, options })
+    }
+
+    /// Replaces the options that all stores of records share.
+    #[must_use]
+    pub fn options(mut self, options: RecordOptions) -> Self {
+        self.options = options;
+        self
+    }
+
+    /// Gets user and password from this provider, for each new connection. It replaces all other sources of a password.
+    #[must_use]
+    pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {
+        self.login.set_provider(provider);
+        self
+    }
+
+    /// Returns the SQL script that creates the table, for the migrations of your service. A comment in it has the `GRANT`.
+    #[must_use]
+    pub fn schema(&self) -> String {
+        format!(
+            "-- The table of tasklock. In the same database, give the user of your service these rights:\n-- {};\n{};\n",
+            self.table.grant(),
+            self.table.definition()
+        )
+    }
+}
+
+impl Ssl {
+    fn of(address: &mut Address, is_socket: bool) -> Result<Self, InvalidUrl> {
+        if let Some(name) = NOT_SSL_MODE.iter().find(|name| address.peek(name).is_some()) {
+            let advice = "for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`";
+            return Err(address.wrong(format!("unknown parameter `{name}`, {advice}")));
+        }
+        let [authorities, certificate, key] =
+            ["ssl-ca", "ssl-cert", "ssl-key"].map(|name| address.take(name).map(PathBuf::from));
+        let mode = match address.take("ssl-mode").map(|mode| mode.to_ascii_uppercase()).as_deref() {
+            None if authorities.is_some() => SslMode::VerifyCa,
+            None | Some("PREFERRED") if is_socket => SslMode::Disabled,
+            None | Some("PREFERRED") => SslMode::Preferred,
+            Some("DISABLED") => SslMode::Disabled,
+            Some("REQUIRED") => SslMode::Required,
+            Some("VERIFY_CA") => SslMode::VerifyCa,
+            Some("VERIFY_IDENTITY") => SslMode::VerifyIdentity,
+            Some(_) => {
+                let modes = "`DISABLED`, `PREFERRED`, `REQUIRED`, `VERIFY_CA` or `VERIFY_IDENTITY`";
+                return Err(address.wrong(format!("`ssl-mode`: write {modes}")));
+            }
+        };
+        let reason = match mode {
+            _ if is_socket && mode != SslMode::Disabled => "a socket has no TLS: remove `ssl-mode` and `ssl-ca`",
+            _ if certificate.is_some() != key.is_some() => "`ssl-cert` and `ssl-key` go together: name both files",
+            // The system's authorities sign certificates for everybody.
+            SslMode::VerifyCa if authorities.is_none() => {
+                "`VERIFY_CA` needs `ssl-ca`: add it, or write `VERIFY_IDENTITY`"
+            }
+            _ => return Ok(Ssl { mode, authorities, certificate, key }),
+        };
+        Err(address.wrong(reason))
+    }
+}
+
+/// Without secrets.
+impl fmt::Debug for MySqlConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MySqlConfig")
+            .field("address", &self.shown)
+            .field("ssl_mode", &self.ssl.mode)
+            .field("connections", &self.connections)
+            .field("migrate", &self.migrate)
+            .field("options", &self.options)
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_mistake_and_the_way_out() {
+        for (rest, says) in [
+            ("db", "names no database: write `mariadb://user@host/database`"),
+            ("/shop", "names no host"),
+            ("a,b/shop", "names several hosts"),
+            ("db/shop#part", "after `#`"),
+            ("db/shop?table=a`b", "1 to 64 letters"),
+            ("db/shop?table=", "1 to 64 letters"),
+            ("db/shop?tabel=locks", "did you mean `table`?"),
+            ("db/shop?connections=0", "1 to 100"),
+            ("db/shop?migrate=yes", "write `true` or `false`"),
+            ("db/shop?password_file=/run/secret", "remove one of them"),
+            ("db/shop?ssl=true", "for TLS write `ssl-mode=REQUIRED`"),
+            ("db/shop?ssl_mode=REQUIRED", "did you mean `ssl-mode`?"),
+            ("db/shop?ssl-mode=verify-full", "or `VERIFY_IDENTITY`"),
+            ("db/shop?ssl-mode=VERIFY_CA", "needs `ssl-ca`"),
+            ("db/shop?ssl-cert=/client.pem", "name both files"),
+            ("db/shop?socket=/run/mysqld.sock&ssl-mode=REQUIRED", "a socket has no TLS"),
+            ("db/shop?queue=no", "write `on` or `off`"),
+        ] {
+            let error = MySqlConfig::from_url(&format!("mariadb://app:hunter2@{rest}")).unwrap_err();
+            let shown = format!("{error} {error:?}");
+            assert!(shown.contains(says) && !shown.contains("hunter2"), "{rest}: {shown}");
+        }
+    }
+
+    #[test]
+    fn the_mode_of_tls_is_that_of_the_client_mysql() {
+        for (query, mode) in [
+            ("", SslMode::Preferred),
+            ("ssl-mode=required", SslMode::Required),
+            ("ssl-ca=/ca.pem", SslMode::VerifyCa),
+            ("ssl-ca=/ca.pem&ssl-mode=DISABLED", SslMode::Disabled),
+            ("socket=/run/mysqld.sock", SslMode::Disabled),
+        ] {
+            assert_eq!(MySqlConfig::from_url(&format!("mysql://db/shop?{query}")).unwrap().ssl.mode, mode, "{query}");
+        }
+    }
+
+    /// Users have created their tables with this script.
+    #[test]
+    fn the_table_is_frozen() {
+        let script = "\
+-- The table of tasklock. In the same database, give the user of your service these rights:
+-- GRANT SELECT, INSERT, UPDATE, DELETE ON `tasklock` TO 'service'@'%';
+CREATE TABLE IF NOT EXISTS `tasklock` (
+  lock_key VARBINARY(1200) NOT NULL PRIMARY KEY,
+  version BINARY(16) NOT NULL,
+  record MEDIUMBLOB NOT NULL
+) ENGINE=InnoDB ROW_FORMAT=DYNAMIC;
+";
+        assert_eq!(MySqlConfig::from_url("mysql://db/shop").unwrap().schema(), script);
+    }
+}

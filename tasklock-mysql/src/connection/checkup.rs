@@ -1,0 +1,139 @@
+//! Finds missing rights, and the settings of the server that endanger locks.
+
+use std::collections::HashMap;
+
+use tasklock_core::backend::Advice;
+
+use crate::{
+    connection::pool::Pool,
+    error::{Failure, Kind},
+    layout::Table,
+    protocol::{Request, text},
+};
+
+/// Every user may see these. A server leaves out the names that it does not know.
+const SETTINGS: &str = "SHOW SESSION VARIABLES WHERE Variable_name IN ('innodb_flush_log_at_trx_commit', 'log_bin', \
+    'sync_binlog', 'read_only', 'wsrep_on', 'wsrep_sync_wait', 'group_replication_single_primary_mode', \
+    'group_replication_consistency'); SHOW GLOBAL STATUS WHERE Variable_name IN ('Slave_running', 'Slaves_connected') \
+    OR Variable_name LIKE 'Rpl_semi_sync_%'";
+/// MySQL has no `Slaves_connected`. Only a user with the right `PROCESS` sees these sessions.
+const REPLICAS: &str = "SELECT 'dumps', COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
+
+/// Returns those of these rights that the user lacks. The statements change no row.
+pub(crate) async fn missing(pool: &Pool, table: &Table, rights: &[&str]) -> Result<Option<String>, Failure> {
+    let mut missing = Vec::new();
+    for right in rights {
+        let sql = match *right {
+            "INSERT" => {
+                format!("INSERT INTO {table} (lock_key, version, record) SELECT '', '', '' FROM DUAL WHERE FALSE")
+            }
+            "UPDATE" => format!("UPDATE {table} SET version = version, record = record WHERE FALSE"),
+            _ => format!("DELETE FROM {table} WHERE FALSE"),
+        };
+        match pool.query(&Request::plain(sql)).await {
+            Err(failure) if failure.kind == Kind::MissingRight => missing.push(*right),
+            other => drop(other?),
+        }
+    }
+    Ok((!missing.is_empty()).then(|| missing.join(", ")))
+}
+
+pub(crate) async fn advice(pool: &Pool, table: &Table) -> Result<Vec<Advice>, Failure> {
+    let engine = format!(
+        "SELECT 'engine', ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = '{}'",
+        table.name()
+    );
+    let rows = pool.query(&Request::plain(format!("{SETTINGS}; {REPLICAS}; {engine}"))).await?.rows;
+    let settings: HashMap<_, _> = rows.iter().map(|row| (text(row, 0).to_lowercase(), text(row, 1))).collect();
+    let mut advice = of_settings(&settings, table);
+    // A read-only server refuses the statements that test rights.
+    if settings.get("read_only").is_none_or(|value| value == "OFF") {
+        advice.extend(missing(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
+            let effect = if rights == "DELETE" { "the rows of unused locks stay" } else { "no lock can be acquired" };
+            Advice::new(format!("the user lacks {rights}"), format!("{effect}: run {} for this user", table.grant()))
+        }));
+    }
+    Ok(advice)
+}
+
+fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice> {
+    let value = |name: &str| settings.get(name).map_or("", String::as_str);
+    let number = |name: &str| value(name).parse::<u64>().unwrap_or(0);
+    let mut advice = Vec::new();
+    let mut check = |is_bad: bool, name: &str, change: &str| {
+        if is_bad && !value(name).is_empty() {
+            advice.push(Advice::new(format!("{name} = {}", value(name)), change));
+        }
+    };
+    let after_crash = "after a crash, two tasks can hold one lock";
+    check(value("engine") != "InnoDB", "engine", &format!("run ALTER TABLE {table} ENGINE=InnoDB: {after_crash}"));
+    let flush = "innodb_flush_log_at_trx_commit";
+    check(matches!(value(flush), "0" | "2"), flush, &format!("set it to 1: {after_crash}"));
+    check(
+        value("log_bin") == "ON" && number("sync_binlog") != 1,
+        "sync_binlog",
+        &format!("set it to 1: {after_crash}"),
+    );
+    check(value("read_only") != "OFF", "read_only", "name the primary server in the address: this one grants no lock");
+    check(
+        value("slave_running") == "ON",
+        "slave_running",
+        "name the primary server in the address, and set `read_only` on replicas: each writable server grants its own locks",
+    );
+    check(
+        value("wsrep_on") == "ON" && number("wsrep_sync_wait") & 1 == 0,
+        "wsrep_sync_wait",
+        "set it to 1, or send all clients to one node: another node of Galera can show old holders and values",
+    );
+    check(
+        value("group_replication_single_primary_mode") == "OFF"
+            && !value("group_replication_consistency").contains("AFTER")
+            && value("group_replication_consistency") != "BEFORE",
+        "group_replication_consistency",
+        "set it to BEFORE, or send all clients to one member: another member can show old holders and values",
+    );
+    let confirms = |role: &str| match value(&format!("rpl_semi_sync_{role}_status")) {
+        "ON" => number(&format!("rpl_semi_sync_{role}_clients")),
+        _ => 0,
+    };
+    let replicas =
+        number("slaves_connected").max(number("dumps")).saturating_sub(confirms("master") + confirms("source"));
+    if replicas > 0 {
+        advice.push(Advice::new(
+            format!("asynchronous replicas: {replicas}"),
+            "use semi-synchronous replication, or never promote these replicas: after a failover, two tasks can hold one lock",
+        ));
+    }
+    advice
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(settings: &str) -> Vec<String> {
+        let pairs = settings.split(' ').filter_map(|pair| pair.split_once('='));
+        let settings = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        of_settings(&settings, &Table::default()).into_iter().map(|advice| advice.found).collect()
+    }
+
+    #[test]
+    fn clusters_with_stale_reads_and_asynchronous_replicas_are_found() {
+        let group = "group_replication_single_primary_mode=OFF group_replication_consistency";
+        let semi = "rpl_semi_sync_source_clients=1 rpl_semi_sync_source_status";
+        for (settings, expected) in [
+            ("wsrep_on=OFF wsrep_sync_wait=0", None),
+            ("wsrep_on=ON wsrep_sync_wait=3", None),
+            ("wsrep_on=ON wsrep_sync_wait=2", Some("wsrep_sync_wait = 2")),
+            (&format!("{group}=BEFORE"), None),
+            (&format!("{group}=EVENTUAL"), Some("group_replication_consistency = EVENTUAL")),
+            (&format!("dumps=1 {semi}=ON"), None),
+            (&format!("dumps=1 {semi}=OFF"), Some("asynchronous replicas: 1")),
+            (&format!("dumps=3 {semi}=ON"), Some("asynchronous replicas: 2")),
+            ("log_bin=OFF sync_binlog=0", None),
+            ("log_bin=ON sync_binlog=0", Some("sync_binlog = 0")),
+        ] {
+            assert_eq!(found(settings), Vec::from_iter(expected), "{settings}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! [`Dialer`]: opens connections to the primary server.
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use mysql_async::{Conn, OptsBuilder, Value, prelude::Queryable as _};
+use tasklock_core::{
+    __private::connect::{Login, warn},
+    backend::BackendError,
+};
+use tokio::time::timeout;
+
+use crate::{
+    config::{MySqlConfig, SslMode},
+    connection::encryption::Encryption,
+    error::{Failure, Kind, PLUGINS},
+    protocol::{Answer, Request},
+};
+
+/// The longest time for a login, and for a reply.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) struct Dialer {
+    driver: OptsBuilder,
+    login: Login,
+    encryption: Encryption,
+    /// Whether `PREFERRED` has found no TLS. The server counts each further attempt as an error of this host.
+    is_plain: AtomicBool,
+    has_connected: AtomicBool,
+}
+
+impl Dialer {
+    pub(super) fn new(config: &MySqlConfig) -> Self {
+        let driver = OptsBuilder::default()
+            .ip_or_hostname(&config.host.name)
+            .tcp_port(config.host.port.unwrap_or(3306))
+            .socket(config.socket.as_ref())
+            // The socket that a server names may belong to another server on this machine.
+            .prefer_socket(false)
+            .db_name(Some(&config.database))
+            .tcp_keepalive(Some(Duration::from_secs(60)))
+            .enable_cleartext_plugin(config.ssl.mode >= SslMode::VerifyCa);
+        let (login, encryption) = (config.login.clone(), Encryption::new(config.ssl.clone()));
+        Dialer { driver, login, encryption, is_plain: AtomicBool::new(false), has_connected: AtomicBool::new(false) }
+    }
+
+    /// No failure is fatal after the first success, because the server may get a new password or certificate before this client.
+    pub(super) async fn dial(&self) -> Result<Conn, Failure> {
+        let dialed = self.log_in().await;
+        let was_connected = self.has_connected.fetch_or(dialed.is_ok(), Relaxed);
+        dialed.map_err(|failure| {
+            self.is_plain.store(false, Relaxed);
+            let kind = if failure.is_permanent() && !was_connected { Kind::Fatal } else { Kind::Transient };
+            Failure::new(kind, format!("cannot connect: {}", failure.text))
+        })
+    }
+
+    async fn log_in(&self) -> Result<Conn, Failure> {
+        let failed = |error: BackendError| {
+            Failure::new(if error.is_retryable() { Kind::Transient } else { Kind::Fatal }, error.to_string())
+        };
+        let credentials = self.login.credentials().await.map_err(failed)?;
+        let user = credentials.user().map_or_else(|| whoami::username().unwrap_or_default(), str::to_owned);
+        let driver = self.driver.clone().user(Some(user)).pass(credentials.password_text().map_err(failed)?);
+        let mut connection = self.as_the_mode_says(driver).await?;
+        match execute(&mut connection, &Request::session()).await {
+            Ok(_) => Ok(connection),
+            Err(failure) => {
+                close(connection);
+                Err(failure)
+            }
+        }
+    }
+
+    async fn as_the_mode_says(&self, driver: OptsBuilder) -> Result<Conn, Failure> {
+        let mode = self.encryption.mode();
+        if mode == SslMode::Disabled || self.is_plain.load(Relaxed) {
+            return open(driver).await;
+        }
+        let settings = self.encryption.settings().map_err(|why| Failure::new(Kind::Fatal, format!("TLS: {why}")))?;
+        match open(driver.clone().ssl_opts(settings)).await {
+            Err(Failure { kind: kind @ (Kind::NoTls | Kind::BadTls), text }) if mode == SslMode::Preferred => {
+                if kind == Kind::BadTls {
+                    warn(format_args!(
+                        "mysql: connecting without encryption, because the handshake has failed: {text}"
+                    ));
+                }
+                self.is_plain.store(true, Relaxed);
+                open(driver).await
+            }
+            opened => opened,
+        }
+    }
+}
+
+async fn open(driver: OptsBuilder) -> Result<Conn, Failure> {
+    // The driver panics at the plugins `ed25519` and `parsec`, and at a password that is too long for the server's RSA key.
+    match timeout(TIMEOUT, AssertUnwindSafe(Conn::new(driver)).catch_unwind()).await {
+        Ok(Ok(opened)) => opened.map_err(Failure::of_login),
+        Ok(Err(_)) => {
+            Err(Failure::new(Kind::Fatal, format!("the driver cannot log in this way: {PLUGINS}, and use TLS")))
+        }
+        Err(_) => Err(silence()),
+    }
+}
+
+/// Sends a request, and reads all its results.
+pub(super) async fn execute(connection: &mut Conn, request: &Request) -> Result<Answer, Failure> {
+    // After the first result of a write, no failure undoes the write.
+    let late = |failure: Failure| if request.writes { Failure { kind: Kind::Unknown, ..failure } } else { failure };
+    let exchange = async {
+        let mut results = connection.query_iter(request.sql.as_str()).await.map_err(Failure::of_statement)?;
+        let mut answer = Answer { has_changed: results.affected_rows() > 0, rows: Vec::new() };
+        while !results.is_empty() {
+            let read = results.for_each(|row| answer.rows.push(row.unwrap().into_iter().map(bytes).collect()));
+            read.await.map_err(Failure::of_statement).map_err(late)?;
+        }
+        // Only this call reports the error of a later statement.
+        results.drop_result().await.map_err(Failure::of_statement).map_err(late)?;
+        if request.has_met_replica(&answer) { Err(late(Failure::read_only())) } else { Ok(answer) }
+    };
+    timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(silence()))
+}
+
+/// Says goodbye in the background. Otherwise the server logs an aborted connection.
+pub(super) fn close(connection: Conn) -> tokio::task::JoinHandle<()> {
+    tokio::spawn(async { drop(timeout(Duration::from_secs(1), connection.disconnect()).await) })
+}
+
+/// The text protocol has only bytes and `NULL`.
+fn bytes(value: Value) -> Vec<u8> {
+    if let Value::Bytes(bytes) = value { bytes } else { Vec::new() }
+}
+
+fn silence() -> Failure {
+    Failure::new(Kind::Unknown, format!("the server does not answer within {TIMEOUT:?}"))
+}

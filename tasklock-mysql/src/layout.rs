@@ -1,0 +1,58 @@
+//! The table. Its columns are part of format 1.
+
+use std::fmt;
+
+/// The name and the type of each column, and whether it is the primary key, as `SHOW COLUMNS` prints them.
+const COLUMNS: [[&str; 3]; 3] =
+    [["lock_key", "varbinary(1200)", "PRI"], ["version", "binary(16)", ""], ["record", "mediumblob", ""]];
+
+/// The name of a table. It needs no escaping between backticks or quotes.
+#[derive(Clone, Debug)]
+pub(crate) struct Table(String);
+
+impl Table {
+    pub(crate) const LIMIT: &str = "write 1 to 64 letters, digits, `_` or `-`";
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+        (is_plain && (1..=64).contains(&name.len())).then(|| Table(name.to_owned()))
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.0
+    }
+
+    /// Older row formats allow only 767 bytes in a key.
+    pub(crate) fn definition(&self) -> String {
+        format!(
+            "CREATE TABLE IF NOT EXISTS {self} (\n  lock_key VARBINARY(1200) NOT NULL PRIMARY KEY,\n  version BINARY(16) NOT \
+             NULL,\n  record MEDIUMBLOB NOT NULL\n) ENGINE=InnoDB ROW_FORMAT=DYNAMIC"
+        )
+    }
+
+    pub(crate) fn grant(&self) -> String {
+        format!("GRANT SELECT, INSERT, UPDATE, DELETE ON {self} TO 'service'@'%'")
+    }
+
+    /// Returns whether the rows of `SHOW COLUMNS` fit. With another primary key, two creates of one key could succeed.
+    pub(crate) fn has_layout(columns: &[[String; 3]]) -> bool {
+        let is_present = |[name, kind, _]: &[&str; 3]| columns.iter().any(|found| found[..2] == [*name, *kind]);
+        let mut primary = columns.iter().filter(|[.., key]| key == "PRI");
+        COLUMNS.iter().all(is_present)
+            && primary.next().is_some_and(|key| *key == COLUMNS[0])
+            && primary.next().is_none()
+    }
+}
+
+impl Default for Table {
+    fn default() -> Self {
+        Table("tasklock".to_owned())
+    }
+}
+
+/// As in a statement.
+impl fmt::Display for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "`{}`", self.0)
+    }
+}

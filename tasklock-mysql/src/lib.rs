@@ -1,0 +1,44 @@
+//! Locks in a table of MySQL or MariaDB: the feature `mysql` of the crate `tasklock`.
+//!
+//! This crate is an adapter. The crate `tasklock-record` decides who holds a lock, and this crate stores its records.
+//!
+//! # Layout
+//!
+//! One InnoDB table has one row for each key. [`MySqlConfig::schema`] returns its definition.
+//!
+//! | column | content |
+//! |---|---|
+//! | `lock_key` | the whole key, as bytes: collations would equate `a`, `A` and `a ` |
+//! | `version` | the random write ID of the record |
+//! | `record` | the record, in JSON, with its format |
+//!
+//! # Protocol
+//!
+//! 1. *Session.* Each connection sets autocommit, the isolation level, `sql_mode` and time limits for row and table locks. So the
+//!    server's defaults do not matter, and a statement that its client has abandoned does not wait for long.
+//! 2. *Read.* One `SELECT` returns the row, the server's time, and whether the server is read-only. It also does so for a missing row.
+//! 3. *Write.* An `INSERT`, or an `UPDATE` or `DELETE` on condition of the version. A read follows in the same packet.
+//! 4. *Primary.* A read-only server may be a replica. The client discards the reply, closes its connections, and connects again.
+//! 5. *Closed connections.* If a used connection fails, the client sends the request again on a new one. The version lets at most
+//!    one of the two writes succeed. If the row then shows neither of them, the outcome is unknown.
+//! 6. *Dropped requests.* A request owns its connection. If the request is dropped, the connection is closed.
+//!
+//! # Cost
+//!
+//! One round trip for each request. Waiters poll.
+//!
+//! # Failure modes
+//!
+//! `docs/mysql.md` lists them.
+
+mod backend;
+mod config;
+mod connection;
+mod error;
+mod layout;
+mod protocol;
+
+pub use crate::{
+    backend::{MySqlLock, MySqlStore},
+    config::MySqlConfig,
+};

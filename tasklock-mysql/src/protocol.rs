@@ -1,0 +1,149 @@
+//! The statements, and their rows. Values are hexadecimal literals: these need no prepared statement and no character set.
+
+use std::{fmt, time::Duration};
+
+use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_record::{Page, Record, StoreTime, Stored};
+
+use crate::layout::Table;
+
+/// `CONCAT`, because `read_only` is a number in some servers and a word in others. Readers of Aurora have only `innodb_read_only`.
+const WRITABLE: &str =
+    "CONCAT(@@global.read_only) IN ('0', 'OFF') AND CONCAT(@@global.innodb_read_only) IN ('0', 'OFF')";
+/// Unlike `UNIX_TIMESTAMP`, this depends on no time zone.
+const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))";
+/// The most records on a page.
+const PAGE: usize = 200;
+
+/// The values of a row. `NULL` is empty.
+pub(crate) type Row = Vec<Vec<u8>>;
+
+/// One or more statements for one round trip.
+pub(crate) struct Request {
+    pub(crate) sql: String,
+    /// Whether the first statement changes a row.
+    pub(crate) writes: bool,
+    /// Whether each row begins with [`WRITABLE`].
+    is_checked: bool,
+}
+
+/// The result of a [`Request`].
+pub(crate) struct Answer {
+    /// Whether the first statement has changed a row.
+    pub(crate) has_changed: bool,
+    pub(crate) rows: Vec<Row>,
+}
+
+impl Request {
+    pub(crate) fn plain(sql: impl Into<String>) -> Self {
+        Request { sql: sql.into(), writes: false, is_checked: false }
+    }
+
+    /// `REPEATABLE READ` shows no uncommitted rows, and works with every `binlog_format`.
+    pub(crate) fn session() -> Self {
+        Self::checked(format!(
+            "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0, \
+             sql_select_limit = 1000000, lock_wait_timeout = 5, innodb_lock_wait_timeout = 5; \
+             SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; SELECT {WRITABLE}"
+        ))
+    }
+
+    pub(crate) fn read(table: &Table, key: &str) -> Self {
+        Self::checked(format!(
+            "SELECT {WRITABLE}, {NOW}, version, record FROM (SELECT 1) AS one_row LEFT JOIN {table} ON lock_key = {}",
+            Hex(key.as_bytes())
+        ))
+    }
+
+    /// An error for the second create would skip the read that follows.
+    pub(crate) fn create(table: &Table, record: &Record) -> Self {
+        let (key, text) = (Hex(record.key().as_bytes()), record.encode());
+        let values = format!("{key}, X'{:032x}', {}", record.write_id(), Hex(text.as_bytes()));
+        let insert = format!("INSERT INTO {table} (lock_key, version, record) VALUES ({values})");
+        Self::write(&format!("{insert} ON DUPLICATE KEY UPDATE version = version"), table, record.key())
+    }
+
+    pub(crate) fn replace(table: &Table, record: &Record, version: u128) -> Self {
+        let set = format!("version = X'{:032x}', record = {}", record.write_id(), Hex(record.encode().as_bytes()));
+        Self::write(&format!("UPDATE {table} SET {set} WHERE {}", row(record.key(), version)), table, record.key())
+    }
+
+    pub(crate) fn delete(table: &Table, key: &str, version: u128) -> Self {
+        Self::write(&format!("DELETE FROM {table} WHERE {}", row(key, version)), table, key)
+    }
+
+    /// `from` is a key in hexadecimal digits. No text in UTF-8 has the byte FF.
+    pub(crate) fn list(table: &Table, prefix: &str, from: Option<&str>) -> StepResult<Self> {
+        let (first, end) = (Hex(prefix.as_bytes()), [prefix.as_bytes(), &[0xFF]].concat());
+        let after = match from {
+            None => String::new(),
+            Some(key) if key.bytes().all(|digit| digit.is_ascii_hexdigit()) => format!(" AND lock_key > X'{key}'"),
+            Some(_) => return Err(BackendError::fatal("mysql: this list has no such page: begin with the first one")),
+        };
+        Ok(Self::checked(format!(
+            "SELECT {WRITABLE}, HEX(lock_key), record FROM {table} WHERE lock_key >= {first} AND lock_key < {}{after} \
+             ORDER BY lock_key LIMIT {PAGE}",
+            Hex(&end)
+        )))
+    }
+
+    fn checked(sql: String) -> Self {
+        Request { sql, writes: false, is_checked: true }
+    }
+
+    /// The read also exposes a replica that lets an administrator write.
+    fn write(sql: &str, table: &Table, key: &str) -> Self {
+        Request { sql: format!("{sql}; {}", Self::read(table, key).sql), writes: true, is_checked: true }
+    }
+
+    /// Returns whether the answer comes from a read-only server.
+    pub(crate) fn has_met_replica(&self, answer: &Answer) -> bool {
+        self.is_checked && answer.rows.iter().any(|row| text(row, 0) != "1")
+    }
+}
+
+impl Answer {
+    /// Returns the server's time, after a read or a write.
+    pub(crate) fn time(&self) -> Option<StoreTime> {
+        let micros = text(self.rows.first()?, 1).parse().ok()?;
+        Some(StoreTime::new(Duration::from_micros(micros), Duration::from_micros(1)))
+    }
+
+    /// Returns the present version, after a read or a write.
+    pub(crate) fn version(&self) -> Option<u128> {
+        self.rows.first()?.get(2)?.as_slice().try_into().ok().map(u128::from_be_bytes)
+    }
+
+    /// Returns the present record, after a read or a write.
+    pub(crate) fn stored(&self) -> StepResult<Option<Stored<u128>>> {
+        match (self.rows.first().map(Vec::as_slice), self.version()) {
+            (Some([_, _, _, record]), Some(version)) => Ok(Some(Stored::new(Record::decode(record)?, version))),
+            (Some([_, _, version, _]), None) if version.is_empty() => Ok(None),
+            _ => Err(BackendError::fatal("mysql: the table has other columns than `tasklock schema` prints")),
+        }
+    }
+
+    /// Returns the result of a list.
+    pub(crate) fn page(&self) -> Page {
+        let records = self.rows.iter().filter_map(|row| Record::decode(row.get(2)?).ok()).collect();
+        Page::new(records, self.rows.get(PAGE - 1).map(|last| text(last, 1)))
+    }
+}
+
+pub(crate) fn text(row: &Row, column: usize) -> String {
+    row.get(column).map(|value| String::from_utf8_lossy(value).into_owned()).unwrap_or_default()
+}
+
+fn row(key: &str, version: u128) -> String {
+    format!("lock_key = {} AND version = X'{version:032x}'", Hex(key.as_bytes()))
+}
+
+struct Hex<'a>(&'a [u8]);
+
+impl fmt::Display for Hex<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("X'")?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+        f.write_str("'")
+    }
+}
