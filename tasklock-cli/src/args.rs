@@ -73,7 +73,7 @@ pub(crate) enum Task {
         #[command(flatten)]
         output: Output,
     },
-    /// Print the SQL script that creates or upgrades the schema in PostgreSQL
+    /// Print the SQL script that creates or upgrades the schema in PostgreSQL, or the table if the address is MySQL
     Schema {
         /// Run the script on the store instead. Locks may be in use meanwhile
         #[arg(long)]

@@ -17,7 +17,7 @@
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
 //! | `output` | writes tables and JSON, without control characters |
 //! | `doctor` | checks a store |
-//! | `schema` | prints and applies the schema of PostgreSQL: `schema` |
+//! | `schema` | prints and applies the schema of PostgreSQL or MySQL: `schema` |
 //! | `warnings` | prints the library's warnings about the set-up |
 //! | `exit` | failures and their exit status |
 
@@ -40,7 +40,6 @@ mod holders;
 mod jobs;
 mod nesting;
 mod output;
-#[cfg(feature = "postgres")]
 mod schema;
 mod show;
 mod signals;
@@ -108,13 +107,8 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
     if let Task::Doctor { output } = &cli.task {
         return doctor::check(&cli, output.json).await;
     }
-    #[cfg(feature = "postgres")]
     if let Task::Schema { apply } = cli.task {
-        return if apply { schema::apply(&cli).await } else { schema::print() };
-    }
-    #[cfg(not(feature = "postgres"))]
-    if let Task::Schema { .. } = cli.task {
-        return Err(store::not_built("postgres", "postgres"));
+        return schema::perform(&cli, apply).await;
     }
     store::complete(&mut cli);
     // The store may answer only in the next period, so the clock is read first.

@@ -1,42 +1,69 @@
-//! Prints and applies the schema of PostgreSQL: `schema`.
+//! Prints and applies the schema of PostgreSQL or MySQL: `schema`.
 
-use tasklock::{
-    __private::connect::Store,
-    postgres::{PostgresConfig, SCHEMA, SCHEMA_REVISION},
-};
+use tasklock::__private::connect::{Address, Store};
+#[cfg(feature = "mysql")]
+use tasklock::mysql::MySqlConfig;
+#[cfg(feature = "postgres")]
+use tasklock::postgres::{PostgresConfig, SCHEMA, SCHEMA_REVISION};
 
-use crate::{
-    args::Cli,
-    exit::{Failure, USAGE},
-    show, store,
-};
+use crate::{args::Cli, exit::Failure, store};
 
-/// The parameters of an address that belong to the locker, not to the store.
-const OF_THE_LOCKER: [&str; 4] = ["prefix", "shutdown_timeout", "ttl", "wait"];
-
-pub(crate) fn print() -> Result<u8, Failure> {
-    show::print(SCHEMA)?;
+/// Prints the script of PostgreSQL unless the address belongs to MySQL. That script needs no address, not even a valid one.
+pub(crate) async fn perform(cli: &Cli, apply: bool) -> Result<u8, Failure> {
+    let is_mysql = store::address(cli).is_ok_and(|(address, _)| belongs_to(&address, Store::MySql));
+    let output = match (is_mysql, apply) {
+        (false, _) => postgres(cli, apply).await,
+        (true, false) if cfg!(all(feature = "postgres", not(feature = "mysql"))) => {
+            say!("warning: this is the script for PostgreSQL; for MySQL, install this program with `--features mysql`");
+            postgres(cli, apply).await
+        }
+        (true, _) => mysql(cli, apply).await,
+    };
+    crate::show::print(&output?)?;
     Ok(0)
 }
 
-pub(crate) async fn apply(cli: &Cli) -> Result<u8, Failure> {
-    let outcome = match config(cli)?.apply_schema().await? {
-        0 => format!("created the schema, with revision {SCHEMA_REVISION}"),
+#[cfg(feature = "postgres")]
+async fn postgres(cli: &Cli, apply: bool) -> Result<String, Failure> {
+    if !apply {
+        return Ok(SCHEMA.to_owned());
+    }
+    Ok(match config(cli, Store::Postgres, PostgresConfig::from_address)?.apply_schema().await? {
+        0 => format!("created the schema, with revision {SCHEMA_REVISION}\n"),
         before if before < SCHEMA_REVISION => {
-            format!("upgraded the schema from revision {before} to {SCHEMA_REVISION}")
+            format!("upgraded the schema from revision {before} to {SCHEMA_REVISION}\n")
         }
-        present => format!("nothing to do: the schema has {}", describe(present)),
-    };
-    show::print(&format!("{outcome}\n"))?;
-    Ok(0)
+        present => format!("nothing to do: the schema has {}\n", describe(present)),
+    })
+}
+
+#[cfg(not(feature = "postgres"))]
+async fn postgres(_: &Cli, _: bool) -> Result<String, Failure> {
+    Err(store::not_built("postgres", "postgres"))
+}
+
+#[cfg(feature = "mysql")]
+async fn mysql(cli: &Cli, apply: bool) -> Result<String, Failure> {
+    let config = config(cli, Store::MySql, MySqlConfig::from_address)?;
+    if !apply {
+        return Ok(config.schema());
+    }
+    Ok(if config.migrate().await? { "created the table\n" } else { "nothing to do: the table exists\n" }.to_owned())
+}
+
+#[cfg(not(feature = "mysql"))]
+async fn mysql(_: &Cli, _: bool) -> Result<String, Failure> {
+    Err(store::not_built("mysql", "mysql"))
 }
 
 /// Returns the revision in the database.
+#[cfg(feature = "postgres")]
 pub(crate) async fn revision(cli: &Cli) -> Result<u32, Failure> {
-    Ok(config(cli)?.schema_revision().await?)
+    Ok(config(cli, Store::Postgres, PostgresConfig::from_address)?.schema_revision().await?)
 }
 
 /// Describes a revision that needs no upgrade.
+#[cfg(feature = "postgres")]
 pub(crate) fn describe(revision: u32) -> String {
     if revision > SCHEMA_REVISION {
         format!("revision {revision}, which is later than this program's revision {SCHEMA_REVISION}")
@@ -45,14 +72,23 @@ pub(crate) fn describe(revision: u32) -> String {
     }
 }
 
-fn config(cli: &Cli) -> Result<PostgresConfig, Failure> {
+#[cfg(any(feature = "postgres", feature = "mysql"))]
+fn config<C>(cli: &Cli, of: Store, read: fn(&mut Address) -> Result<C, tasklock::LockError>) -> Result<C, Failure> {
+    /// The parameters of an address that belong to the locker, not to the store.
+    const OF_THE_LOCKER: [&str; 4] = ["prefix", "shutdown_timeout", "ttl", "wait"];
+
     let (mut address, _) = store::address(cli)?;
-    if address.scheme().is_none_or(|scheme| scheme.store != Store::Postgres) {
-        let problem = "only PostgreSQL has a schema: set --url or TASKLOCK_URL to an address such as postgres://owner@host/database";
-        return Err(Failure::new(USAGE, problem));
+    if !belongs_to(&address, of) {
+        let problem = "only PostgreSQL has a schema, and MySQL a table: set --url or TASKLOCK_URL to an address such as \
+                       postgres://owner@host/database";
+        return Err(Failure::new(crate::exit::USAGE, problem));
     }
     OF_THE_LOCKER.into_iter().for_each(|name| drop(address.take(name)));
-    let config = PostgresConfig::from_address(&mut address)?;
+    let config = read(&mut address)?;
     address.finish().map_err(tasklock::LockError::from)?;
     Ok(config)
+}
+
+fn belongs_to(address: &Address, store: Store) -> bool {
+    address.scheme().is_some_and(|scheme| scheme.store == store)
 }
