@@ -34,6 +34,10 @@ pub mod s3_page {}
 #[cfg(feature = "mysql")]
 pub mod mysql;
 
+#[cfg(all(doctest, feature = "mysql"))]
+#[doc = include_str!("../../../docs/mysql.md")]
+pub mod mysql_page {}
+
 #[cfg(feature = "etcd")]
 pub mod etcd;
 #[cfg(all(doctest, feature = "etcd"))]

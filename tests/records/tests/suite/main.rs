@@ -8,6 +8,10 @@ mod s3;
 
 #[cfg(feature = "mysql")]
 mod mysql;
+#[cfg(feature = "mysql")]
+mod mysql_faults;
+#[cfg(feature = "mysql")]
+mod mysql_logins;
 
 #[cfg(feature = "etcd")]
 mod etcd;
