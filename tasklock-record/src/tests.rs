@@ -1,6 +1,7 @@
 //! The backend on a store in memory, with paused time.
 
 mod behaviour;
+mod simulation;
 mod store;
 
 use tasklock_core::testing::conformance;

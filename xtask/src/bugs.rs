@@ -1,14 +1,16 @@
-//! `cargo xtask simulate --mutants`: checks that the simulator, or a unit test of the engine, finds each known kind of bug.
+//! `cargo xtask simulate --mutants`: checks that a simulation, or a unit test of the engine, finds each known kind of bug.
 
 use std::{
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     process::{Command, Output},
 };
 
 use crate::{Failure, cargo, target, workspace};
 
 const WORLDS: &str = "20000";
+/// The backend with a simulation of its own.
+const RECORD: &str = "tasklock-record";
 
 /// One entry of `simulator/bugs.txt`.
 #[derive(Debug, PartialEq)]
@@ -19,7 +21,7 @@ struct Bug<'a> {
     new: Vec<&'a str>,
 }
 
-/// Puts each bug whose name contains `part` into a copy of the engine, and runs the simulator and the unit tests.
+/// Puts each bug whose name contains `part` into a copy of the sources, and runs what must find it.
 pub(crate) fn find(part: &str) -> Result<(), Failure> {
     let list = fs::read_to_string(workspace().join("simulator/bugs.txt"))?;
     let bugs = parse(&list)?;
@@ -31,10 +33,10 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
     copy_workspace(&copy)?;
     let mut missed = 0;
     for bug in &bugs {
-        let file = copy.join("tasklock-core/src/engine").join(bug.file);
+        let file = copy.join(bug.path());
         let correct = fs::read_to_string(&file)?;
         fs::write(&file, bug.put_into(&correct)?)?;
-        let found = found_by(&copy);
+        let found = if bug.file.starts_with(RECORD) { found_in_record(&copy) } else { found_by(&copy) };
         fs::write(&file, correct)?;
         match found? {
             Some(how) => println!("found   {}: {how}", bug.name),
@@ -45,7 +47,7 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
         }
     }
     println!("{} of {} bugs found", bugs.len() - missed, bugs.len());
-    if missed == 0 { Ok(()) } else { Err("the simulator and the tests of the engine miss a bug".into()) }
+    if missed == 0 { Ok(()) } else { Err("the simulations and the tests of the engine miss a bug".into()) }
 }
 
 /// What finds the bug in this copy, if anything does.
@@ -65,6 +67,15 @@ fn found_by(copy: &Path) -> Result<Option<String>, Failure> {
     Ok((!tests.status.success()).then(|| last_line(&tests.stdout, "    engine::").unwrap_or("a test".into())))
 }
 
+/// What the simulation of the record backend finds in this copy.
+fn found_in_record(copy: &Path) -> Result<Option<String>, Failure> {
+    let tests = in_copy(copy, &["test", "--package", RECORD, "--lib", "simulation"])?;
+    match last_line(&tests.stdout, "the world ") {
+        None if !tests.status.success() => Err(String::from_utf8_lossy(&[tests.stderr, tests.stdout].concat()).into()),
+        violation => Ok(violation),
+    }
+}
+
 /// The last line that begins with `start`: the violation, or the name of a failed test.
 fn last_line(output: &[u8], start: &str) -> Option<String> {
     let output = String::from_utf8_lossy(output);
@@ -81,15 +92,16 @@ fn in_copy(copy: &Path, arguments: &[&str]) -> Result<Output, Failure> {
     Ok(command.output()?)
 }
 
-/// A workspace that has only the core and the simulator.
+/// A workspace that has only the core, the simulator and the record backend.
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members = "[workspace]\nresolver = \"3\"\nmembers = [\"tasklock-core\", \"simulator\"]\n\n";
+    let members = ["tasklock-core", "simulator", RECORD];
+    let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
-    fs::write(copy.join("Cargo.toml"), format!("{members}{}", &manifest[package..]))?;
+    fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
     fs::copy(workspace().join("Cargo.lock"), copy.join("Cargo.lock"))?;
-    for member in ["tasklock-core", "simulator"] {
+    for member in members {
         copy_folder(&workspace().join(member), &copy.join(member))?;
     }
     Ok(())
@@ -128,6 +140,10 @@ fn parse(list: &str) -> Result<Vec<Bug<'_>>, Failure> {
 }
 
 impl Bug<'_> {
+    fn path(&self) -> PathBuf {
+        Path::new(if self.file.starts_with(RECORD) { "" } else { "tasklock-core/src/engine" }).join(self.file)
+    }
+
     fn put_into(&self, source: &str) -> Result<String, Failure> {
         let lines: Vec<_> = source.lines().collect();
         let is_here = |window: &[&str]| window.iter().zip(&self.old).all(|(line, old)| line.trim() == *old);
@@ -150,7 +166,7 @@ mod tests {
         let bugs = parse(&list).unwrap();
         assert!(bugs.len() >= 40);
         for bug in bugs {
-            let source = workspace().join("tasklock-core/src/engine").join(bug.file);
+            let source = workspace().join(bug.path());
             bug.put_into(&fs::read_to_string(source).unwrap()).unwrap();
         }
     }
