@@ -8,6 +8,35 @@ use std::{
 
 const TESTS: &str = "docs/tests.md";
 
+/// The pages in `docs/` that follow the template of `CONTRIBUTING.md`, one on each line.
+#[rustfmt::skip]
+const STORE_PAGES: &[&str] = &[
+    "dynamodb.md",
+    "local.md",
+    "postgres.md",
+    "rabbitmq.md",
+    "redis-quorum.md",
+    "redis.md",
+];
+
+/// The table in `CONTRIBUTING.md` is the template, so that the description and the check cannot differ.
+#[test]
+fn the_pages_of_stores_follow_the_template() {
+    let guide = read("CONTRIBUTING.md");
+    let (_, template) = guide.split_once("### Pages of stores").expect("the template");
+    let template = rows(template.split("\n#").next().expect("its text"));
+    assert!(!template.is_empty(), "the template has no headings");
+    for page in STORE_PAGES {
+        let text = read(&format!("docs/{page}"));
+        let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("## ")).collect();
+        let expected = template.iter().filter_map(|row| {
+            let heading = row.split('`').nth(1).expect("a heading");
+            (!row.contains("` (optional)") || found.contains(&heading)).then_some(heading)
+        });
+        assert_eq!(found, expected.collect::<Vec<_>>(), "the headings of docs/{page}: see CONTRIBUTING.md");
+    }
+}
+
 #[test]
 fn the_page_for_maintainers_names_tests_that_exist() {
     let text = read(TESTS);
@@ -62,8 +91,23 @@ fn every_page_with_code_is_a_test() {
     for page in pages() {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
         assert_eq!(included, 1, "{page} is included by this many members");
-        let skipped = read(&page).lines().any(|line| line.starts_with("```") && line.contains("ignore"));
-        assert!(!skipped, "{page} has a block that nothing compiles");
+    }
+}
+
+/// rustdoc silently skips a block with `ignore`, and a block with a language that it does not know, such as `rs`.
+#[test]
+fn no_block_of_rust_escapes_the_compiler() {
+    const COMPILED: [&str; 2] = ["rust", "rust,no_run"];
+    const OTHER: [&str; 7] = ["ini", "json", "sh", "sql", "text", "toml", "yaml"];
+    for page in pages() {
+        let text = read(&page);
+        assert!(!text.contains("~~~"), "{page}: fence blocks with backticks");
+        for block in text.split("```").skip(1).step_by(2) {
+            let (language, code) = block.split_once('\n').expect("a block of several lines");
+            let is_rust = ["fn ", ".await", "use tasklock"].iter().any(|sign| code.contains(sign));
+            let allowed = COMPILED.contains(&language) || (OTHER.contains(&language) && !is_rust);
+            assert!(allowed, "{page}: fence Rust as one of {COMPILED:?}, and the rest as one of {OTHER:?}: {block}");
+        }
     }
 }
 
