@@ -21,7 +21,7 @@ pub(crate) const LOCK: &str = concat!(
     parts!("layout", "tokens", "lock"),
     on_demand!(
         "make_general_path",
-        parts!("queue"),
+        parts!("queue", "lock_enqueue"),
         nested!(
             parts!("lock_holders"),
             nested!(

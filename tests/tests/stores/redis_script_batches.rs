@@ -40,6 +40,22 @@ async fn each_fence_ends_with_the_last_token_of_its_prefix() {
     assert_eq!(lock.server.ask::<i64>(&["GET", "{b:}:1:fence"]).await, ahead + 2);
 }
 
+/// The call has not yet stored its last token when the renewal reads the fence.
+#[tokio::test]
+async fn reserved_tokens_do_not_lower_the_fence_of_the_same_call() {
+    let (mut lock, peer) = (Lock::new().await, Peer::gone());
+    let mut call = redis::cmd("EVAL");
+    call.arg(SCRIPT).arg(6).arg(&[1, 2, 3, 4, 1, 5].map(|name| format!("{{a:{name}}}:1:owner")));
+    for what in ["try", "try", "try", "try", "renew", "try"] {
+        call.arg(what).arg(&peer.member).arg(TTL).arg(if what == "renew" { "1" } else { "1 host app name" });
+    }
+    let (first, _, _, fourth, renewal, last): (i64, i64, i64, i64, Vec<i64>, i64) =
+        call.query_async(&mut lock.connection).await.unwrap();
+    assert_eq!(renewal, [first, first + 1, 0]);
+    assert!(last > fourth, "{last} after {fourth}");
+    assert_eq!(lock.server.ask::<i64>(&["GET", "{a:}:1:fence"]).await, last);
+}
+
 /// The call checks once that no lock has waiters. Its own steps may change that.
 #[tokio::test]
 async fn waiters_and_withdrawals_of_the_same_call_count() {

@@ -17,8 +17,8 @@
 --
 -- The result is the answer to a single step, or an array with the answers to several steps. There, a failed step has `{message}`.
 --
--- This file has the short path: the usual steps on an exclusive lock without waiters. The general path can carry out every step,
--- but takes the server twice as long.
+-- This file has the short path: the usual steps on an exclusive lock that do not change its queue. The general path can carry out
+-- every step, but takes the server twice as long.
 
 step_count = math.floor(#ARGV / 4)
 
@@ -26,6 +26,26 @@ step_count = math.floor(#ARGV / 4)
 local function key_beside(owner_key, name) return owner_key:sub(1, -1 - #'owner') .. name end
 
 local function is_acquisition(name) return name == 'wait' or name == 'try' or name == 'poll' end
+
+-- Reserves tokens for hand-offs, and answers {token, first reserved token, waiters}. They are above all earlier tokens of this
+-- lock, and the record ends with the last one.
+--
+-- The fence rises to the last reserved token, not by the number of tokens. Otherwise many busy locks would drive the fence far
+-- ahead of the clock, and tokens would fall after a loss of data.
+local function reserve_tokens(step, record, count)
+  save_fence()
+  if not now_us then read_clock() end
+  local without_reserve, last_reserved = record:match('^(%S+ %d+ %d+ %S+ %S* %S* %S* %S*) ?(%d*)$')
+  local token = token_of(record)
+  local first = math.max(now_us, token + 1, (tonumber(last_reserved) or 0) + 1)
+  local last, key = first + count - 1, fence_key_of(step)
+  call('SET', KEYS[step], (without_reserve or record) .. ' ' .. ('%.0f'):format(last), 'KEEPTTL')
+  if last > (tonumber(call('GET', key)) or 0) then
+    fence_key, last_token, is_fence_unsaved = key, last, true
+    save_fence()
+  end
+  return { token, first, call('ZCARD', key_beside(KEYS[step], 'queue')) }
+end
 
 -- Returns nothing if the general path has to carry out the step. `is_quiet` says that the lock has no key `leases`, so neither
 -- waiters nor withdrawn members.
@@ -41,13 +61,13 @@ local function run_short_path(step, is_quiet)
     local token, number = issue_token(step, step_count > 1)
     local record = new_record(member, token, now_ms, ttl, ARGV[step * 4])
     if call('SET', owner_key, record, 'NX', 'PX', ttl) then return number end
-  elseif name == 'renew' and not tonumber(ARGV[step * 4]) then
-    local record = call('GET', owner_key)
+  elseif name == 'renew' then
+    local record, tokens_to_reserve = call('GET', owner_key), tonumber(ARGV[step * 4])
     if not is_record_of(record, member) then return end
     call('PEXPIRE', owner_key, ttl)
     local renewed = with_lease(record, ttl)
     if renewed ~= record then call('SET', owner_key, renewed, 'KEEPTTL') end
-    return token_of(record)
+    return tokens_to_reserve and reserve_tokens(step, renewed, tokens_to_reserve) or token_of(record)
   end
 end
 

@@ -16,11 +16,10 @@ end
 -- Makes the lock of this step the current one.
 local function open_lock(step)
   step_index, owner_key = step, KEYS[step]
-  local base = key_beside(owner_key, '')
-  holders_key, records_key = base .. 'holders', base .. 'records'
-  queue_key, leases_key, wishes_key, notified, poll_in = base .. 'queue', base .. 'leases', base .. 'names', {}, nil
+  local base = open_queue(owner_key)
+  holders_key, records_key, notified, poll_in = base .. 'holders', base .. 'records', {}, nil
   record, group, holder_count, group_end = call('GET', owner_key), nil, 0, nil
-  if record == 'shared' or record == 'permits' then
+  if is_group(record) then
     group, holder_count = record, call('ZCOUNT', holders_key, '(' .. now_ms, '+inf')
     if holder_count == 0 then remove_group() end
   end

@@ -49,25 +49,7 @@ function steps.withdraw(member)
   return steps.leave(member)
 end
 
--- Reserves tokens for hand-offs, and returns the first one. They are above all earlier tokens of this lock, and the record ends
--- with the last one.
---
--- The fence rises to the last reserved token, not by the number of tokens. Otherwise many busy locks would drive the fence far
--- ahead of the clock, and tokens would fall after a loss of data.
-local function reserve_tokens(count)
-  local without_reserve, last_reserved = record:match('^(%S+ %d+ %d+ %S+ %S* %S* %S* %S*) ?(%d*)$')
-  local first = math.max(now_us, token_of(record) + 1, (tonumber(last_reserved) or 0) + 1)
-  local last, key = first + count - 1, fence_key_of(step_index)
-  call('SET', owner_key, (without_reserve or record) .. ' ' .. ('%.0f'):format(last), 'KEEPTTL')
-  if last > (tonumber(call('GET', key)) or 0) then
-    fence_key, last_token, is_fence_unsaved = key, last, true
-    save_fence()
-  end
-  return first
-end
-
--- Answers with the token, or with {token, first reserved token, waiters} if it has reserved tokens. With the mode `shared`, a
--- writer becomes a reader.
+-- Answers with the token, or as `reserve_tokens`. With the mode `shared`, a writer becomes a reader.
 function steps.renew(member, ttl, tokens_to_reserve, mode)
   local token = extend_lease(member, ttl, true)
   if not token or group then return token or 0 end
@@ -79,7 +61,7 @@ function steps.renew(member, ttl, tokens_to_reserve, mode)
     delegate()
     notify_next_client()
   elseif tonumber(tokens_to_reserve) then
-    return { token, reserve_tokens(tonumber(tokens_to_reserve)), call('ZCARD', queue_key) }
+    return reserve_tokens(step_index, record, tokens_to_reserve)
   end
   return token
 end
