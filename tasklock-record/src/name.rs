@@ -11,7 +11,8 @@ const READABLE: usize = 60;
 /// # Examples
 ///
 /// ```
-/// assert!(tasklock_record::name_of("tasklock:Team/7").starts_with("tasklock-team-7-"));
+/// # mod tasklock { pub use tasklock_record as record; }
+/// assert!(tasklock::record::name_of("tasklock:Team/7").starts_with("tasklock-team-7-"));
 /// ```
 #[must_use]
 pub fn name_of(key: &str) -> String {

@@ -92,11 +92,11 @@ impl Draft<'_> {
     }
 
     /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last token.
-    pub(crate) fn is_idle(mut self) -> bool {
-        let last_use = self.record.written.max(self.record.token);
-        self.settle(None);
-        self.remove_expired_value();
-        self.now.is_of_store && self.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
+    pub(crate) fn is_idle(&self) -> bool {
+        let (last_use, mut settled) = (self.record.written.max(self.record.token), self.clone());
+        settled.settle(None);
+        settled.remove_expired_value();
+        self.now.is_of_store && settled.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
     }
 
     /// Confirms a lease, and lets its ttl begin now.
