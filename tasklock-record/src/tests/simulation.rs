@@ -10,10 +10,10 @@ mod tasks;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
-    network::{SKEW, World},
+    network::{SKEW, World, chance},
     tasks::{Task, client},
 };
 
@@ -46,7 +46,8 @@ async fn run() -> Arc<World> {
     let clients = [(); 3].map(|()| client(&world));
     let work = |lock| Task { world: &world, lock }.work([start, world.dawn], WORK);
     let sweep = async {
-        tokio::time::sleep_until(world.dawn).await;
+        // The sweep comes before the first client, or beside it.
+        sleep_until(if chance(0.5) { world.dawn - Duration::from_secs(2) } else { world.dawn }).await;
         while client(&world).sweep().await.is_err() {}
     };
     tokio::join!(join_all(clients.iter().chain(&clients[..1]).map(work)), sweep);

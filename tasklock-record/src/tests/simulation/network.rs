@@ -17,6 +17,7 @@ use crate::{
     tests::store::{Memory, Table},
 };
 
+pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const KEY: &str = "job";
 /// The greatest difference between the clocks of the store's servers, and the margin of the clients.
 pub(super) const SKEW: Duration = Duration::from_secs(2);
@@ -77,12 +78,15 @@ pub(super) struct Network(pub(super) Arc<World>);
 impl Network {
     async fn send<T>(&self, request: impl Fn(&mut Table) -> T + Clone + Send + 'static) -> StepResult<Reply<T>> {
         let (world, lost) = (&self.0, || Err(BackendError::unknown("no reply")));
-        if world.fails() {
+        // Few requests meet a missing record, so they fail more often.
+        let is_missing = !world.store.table().records.contains_key(KEY);
+        if (0..if is_missing { 5 } else { 1 }).any(|_| world.fails()) {
             // This copy of the request arrives late. A paused process can even send it after the rest.
             let (world, copy) = (world.clone(), request.clone());
-            let earliest = if chance(0.3) { world.dawn.max(Instant::now()) } else { Instant::now() };
+            let (earliest, spread) =
+                if chance(0.4) { (world.dawn - SECOND / 2, SECOND) } else { (Instant::now(), 2 * SECOND) };
             tokio::spawn(async move {
-                sleep_until(earliest + up_to(Duration::from_secs(2))).await;
+                sleep_until(earliest + up_to(spread)).await;
                 world.arrive(copy);
             });
             if chance(0.7) {

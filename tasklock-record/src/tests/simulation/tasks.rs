@@ -13,10 +13,9 @@ use tasklock_core::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::network::{KEY, Network, SKEW, World, chance, up_to};
+use super::network::{KEY, Network, SECOND, SKEW, World, chance, up_to};
 use crate::{RecordLock, RecordOptions};
 
-const SECOND: Duration = Duration::from_secs(1);
 /// The value expires during the rest, so that the sweep can delete the record.
 const KEEP: Duration = Duration::from_secs(600);
 
@@ -91,9 +90,9 @@ impl Task<'_> {
                 Ok(_) => sleep(up_to(SECOND / 2)).await,
                 Err(error) => {
                     claim.in_doubt |= error.applied() == Applied::Unknown;
-                    if chance(0.3) {
+                    if chance(0.4) {
                         // The process is paused during the whole rest, and then repeats its attempt.
-                        sleep_until(self.world.dawn + up_to(3 * SECOND)).await;
+                        sleep_until(self.world.dawn + up_to(SECOND)).await;
                     }
                 }
             }
