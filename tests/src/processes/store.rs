@@ -156,9 +156,11 @@ impl Store {
     ///
     /// # Panics
     ///
-    /// If this takes longer than a minute.
+    /// If it accepts no write for a minute.
     pub fn until_written(&self, times: u64) {
-        self.until("too few writes", |state| (state.totals.fenced_writes >= times).then_some(()));
+        for next in self.totals().fenced_writes + 1..=times {
+            self.until("no further write", |state| (state.totals.fenced_writes >= next).then_some(()));
+        }
     }
 
     /// The fencing tokens of all reads, in order.
