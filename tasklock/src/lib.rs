@@ -66,7 +66,7 @@
 //! | handle errors | [`LockError`] |
 //! | lock in synchronous code | [`blocking`] |
 //! | test a service | [`scope()`], and the module `testing` |
-//! | write a backend for another store | [`backend::AsyncLock`] |
+//! | write a backend for another store | [`backend::AsyncLock`]; with conditional writes, the feature `record` |
 //!
 //! # What is not guaranteed
 //!

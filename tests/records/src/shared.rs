@@ -15,6 +15,7 @@ macro_rules! shared_tests {
         $crate::shared_tests! { $server:
             suites::a_backend_passes_the_conformance_suite
             suites::an_adapter_passes_its_suite
+            suites::the_features_are_documented
             faults::a_restart_keeps_leases_and_tokens
             faults::lost_replies_leave_no_lease_behind
             processes::the_lock_of_a_killed_holder_passes_on

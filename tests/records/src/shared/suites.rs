@@ -1,6 +1,9 @@
 //! The two suites that tasklock publishes.
 
-use tasklock::{record::testing, testing::conformance};
+use tasklock::{
+    record::{RecordStore, testing},
+    testing::conformance,
+};
 
 use crate::{Server, with_parameters};
 
@@ -8,6 +11,12 @@ use crate::{Server, with_parameters};
 pub async fn an_adapter_passes_its_suite<S: Server>() {
     let server = S::shared().await;
     testing::run_all(async || server.client().await.store().clone()).await;
+}
+
+/// The matrix of features has the column of this store.
+pub async fn the_features_are_documented<S: Server>() {
+    let column = if S::Store::WATCHES { "Kubernetes, etcd" } else { "S3, MySQL" };
+    tasklock_tests::matrix::assert_documented(column, &S::shared().await.client().await);
 }
 
 /// The suite for backends.
