@@ -35,6 +35,10 @@ impl Parameter {
             _ if !TLS_SWITCHES.contains(&name) => nearest(name, known.iter().copied()),
             Some(Store::Postgres) => ", for TLS write `sslmode=require` or `sslmode=verify-full`".to_owned(),
             Some(Store::RabbitMq) => ", for TLS write `amqps://`".to_owned(),
+            Some(Store::MySql) => ", for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`".to_owned(),
+            Some(Store::Etcd) => ", for TLS write `etcds://`".to_owned(),
+            Some(Store::S3) => ", for TLS write `endpoint=https://…`".to_owned(),
+            Some(Store::Kubernetes) => ", the kubeconfig has the settings of TLS".to_owned(),
             _ => ", for TLS write `rediss://`".to_owned(),
         };
         if self.is_suspect && advice.is_empty() {
