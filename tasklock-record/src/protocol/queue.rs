@@ -11,7 +11,7 @@ const TURN: Duration = Duration::from_secs(3);
 const WAITER_HEARTBEAT: Duration = Duration::from_secs(60);
 /// Without this limit, killed waiters would pile up behind a leader, and each would delay its successor by a turn.
 const WAITER_LIFE: Duration = Duration::from_secs(180);
-/// These limits keep a record below the 256 KiB of a Kubernetes annotation. Further requests poll.
+/// With names of usual length, these limits keep a record below the 256 KiB of a Kubernetes annotation. Further requests poll.
 pub(crate) const MOST_HOLDERS: usize = 400;
 pub(crate) const MOST_WAITERS: usize = 200;
 

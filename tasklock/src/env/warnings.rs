@@ -140,7 +140,8 @@ mod tests {
         for (name, value, says) in [
             ("REDIS_URL", "redis://:hunter2@cache", "set TASKLOCK_URL=\"$REDIS_URL\""),
             ("DATABASE_URL", "postgres://app:hunter2@db/shop", "set TASKLOCK_URL=\"$DATABASE_URL\""),
-            ("DATABASE_URL", "mysql://app:hunter2@db/shop", "a store that all instances share"),
+            ("DATABASE_URL", "mysql://app:hunter2@db/shop", "set TASKLOCK_URL=\"$DATABASE_URL\""),
+            ("DATABASE_URL", "mongodb://app:hunter2@db/shop", "a store that all instances share"),
             ("KUBERNETES_SERVICE_HOST", "10.0.0.1", "a store that all instances share"),
             ("TASKLOCK_URI", "redis://:hunter2@cache", "rename it to TASKLOCK_URL"),
             ("task_lock_url", "redis://:hunter2@cache", "rename it to TASKLOCK_URL"),

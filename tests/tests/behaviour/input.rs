@@ -211,6 +211,17 @@ async fn schemes_of_third_parties() {
     }
 }
 
+/// Released programs could register these schemes, with addresses that tasklock's own backends refuse.
+#[tokio::test]
+async fn a_program_keeps_a_scheme_that_tasklock_has_gained() {
+    for scheme in ["kubernetes", "s3", "mysql", "mariadb", "etcd", "etcds"] {
+        register_scheme(scheme, |_| async { Ok(builder()) }).unwrap();
+        for rest in ["//host/path", "name", "", "//host:12/team@prod/x"] {
+            assert_eq!(connect(format!("{scheme}:{rest}")).await.unwrap().capabilities().backend, "memory");
+        }
+    }
+}
+
 #[tokio::test]
 async fn no_locker() {
     assert!(matches!(default_locker(), Err(LockError::NoLocker)));
