@@ -15,11 +15,15 @@
 --   {app:job}:1:holders  zset   c1….a7… -> 1798236030123          for a group: when each lease ends
 --   {app:job}:1:records  hash   c1….a7… -> `1798236000123456 …`   for a group: each record, without its member
 --   {app:job}:1:queue    zset   c2….b8… -> 1798236000500000       while members wait: the ticket of each
+--                               c4….d0… -> -7208963254140992      a negative ticket: the waiter is set aside (`queue.lua`)
 --   {app:job}:1:leases   zset   c2….b8… -> 1798236030500          while members wait: until when each counts as alive
 --                               xc3….c9… -> 1798236060700         after a withdrawal: until when that member is refused
 --   {app:job}:1:names    hash   c2….b8… -> `shared 4712 web-2 …`  while members wait: mode, if any, and names of each
 --   {app:job}:1:value    text   any text                          as the user chooses
---   {app:}:1:fence       text   1798236000124479                  the highest token of this prefix; lasts a month
+--   {app:}:1:fence       text   1798236000124479                  the highest token of the locks that share it; lasts a month
+--
+-- The key `leases` has no lease of a holder, only waiters and withdrawals. The key `names` is `wishes_key` in the code.
+-- All locks of a prefix share one `fence`. In a cluster, the prefix has one fence for each slot.
 --
 -- `pool.lua` lists the keys of a pool.
 

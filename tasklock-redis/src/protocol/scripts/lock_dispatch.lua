@@ -1,5 +1,6 @@
 
--- The result of the general path: a function that carries out one step, or the steps `all` together.
+-- The result of `make_general_path`: a function that carries out one step, or the steps `all` together. Rust defines
+-- `make_general_path` and `add_rare_steps` around the files, as `lock.lua` shows.
 
 slot_tag = ARGV[step_count * 4 + 1]
 

@@ -108,6 +108,9 @@ end
 -- Extends the lease of a member, and returns its token. Returns nothing if the member has no lease. Only a renewal may shorten
 -- the lease, because an attempt may arrive late.
 --
+-- A renewal may arrive late, too, and undo a later extension with a longer ttl. The holder allows for that: it relies only on
+-- the shortest ttl of all its calls with an unknown outcome (`tasklock-core/src/engine/ttls.rs`).
+--
 -- A full server refuses commands that may need memory, until the script has written something. So `PEXPIRE` and `ZREM` come
 -- first.
 local function extend_lease(member, ttl, may_shorten)
@@ -147,6 +150,7 @@ local function end_lease(member)
     call('ZREM', holders_key, member)
     call('HDEL', records_key, member)
     holder_count = holder_count - 1
+    -- The keys must not outlast the other holders by a long lease. For 10 minutes or less, a new expiry is not worth its cost.
     if old_end > now + 600000 then keep_group() end
   end
   return true

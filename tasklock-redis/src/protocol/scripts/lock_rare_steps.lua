@@ -19,6 +19,7 @@ function steps.all()
       if not tokens[step] and not (is_next and is_free_for(mode)) then answers[step], are_free = describe_lock(), false end
     end
   end
+  -- This loop grants without a second check, so the keys must be distinct. `Locker::all` removes duplicates.
   for step = 1, step_count do
     if are_free and not tokens[step] then
       local _, member, ttl, names, mode = arguments_of(step)
@@ -45,6 +46,7 @@ function steps.revoke(wanted_id)
     local member = holder[1]:match('^%S*')
     local lease_id = member:sub(#client_of(member) + 2)
     if wanted_id == '' or wanted_id == lease_id then
+      -- The key exists, so `DEL` answers 1, and `record` becomes false: the lock is free.
       if group then end_lease(member) else record = call('DEL', owner_key) == 0 end
       -- A holder that has never waited is not subscribed to any slot of a cluster, so this message goes to the plain inbox.
       local message = ('revoked %s %.0f'):format(member, token_of(holder[1]) or 0)

@@ -1,5 +1,5 @@
 
--- Runs the steps of this call that the short path has left.
+-- Runs the steps of this call that the short path has left. `lock.lua` shows where `make_general_path` comes from.
 
 local is_all_or_none = ARGV[1]:find('^all')
 if step_count == 1 and not is_all_or_none then return make_general_path()(1) end

@@ -6,6 +6,7 @@ local steps = {}
 
 -- Answers an acquisition that has failed: {record, ttl left, rank, time, [last token], [poll in]}. `rank` is the number of
 -- waiters ahead, or -1 without a position. `time` is the server's time in ms. Only a group has the last token.
+-- So `poll in` is field 5 or 6. The client distinguishes the two by type: the last token is a text, and `poll in` a number.
 local function describe_lock(ticket)
   local first = list_holders('LIMIT', '0', '1')[1]
   if not group then return { first[1], first[2], rank_of(ticket), now, poll_in } end
@@ -15,12 +16,12 @@ end
 -- Answers with the token, with -1 if the member was withdrawn, or as `describe_lock`. A holder gets its token again.
 local function acquire(member, ttl, names, mode, waits, is_first_request)
   local request = { member = member, ttl = ttl, names = names, mode = mode }
-  local has_waiters = call('EXISTS', leases_key) == 1
-  if has_waiters then
+  local has_waiters_or_withdrawals = call('EXISTS', leases_key) == 1
+  if has_waiters_or_withdrawals then
     dequeue_dead()
     if is_withdrawn(member) then return -1 end
   end
-  local token = extend_lease(member, ttl) or not has_waiters and is_free_for(mode) and grant(request)
+  local token = extend_lease(member, ttl) or not has_waiters_or_withdrawals and is_free_for(mode) and grant(request)
   if token then return token end
   request.ticket = waits and enqueue(member, wish_of(request), is_first_request)
   if grant_to_waiters(request) and not request.answer and is_free_for(mode) then

@@ -13,6 +13,7 @@ end
 -- The first waiter cannot enter yet, and blocks the queue behind it. So it has to be alive. If it has been silent for 2 to 3 s,
 -- the server pings it. Without a reply within 1 s, the waiter loses its position. Returns whether it has lost its position.
 local function is_gone(waiter, request)
+  -- `left` starts at 30 s or 29 s (see `enqueue`), so it falls to `due_for_ping` after 3 s or 2 s of silence.
   local left, due_for_ping, answer_time = silence_left(waiter), WAITER_LEASE - 3000, 1000
   if left <= 0 then
     dequeue(waiter)
@@ -26,7 +27,7 @@ local function is_gone(waiter, request)
   end
   if request.ticket and waiters_from(1, 1)[1] == request.member then
     -- The second waiter polls when the first one is due for a ping or for removal. The longer the second one has waited, the
-    -- more rarely it polls.
+    -- more rarely it polls: the pause is at least half of its wait so far. The ticket is in µs, so / 2000 gives that half in ms.
     if left > answer_time then left = left - due_for_ping end
     poll_in = math.floor(math.max(left + 1, (now_us - request.ticket) / 2000, 1))
   end

@@ -38,7 +38,8 @@ local function lease_text(ttl) return ttl == '0' and '@' .. now_ms or ttl end
 -- gets its expiry right after the write.
 local function enqueue(member, wish, is_first_request)
   local ticket = call('ZSCORE', queue_key, member)
-  -- A waiter that enters with its first request polls after 1 s anyway. Its longer lease shows that it needs no notification.
+  -- The length of the lease is also a flag: 30 s for a waiter that enters with its first request, and 29 s otherwise. Such a
+  -- new waiter polls after 1 s anyway. So `notify_next_client` does not notify a waiter that has more than 29 s left.
   local lease = not ticket and is_first_request and WAITER_LEASE or WAITER_LEASE - PROVISIONAL
   if not ticket then call('HSET', wishes_key, member, wish) end
   call('PEXPIRE', wishes_key, WAITER_KEYS_TTL)
@@ -92,8 +93,9 @@ local function silence_left(waiter) return tonumber(call('ZSCORE', leases_key, w
 -- Publishes a message to the client of this member. Returns whether the client listens, or nil if this user may not publish.
 --
 -- A single server must not replicate the message. If no client listens here, the lock goes to another waiter, but a client
--- that listens to a replica would believe the grant. A cluster always replicates messages. There, each message begins with the
--- ID of the node that sent it, so that clients can ignore copies.
+-- that listens to a replica would believe the grant. A cluster always replicates messages. There, this function puts the
+-- ID of the node before the message, so that clients can ignore copies. `revoked` has no such ID: `steps.revoke` publishes that
+-- message itself, and its token identifies a copy.
 local function publish(member, message)
   local listeners
   if slot_tag then
@@ -148,9 +150,9 @@ local function notify_next_client()
     for _, waiter in ipairs(waiters) do
       if notified[client_of(waiter)] then
         rank = rank + 1
-      elseif silence_left(waiter) > WAITER_LEASE - PROVISIONAL
+      elseif silence_left(waiter) > WAITER_LEASE - PROVISIONAL -- a new waiter, which polls anyway: see `enqueue`
         or notify(waiter, 'next ' .. waiter .. ' ' .. PROVISIONAL) ~= false
-        or skips_left <= -64 then
+        or skips_left <= -64 then -- `serve_queue` stops at 0; this search may skip up to 64 more waiters
         return
       end
     end
@@ -161,6 +163,8 @@ end
 
 -- Calls `serve` with the first waiter, for as long as it returns true. `request` is that of the caller, if it wants to acquire;
 -- `serve` sets its `answer` when its turn comes. Returns whether the caller is next although it is not in the queue.
+--
+-- With `is_mute`, no waiter can receive a grant, so the queue counts as empty. The caller may then overtake the remaining waiters.
 local function serve_queue(request, serve)
   local first, is_cut_short
   is_mute = false

@@ -1,8 +1,10 @@
 
 -- The server's clock, and fencing tokens.
 --
--- A token is above every earlier token of its prefix, because the key `fence` has the highest one. It is also at least the
+-- A token is above every earlier token of its lock, because the key `fence` has the highest one. It is also at least the
 -- server's time in µs, so tokens rise even if the server has lost its data.
+--
+-- Tokens of different locks have no order: a cluster has one fence for each slot, and reserved tokens rise only for their lock.
 
 local step_count            -- the number of steps in this call; KEYS begins with one key for each step
 local now_us, now_ms        -- the server's time as text, because Lua would write such numbers with an exponent
