@@ -138,10 +138,12 @@ impl RecordStore for EtcdStore {
 
     async fn time(&self) -> StepResult<Option<StoreTime>> {
         let config = &self.cluster.config;
+        let limit = PAGE_LIMIT.min(config.timeout / 2);
         let get = |link: Arc<Link>| async move {
+            let member = link.member();
             let page = tokio::select! {
-                page = timeout(PAGE_LIMIT.min(config.timeout / 2), socket::get(config, link.member(), "/version")) => page,
-                () = link.retired() => return Err(Failure::new(Kind::Closed, &link.member().shown, "the connection has ended")),
+                page = timeout(limit, socket::get(config, member, "/version")) => page,
+                () = link.retired() => return Err(Failure::new(Kind::Closed, &member.shown, "the connection has ended")),
             };
             match page.ok().flatten().and_then(|page| page.date?.duration_since(UNIX_EPOCH).ok()) {
                 // Only a member that works has no time. Otherwise another member may have it.
@@ -158,8 +160,8 @@ impl RecordStore for EtcdStore {
         if self.time().await?.is_none() {
             advice.push(Advice::new(
                 "no `Date` from `GET /version`",
-                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for a whole \
-                 ttl, and unused records stay",
+                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for \
+                 a whole ttl, and unused records stay",
             ));
         }
         Ok(advice)
