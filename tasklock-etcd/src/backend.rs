@@ -119,7 +119,11 @@ impl RecordStore for EtcdStore {
             let place = link.reserve_watch().ok_or_else(full)?;
             let mut call = link.start(request).await?;
             match call.next().await? {
-                first if first.canceled => Err(Failure::of_status(member, "3", &first.cancel_reason)),
+                first if first.canceled => {
+                    // etcd 3.4.16 reports an expired token as a missing right. A read names the true cause.
+                    link.test().await?;
+                    Err(Failure::of_status(member, "3", &first.cancel_reason))
+                }
                 _ => Ok((call, place, link)),
             }
         };
