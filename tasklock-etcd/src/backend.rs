@@ -119,7 +119,11 @@ impl RecordStore for EtcdStore {
             let place = link.reserve_watch().ok_or_else(full)?;
             let mut call = link.start(request).await?;
             match call.next().await? {
-                first if first.canceled => Err(Failure::of_status(member, "3", &first.cancel_reason)),
+                first if first.canceled => {
+                    // etcd 3.4.16 reports an expired token as a missing right. A read names the true cause.
+                    link.test().await?;
+                    Err(Failure::of_status(member, "3", &first.cancel_reason))
+                }
                 _ => Ok((call, place, link)),
             }
         };
@@ -138,10 +142,12 @@ impl RecordStore for EtcdStore {
 
     async fn time(&self) -> StepResult<Option<StoreTime>> {
         let config = &self.cluster.config;
+        let limit = PAGE_LIMIT.min(config.timeout / 2);
         let get = |link: Arc<Link>| async move {
+            let member = link.member();
             let page = tokio::select! {
-                page = timeout(PAGE_LIMIT.min(config.timeout / 2), socket::get(config, link.member(), "/version")) => page,
-                () = link.retired() => return Err(Failure::new(Kind::Closed, &link.member().shown, "the connection has ended")),
+                page = timeout(limit, socket::get(config, member, "/version")) => page,
+                () = link.retired() => return Err(Failure::new(Kind::Closed, &member.shown, "the connection has ended")),
             };
             match page.ok().flatten().and_then(|page| page.date?.duration_since(UNIX_EPOCH).ok()) {
                 // Only a member that works has no time. Otherwise another member may have it.
@@ -158,8 +164,8 @@ impl RecordStore for EtcdStore {
         if self.time().await?.is_none() {
             advice.push(Advice::new(
                 "no `Date` from `GET /version`",
-                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for a whole \
-                 ttl, and unused records stay",
+                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for \
+                 a whole ttl, and unused records stay",
             ));
         }
         Ok(advice)
