@@ -154,12 +154,21 @@ impl S3Config {
             None => return Err(invalid("region", "no region is known: add `region=…`, or set AWS_REGION")),
         };
         let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", format!("https://s3.{region}.amazonaws.com")));
+        let endpoint = check_endpoint(name, &endpoint)?;
+        // Requests would name the bucket twice, and so use other objects than the other clients.
+        let in_path = endpoint.path().split('/').any(|part| part == self.bucket);
+        if in_path || endpoint.domain().is_some_and(|host| host.starts_with(&format!("{}.s3", self.bucket))) {
+            return Err(invalid(
+                name,
+                "this is the address of the bucket: write that of the server, without the bucket's name",
+            ));
+        }
         let bundle = variables("AWS_CA_BUNDLE").map(PathBuf::from);
         Ok(Settings {
             bucket: self.bucket.clone(),
             folder: self.folder.clone(),
             region,
-            endpoint: check_endpoint(name, &endpoint)?,
+            endpoint,
             tls: trusting(self.authorities.clone().or_else(|| bundle.clone())),
             keys: KeySource::choose(&self.login, variables)?,
             tls_for_keys: trusting(bundle),

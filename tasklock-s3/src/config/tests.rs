@@ -110,6 +110,8 @@ fn invalid_addresses_are_explained() {
         ("s3://locks?endpoint=minio:9000", "http://host:port"),
         ("s3://locks?endpoint=http://me:hunter2@host", "without user"),
         ("s3://locks?endpoint=http://a{b", "http://host:port"),
+        ("s3://locks?endpoint=http://127.0.0.1:1/locks", "without the bucket's name"),
+        ("s3://locks?endpoint=https://locks.s3.example/", "without the bucket's name"),
         ("s3://locks?queue=no", "`on` or `off`"),
         ("redis://locks", "known: s3"),
     ] {
