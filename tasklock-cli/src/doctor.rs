@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
-use tasklock::{Fencing, FencingToken, LockError, Locker, Reach};
+use tasklock::{__private::connect::Store, Fencing, FencingToken, LockError, Locker, Reach};
 use tokio::{join, time::sleep};
 
 use crate::{
     args::Cli,
     exit::{Failure, STORE},
     show::print,
-    store::{connect, describe, leave},
+    store::{address, connect, describe, leave},
 };
 
 /// Leases end by the clock of the store. A difference to other clocks only confuses people who compare logs.
@@ -56,7 +56,8 @@ pub(crate) async fn check(cli: &Cli, as_json: bool) -> Result<u8, Failure> {
         }
         Err(failure) if failure.code == STORE => {
             let is_too_old = failure.message.as_ref().is_some_and(|message| message.contains(UPGRADE));
-            vec![Finding::failed("store", failure, if is_too_old { UPGRADE } else { UNREACHABLE })]
+            let advice = if is_too_old { UPGRADE } else { repair(cli, failure.is_temporary, UNREACHABLE) };
+            vec![Finding::failed("store", failure, advice)]
         }
         Err(failure) => return Err(failure),
     };
@@ -93,7 +94,8 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
         findings.push(schema(cli).await);
     }
 
-    let key = format!("doctor-{}", std::process::id());
+    // S3 keeps an object for each key.
+    let key = if capabilities.backend == "s3" { "doctor".to_owned() } else { format!("doctor-{}", std::process::id()) };
     match lock.list(&key).next().await {
         Ok(_) => findings.push(Finding::good("list", "`tasklock ls` works")),
         Err(LockError::Unsupported { .. }) => {}
@@ -122,8 +124,14 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
             if capabilities.notifies {
                 findings.push(match notification(cli, lock, &key).await {
                     Ok(time) if time > HELD => {
-                        let advice =
-                            "allow the user to publish messages: otherwise, a waiter can get a free lock 10 s late";
+                        let advice = match capabilities.backend {
+                            "kubernetes" | "etcd" => {
+                                "allow the user to watch, and let proxies pass watches: otherwise, waiters poll"
+                            }
+                            _ => {
+                                "allow the user to publish messages: otherwise, a waiter can get a free lock 10 s late"
+                            }
+                        };
                         Finding::bad("waiters", "are not notified of a free lock", advice)
                     }
                     Ok(time) => Finding::good("waiters", format!("get a free lock after {time:.1?}")),
@@ -131,9 +139,23 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
                 });
             }
         }
-        Err(error) => findings.push(Finding::failed("lock", error, REFUSES)),
+        Err(error) => {
+            let advice = repair(cli, error.is_retryable(), REFUSES);
+            findings.push(Finding::failed("lock", error, advice));
+        }
     }
     findings
+}
+
+/// The lasting errors of the stores of records name their own repair, which the general advice could contradict.
+fn repair(cli: &Cli, is_temporary: bool, general: &'static str) -> &'static str {
+    let store = address(cli).ok().and_then(|(address, _)| address.scheme()).map(|scheme| scheme.store);
+    match store {
+        Some(Store::Kubernetes | Store::S3 | Store::MySql | Store::Etcd) if !is_temporary => {
+            "do what this message says"
+        }
+        _ => general,
+    }
 }
 
 #[cfg(feature = "postgres")]

@@ -185,6 +185,7 @@ impl Address {
         let scheme = self.parts.scheme.as_str();
         let advice = match nearest(scheme, known.iter().copied()) {
             _ if scheme == "rabbitmq" => ", did you mean `amqp`?".to_owned(),
+            _ if scheme == "k8s" => ", did you mean `kubernetes`?".to_owned(),
             near if near.is_empty() || self.scheme().is_some() => format!("; {}", otherwise(known)),
             near => near,
         };

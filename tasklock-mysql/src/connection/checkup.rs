@@ -50,7 +50,10 @@ pub(crate) async fn advice(pool: &Pool, table: &Table) -> Result<Vec<Advice>, Fa
     if settings.get("read_only").is_none_or(|value| value == "OFF") {
         advice.extend(missing(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
             let effect = if rights == "DELETE" { "the rows of unused locks stay" } else { "no lock can be acquired" };
-            Advice::new(format!("the user lacks {rights}"), format!("{effect}: run {} for this user", table.grant()))
+            Advice::new(
+                format!("the user lacks {rights}"),
+                format!("{effect}: run {}, with this user in place of 'service'", table.grant()),
+            )
         }));
     }
     Ok(advice)
