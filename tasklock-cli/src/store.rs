@@ -109,7 +109,7 @@ fn check(address: &Address) -> Result<(), Failure> {
         Store::DynamoDb => ("dynamodb", cfg!(feature = "dynamodb")),
         Store::RabbitMq => ("rabbitmq", cfg!(feature = "rabbitmq")),
         Store::Postgres => ("postgres", cfg!(feature = "postgres")),
-        Store::Kubernetes => ("kubernetes", false),
+        Store::Kubernetes => ("kubernetes", cfg!(feature = "kubernetes")),
         Store::S3 => ("s3", cfg!(feature = "s3")),
         Store::MySql => ("mysql", cfg!(feature = "mysql")),
         Store::Etcd => ("etcd", cfg!(feature = "etcd")),

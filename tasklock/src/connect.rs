@@ -35,6 +35,7 @@ use self::schemes::Connecting;
 /// | `mysql://user:password@host:3306/database`, `mariadb://…` | a table in MySQL or MariaDB | `mysql` |
 /// | `dynamodb://table?region=…&endpoint=…` | a DynamoDB table; the AWS SDK finds the credentials | `dynamodb` |
 /// | `s3://bucket/folder?region=…&endpoint=…` | a bucket of S3, or of a server with its API | `s3` |
+/// | `kubernetes://namespace` | Leases in the cluster of the kubeconfig or the pod | `kubernetes` |
 /// | `amqp://user:password@host:5672/vhost`, `amqps://…` | a RabbitMQ broker | `rabbitmq` |
 /// | `etcd://user:password@a:2379,b,c/folder`, `etcds://…` | an etcd cluster | `etcd` |
 /// | a scheme of your own | your backend: see [`register_scheme`] | none |

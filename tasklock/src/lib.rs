@@ -50,6 +50,7 @@
 //! | on several machines, even while one of three Redis servers is down | `redis-quorum://a,b,c` | `redis` |
 //! | on several machines, with PostgreSQL | `postgres://host/database` | `postgres`, `postgres-tls` |
 //! | on several machines, with MySQL or MariaDB; for leaders and jobs | `mysql://host/database` | `mysql` |
+//! | in Kubernetes, for leaders and jobs | `kubernetes://namespace` | `kubernetes` |
 //! | on several machines, with AWS | `dynamodb://table` | `dynamodb` |
 //! | on several machines, with a bucket; for leaders and jobs | `s3://bucket/folder` | `s3` |
 //! | on several machines, with RabbitMQ | `amqp://host` | `rabbitmq` |
@@ -82,6 +83,7 @@
 //! | `macros` (default) | adds `#[synchronized]` and `#[derive(LockKey)]` |
 //! | `axum` | lets a handler return a [`LockError`], as a response such as 409 Conflict |
 //! | `cron` | adds `Locker::schedule`: jobs that run at the times of a cron expression, in a time zone |
+//! | `kubernetes-unversioned` | replaces `kubernetes` if your program selects a version feature of `k8s-openapi`; both need Rust 1.95 |
 //! | `metrics` | reports waits, holds, losses, jobs and leaders to the recorder of the crate `metrics` 0.25 |
 //! | `testing` | adds the module `testing`: failing stores, lost locks and tests for backends; may change in any version |
 
@@ -134,6 +136,8 @@ pub use tasklock_dynamo as dynamodb;
 pub use tasklock_etcd as etcd;
 #[cfg(feature = "mysql")]
 pub use tasklock_mysql as mysql;
+#[cfg(feature = "kubernetes-unversioned")]
+pub use tasklock_kubernetes as kubernetes;
 #[cfg(feature = "postgres")]
 pub use tasklock_postgres as postgres;
 #[cfg(feature = "rabbitmq")]

@@ -20,6 +20,7 @@ const CRATES: &[(&str, &str)] = &[
     ("tasklock-dynamo", "error layout config connection protocol backend"),
     ("tasklock-s3", "error layout config connection protocol backend"),
     ("tasklock-etcd", "error layout config protocol connection backend"),
+    ("tasklock-kubernetes", "error layout config connection protocol backend"),
     ("tasklock-rabbitmq", "error layout config connection protocol backend"),
     ("tasklock-record", "name options record store clock protocol backend testing"),
     ("tasklock-postgres", "error protocol layout config connection backend"),
@@ -28,7 +29,7 @@ const CRATES: &[(&str, &str)] = &[
 #[test]
 fn all_backends_have_the_same_modules() {
     const MODULES: [&str; 7] = ["backend", "config", "connection", "error", "layout", "lib", "protocol"];
-    for backend in ["dynamo", "etcd", "local", "mysql", "postgres", "rabbitmq", "redis", "s3"] {
+    for backend in ["dynamo", "etcd", "kubernetes", "local", "mysql", "postgres", "rabbitmq", "redis", "s3"] {
         let (source, mut files) = (root().join(format!("tasklock-{backend}/src")), Vec::new());
         rust_files(&source, &mut files);
         assert!(!files.iter().any(|file| file.ends_with("mod.rs")), "{backend}: write `room.rs`, not `room/mod.rs`");

@@ -28,6 +28,8 @@ pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -
         Store::S3 => s3(address),
         #[cfg(feature = "mysql")]
         Store::MySql => mysql(address),
+        #[cfg(feature = "kubernetes-unversioned")]
+        Store::Kubernetes => kubernetes(address),
         #[cfg(feature = "rabbitmq")]
         Store::RabbitMq => rabbitmq(address),
         #[cfg(feature = "postgres")]
@@ -125,6 +127,12 @@ fn etcd(address: &mut Address) -> Result<Connecting, LockError> {
 #[cfg(feature = "mysql")]
 fn mysql(address: &mut Address) -> Result<Connecting, LockError> {
     let config = tasklock_mysql::MySqlConfig::from_address(address)?;
+    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
+}
+
+#[cfg(feature = "kubernetes-unversioned")]
+fn kubernetes(address: &mut Address) -> Result<Connecting, LockError> {
+    let config = tasklock_kubernetes::KubernetesConfig::from_address(address)?;
     Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
 }
 

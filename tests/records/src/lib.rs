@@ -22,6 +22,9 @@ pub mod records {}
 
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
+#[cfg(all(doctest, feature = "kubernetes"))]
+#[doc = include_str!("../../../docs/kubernetes.md")]
+pub mod kubernetes_page {}
 
 #[cfg(feature = "s3")]
 pub mod s3;

@@ -2,6 +2,16 @@
 
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_client_go;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_connecting;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_leases;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_replies;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_rights;
 
 #[cfg(feature = "s3")]
 mod s3;

@@ -1,0 +1,157 @@
+//! Finds the cluster and the credentials as `kubectl` does, and makes a client. All of this blocks.
+
+use std::{
+    env,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use http::Uri;
+use kube::{
+    Client, Config,
+    config::{AuthInfo, Kubeconfig},
+};
+use secrecy::ExposeSecret as _;
+use tasklock_core::{
+    __private::connect::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, read_file},
+    backend::StepResult,
+};
+
+use crate::{
+    config::KubernetesConfig,
+    error::{self, setup},
+};
+
+const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// Shorter than the backend's limit for a request, so that a write that was never sent is not in doubt.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Where the settings of the client come from.
+pub(super) enum Source {
+    /// The context is fixed at the first reading.
+    Kubeconfig {
+        files: Vec<PathBuf>,
+        context: Option<String>,
+    },
+    Pod {
+        folder: PathBuf,
+    },
+}
+
+impl Source {
+    /// Unlike `Config::infer`, this does not turn to the pod's cluster if a kubeconfig is invalid.
+    pub(super) fn of(config: &KubernetesConfig) -> StepResult<Self> {
+        if let Some(folder) = &config.service_account {
+            return Ok(Source::Pod { folder: folder.clone() });
+        }
+        let (mut files, searched): (Vec<_>, _) = match env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
+            Some(list) => (env::split_paths(&list).collect(), "no file of KUBECONFIG exists"),
+            None => {
+                (env::home_dir().iter().map(|home| home.join(".kube/config")).collect(), "~/.kube/config is missing")
+            }
+        };
+        match &config.kubeconfig {
+            Some(file) => files = vec![file.clone()],
+            None => files.retain(|file| file.exists()),
+        }
+        if !files.is_empty() {
+            Ok(Source::Kubeconfig { files, context: config.context.clone() })
+        } else if config.context.is_none() && env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
+            Ok(Source::Pod { folder: SERVICE_ACCOUNT.into() })
+        } else {
+            let other = if config.context.is_some() { "`context` needs a kubeconfig" } else { "this is no pod" };
+            Err(setup(format!("{searched}, and {other}: set KUBECONFIG, or add `kubeconfig=` to the address")))
+        }
+    }
+
+    pub(super) fn read(&mut self) -> StepResult<Config> {
+        let mut config = match self {
+            Source::Kubeconfig { files, context } => of_kubeconfig(files, context)?,
+            Source::Pod { folder } => of_pod(folder)?,
+        };
+        check_token(&mut config.auth_info)?;
+        // A repeated write would hide that the first one may have taken effect.
+        config.default_retry = false;
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        Ok(config)
+    }
+}
+
+pub(super) fn client(config: Config) -> StepResult<Client> {
+    // `kube` uses the default of the process, and panics if the program has two providers and has chosen none.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    Client::try_from(config).map_err(|error| error::client(&error))
+}
+
+fn of_kubeconfig(files: &[PathBuf], context: &mut Option<String>) -> StepResult<Config> {
+    let mut merged = Kubeconfig::default();
+    for file in files {
+        let text = read_file(file, CERTIFICATE_LIMIT).map_err(setup)?;
+        // Only `read_from` resolves relative paths, but a pipe can be read only once.
+        let read = if file.is_file() {
+            Kubeconfig::read_from(file)
+        } else {
+            Kubeconfig::from_yaml(&String::from_utf8_lossy(&text))
+        };
+        let name = format!("the kubeconfig `{}`", file.display());
+        merged = read.and_then(|read| merged.merge(read)).map_err(|error| error::kubeconfig(&name, &error))?;
+    }
+    *context = context.take().or(merged.current_context).filter(|name| !name.is_empty());
+    merged.current_context = context.clone();
+    let mut clusters = merged.clusters.iter().filter_map(|named| named.cluster.as_ref());
+    let names_a_proxy = clusters.any(|cluster| cluster.proxy_url.is_some());
+    let mut config = Config::try_from(merged).map_err(|error| error::kubeconfig("the kubeconfig", &error))?;
+    // `kubectl` ignores HTTPS_PROXY for this machine.
+    let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
+    if !names_a_proxy && (host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())) {
+        config.proxy_url = None;
+    }
+    config.cluster_url = without_login(&config.cluster_url)
+        .ok_or_else(|| setup("`server` in the kubeconfig must begin with `https://`"))?;
+    if config.default_namespace.is_empty() {
+        "default".clone_into(&mut config.default_namespace);
+    }
+    Ok(config)
+}
+
+/// `kube` ignores a password in the URL of the server, but logs it.
+fn without_login(url: &Uri) -> Option<Uri> {
+    let scheme = url.scheme_str().filter(|scheme| matches!(*scheme, "https" | "http"))?;
+    let server = url.authority()?.as_str().rsplit('@').next()?;
+    format!("{scheme}://{server}{}", url.path()).parse().ok()
+}
+
+fn of_pod(folder: &Path) -> StepResult<Config> {
+    let variable =
+        |name| env::var(name).map_err(|_| setup(format!("{name} is not set: outside a pod, use a kubeconfig")));
+    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
+    let invalid = |_| setup("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are no host and port");
+    let mut config = Config::new(server.parse().map_err(invalid)?);
+    let namespace = read_file(&folder.join("namespace"), PASSWORD_LIMIT)
+        .map_err(|why| setup(format!("{why}; the pod needs `automountServiceAccountToken: true`")))?;
+    String::from_utf8_lossy(&namespace).trim().clone_into(&mut config.default_namespace);
+    // `kube` reads both files again each minute. The empty list keeps it from loading the system's authorities.
+    (config.root_cert, config.root_cert_file) = (Some(Vec::new()), Some(folder.join("ca.crt")));
+    config.auth_info.token_file = Some(folder.join("token").to_string_lossy().into_owned());
+    Ok(config)
+}
+
+/// `kubectl` ignores a line break after a token, but `kube` fails or panics.
+fn check_token(user: &mut AuthInfo) -> StepResult<()> {
+    let token = match (&user.token, &user.token_file) {
+        (Some(token), _) => token.expose_secret().to_owned(),
+        (None, Some(file)) => {
+            String::from_utf8_lossy(&read_file(file.as_ref(), PASSWORD_LIMIT).map_err(setup)?).into_owned()
+        }
+        (None, None) => return Ok(()),
+    };
+    if token.trim().contains(char::is_control) {
+        return Err(setup("the token has a line break or another control character: write it in one line"));
+    }
+    if token.trim() != token {
+        user.token = Some(token.trim().into());
+    }
+    Ok(())
+}
