@@ -76,7 +76,12 @@ impl Leases {
     }
 
     /// Passes each state after `since` to `changed`, until that returns false.
-    pub(crate) async fn watch(&self, name: &str, since: &Object, changed: impl Fn(Object) -> bool) -> StepResult<()> {
+    pub(crate) async fn watch(
+        &self,
+        name: &str,
+        since: &Object,
+        changed: impl Fn(Object) -> bool + Send + Sync,
+    ) -> StepResult<()> {
         let next = |lease: Object| lease.uid() == since.uid() && (lease.version() == since.version() || changed(lease));
         let watching = async {
             // The server forgets a version after some minutes, even if it is still the present one of its Lease.
@@ -90,7 +95,7 @@ impl Leases {
         timeout(WATCH + Duration::from_secs(10), watching).await.unwrap_or(Ok(()))
     }
 
-    async fn follow(&self, name: &str, version: &str, next: impl Fn(Object) -> bool) -> StepResult<End> {
+    async fn follow(&self, name: &str, version: &str, next: impl Fn(Object) -> bool + Send + Sync) -> StepResult<End> {
         let (Leases { connection, path }, seconds, version) = (self, WATCH.as_secs(), encoded(version));
         let query = format!("fieldSelector=metadata.name%3D{name}&resourceVersion={version}&timeoutSeconds={seconds}");
         let mut body = match connection.stream(Verb::Watch, &format!("{path}?watch=true&{query}")).await? {

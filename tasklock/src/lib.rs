@@ -134,10 +134,10 @@ pub use tasklock_core::{auth, inspect, keys, locks};
 pub use tasklock_dynamo as dynamodb;
 #[cfg(feature = "etcd")]
 pub use tasklock_etcd as etcd;
-#[cfg(feature = "mysql")]
-pub use tasklock_mysql as mysql;
 #[cfg(feature = "kubernetes-unversioned")]
 pub use tasklock_kubernetes as kubernetes;
+#[cfg(feature = "mysql")]
+pub use tasklock_mysql as mysql;
 #[cfg(feature = "postgres")]
 pub use tasklock_postgres as postgres;
 #[cfg(feature = "rabbitmq")]
