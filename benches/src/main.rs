@@ -21,6 +21,8 @@ mod postgres;
 mod python;
 mod rabbitmq;
 mod record;
+#[cfg(feature = "records")]
+mod records;
 mod redis;
 mod report;
 mod shared;
@@ -41,11 +43,12 @@ use crate::{record::Record, report::Part, subject::Failure};
 const USAGE: &str = "\
 usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--names N]
                         [--json FOLDER] [--render DOCUMENT] [--dynamodb-lock PATH] [--postgres-lock PATH]
+                        [--record-peers PATH]
 
   --quick       few short rounds: does it run, not what it measures
   --rounds N    rounds per table
   --part NAME   only this part (may be repeated): memory, local, redis, shared, pools, held,
-                postgres, rabbitmq, dynamodb; the default is all parts but dynamodb
+                postgres, rabbitmq, dynamodb, records; the default is all but the last two
   --only TEXT   only subjects whose name contains TEXT (may be repeated)
   --names N     number of new keys for RabbitMQ
 
@@ -53,10 +56,14 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --render DOCUMENT     measure nothing: write the figures that are kept into this document,
                         and draw waits.svg beside it
   --dynamodb-lock PATH  the program built from benches/dynamodb-lock, a peer
-  --postgres-lock PATH  the program built from benches/postgres-lock, a peer";
+  --postgres-lock PATH  the program built from benches/postgres-lock, a peer
+  --record-peers PATH   the program built from benches/record-peers";
 
 /// The parts, in the order in which they run.
-const PARTS: [&str; 9] = ["memory", "local", "redis", "shared", "pools", "held", "postgres", "rabbitmq", "dynamodb"];
+const PARTS: [&str; 10] =
+    ["memory", "local", "redis", "shared", "pools", "held", "postgres", "rabbitmq", "dynamodb", "records"];
+/// The parts that need a feature, and run only on request.
+const ON_REQUEST: [&str; 2] = ["dynamodb", "records"];
 
 /// The length of a run.
 #[derive(Debug, Clone, Copy)]
@@ -84,6 +91,9 @@ struct Plan {
     rabbit_cycles: usize,
     /// New keys for RabbitMQ. Each one creates a queue.
     rabbit_names: usize,
+    /// The turns of all processes together in a round on a store of records.
+    #[cfg_attr(not(feature = "records"), allow(dead_code))]
+    record_turns: usize,
     /// Members that are assigned to a pool at once.
     pool_members: usize,
     /// Leases held at once.
@@ -107,6 +117,7 @@ impl Plan {
         rabbit_rounds: 3,
         rabbit_cycles: 200,
         rabbit_names: 300,
+        record_turns: 200,
         pool_members: 20_000,
         held: 100_000,
         held_span: Duration::from_secs(30),
@@ -126,6 +137,7 @@ impl Plan {
         rabbit_rounds: 1,
         rabbit_cycles: 20,
         rabbit_names: 20,
+        record_turns: 24,
         pool_members: 2_000,
         held: 1_000,
         held_span: Duration::from_secs(2),
@@ -149,6 +161,8 @@ struct Arguments {
     #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     dynamodb_lock: Option<PathBuf>,
     postgres_lock: Option<PathBuf>,
+    #[cfg_attr(not(feature = "records"), allow(dead_code))]
+    record_peers: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -163,6 +177,7 @@ impl Arguments {
             render: None,
             dynamodb_lock: None,
             postgres_lock: None,
+            record_peers: None,
         };
         let (mut rounds, mut names) = (None, None);
         while let Some(word) = words.next() {
@@ -177,6 +192,7 @@ impl Arguments {
                 "--render" => parsed.render = Some(value()?.into()),
                 "--dynamodb-lock" => parsed.dynamodb_lock = Some(value()?.into()),
                 "--postgres-lock" => parsed.postgres_lock = Some(value()?.into()),
+                "--record-peers" => parsed.record_peers = Some(value()?.into()),
                 "--help" | "-h" => return Ok(None),
                 _ => return Err(format!("unknown argument {word}\n{USAGE}")),
             }
@@ -192,7 +208,7 @@ impl Arguments {
     }
 
     fn has(&self, part: &str) -> bool {
-        if self.parts.is_empty() { part != "dynamodb" } else { self.parts.iter().any(|name| name == part) }
+        if self.parts.is_empty() { !ON_REQUEST.contains(&part) } else { self.parts.iter().any(|name| name == part) }
     }
 
     fn wants(&self, name: &str) -> bool {
@@ -212,6 +228,8 @@ impl Arguments {
             "rabbitmq" => rabbitmq::run(runtime, plan, wants)?,
             #[cfg(feature = "dynamodb")]
             "dynamodb" => dynamodb::run(runtime, plan, self.dynamodb_lock.as_deref(), wants)?,
+            #[cfg(feature = "records")]
+            "records" => records::run(runtime, plan, self.record_peers.as_deref(), wants)?,
             _ => return Err(format!("this program was built without the feature {part}").into()),
         })
     }
@@ -228,6 +246,8 @@ fn main() -> Result<(), Failure> {
             [delay, rest @ ..] if delay == "delay" => redis::delay::child(rest),
             [held, rest @ ..] if held == "held" => held::child(&runtime, rest),
             [postgres, rest @ ..] if postgres == "postgres" => postgres::child(&runtime, rest),
+            #[cfg(feature = "records")]
+            [records, rest @ ..] if records == "records" => records::clients::child(&runtime, rest),
             _ => redis::child(&runtime, rest),
         };
     }

@@ -84,7 +84,8 @@ fn machine() -> Result<String, Failure> {
     let cores = thread::available_parallelism()?;
     let text = fs::read_to_string("/proc/cpuinfo")?;
     let model = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
-    Ok(format!("{cores} cores of {}", model.map_or("an unnamed processor", |(_, name)| name.trim())))
+    let build = if cfg!(debug_assertions) { ", in a debug build" } else { "" };
+    Ok(format!("{cores} cores of {}{build}", model.map_or("an unnamed processor", |(_, name)| name.trim())))
 }
 
 /// The number of cores that other processes use. This process sleeps meanwhile.

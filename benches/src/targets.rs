@@ -12,13 +12,14 @@ struct Target {
 
 enum Bound {
     AtLeast(f64),
+    AtMost(f64),
     /// At most this many times the figure of this row in the same table.
     Within(f64, &'static str),
     /// At least this many times the figure of this row in the same table.
     Beyond(f64, &'static str),
 }
 
-use Bound::{AtLeast, Beyond, Within};
+use Bound::{AtLeast, AtMost, Beyond, Within};
 
 const fn target(table: &'static str, row: &'static str, field: &'static str, bound: Bound) -> Target {
     Target { table, row, field, bound }
@@ -40,6 +41,18 @@ const TARGETS: &[Target] = &[
         "per_second",
         Beyond(10.0, "tasklock, one task"),
     ),
+    target("records", "tasklock, kubernetes", "requests_cached", AtMost(2.0)),
+    target("records", "tasklock, kubernetes", "requests_not_cached", AtMost(3.0)),
+    target("records", "tasklock, kubernetes", "least_over_most", AtLeast(0.8)),
+    target("records", "tasklock, s3", "requests_cached", AtMost(2.0)),
+    target("records", "tasklock, s3", "requests_not_cached", AtMost(3.0)),
+    target("records", "tasklock, s3", "least_over_most", AtLeast(0.8)),
+    target("records", "tasklock, mysql", "requests_cached", AtMost(2.0)),
+    target("records", "tasklock, mysql", "requests_not_cached", AtMost(3.0)),
+    target("records", "tasklock, mysql", "least_over_most", AtLeast(0.8)),
+    target("records", "tasklock, etcd", "requests_cached", AtMost(2.0)),
+    target("records", "tasklock, etcd", "requests_not_cached", AtMost(3.0)),
+    target("records", "tasklock, etcd", "least_over_most", AtLeast(0.8)),
 ];
 
 /// Returns a line for each target of this part.
@@ -53,6 +66,7 @@ impl Target {
         let ratio = |row: &str| Some(value(self.row)? / value(row)?);
         let (seen, sign, limit, unit) = match self.bound {
             AtLeast(limit) => (value(self.row), "≥", limit, String::new()),
+            AtMost(limit) => (value(self.row), "≤", limit, String::new()),
             Within(times, row) => (ratio(row), "≤", times, format!(" × {row}")),
             Beyond(times, row) => (ratio(row), "≥", times, format!(" × {row}")),
         };
@@ -60,7 +74,7 @@ impl Target {
             let is_met = if sign == "≤" { seen <= limit } else { seen >= limit };
             format!("{seen:.3}, {}", if is_met { "met" } else { "MISSED" })
         });
-        format!("{}: {} {sign} {limit}{unit}: {verdict}", self.table, self.field)
+        format!("{}, {}: {} {sign} {limit}{unit}: {verdict}", self.table, self.row, self.field)
     }
 }
 
@@ -74,13 +88,15 @@ mod tests {
         for (bound, verdict) in [
             (AtLeast(100.0), "≥ 100: 100.000, met"),
             (AtLeast(101.0), "≥ 101: 100.000, MISSED"),
+            (AtMost(100.0), "≤ 100: 100.000, met"),
+            (AtMost(99.0), "≤ 99: 100.000, MISSED"),
             (Within(1.25, "rival"), "≤ 1.25 × rival: 1.250, met"),
             (Within(1.0, "rival"), "≤ 1 × rival: 1.250, MISSED"),
             (Beyond(1.25, "rival"), "≥ 1.25 × rival: 1.250, met"),
             (Beyond(1.4, "rival"), "≥ 1.4 × rival: 1.250, MISSED"),
             (Beyond(1.0, "absent"), "≥ 1 × absent: not measured"),
         ] {
-            assert_eq!(target("free", "ours", "rate", bound).judge(&seen), format!("free: rate {verdict}"));
+            assert_eq!(target("free", "ours", "rate", bound).judge(&seen), format!("free, ours: rate {verdict}"));
         }
     }
 }

@@ -90,16 +90,17 @@ fn bench(arguments: &[String]) -> Result<(), Failure> {
     run.args(["--profile", "bench", "--package", "tasklock-benches"]);
     let parts: Vec<&str> = arguments.windows(2).filter(|pair| pair[0] == "--part").map(|pair| &*pair[1]).collect();
     let render = matches!(arguments, [only] if only == "--render");
-    // DynamoDB is measured only on request: the AWS crates take minutes to build.
-    let measures = |name| !render && (parts.contains(&name) || parts.is_empty() && name != "dynamodb");
-    if measures("dynamodb") {
-        run.args(["--features", "dynamodb"]);
+    // The drivers of these parts take minutes to build.
+    let on_request = ["dynamodb", "records"];
+    let measures = |name| !render && (parts.contains(&name) || parts.is_empty() && !on_request.contains(&name));
+    for feature in on_request.into_iter().filter(|part| measures(part)) {
+        run.args(["--features", feature]);
     }
     run.arg("--").arg("--json").arg(target.join("bench")).args(arguments);
     if render {
         run.arg(workspace().join("docs/benchmarks.md"));
     }
-    for (part, peer) in [("dynamodb", "dynamodb-lock"), ("postgres", "postgres-lock")] {
+    for (part, peer) in [("dynamodb", "dynamodb-lock"), ("postgres", "postgres-lock"), ("records", "record-peers")] {
         if measures(part) {
             run.arg(format!("--{peer}")).arg(build_peer(peer, &target)?);
         }

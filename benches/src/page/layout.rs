@@ -13,7 +13,7 @@ pub(super) struct Layout {
 }
 
 /// The parts that the page shows.
-pub(super) const PARTS: [(&str, &[Layout]); 8] = [
+pub(super) const PARTS: [(&str, &[Layout]); 9] = [
     ("redis", REDIS),
     ("shared", SHARED),
     ("pools", POOLS),
@@ -22,6 +22,7 @@ pub(super) const PARTS: [(&str, &[Layout]); 8] = [
     ("local", LOCAL),
     ("postgres", POSTGRES),
     ("rabbitmq", RABBITMQ),
+    ("records", RECORDS),
 ];
 
 const PLAIN: (&str, &str) = ("plain Redis commands", "plain commands");
@@ -276,3 +277,23 @@ const RABBITMQ: &[Layout] = &[
         columns: &[("median, µs", "rabbitmq_names", "{us_p50}"), ("p99, µs", "rabbitmq_names", "{us_p99}")],
     },
 ];
+
+const RECORDS: &[Layout] = &[Layout {
+    name: "records",
+    corner: "store and library",
+    rows: &[
+        ("Kubernetes: `kube-lease-manager`", "kube-lease-manager"),
+        ("Kubernetes: tasklock", "tasklock, kubernetes"),
+        ("MinIO: tasklock", "tasklock, s3"),
+        ("MariaDB: `distributed-lock-mysql`", "distributed-lock-mysql"),
+        ("MariaDB: tasklock", "tasklock, mysql"),
+        ("etcd: its own lock", "etcd's lock"),
+        ("etcd: tasklock", "tasklock, etcd"),
+    ],
+    columns: &[
+        ("requests: cached", "records", "{requests_cached}"),
+        ("not cached", "records", "{requests_not_cached}"),
+        ("new key", "records", "{requests_new_key}"),
+        ("turns per process, fewest:most", "records", "{least_over_most}"),
+    ],
+}];
