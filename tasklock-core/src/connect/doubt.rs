@@ -19,7 +19,7 @@ const ENCODED: &str =
 const NO_HOST: &str = "has a part that is no host; write `user:password@host:port`, with a port up to 65535";
 
 /// Parameters whose values often contain an `@`, besides the secrets.
-const WITH_AT_SIGN: [&str; 3] = ["user", "sentinel_user", "application_name"];
+const WITH_AT_SIGN: [&str; 4] = ["user", "sentinel_user", "application_name", "context"];
 /// The names of parameters that name files end like this. Folders of systemd contain an `@`.
 const FILES: [&str; 4] = ["file", "cert", "key", "ca"];
 

@@ -75,6 +75,7 @@ fn only_harmless_parts_are_shown() {
         ("REDIS-CLUSTER://u,s:p,w@a:1,[::1]:2", "redis-cluster://a:1,[::1]:2"),
         ("postgres://db:5432/shop?user=me@server", "postgres://db:5432/shop"),
         ("postgres://db:5432?user=me@server", "postgres://db:5432"),
+        ("kubernetes://shop?context=admin@cluster", "kubernetes://shop"),
         ("postgresql://app:secret@/shop?host=/run/dir", "postgresql:///shop?host=/run/dir"),
         ("user=app host = db password='a b' dbname=shop", "host=db dbname=shop"),
         ("unix:///run/redis@6379/redis.sock?pass=secret", "unix:///run/redis@6379/redis.sock"),
