@@ -269,6 +269,7 @@ fn sources(file: &str) -> Vec<String> {
         "tests/macros/tests/suite",
         "tests/postgres/tests/suite",
         "tests/rabbitmq/tests/suite",
+        "tests/records/tests/suite",
         "examples/tests/suite",
     ];
     let paths: Vec<PathBuf> = match file {
