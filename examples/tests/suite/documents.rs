@@ -257,7 +257,7 @@ fn has_test(file: &str, code: &str, test: &str) -> bool {
 /// Tests are named as `file::function`.
 fn tests_named(text: &str) -> impl Iterator<Item = (&str, &str)> {
     let words = text.split('`').filter_map(|word| word.split_once("::"));
-    words.filter(|(file, _)| file.chars().all(|c| c.is_ascii_lowercase() || c == '_' || c == '-' || c == '/'))
+    words.filter(|(file, _)| file.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-' | '/')))
 }
 
 /// The text of `file`: of the conformance suite, of the tests of any package, or of a crate's source.
