@@ -48,6 +48,8 @@
 //! - *A waiter dies*: it delays the next waiter by 3 s, or leaves the queue after 3 minutes.
 //! - *The store's clock jumps ahead by more than the margin*: a lease can end before its holder's deadline. The next holder has a
 //!   higher token.
+//! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the
+//!   content or the write ID, an equally late write can then succeed, with an old token.
 //! - *The store loses writes, or somebody deletes a record by hand*: two processes can hold the lock until the next renewal.
 
 mod backend;

@@ -80,22 +80,24 @@ impl Network {
         let (world, lost) = (&self.0, || Err(BackendError::unknown("no reply")));
         // Few requests meet a missing record, so they fail more often.
         let is_missing = !world.store.table().records.contains_key(KEY);
-        if (0..if is_missing { 5 } else { 1 }).any(|_| world.fails()) {
-            // This copy of the request arrives late. A paused process can even send it after the rest.
-            let (world, copy) = (world.clone(), request.clone());
+        let has_copy = (0..if is_missing { 5 } else { 1 }).any(|_| world.fails());
+        if has_copy {
+            // This copy of the request arrives late. A paused process can even send it after the rest, but then only once.
+            let (world, copy, is_paused) = (world.clone(), request.clone(), chance(0.4));
             let (earliest, spread) =
-                if chance(0.4) { (world.dawn - SECOND / 2, SECOND) } else { (Instant::now(), 2 * SECOND) };
+                if is_paused { (world.dawn - SECOND / 2, SECOND) } else { (Instant::now(), 2 * SECOND) };
             tokio::spawn(async move {
                 sleep_until(earliest + up_to(spread)).await;
                 world.arrive(copy);
             });
-            if chance(0.7) {
+            if chance(0.7) || is_paused {
                 return lost();
             }
         }
         sleep(up_to(world.latency)).await;
         if world.fails() {
-            return Err(BackendError::transient("refused"));
+            // An adapter may call an error transient only if the request can have no effect.
+            return if has_copy { lost() } else { Err(BackendError::transient("refused")) };
         }
         if world.fails() {
             // A proxy repeats the request, and returns the second reply.
