@@ -38,7 +38,7 @@ pub struct EtcdStore {
 }
 
 impl EtcdConfig {
-    /// Connects to the first member that answers, and checks the user's rights. A user who may only read gets a warning.
+    /// Connects to the first member that answers, and checks the user's rights. A user with only the right to read gets a warning.
     ///
     /// # Errors
     ///

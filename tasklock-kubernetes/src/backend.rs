@@ -42,7 +42,7 @@ pub struct KubernetesStore {
 }
 
 impl KubernetesConfig {
-    /// Connects, and checks that the namespace exists. A user who may only read gets a warning.
+    /// Connects, and checks that the namespace exists. A user with only the right to read gets a warning.
     ///
     /// If the program has installed no default provider for `rustls`, this call installs `ring`.
     ///

@@ -33,7 +33,7 @@ pub struct MySqlStore {
 }
 
 impl MySqlConfig {
-    /// Connects to the server, and checks the table and the rights. A user who may only read gets a warning.
+    /// Connects to the server, and checks the table and the rights. A user with only the right to read gets a warning.
     ///
     /// TLS uses the default provider of `rustls`. If the process has none yet, this method installs `ring`.
     ///

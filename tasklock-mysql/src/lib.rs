@@ -1,6 +1,6 @@
 //! Locks in a table of MySQL or MariaDB: the feature `mysql` of the crate `tasklock`.
 //!
-//! This crate is an adapter. The crate `tasklock-record` decides who holds a lock, and this crate stores its records.
+//! This crate is an adapter. The crate `tasklock-record` chooses the holder of a lock, and this crate stores its records.
 //!
 //! # Layout
 //!

@@ -1,4 +1,4 @@
-//! The wait queue: who enters it, and whose turn it is.
+//! The wait queue: waiters enter it, and get the lock in order.
 
 use std::time::Duration;
 

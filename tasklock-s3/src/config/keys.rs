@@ -5,7 +5,7 @@ use tasklock_core::{__private::connect::Login, LockError, backend::BackendError}
 
 use super::values::{Variables, check_endpoint};
 
-/// The way out for users who have no source of keys.
+/// The way out for users without a source of keys.
 pub(crate) const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. tasklock reads no profiles of `~/.aws` for \
     S3; to use a profile, first run `eval \"$(aws configure export-credentials --format env)\"`";
 pub(crate) const INSTANCE: &str = "the instance's role";
