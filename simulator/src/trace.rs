@@ -76,6 +76,10 @@ pub(crate) fn input(input: &Input, clock: Clock) -> String {
         Input::Answered(id, reply) => {
             format!("call {} of {} ends: {}", id.number, lease(id.lease), answer(reply, Some(clock)))
         }
+        Input::RenewedLate { lease: id, answer: reply, .. } => {
+            format!("a renewal of {} has a late answer: {}", lease(*id), answer(reply, Some(clock)))
+        }
+        Input::Admitted { .. } | Input::Outage { .. } | Input::Slow { .. } => format!("{input:?}"),
         Input::Lost(id, reason) => format!("the store reports the loss of {}: {reason}", lease(*id)),
         Input::Recheck => "notifications may be lost".to_owned(),
         Input::Wake => "something is due".to_owned(),

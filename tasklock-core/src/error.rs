@@ -55,7 +55,8 @@ pub enum LockError {
         /// The name of the missing member.
         member: Arc<str>,
     },
-    /// The store failed, or did not answer. Another holder is never the cause.
+    /// The store failed or did not answer, or this process [is overloaded](LockError::is_overloaded). Another holder is never the
+    /// cause.
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The key is invalid.
@@ -107,7 +108,14 @@ impl LockError {
         matches!(self, LockError::Held { .. } | LockError::Timeout { .. })
     }
 
-    /// Returns whether a retry can help: after contention, a loss or a temporary outage.
+    /// Returns whether this process has too many calls at once, so that the call did not get its turn at the store in time. The
+    /// lock may be free. See [`max_in_flight`](crate::LockerBuilder::max_in_flight).
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        matches!(self, LockError::Backend(error) if error.is_overload())
+    }
+
+    /// Returns whether a retry can help: after contention, a loss, overload or a temporary outage.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
@@ -171,6 +179,7 @@ struct Details {
     message: String,
     retryable: bool,
     applied: Applied,
+    is_overload: bool,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -203,7 +212,17 @@ impl BackendError {
     }
 
     fn new(message: String, retryable: bool, applied: Applied) -> Self {
-        BackendError(Box::new(Details { message, retryable, applied, source: None }))
+        BackendError(Box::new(Details { message, retryable, applied, is_overload: false, source: None }))
+    }
+
+    pub(crate) fn overloaded(message: String) -> Self {
+        let mut error = Self::transient(message);
+        error.0.is_overload = true;
+        error
+    }
+
+    pub(crate) fn is_overload(&self) -> bool {
+        self.0.is_overload
     }
 
     /// Adds the error of the driver.

@@ -13,6 +13,7 @@ use crate::{
 
 /// The shortest and longest lease.
 pub(crate) const TTL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(24 * 3600));
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
 /// The longest bounded wait.
 pub(crate) const LONGEST_WAIT: Duration = Duration::from_secs(30 * 24 * 3600);
 
@@ -134,6 +135,8 @@ pub struct Options {
     pub wait: Wait,
     /// Makes one attempt, for the time `wait` at most.
     pub tries: bool,
+    /// The task holds earlier keys of this call, and does not queue behind new acquisitions.
+    pub is_begun: bool,
     pub take_over: bool,
     pub retry: RetryPolicy,
     pub renew: Renew,
@@ -154,9 +157,10 @@ impl Options {
     pub fn new(owner: Owner) -> Self {
         Options {
             mode: Mode::Exclusive,
-            ttl: Ttl::For(Duration::from_secs(30)),
+            ttl: Ttl::For(DEFAULT_TTL),
             wait: Wait::Forever,
             tries: false,
+            is_begun: false,
             take_over: false,
             retry: RetryPolicy::default(),
             renew: Renew::Auto,
@@ -181,7 +185,12 @@ impl Options {
 
     /// Whether the task makes one attempt, and does not wait for a held lock.
     pub fn is_try(&self) -> bool {
-        self.tries || matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
+        self.tries || !self.may_wait()
+    }
+
+    /// Whether the user's call may wait, even if this part of it is a try.
+    pub(crate) fn may_wait(&self) -> bool {
+        !matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
     }
 
     /// Returns when an acquisition that began at `started` times out.
@@ -190,6 +199,11 @@ impl Options {
             Wait::For(wait) if !wait.is_zero() => started.after(wait),
             _ => Mono::NEVER,
         }
+    }
+
+    /// Returns until when a call that began at `started` waits for its admission.
+    pub(crate) fn end_of_queueing(&self, started: Mono) -> Mono {
+        if self.may_wait() { self.end_of_wait(started) } else { started.after(self.patience) }
     }
 
     /// Returns the key of the wait queue in this process. Waiters for a certain member of a pool have their own queue, so that
@@ -309,6 +323,8 @@ macro_rules! setters {
         /// How long an acquisition retries while the store does not answer: 10 s by default, and at most 30 days. If a call to
         /// the store hangs, the acquisition takes at least 5 s. If it waits behind another task of this process, the failures of
         /// that task count, too.
+        ///
+        /// It is also the longest time that a try waits while this process has too many calls at once.
         pub fn patience(self, patience: std::time::Duration) -> Self {
             self.set(|options| options.patience = patience)
         }

@@ -73,8 +73,18 @@ const SYNONYMS: [(&str, &str); 5] =
     [("timeout", "wait"), ("lease", "ttl"), ("duration", "ttl"), ("expire", "ttl"), ("expiry", "ttl")];
 
 /// Options that the macro cannot set.
-const OF_THE_LOCKER: [&str; 9] =
-    ["max_hold", "min_hold", "retry", "renew", "patience", "warn_after", "take_over", "fairness", "prefix"];
+const OF_THE_LOCKER: [&str; 10] = [
+    "max_in_flight",
+    "max_hold",
+    "min_hold",
+    "retry",
+    "renew",
+    "patience",
+    "warn_after",
+    "take_over",
+    "fairness",
+    "prefix",
+];
 
 /// Every option, and whether it takes a value.
 const OPTIONS: [(&str, bool); 17] = [

@@ -5,6 +5,7 @@ mod schemes;
 use std::{
     collections::HashMap,
     future::Future,
+    num::NonZeroUsize,
     sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
@@ -49,6 +50,7 @@ use self::schemes::Connecting;
 /// | `ttl` | `500ms`, `30s`, `2m` or `never` |
 /// | `wait` | such a time, `0s` for one attempt, or `forever` |
 /// | `prefix` | text before every key |
+/// | `max_in_flight` | most acquisitions [under way at the store](LockerBuilder::max_in_flight) |
 /// | `shutdown_timeout` | longest time that [`Locker::shutdown`] takes |
 ///
 /// `RedisConfig`, `QuorumConfig`, `PostgresConfig` and `RabbitConfig` list the parameters of their stores. `socket:` and `file:`
@@ -181,6 +183,7 @@ struct Common {
     prefix: Option<String>,
     ttl: Option<Ttl>,
     wait: Option<Wait>,
+    max_in_flight: Option<NonZeroUsize>,
     shutdown_timeout: Option<Duration>,
 }
 
@@ -198,7 +201,10 @@ impl Common {
             Some(text) => Some(address.shown().duration("wait", text)?.into()),
         };
         let shutdown_timeout = address.take_duration("shutdown_timeout")?;
-        Ok(Common { prefix, ttl, wait, shutdown_timeout })
+        let max_in_flight = address.take("max_in_flight").map(|text| text.parse::<NonZeroUsize>()).transpose();
+        let max_in_flight =
+            max_in_flight.map_err(|_| address.wrong("`max_in_flight`: write a whole number, at least 1"))?;
+        Ok(Common { prefix, ttl, wait, max_in_flight, shutdown_timeout })
     }
 
     fn apply(self, mut builder: LockerBuilder) -> LockerBuilder {
@@ -210,6 +216,9 @@ impl Common {
         }
         if let Some(wait) = self.wait {
             builder = builder.wait(wait);
+        }
+        if let Some(acquisitions) = self.max_in_flight {
+            builder = builder.max_in_flight(acquisitions.get());
         }
         if let Some(timeout) = self.shutdown_timeout {
             builder = builder.shutdown_timeout(timeout);

@@ -6,6 +6,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use tasklock_core::{
+    __private::connect::Priority,
     Wait,
     backend::{Grant, Intent, LeaseId, Mono},
     engine::{
@@ -172,9 +173,12 @@ impl World {
                 token: None,
                 member: None,
                 in_doubt: false,
+                holder: None,
                 extends: None,
                 failures: 0,
                 within: Duration::ZERO,
+                longest: Duration::ZERO,
+                priority: Priority::New,
             };
             let (key, is_new) = (key_of(lease), self.at_store(lease).is_none());
             let Answer::Granted(grant) = self.locks[key].store.answer(self.now, process, &call, sent) else {

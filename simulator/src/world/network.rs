@@ -82,6 +82,11 @@ impl World {
         self.settle_store(key)?;
         if !self.rng.chance(self.faults.lost_replies) {
             let delay = self.delay();
+            if let (Call::Renew { ttl, .. }, None, true) = (call.call, call.extends, call.longest > call.within) {
+                // The engine has had the first answer by then: the reply, or the end of the time limit.
+                let late = Input::RenewedLate { lease: call.id.lease, sent, ttl, answer: answer.clone() };
+                self.after(delay + Duration::from_micros(1), Event::Input { process, input: late });
+            }
             self.answers(process, delay, call.id, answer);
         }
         Ok(())

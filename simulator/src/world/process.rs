@@ -93,7 +93,7 @@ impl World {
                 }
                 self.step(process, state_of(id.lease), input)
             }
-            Input::Lost(lease, _) => self.step(process, state_of(lease), input),
+            Input::Lost(lease, _) | Input::RenewedLate { lease, .. } => self.step(process, state_of(lease), input),
             Input::Recheck | Input::ShutDown { .. } | Input::Abandon => {
                 self.processes[process].closed |= matches!(input, Input::ShutDown { .. });
                 self.processes[process].abandoned |= matches!(input, Input::Abandon);
@@ -101,6 +101,9 @@ impl World {
                 states.into_iter().try_for_each(|state| self.step(process, state, input.clone()))
             }
             Input::Acquire(_) | Input::Attempted { .. } | Input::Wake => unreachable!("not scheduled"),
+            Input::Admitted { .. } | Input::Outage { .. } | Input::Slow { .. } => {
+                unreachable!("all attempts are admitted")
+            }
         }
     }
 

@@ -72,9 +72,11 @@ use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
 ///
 /// # Cancel safety
 ///
-/// Core may drop the future of any call. If the store does not answer, it drops `renew` and `release` after at most 5 s, and
-/// other calls after 10 s by default. An open transaction must then roll back. Core assumes an unknown outcome, and repeats the
-/// call or releases the lease ID.
+/// Core may drop the future of any call. If the store does not answer, it drops `release` after 5 s, and other calls after 10 s by
+/// default. An open transaction must then roll back. Core assumes an unknown outcome, and repeats the call or releases the lease ID.
+///
+/// Core repeats `renew` after at most 5 s. It keeps one earlier call for each lease until the deadline, because the store may only
+/// be slow. So a call without a reply must not block further calls: use another connection, or end the call after a time limit.
 ///
 /// A call may stand still for up to 1 s if the task that makes it hangs. A backend that lets calls wait for each other should run
 /// the work that they share in a task of its own, for example a new connection.
@@ -103,6 +105,15 @@ use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
 pub trait AsyncLock: Send + Sync + 'static {
     /// Returns what this backend can do.
     fn capabilities(&self) -> &Capabilities;
+
+    /// Returns how many acquisitions core may have under way at the store: 64 by default. Further ones wait in the process.
+    ///
+    /// Choose a number that keeps the store busy, and that it serves in well under a second. If calls wait for a pool of
+    /// connections, that is about twice its size. Users can override it with
+    /// [`max_in_flight`](crate::LockerBuilder::max_in_flight).
+    fn max_in_flight(&self) -> usize {
+        64
+    }
 
     /// A faster [`try_acquire`](AsyncLock::try_acquire) for stores that answer without an await, such as memory or files.
     /// `None`, the default, makes core call `try_acquire`.

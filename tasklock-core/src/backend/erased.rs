@@ -11,6 +11,7 @@ use crate::{error::BackendError, holder::LockState, key::name::Key};
 
 pub(crate) trait DynLock: Send + Sync {
     fn capabilities(&self) -> &Capabilities;
+    fn max_in_flight(&self) -> usize;
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>>;
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>>;
     fn try_acquire<'a>(&'a self, request: &'a Request) -> BoxFuture<'a, StepResult<AcquireReply>>;
@@ -27,6 +28,10 @@ pub(crate) trait DynLock: Send + Sync {
 impl<B: AsyncLock> DynLock for B {
     fn capabilities(&self) -> &Capabilities {
         AsyncLock::capabilities(self)
+    }
+
+    fn max_in_flight(&self) -> usize {
+        AsyncLock::max_in_flight(self)
     }
 
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>> {

@@ -8,10 +8,13 @@
 //! | get user and password for a connection | [`Login`] |
 //! | encrypt a connection | [`Tls`]; with the feature `tls`, its `client_config`, and `tls_failure` for the errors |
 //! | read a file that an address names | [`read_file`] |
+//! | share a few connections, so that renewals go first | [`Turns`], with the priority of the [`CallContext`] |
+//! | limit the time for a reply, without giving up a slow store | [`reply_within`], [`when_overdue`] |
 //! | pause between attempts to connect | [`Pauses`] |
 //! | warn of a setting | [`warn`] |
 
 mod address;
+mod call;
 #[cfg(feature = "tls")]
 mod certificates;
 pub(crate) mod credentials;
@@ -30,6 +33,7 @@ mod shown;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod turns;
 #[cfg(feature = "tls")]
 mod verifier;
 mod warning;
@@ -38,6 +42,7 @@ mod warning;
 pub use self::handshake::tls_failure;
 pub use self::{
     address::Address,
+    call::{CallContext, Priority, reply_within, when_overdue},
     files::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, read_file},
     hint::EXAMPLES,
     login::Login,
@@ -46,5 +51,6 @@ pub use self::{
     schemes::{Scheme, Store},
     shown::Shown,
     tls::{Tls, Verify},
+    turns::{Turn, Turns},
     warning::{SETUP, warn},
 };

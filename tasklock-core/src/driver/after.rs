@@ -5,15 +5,17 @@ use std::{sync::Arc, task::Waker};
 use tokio::sync::oneshot;
 
 use super::{
+    admission::Admitted,
     hold::Hold,
     own_call::OwnCall,
+    queueing::QueuedAttempt,
     seat::{Acquired, wake},
     services::Services,
     store::PendingCall,
 };
 use crate::{
     ending::ReleaseOutcome,
-    engine::TaskId,
+    engine::{CallId, TaskId},
     error::{BackendError, LockError},
     key::name::Key,
     report::reporter::Report,
@@ -32,6 +34,9 @@ pub(super) struct After {
     pub(super) lost: usize,
     later: Vec<Later>,
     pub(super) calls: Vec<PendingCall>,
+    pub(super) queued: Vec<QueuedAttempt>,
+    /// The admission for the attempt with this ID, until the engine makes the attempt.
+    pub(super) admitted: Option<Box<(CallId, Admitted)>>,
 }
 
 pub(super) enum Later {
@@ -49,6 +54,11 @@ impl After {
     /// For a step in which this task releases its lock, and waits for the outcome.
     pub(super) fn release_of(task: Option<TaskId>) -> Self {
         After { releases: task, ..After::default() }
+    }
+
+    /// For the step that follows the admission of this attempt.
+    pub(super) fn admitting(id: CallId, admitted: Admitted) -> Self {
+        After { admitted: Some(Box::new((id, admitted))), ..After::default() }
     }
 
     pub(super) fn push(&mut self, later: Later) {

@@ -1,17 +1,20 @@
 //! [`Driver`]: passes inputs to the engine, and runs the calls that follow.
 
-use std::sync::Arc;
+use std::{mem::take, pin::pin, sync::Arc};
 
+use futures_util::FutureExt as _;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
+    admission::Admitted,
     after::After,
     hold::Place,
     own_call::{Caller, OwnCall, Run},
     services::Services,
     shard::{Shard, Slot},
-    store::{PendingCall, Reply, caught, no_answer},
+    store::{PendingCall, Reply, caught, no_answer, runtime_ended},
     tasks::PICK_UP,
+    time_limit::TimeLimit,
 };
 use crate::{
     backend::erased::DynLock,
@@ -94,6 +97,9 @@ impl Driver {
 
     /// Does what a step has left to do. Calls run in tasks of their own.
     pub(super) fn finish(self: &Arc<Self>, after: &mut After) {
+        if !after.queued.is_empty() {
+            self.queue_attempts(after);
+        }
         after.finish(&self.services, |call| spawn(self, call));
     }
 
@@ -110,6 +116,36 @@ impl Driver {
         // The timer moves the call to the runtime if the task hangs.
         slot.tasks.check_at = slot.tasks.check_at.min(now.after(PICK_UP));
         Some(Caller(call))
+    }
+
+    fn call(&self, call: &PendingCall) -> impl Future<Output = Reply> {
+        caught(self.services.store.call(call)).map(|reply| reply.unwrap_or_else(Reply::from))
+    }
+
+    /// Makes any call but a wait, within its time limit.
+    async fn send(self: &Arc<Self>, admitted: Admitted, pending: &PendingCall) -> Reply {
+        let (PendingCall { place, call, .. }, services) = (pending, &self.services);
+        let _admitted =
+            if let Call::Release { .. } = call.call { services.admission.release().await } else { admitted };
+        if services.closing.is_over() {
+            return runtime_ended().into();
+        }
+        let is_attempt = matches!(call.call, Call::TryAcquire { .. });
+        let _renewing =
+            matches!(call.call, Call::Confirm { .. } | Call::Renew { .. }).then(|| services.alarm.renewing());
+        let extended = |left| {
+            if call.extends.is_none() {
+                self.input(*place, Input::Slow { until: self.now().after(left) });
+            }
+        };
+        let (sent, answer) = (self.now(), pin!(self.call(pending)));
+        let reply = self.limited(TimeLimit::of(call), sent, answer, extended).await.unwrap_or_else(no_answer);
+        if is_attempt {
+            self.note_end(call.priority, sent, reply.error.as_ref());
+        } else if reply.error.is_none() {
+            services.liveness.answered(self.now());
+        }
+        reply
     }
 
     pub(super) fn answered(self: &Arc<Self>, call: PendingCall, reply: Reply) {
@@ -130,6 +166,9 @@ impl Driver {
 
 /// Makes a call in the locker's runtime, and passes its answer to the engine.
 pub(super) fn spawn(driver: &Arc<Driver>, call: PendingCall) {
+    if call.is_kept {
+        return driver.renew_in_batches(vec![call]);
+    }
     driver.services.runtime.spawn(run(driver, call));
 }
 
@@ -138,17 +177,11 @@ fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
     Box::pin(async move {
         let Some(call) = unanswered.calls.first_mut() else { return };
         let driver = &unanswered.driver;
-        let stopped = call.stopped.take();
-        let is_renewal = matches!(call.call.call, Call::Confirm { .. } | Call::Renew { .. });
-        let _renewing = is_renewal.then(|| driver.services.alarm.renewing());
-        let answer = timeout(call.call.within, async {
-            caught(driver.services.store.call(call)).await.unwrap_or_else(Reply::from)
-        });
-        let reply = match stopped {
-            None => answer.await.unwrap_or_else(|_| no_answer(call.call.within)),
+        let reply = match call.stopped.take() {
+            None => driver.send(take(&mut call.admitted), call).await,
             Some(stopped) => tokio::select! {
                 biased;
-                reply = answer => reply.unwrap_or_else(|_| Answer::Retry.into()),
+                reply = timeout(call.call.within, driver.call(call)) => reply.unwrap_or_else(|_| Answer::Retry.into()),
                 _ = stopped => Answer::Retry.into(),
             },
         };

@@ -5,7 +5,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
-    alarm::Alarm, closing::Closing, driver::Driver, renewer::Renewer, services::Services, shard::Shard, store::Store,
+    admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, liveness::Liveness, renewer::Renewer,
+    services::Services, shard::Shard, store::Store,
 };
 use crate::{
     backend::{Expiry, erased::DynLock},
@@ -27,6 +28,7 @@ pub(crate) struct DriverHandle {
 pub(crate) struct Setup {
     pub(crate) backend: Arc<dyn DynLock>,
     pub(crate) fairness: Fairness,
+    pub(crate) max_in_flight: usize,
     pub(crate) shutdown_timeout: Duration,
     pub(crate) reporting: Reporting,
     pub(crate) runtime: Handle,
@@ -35,7 +37,7 @@ pub(crate) struct Setup {
 impl DriverHandle {
     /// Starts the background task of a locker. It ends after the handle is dropped.
     pub(crate) fn start(setup: Setup) -> Self {
-        let Setup { backend, fairness, shutdown_timeout, reporting, runtime } = setup;
+        let Setup { backend, fairness, max_in_flight, shutdown_timeout, reporting, runtime } = setup;
         let has = backend.capabilities();
         // Reserved tokens alone are not enough: a store without order would not know which requests wait.
         let can_hand_off = has.reserves_tokens && has.fair;
@@ -53,6 +55,8 @@ impl DriverHandle {
         let services = Services {
             reporter: Reporter::new(reporting, has.backend, policy.not_held),
             store: Store { backend, policy },
+            admission: Admission::new(max_in_flight),
+            liveness: Liveness::new(),
             clock,
             runtime: runtime.clone(),
             alarm: Alarm::new(clock, runtime.clone()),

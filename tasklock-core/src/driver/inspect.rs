@@ -48,14 +48,14 @@ impl Driver {
     }
 
     pub(crate) fn stats(&self) -> Stats {
-        let mut stats =
-            Stats { background: self.services.closing.background.load(Ordering::Acquire), ..Stats::default() };
+        let background = self.services.closing.background.load(Ordering::Acquire);
+        let mut stats = Stats { background, queued_calls: self.services.admission.queued(), ..Stats::default() };
         for shard in self.shards.iter() {
             for (_, slot) in shard.in_use() {
                 stats.held += slot.tasks.holds().count() + slot.state.deferred();
                 stats.queued_keys += usize::from(slot.tasks.waiting() > 0);
                 let dropped = slot.tasks.rare.as_ref().map_or(0, |rare| rare.extensions.dropped());
-                stats.background += slot.state.ending() + dropped;
+                stats.background += slot.state.ending().count() + dropped;
             }
         }
         stats
@@ -72,4 +72,7 @@ pub struct Stats {
     pub queued_keys: usize,
     /// The number of calls that run in the background: releases, and calls whose futures were dropped.
     pub background: usize,
+    /// The number of calls that wait because of [`max_in_flight`](crate::LockerBuilder::max_in_flight). The tasks of one key
+    /// share a call.
+    pub queued_calls: usize,
 }

@@ -17,7 +17,10 @@
 //! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 //! 5. The [`Alarm`](alarm::Alarm) wakes the renewer. If a blocked worker stops the timers, the [`watchdog`] wakes another worker.
+//! 6. The [`Admission`](admission::Admission) limits the calls under way, and further ones wait: [`queueing`].
+//! 7. [`Liveness`](liveness::Liveness) says whether the store answers. A slow store gets more time: [`time_limit`], [`renewing`].
 
+pub(crate) mod admission;
 mod after;
 mod alarm;
 mod closing;
@@ -28,12 +31,15 @@ mod extension_queue;
 pub(crate) mod handle;
 pub(crate) mod hold;
 pub(crate) mod inspect;
+mod liveness;
 mod notes;
 mod own_call;
 mod perform;
 pub(crate) mod questions;
+mod queueing;
 mod releasing;
 mod renewer;
+mod renewing;
 pub(crate) mod seat;
 mod services;
 mod shard;
@@ -42,5 +48,6 @@ mod stalls;
 pub(crate) mod store;
 mod task_timers;
 mod tasks;
+pub(crate) mod time_limit;
 pub(crate) mod waiting;
 mod watchdog;

@@ -6,7 +6,7 @@ use super::{
     after::After,
     services::Services,
     store::Reply,
-    tasks::{Stage, Task, Tasks, twice},
+    tasks::{Stage, Tasks, twice},
 };
 use crate::{
     backend::Intent,
@@ -18,6 +18,9 @@ use crate::{
 
 /// A lock that is held for this many ttls may be forgotten.
 const LONG_HOLD: u32 = 10;
+
+/// How many tasks are searched for a holder. Each waiter that fails has this cost.
+const SEARCHED: usize = 64;
 
 impl Tasks {
     /// Keeps what errors and the log need of a reply.
@@ -49,6 +52,9 @@ impl Tasks {
                 if services.reporter.is_observed() {
                     after.report(&self.key, Report::Renewed { error: error.clone() });
                 }
+                if error.is_none() {
+                    self.overdue_ended(call.id.lease);
+                }
                 self.renewal_ended(services, now, call, error.is_some(), after);
             }
             _ => {}
@@ -57,9 +63,8 @@ impl Tasks {
 
     /// Warns of a renewal that was late, and of a lock that is held for long.
     fn renewal_ended(&mut self, services: &Services, now: Mono, call: &StoreCall, failed: bool, after: &mut After) {
-        let of_lease =
-            |task: &&mut Task| matches!(&task.stage, Stage::Holding { lease, .. } if *lease == call.id.lease);
-        let Some(task) = self.tasks.iter_mut().find(of_lease) else { return };
+        let key = self.key.clone();
+        let Some(task) = call.holder.and_then(|task| self.get(task)) else { return };
         let Stage::Holding { hold, renewed, .. } = &mut task.stage else { return };
         hold.fails.store(failed, Ordering::Relaxed);
         let deadline = hold.deadline();
@@ -74,18 +79,19 @@ impl Tasks {
             && deadline != hold.max_until()
             && !services.reporter.outage.is_ongoing()
         {
-            after.report(&self.key, Report::LateRenewal { left });
+            after.report(&key, Report::LateRenewal { left });
         }
         let ttl = hold.options.ttl.length();
         if task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
-            after.report(&self.key, Report::LongHold { held: now.since(hold.acquired), ttl });
+            after.report(&key, Report::LongHold { held: now.since(hold.acquired), ttl });
             task.warn_at = twice(hold.acquired, now);
         }
     }
 
     /// The holder, for the errors and warnings of other tasks.
     pub(super) fn known_holder(&self, now: Mono) -> Option<Arc<Holder>> {
-        let own = self.tasks.iter().find_map(|task| match &task.stage {
+        // Holders come before waiters, except for a few that were silent.
+        let own = self.tasks.iter().take(SEARCHED).find_map(|task| match &task.stage {
             Stage::Holding { hold, .. } | Stage::Releasing { hold, .. } => Some(hold),
             Stage::Waiting { .. } => None,
         });

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::{
+    mem::take,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, AtomicU32, AtomicU64},
@@ -9,11 +10,11 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::oneshot;
-
 use super::{
+    admission::Admitted,
     after::{After, Later},
     hold::{End, Hold, Place, Status},
+    queueing::QueuedAttempt,
     seat::Acquired,
     services::Services,
     store::PendingCall,
@@ -21,8 +22,11 @@ use super::{
 };
 use crate::{
     clock::Mono,
+    connect::Priority,
     ending::ReleaseOutcome,
-    engine::{AcquireError, Answer, Call, Effect, Effects, ExtendError, Failure, Granted, Member, StoreCall, TaskId},
+    engine::{
+        AcquireError, Answer, Call, CallId, Effect, Effects, ExtendError, Failure, Granted, Member, StoreCall, TaskId,
+    },
     error::{BackendError, LockError},
     report::reporter::Report,
     retry::RetryPolicy,
@@ -35,6 +39,8 @@ pub(super) struct Performer<'a> {
     pub(super) now: Mono,
     pub(super) tasks: &'a mut Tasks,
     pub(super) after: &'a mut After,
+    /// The admission for the attempt that the engine makes next.
+    pub(super) admitted: Admitted,
 }
 
 impl Effects for Performer<'_> {
@@ -87,20 +93,38 @@ impl Effects for Performer<'_> {
         }
     }
 
+    fn admit(&mut self, id: CallId, priority: Priority) -> bool {
+        let Performer { services, place, tasks, after, .. } = self;
+        if after.admitted.as_ref().is_some_and(|admitted| admitted.0 == id) || services.closing.is_closed_for_calls() {
+            return true;
+        }
+        match services.admission.enter(priority) {
+            Ok(admitted) => self.admitted = admitted,
+            Err(queued) => {
+                after.queued.push(QueuedAttempt { place: *place, id, priority, queued, stopped: tasks.waits_for(id) });
+                return false;
+            }
+        }
+        true
+    }
+
     fn call(&mut self, call: &StoreCall) -> Option<Answer> {
-        let Performer { services, place, now, tasks, after, .. } = self;
+        let Performer { services, place, now, tasks, after, admitted } = self;
+        let admitted = after.admitted.take_if(|it| it.0 == call.id).map_or_else(|| take(admitted), |it| it.1);
+        if let Call::Release { .. } = call.call {
+            tasks.overdue_ended(call.id.lease);
+        }
         if let Some(reply) = services.store.call_now(&tasks.key, call, services.closing.is_closed_for_calls()) {
             tasks.note(services, *now, call, &reply, after);
             return Some(reply.answer);
         }
         tasks.waits_ended(|id| id.lease == call.id.lease);
-        let stopped = matches!(call.call, Call::Wait { .. }).then(|| {
-            let (stop, stopped) = oneshot::channel();
-            tasks.with_rare().waits.push((call.id, stop));
-            stopped
-        });
+        let stopped = matches!(call.call, Call::Wait { .. }).then(|| tasks.waits_for(call.id));
+        let is_plain_renewal = matches!(call.call, Call::Renew { .. }) && call.extends.is_none();
+        let is_kept = is_plain_renewal && call.longest > call.within && !tasks.is_overdue(call.id.lease);
         let value = call.extends.and_then(|task| tasks.with_rare().extensions.under_way(task)?.value.take());
-        after.call(PendingCall { place: *place, key: tasks.key.clone(), call: call.clone(), value, stopped });
+        let (place, key, call) = (*place, tasks.key.clone(), call.clone());
+        after.call(PendingCall { place, key, call, value, stopped, is_kept, admitted });
         None
     }
 
@@ -157,6 +181,11 @@ impl Performer<'_> {
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
             AcquireError::Store(failure) if !self.services.closing.has_stopped() => self.store_error(failure).into(),
+            AcquireError::NotAdmitted => {
+                let error = self.services.not_admitted(self.now, self.now.since(task.since));
+                self.after.report(&key, Report::NotAdmitted { error: error.clone() });
+                error.into()
+            }
             AcquireError::Store(_) | AcquireError::ShutDown => LockError::ShutDown,
         };
         match task.stage {

@@ -1,13 +1,13 @@
 //! Calls to the store that change no lease of this process, such as inspections. The engine does not know of them.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
-use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{driver::Driver, store::caught};
+use super::{driver::Driver, store::caught, time_limit::TimeLimit};
 use crate::{
     backend::{StepResult, erased::DynLock},
+    connect::Priority,
     error::{BackendError, LockError},
     report::observer::Observed,
 };
@@ -15,19 +15,35 @@ use crate::{
 /// The time limit of a question to the store.
 pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
+/// How long a question waits for its admission, and for its answer.
+#[derive(Clone, Copy)]
+pub(crate) struct Asking {
+    pub(crate) queues_for: Duration,
+    pub(crate) limit: TimeLimit,
+}
+
+impl Asking {
+    pub(crate) fn within(priority: Priority, within: Duration) -> Self {
+        Asking { queues_for: ANSWER_WAIT, limit: TimeLimit::fixed(priority, within) }
+    }
+}
+
 impl Driver {
-    /// Asks the store a question in the locker's runtime, for at most 10 s.
-    pub(crate) async fn ask<T, Fut>(&self, question: impl FnOnce(Arc<dyn DynLock>) -> Fut) -> Result<T, LockError>
+    /// Asks the store a question in the locker's runtime. It may wait 10 s for its admission, and 10 s for its answer.
+    pub(crate) async fn ask<T, Fut>(
+        self: &Arc<Self>,
+        question: impl FnOnce(Arc<dyn DynLock>) -> Fut,
+    ) -> Result<T, LockError>
     where
         T: Send + 'static,
         Fut: Future<Output = StepResult<T>> + Send + 'static,
     {
-        self.ask_for(ANSWER_WAIT, question).await
+        self.ask_as(Asking::within(Priority::New, ANSWER_WAIT), question).await
     }
 
-    pub(crate) async fn ask_for<T, Fut>(
-        &self,
-        limit: Duration,
+    pub(crate) async fn ask_as<T, Fut>(
+        self: &Arc<Self>,
+        Asking { queues_for, limit }: Asking,
         question: impl FnOnce(Arc<dyn DynLock>) -> Fut,
     ) -> Result<T, LockError>
     where
@@ -35,17 +51,24 @@ impl Driver {
         Fut: Future<Output = StepResult<T>> + Send + 'static,
     {
         self.check_open()?;
-        let question = question(self.services.store.backend.clone());
-        let asked = self.runtime().spawn(async move { timeout(limit, caught(question)).await });
-        let answer = match AbortOnDropHandle::new(asked).await {
-            Ok(Ok(answer)) => answer.and_then(|answer| answer),
-            Ok(Err(_)) => Err(BackendError::unknown(format!("the store did not answer within {limit:?}"))),
-            Err(_) => return Err(LockError::ShutDown),
-        };
-        if let Err(error) = &answer {
-            self.reporter().audience.observe(&Observed::StoreFailed { key: None, operation: "other", error });
-        }
-        Ok(answer?)
+        let (driver, question) = (self.clone(), question(self.services.store.backend.clone()));
+        let end = self.now().after(queues_for);
+        let asked = self.runtime().spawn(async move {
+            let _admitted = driver.admission(limit.priority, end, ANSWER_WAIT).await?;
+            let silent = |waited| Err(BackendError::unknown(format!("the store did not answer within {waited:?}")));
+            let sent = driver.now();
+            let answer = driver
+                .limited(limit, sent, pin!(caught(question)), |_| {})
+                .await
+                .unwrap_or_else(silent)
+                .and_then(|it| it);
+            driver.note_end(limit.priority, sent, answer.as_ref().err());
+            if let Err(error) = &answer {
+                driver.reporter().audience.observe(&Observed::StoreFailed { key: None, operation: "other", error });
+            }
+            Ok(answer?)
+        });
+        AbortOnDropHandle::new(asked).await.unwrap_or(Err(LockError::ShutDown))
     }
 
     pub(crate) fn unsupported(&self, what: &str) -> LockError {

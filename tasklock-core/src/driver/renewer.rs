@@ -1,19 +1,17 @@
-//! [`Renewer`]: the background task of a locker. It wakes the engine on time, renews many leases with one call to the store, and
+//! [`Renewer`]: the background task of a locker. It wakes the engine on time, collects the renewals that are due, and
 //! receives what the store reports.
 
-use std::{cmp::Reverse, collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
+use std::{collections::HashMap, convert::Infallible, sync::Arc, time::Duration};
 
 use tokio::{
     sync::{mpsc, oneshot},
     task::JoinSet,
-    time::timeout,
 };
 
 use super::{
     after::After,
-    driver::{Driver, Unanswered, spawn},
+    driver::{Driver, spawn},
     hold::Place,
-    store::{PendingCall, Reply, caught, claim, no_answer},
 };
 use crate::{
     backend::{Event, erased::DynLock},
@@ -29,9 +27,6 @@ pub(super) struct Renewer {
 
 /// The longest sleep. While the machine sleeps, timers stand still, but leases do not.
 const NAP: Duration = Duration::from_secs(1);
-/// How many leases one call renews, by the number of renewals in a row that failed. So one lease that hangs at the store cannot
-/// cost other leases their renewals.
-const BATCHES: [usize; 3] = [512, 8, 1];
 /// How many reports of the store are handled together.
 const REPORTS: usize = 4096;
 
@@ -83,25 +78,6 @@ impl Drop for Renewer {
     }
 }
 
-/// Renews several leases with one call.
-async fn renew_together(driver: Arc<Driver>, calls: Vec<PendingCall>) {
-    let _renewing = driver.services.alarm.renewing();
-    let mut unanswered = Unanswered { driver, calls };
-    let calls = &unanswered.calls;
-    let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();
-    let within = calls.iter().map(|call| call.call.within).min().unwrap_or_default();
-    let mut replies = match timeout(within, caught(unanswered.driver.backend().renew(&claims))).await {
-        Ok(replies) => replies.unwrap_or_else(|panic| vec![Err(panic); claims.len()]),
-        Err(_) => Vec::new(),
-    };
-    replies.truncate(claims.len());
-    // A backend may return too few.
-    (replies.len()..claims.len()).for_each(|_| unanswered.answer_last(no_answer(within)));
-    for (reply, claim) in replies.into_iter().zip(&claims).rev() {
-        unanswered.answer_last(Reply::renewed(reply, claim));
-    }
-}
-
 async fn listen(backend: Arc<dyn DynLock>, to: mpsc::Sender<Event>) {
     while to.send(backend.event().await).await.is_ok() {}
 }
@@ -137,25 +113,13 @@ impl Driver {
             drop(shard);
             self.services.alarm.set_by(next);
         }
+        self.queue_attempts(&mut after);
         let mut renewals = Vec::new();
         after.finish(&self.services, |call| match call.call.call {
             Call::Renew { .. } if call.value.is_none() => renewals.push(call),
             _ => spawn(self, call),
         });
         self.renew_in_batches(renewals);
-    }
-
-    fn renew_in_batches(self: &Arc<Self>, mut renewals: Vec<PendingCall>) {
-        // One call has one time limit, so the limits of its renewals differ by less than a factor of 2.
-        let kind = |PendingCall { call, .. }: &PendingCall| (call.failures, call.within.as_nanos().checked_ilog2());
-        // Batches are taken from the end.
-        renewals.sort_by_key(|call| Reverse(kind(call)));
-        while let Some(first) = renewals.last().map(kind) {
-            let size = BATCHES[BATCHES.len().min(first.0 as usize + 1) - 1];
-            let alike = renewals.iter().rev().take(size).take_while(|call| kind(call) == first).count();
-            let batch = renewals.split_off(renewals.len() - alike);
-            self.services.runtime.spawn(renew_together(self.clone(), batch));
-        }
     }
 
     fn store_reports(self: &Arc<Self>, events: &mut Vec<Event>) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::{alarm::Alarm, closing::Closing, store::Store};
+use super::{admission::Admission, alarm::Alarm, closing::Closing, liveness::Liveness, store::Store};
 use crate::{
     clock::Clock,
     key::name::Key,
@@ -14,6 +14,8 @@ use crate::{
 /// The parts of a driver that belong to no key. A step of one key gets these, and cannot reach other keys.
 pub(super) struct Services {
     pub(super) store: Store,
+    pub(super) admission: Admission,
+    pub(super) liveness: Liveness,
     pub(super) clock: Clock,
     pub(super) runtime: Handle,
     pub(super) alarm: Arc<Alarm>,

@@ -6,6 +6,7 @@ use hashbrown::HashTable;
 use slab::Slab;
 
 use super::{
+    admission::Admitted,
     after::{After, Later},
     hold::Place,
     own_call::OwnCall,
@@ -99,7 +100,7 @@ impl Shard {
         if let Some(call) = own_call.take() {
             after.push(Later::Move(call));
         }
-        let mut effects = Performer { services, place, now, tasks, after };
+        let mut effects = Performer { services, place, now, tasks, after, admitted: Admitted::default() };
         let (policy, next_lease) = (&services.store.policy, &mut self.next_lease);
         state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
         while let Some(extension) = effects.tasks.rare.as_mut().and_then(|rare| rare.extensions.pop_due()) {

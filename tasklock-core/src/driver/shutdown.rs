@@ -101,7 +101,7 @@ impl Driver {
         let _ = timeout_at(by(5), self.until_each(|slot| slot.tasks.guards().next().is_none())).await;
         let released = async {
             self.services.closing.until(|| self.services.closing.background.load(Ordering::Acquire) == 0).await;
-            self.until_each(|slot| slot.state.ending() == 0).await;
+            self.until_each(|slot| slot.state.ending().next().is_none()).await;
         };
         if timeout_at(by(9), released).await.is_err() {
             self.services.closing.end();
@@ -124,8 +124,9 @@ impl Driver {
 
     /// Waits until every slot is so. No slot gets a new task in the meantime.
     async fn until_each(&self, is_so: impl Fn(&Slot) -> bool + Send + Sync) {
-        for shard in 0..self.shards.len() {
-            self.services.closing.until(|| self.shards.at(shard).in_use().all(|(_, slot)| is_so(slot))).await;
+        for place in self.in_use() {
+            let is_done = || self.shards.at(place.shard.into()).slot(place.slot).is_none_or(|slot| is_so(slot));
+            self.services.closing.until(is_done).await;
         }
     }
 

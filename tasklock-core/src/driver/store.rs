@@ -11,7 +11,7 @@ use std::{
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
-use super::hold::Place;
+use super::{admission::Admitted, hold::Place};
 use crate::{
     backend::{
         AcquireReply, Busy, Claim, Intent, ReleaseReply, RenewReply, Request, StepResult, WaitReply,
@@ -42,6 +42,9 @@ pub(super) struct PendingCall {
     pub(super) value: Option<(String, Ttl)>,
     /// Completes when the engine no longer needs this wait.
     pub(super) stopped: Option<oneshot::Receiver<()>>,
+    /// The driver keeps waiting for this renewal when it is overdue.
+    pub(super) is_kept: bool,
+    pub(super) admitted: Admitted,
 }
 
 /// An answer, with what the engine does not need to know.
@@ -158,8 +161,10 @@ pub(crate) fn failure(error: &BackendError) -> Failure {
 }
 
 /// Waits for a call to the backend. A panic of the backend becomes an error.
-pub(crate) async fn caught<T: Send>(call: impl Future<Output = T> + Send) -> Result<T, BackendError> {
-    AssertUnwindSafe(call).catch_unwind().await.map_err(|_| BackendError::unknown(PANICKED))
+pub(crate) fn caught<T: Send>(
+    call: impl Future<Output = T> + Send,
+) -> impl Future<Output = Result<T, BackendError>> + Send {
+    AssertUnwindSafe(call).catch_unwind().map(|ended| ended.map_err(|_| BackendError::unknown(PANICKED)))
 }
 
 /// A panic must not reach the task that makes the step: it may be the one that renews all leases.

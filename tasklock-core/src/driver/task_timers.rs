@@ -14,7 +14,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 impl Tasks {
     /// Finds tasks that the runtime does not poll, and tasks that wait for long. Returns inputs for the engine.
     pub(super) fn check(&mut self, now: Mono, after: &mut After) -> Vec<Input> {
-        let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, Vec::new());
+        let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, None);
         if self.check_at > now {
             return inputs;
         }
@@ -26,7 +26,7 @@ impl Tasks {
             let next = match &mut task.stage {
                 Stage::Waiting { seat: Some(seat), .. } => {
                     if task.warn_at <= now {
-                        warned.push(now.since(task.since));
+                        warned = warned.max(Some(now.since(task.since)));
                         task.warn_at = twice(task.since, now);
                     }
                     if are_signs_due {
@@ -63,8 +63,9 @@ impl Tasks {
             check_at = check_at.min(next);
         }
         self.check_at = check_at;
-        for waited in warned {
-            after.report(&self.key, Report::StillWaiting { waited, holder: self.known_holder(now) });
+        if let Some(waited) = warned {
+            let (waiters, holder) = (self.waiting(), self.known_holder(now));
+            after.report(&self.key, Report::StillWaiting { waited, waiters, holder });
         }
         inputs
     }

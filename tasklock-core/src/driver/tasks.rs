@@ -37,8 +37,10 @@ pub(super) struct Tasks {
 /// What most locks never need. A process can hold very many locks, so each one should be small.
 #[derive(Default)]
 pub(super) struct Rare {
-    /// Waits under way. A dropped sender ends its wait.
+    /// Waits under way, for a notification or for admission. A dropped sender ends its wait.
     pub(super) waits: Vec<(CallId, oneshot::Sender<()>)>,
+    /// The leases with an overdue renewal. A dropped sender ends the wait for its reply.
+    pub(super) overdue: Vec<(LeaseId, oneshot::Sender<()>)>,
     pub(super) extensions: ExtensionQueue,
     /// The holder that the store named last, and when.
     pub(super) holder: Option<(Mono, Arc<Holder>)>,
@@ -165,6 +167,25 @@ impl Tasks {
     pub(super) fn waits_ended(&mut self, ended: impl Fn(CallId) -> bool) {
         if let Some(rare) = &mut self.rare {
             rare.waits.retain(|(id, _)| !ended(*id));
+        }
+    }
+
+    /// Returns a signal for the end of this wait.
+    pub(super) fn waits_for(&mut self, id: CallId) -> oneshot::Receiver<()> {
+        let (stop, stopped) = oneshot::channel();
+        self.with_rare().waits.push((id, stop));
+        stopped
+    }
+
+    /// Whether the driver waits for an overdue renewal of this lease.
+    pub(super) fn is_overdue(&self, lease: LeaseId) -> bool {
+        self.rare.iter().flat_map(|rare| &rare.overdue).any(|(id, stop)| *id == lease && !stop.is_closed())
+    }
+
+    /// The lease no longer needs the reply to its overdue renewal.
+    pub(super) fn overdue_ended(&mut self, lease: LeaseId) {
+        if let Some(rare) = &mut self.rare {
+            rare.overdue.retain(|(id, _)| *id != lease);
         }
     }
 

@@ -3,17 +3,19 @@
 use std::{mem::take, time::Duration};
 
 use super::{
-    call::{Call, Failure, Renewal},
+    call::{Answer, Call, Failure, Renewal},
     effect::{AcquireError, Context},
     ids::TaskId,
     key_state::{FailedAttempts, KeyState},
-    lease::{CallUnderWay, FoundHeld, Phase},
+    lease::{CallUnderWay, FoundHeld, Phase, StoreLease},
     policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE, SLOW_ATTEMPT, TOO_SLOW, polls_after_miss},
 };
 use crate::{
     backend::{Grant, Validity},
     clock::Mono,
     ending::ReleaseOutcome,
+    lease_id::LeaseId,
+    mode::Mode,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
     token::FencingToken,
 };
@@ -62,6 +64,9 @@ impl KeyState {
             return self.store_failed(cx, sent, Failure::Unknown);
         }
         let (token, mode) = (lease.token, lease.options.mode);
+        if mode == Mode::Exclusive {
+            self.unpark_all();
+        }
         for other in self.leases.iter_mut().filter(|other| other.token < token && other.excludes(mode)) {
             // The store no longer has it.
             other.lose(cx, cx.policy.not_held);
@@ -123,7 +128,7 @@ impl KeyState {
         }
         if attempts >= front.options.retry.attempts_allowed() && !front.options.is_try() {
             let (task, waited) = (front.task, cx.now.since(front.since));
-            self.queue.fail(cx, |waiter| (waiter.task == task).then_some(AcquireError::Timeout { waited }));
+            self.queue.fail_one(cx, task, AcquireError::Timeout { waited });
         }
     }
 
@@ -153,6 +158,22 @@ impl KeyState {
             };
             gives_up.then_some(AcquireError::Store(failure))
         });
+    }
+
+    pub(super) fn renewed_late(
+        &mut self,
+        cx: &mut Context<'_>,
+        id: LeaseId,
+        sent: Mono,
+        ttl: Duration,
+        answer: &Answer,
+    ) {
+        let is_held = |lease: &StoreLease| matches!(lease.phase, Phase::Held(_) | Phase::Deferred { .. });
+        match (self.leases.iter_mut().find(|lease| lease.id == id && is_held(lease)), answer) {
+            (Some(lease), Answer::Renewed(renewal)) => lease.renewed_late(cx, sent, ttl, renewal.validity),
+            (Some(lease), Answer::NotHeld) => lease.lose(cx, cx.policy.not_held),
+            _ => {}
+        }
     }
 
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, renewal: &Renewal) {

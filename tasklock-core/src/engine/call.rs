@@ -6,6 +6,7 @@ use super::ids::{CallId, TaskId};
 use crate::{
     backend::{Grant, Intent, ReservedTokens, Validity},
     clock::Mono,
+    connect::Priority,
     options::Options,
     token::FencingToken,
 };
@@ -25,12 +26,18 @@ pub struct StoreCall {
     pub member: Option<Member>,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store. A release must withdraw it.
     pub in_doubt: bool,
+    /// The task that holds the lease.
+    pub holder: Option<TaskId>,
     /// The holder that extends its lease with this renewal.
     pub extends: Option<TaskId>,
     /// How many renewals or releases in a row have failed before this one.
     pub failures: u32,
     /// Without an answer within this time, the answer is [`Failure::Unknown`].
     pub within: Duration,
+    /// If the store is only slow, the driver may wait this long. A plain renewal is then answered twice: see
+    /// [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
+    pub longest: Duration,
+    pub priority: Priority,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     clock::Mono,
+    connect::Priority,
     ending::{LossReason, ReleaseOutcome},
     lease_id::LeaseId,
     options::Options,
@@ -36,6 +37,12 @@ pub trait Effects {
     fn call(&mut self, call: &StoreCall) -> Option<Answer> {
         self.push(Effect::Call(call.clone()));
         None
+    }
+
+    /// Returns whether the attempt with this ID may be sent now. Otherwise it waits until
+    /// [`Input::Admitted`](crate::engine::Input::Admitted) or [`Effect::StopWaiting`].
+    fn admit(&mut self, _id: CallId, _priority: Priority) -> bool {
+        true
     }
 
     /// The pause after this number of attempts. Drivers vary the pauses, so that processes do not call in step.
@@ -74,7 +81,7 @@ impl fmt::Debug for Context<'_> {
 pub enum Effect {
     /// Make this call, and pass its answer to [`Input::Answered`](crate::engine::Input::Answered).
     Call(StoreCall),
-    /// Drop this wait. The engine ignores its answer.
+    /// Drop this wait, for a notification or for admission. The engine ignores its answer.
     StopWaiting(CallId),
     /// The task has the lock, and may rely on it until the deadline.
     Granted(Granted),
@@ -120,6 +127,8 @@ pub enum AcquireError {
     NoMember,
     /// The store failed. This is never contention.
     Store(Failure),
+    /// The attempt has waited too long behind those of other keys. This is never contention.
+    NotAdmitted,
     ShutDown,
 }
 

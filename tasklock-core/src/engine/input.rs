@@ -35,6 +35,14 @@ pub enum Input {
     Responsive(TaskId),
     /// A call to the store has ended.
     Answered(CallId, Answer),
+    /// A renewal has a reply after it was answered with [`Failure::Unknown`](crate::engine::Failure::Unknown).
+    RenewedLate { lease: LeaseId, sent: Mono, ttl: Duration, answer: Answer },
+    /// The attempt that waits for admission may be sent now. That is worthwhile only for a waiter that has this time left.
+    Admitted { id: CallId, needs: Duration, outage_since: Option<Mono> },
+    /// Attempts wait for admission, and the store has failed since this time.
+    Outage { since: Mono },
+    /// The store answers, but slowly. The attempt under way continues until this time, and so do the tries that wait for it.
+    Slow { until: Mono },
     /// The store reports, without being called, that this lease has ended.
     Lost(LeaseId, LossReason),
     /// The process may have missed notifications of the store. All requests and releases are repeated now.
@@ -69,11 +77,16 @@ pub struct Waiter {
 }
 
 impl Waiter {
-    /// When the task gives up.
+    /// When the task gives up, if its attempt is admitted and the store is not slow.
     pub fn until(&self) -> Mono {
+        self.until_if_sent(self.since)
+    }
+
+    /// As [`until`](Self::until), if the time of a try counts from this moment.
+    pub(super) fn until_if_sent(&self, sent: Mono) -> Mono {
         let end = self.options.end_of_wait(self.since);
         match self.options.is_try() {
-            true => end.min(self.since.after(self.options.patience.max(SHORTEST_ATTEMPT_LIMIT))),
+            true => end.min(sent.after(self.options.patience.max(SHORTEST_ATTEMPT_LIMIT))),
             false => end,
         }
     }

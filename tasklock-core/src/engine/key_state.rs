@@ -1,27 +1,36 @@
 //! The step: what each input changes, and the comparison at the end.
 
+use std::{iter, mem};
+
 use super::{
     call::{Answer, Call, Failure},
     effect::{AcquireError, Context, Effect, ExtendError},
     ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
     lease::{HeldBy, Phase, StoreLease},
-    policy::{LONG_ATTEMPT, LONGEST_TURN, SHORTEST_PAUSE, TURN_PAUSE},
+    parked::Parked,
+    policy::{LONGEST_TURN, SHORTEST_PAUSE, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
 use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, retry::ERROR_PAUSES, token::FencingToken};
+
+/// With more leases than these, a key parks those that it can.
+const FEW_LEASES: usize = 2;
 
 /// Everything that one process knows about one lock.
 #[derive(Debug)]
 pub struct KeyState {
     pub(super) queue: WaitQueue,
     pub(super) leases: Vec<StoreLease>,
+    parked: Option<Box<Parked>>,
     /// From the first failed attempt to the next answer.
     pub(super) outage: Option<Box<FailedAttempts>>,
     /// Since when tasks of this process get the lock one after the other, or [`Mono::NEVER`].
     pub(super) turn: Mono,
     /// A provisional grant has ended before this process could confirm it, and no task has got the lock since.
     pub(super) missed_grant: bool,
+    /// The store is slow. Tries wait for the attempt under way until this time.
+    pub(super) slow_until: Mono,
     closed: bool,
     wake_at: Mono,
 }
@@ -39,13 +48,27 @@ impl KeyState {
     pub fn new() -> Self {
         // Most locks have one lease at a time.
         let (queue, leases, wake_at) = (WaitQueue::new(), Vec::with_capacity(1), Mono::NEVER);
-        KeyState { queue, leases, outage: None, turn: Mono::NEVER, missed_grant: false, closed: false, wake_at }
+        let (turn, slow_until) = (Mono::NEVER, Mono::from_nanos(0));
+        KeyState {
+            queue,
+            leases,
+            parked: None,
+            outage: None,
+            turn,
+            missed_grant: false,
+            slow_until,
+            closed: false,
+            wake_at,
+        }
     }
 
     /// Takes over one input, and adds what is to be done to the effects.
     pub fn step(&mut self, cx: &mut Context<'_>, input: Input) {
         // A task that leaves must not receive a lease in this step.
         let has_left = matches!(input, Input::Cancelled(task) if self.queue.remove(task).is_some());
+        if self.parked.is_some() {
+            self.unpark_for(&input, cx.now);
+        }
         // Before the input, so that a late answer cannot revive a lease.
         if self.wake_at <= cx.now {
             self.expire(cx);
@@ -68,6 +91,10 @@ impl KeyState {
             Input::Silent(task) => self.queue.set_silent(task),
             Input::Responsive(task) => self.queue.set_responsive(task),
             Input::Answered(id, answer) => self.answered(cx, id, &answer, None),
+            Input::RenewedLate { lease, sent, ttl, answer } => self.renewed_late(cx, lease, sent, ttl, &answer),
+            Input::Admitted { id, needs, outage_since } => self.admitted(cx, id, needs, outage_since),
+            Input::Outage { since } => self.fails_in_queue(cx, since),
+            Input::Slow { until } => self.slow_until = until,
             Input::Lost(id, reason) => {
                 if let Some(lease) = self.leases.iter_mut().find(|lease| lease.id == id) {
                     lease.lose(cx, reason);
@@ -97,6 +124,9 @@ impl KeyState {
         }
         self.make_calls(cx);
         self.wake_at = self.leases.iter().map(StoreLease::wake_at).fold(self.queue.gives_up(), Mono::min);
+        if self.leases.len() > FEW_LEASES || self.parked.is_some() {
+            self.park();
+        }
         if let (Some(_), Some(until)) = (self.queue.front(), self.no_polls_until(cx.now)) {
             self.wake_at = self.wake_at.min(until);
         }
@@ -104,7 +134,7 @@ impl KeyState {
 
     /// The task that holds the lock under the lease with this token.
     pub fn holder(&self, granted: FencingToken) -> Option<TaskId> {
-        self.leases.iter().find(|lease| lease.token == Some(granted)).and_then(|lease| match lease.phase {
+        self.all_leases().find(|lease| lease.token == Some(granted)).and_then(|lease| match lease.phase {
             Phase::Held(HeldBy { task, .. }) => Some(task),
             _ => None,
         })
@@ -112,12 +142,12 @@ impl KeyState {
 
     /// The lease IDs that the store may have.
     pub fn lease_ids(&self) -> impl Iterator<Item = LeaseId> {
-        self.leases.iter().map(|lease| lease.id)
+        self.all_leases().map(|lease| lease.id)
     }
 
     /// How many leases are kept until their minimum hold is over.
     pub fn deferred(&self) -> usize {
-        self.leases.iter().filter(|lease| matches!(lease.phase, Phase::Deferred { .. })).count()
+        self.all_leases().filter(|lease| matches!(lease.phase, Phase::Deferred { .. })).count()
     }
 
     /// Whether a new waiter has to wait.
@@ -130,11 +160,11 @@ impl KeyState {
         self.leases.iter().filter(|lease| lease.is_requested() && lease.enqueued).count()
     }
 
-    /// How many leases no task holds or waits for.
-    pub fn ending(&self) -> usize {
+    /// The leases that no task holds or waits for.
+    pub fn ending(&self) -> impl Iterator<Item = LeaseId> {
         let is_needed =
             |lease: &&StoreLease| lease.is_requested() || matches!(lease.phase, Phase::Held(_) | Phase::Lost { .. });
-        self.leases.iter().filter(|lease| !is_needed(lease)).count()
+        self.all_leases().filter(move |lease| !is_needed(lease)).map(|lease| lease.id)
     }
 
     /// When to call [`step`](KeyState::step) with [`Input::Wake`] at the latest.
@@ -144,7 +174,41 @@ impl KeyState {
 
     /// Whether the driver may drop this state, or use it for another key.
     pub fn is_idle(&self) -> bool {
-        self.leases.is_empty() && self.queue.is_empty()
+        self.leases.is_empty() && self.queue.is_empty() && self.parked.is_none()
+    }
+
+    // ── Parked leases ───────────────────────────────────────────────────────────────────────────────────────────────
+
+    fn all_leases(&self) -> impl Iterator<Item = &StoreLease> {
+        self.leases.iter().chain(self.parked.iter().flat_map(|parked| parked.iter()))
+    }
+
+    fn unpark_for(&mut self, input: &Input, now: Mono) {
+        let Some(parked) = &mut self.parked else { return };
+        self.leases.extend(match *input {
+            Input::Recheck | Input::ShutDown { .. } | Input::Abandon => return self.unpark_all(),
+            Input::Cancelled(task) | Input::Done(task) | Input::Extend { task, .. } => parked.take_of(task),
+            Input::Answered(CallId { lease, .. }, _) | Input::RenewedLate { lease, .. } | Input::Lost(lease, _) => {
+                parked.take(lease.as_u128())
+            }
+            _ => None,
+        });
+        self.leases.extend(iter::from_fn(|| parked.take_due(now)));
+        self.parked.take_if(|parked| parked.is_empty());
+    }
+
+    pub(super) fn unpark_all(&mut self) {
+        self.leases.extend(self.parked.take().into_iter().flat_map(|parked| parked.into_leases()));
+    }
+
+    fn park(&mut self) {
+        for lease in mem::take(&mut self.leases) {
+            match Parked::accepts(&lease) {
+                true => self.parked.get_or_insert_default().insert(lease),
+                false => self.leases.push(lease),
+            }
+        }
+        self.wake_at = self.parked.as_ref().map_or(self.wake_at, |parked| parked.wake_at().min(self.wake_at));
     }
 
     // ── Time ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -164,29 +228,8 @@ impl KeyState {
             }
         }
         if self.queue.gives_up() <= now {
-            let (outage, unanswered) = (self.outage.as_ref().map(|outage| outage.failure), self.unanswered());
-            self.queue.fail(cx, |waiter| {
-                if waiter.until() > now {
-                    return None;
-                }
-                let waited = now.since(waiter.since);
-                // A long attempt without an answer is an outage, not contention.
-                let is_outage = |(sent, was_held)| {
-                    now.since(sent) >= if was_held { LONG_ATTEMPT } else { LONG_ATTEMPT.min(waited / 2) }
-                };
-                // The patience of a task that does not wait may end first. It has had no answer at all.
-                let is_impatient = now < waiter.options.end_of_wait(waiter.since);
-                let is_outage = is_impatient || unanswered.is_some_and(is_outage);
-                let failure = outage.or_else(|| is_outage.then_some(Failure::Unknown));
-                Some(failure.map_or(AcquireError::Timeout { waited }, AcquireError::Store))
-            });
+            self.give_up(cx);
         }
-    }
-
-    /// The sending of the first attempt or confirmation under way, and whether the attempt before it found the lock held.
-    fn unanswered(&self) -> Option<(Mono, bool)> {
-        let attempts = self.leases.iter().filter(|lease| lease.is_requested() && !lease.is_busy());
-        attempts.filter_map(|lease| Some((lease.call?.sent, lease.found_held.is_some()))).min()
     }
 
     // ── Tasks ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -201,6 +244,9 @@ impl KeyState {
             for lease in self.leases.iter_mut().filter(|lease| lease.is_busy()) {
                 lease.poll_now(cx.now);
             }
+        }
+        if waiter.options.is_begun {
+            self.leases.iter_mut().for_each(|lease| lease.hurry(cx));
         }
         self.queue.push(waiter);
     }
@@ -378,7 +424,9 @@ impl KeyState {
             first_call = first_call.max(cx.now.after(TURN_PAUSE));
         }
         for _ in 0..missing {
-            self.leases.push(StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call));
+            let mut request = StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call);
+            request.is_begun |= self.missed_grant;
+            self.leases.push(request);
         }
     }
 

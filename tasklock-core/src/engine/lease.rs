@@ -1,6 +1,6 @@
 //! One lease at the store, from before the first call with its ID until the store has nothing of it.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem::take, sync::Arc, time::Duration};
 
 use super::{
     call::{Answer, Call, Failure, Member, StoreCall},
@@ -9,8 +9,8 @@ use super::{
     ids::{CallId, TaskId},
     input::{Change, Waiter},
     policy::{
-        POLL_OWN_LEASE, SHORTEST_ATTEMPT_LIMIT, SHORTEST_PAUSE, SHORTEST_TTL, deadline, next_renewal, release_limit,
-        renewal_limit, renewal_pause, renewal_period,
+        POLL_OWN_LEASE, SHORTEST_ATTEMPT_LIMIT, SHORTEST_PAUSE, SHORTEST_TTL, SLOWEST_RENEWAL, deadline, next_renewal,
+        release_limit, renewal_limit, renewal_pause, renewal_period, slow_write_limit,
     },
     ttls::Ttls,
     wait_queue::WaitQueue,
@@ -18,6 +18,7 @@ use super::{
 use crate::{
     backend::{Grant, Intent, Validity},
     clock::Mono,
+    connect::Priority,
     lease_id::LeaseId,
     mode::Mode,
     options::{Options, Renew},
@@ -60,6 +61,12 @@ pub(super) struct StoreLease {
     pub(super) found_held: Option<Box<FoundHeld>>,
     /// If the store has no wait queue: until then, other tasks of this process do not poll for the lock.
     pub(super) polls_from: Mono,
+    /// The first attempt continues earlier work, and does not queue behind new acquisitions.
+    pub(super) is_begun: bool,
+    /// The next attempt waits for admission.
+    pub(super) is_queued: bool,
+    /// Since when the next attempt, or the one under way, has waited for admission. [`Mono::NEVER`] if it has not waited.
+    pub(super) queued_since: Mono,
 }
 
 /// The attempts that found the lock held, while one task was the first waiter.
@@ -138,6 +145,7 @@ impl StoreLease {
         StoreLease {
             id,
             ttls: Ttls::new(options.ttl.length()),
+            is_begun: options.is_begun,
             options,
             phase: Phase::Requested { busy: false },
             granted: false,
@@ -157,6 +165,8 @@ impl StoreLease {
             in_doubt: false,
             found_held: None,
             polls_from: Mono::from_nanos(0),
+            is_queued: false,
+            queued_since: Mono::NEVER,
         }
     }
 
@@ -236,13 +246,17 @@ impl StoreLease {
 
     /// Makes the call that is due, if none is under way. Returns the answer, if the store has it at once.
     pub(super) fn call_if_due(&mut self, cx: &mut Context<'_>, queue: &WaitQueue) -> Option<Answer> {
-        if self.call.is_some() {
+        if self.call.is_some() || self.is_queued {
             return None;
         }
         let due = cx.now >= self.next_call;
         let mut extends = None;
         let call = match self.phase {
             Phase::Requested { .. } if due => {
+                if !cx.effects.admit(self.next_call_id(), self.priority()) {
+                    (self.is_queued, self.queued_since) = (true, self.queued_since.min(cx.now));
+                    return None;
+                }
                 if self.calls == 0 {
                     self.requested_at = cx.now;
                 }
@@ -283,6 +297,17 @@ impl StoreLease {
             Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now)),
             Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
         };
+        let left = self.deadline.since(now);
+        let (longest, priority) = match (call, self.phase) {
+            (Call::TryAcquire { .. }, _) => (slow_write_limit(within, self.ttl()), self.priority()),
+            (Call::Confirm { ttl }, _) => (slow_write_limit(within, ttl), Priority::Held),
+            (Call::Renew { .. }, _) if extends.is_some() => (slow_write_limit(within, left), Priority::Held),
+            (Call::Renew { .. }, Phase::Held(_) | Phase::Deferred { .. }) => {
+                (left.min(SLOWEST_RENEWAL), Priority::Held)
+            }
+            (Call::Renew { .. }, _) => (within, Priority::Held),
+            (Call::Wait { .. } | Call::Release { .. }, _) => (within, Priority::Begun),
+        };
         if let Call::Renew { ttl, .. } = call {
             // From now on the store may have the lease for this ttl only.
             self.set_deadline(cx, self.deadline.min(deadline(ttl, now, Validity::Session)));
@@ -297,10 +322,37 @@ impl StoreLease {
             token: self.token,
             member: self.member.clone(),
             in_doubt: self.in_doubt,
+            holder: if let Phase::Held(hold) = self.phase { Some(hold.task) } else { None },
             extends,
             failures: self.failures,
             within,
+            longest,
+            priority,
         })
+    }
+
+    /// The priority of the next attempt.
+    fn priority(&self) -> Priority {
+        if self.calls == 0 && !self.is_begun { Priority::New } else { Priority::Begun }
+    }
+
+    pub(super) fn next_call_id(&self) -> CallId {
+        CallId { lease: self.id, number: self.calls + 1 }
+    }
+
+    /// Ends the wait for admission.
+    pub(super) fn leave_queue(&mut self, cx: &mut Context<'_>) {
+        if take(&mut self.is_queued) {
+            cx.effects.push(Effect::StopWaiting(self.next_call_id()));
+        }
+    }
+
+    /// A task that holds other keys waits for this request.
+    pub(super) fn hurry(&mut self, cx: &mut Context<'_>) {
+        if self.priority() == Priority::New {
+            self.is_begun = true;
+            self.leave_queue(cx);
+        }
     }
 
     pub(super) fn call_id(&self) -> CallId {
@@ -309,7 +361,9 @@ impl StoreLease {
 
     /// Ends the call with this ID. `None` if another call has followed, or if the wait was stopped.
     pub(super) fn end_call(&mut self, id: CallId) -> Option<CallUnderWay> {
-        if id == self.call_id() { self.call.take() } else { None }
+        let ended = if id == self.call_id() { self.call.take()? } else { return None };
+        self.queued_since = Mono::NEVER;
+        Some(ended)
     }
 
     /// Ends a wait under way. All other calls go on, because they may change what the store has.
@@ -388,6 +442,19 @@ impl StoreLease {
         }
     }
 
+    /// The store has confirmed a renewal that the engine had given up.
+    pub(super) fn renewed_late(&mut self, cx: &mut Context<'_>, sent: Mono, ttl: Duration, validity: Validity) {
+        // The store may have carried out a call with another ttl later.
+        let is_alike = |call: CallUnderWay| matches!(call.call, Call::Renew { ttl: other, .. } if other == ttl);
+        if sent <= self.renewed_at || ttl != self.ttls.current || !self.call.is_none_or(is_alike) {
+            return;
+        }
+        self.renewed(cx, sent, validity);
+        if let Some(call) = &mut self.call {
+            call.deadline_before = self.deadline;
+        }
+    }
+
     /// A renewal failed. The holder keeps the lock until its deadline.
     pub(super) fn renewal_failed(&mut self, cx: &mut Context<'_>, ended: CallUnderWay, failure: Failure) {
         if failure != Failure::Unknown {
@@ -430,7 +497,7 @@ impl StoreLease {
 
     /// The next time at which something is due without any input. A call under way ends with an answer.
     pub(super) fn wake_at(&self) -> Mono {
-        let next_call = if self.call.is_some() { Mono::NEVER } else { self.next_call };
+        let next_call = if self.call.is_some() || self.is_queued { Mono::NEVER } else { self.next_call };
         match self.phase {
             Phase::Requested { .. } | Phase::Releasing { .. } => next_call,
             Phase::Leaving { until } => next_call.min(until),

@@ -66,7 +66,11 @@ pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 /// An attempt without an answer for this time counts as an outage.
 pub(super) const LONG_ATTEMPT: Duration = Duration::from_secs(2);
 /// An attempt or a confirmation may take as long as its task is patient, and at least this time.
-pub(super) const SHORTEST_ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
+pub(crate) const SHORTEST_ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
+/// No ttl makes an attempt or an extension wait longer for a slow store.
+const SLOWEST_WRITE: Duration = Duration::from_secs(60);
+/// The longest wait for an overdue renewal, which only a very long lease reaches.
+pub(super) const SLOWEST_RENEWAL: Duration = Duration::from_secs(600);
 const RENEWAL_LIMITS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(5));
 /// How long the store keeps the position of a waiter that makes no further attempts.
 const LONGEST_POSITION: Duration = Duration::from_secs(30);
@@ -110,6 +114,11 @@ pub(super) fn polls_after_miss(round_trip: Duration) -> RetryPolicy {
 /// A renewal may take a quarter of the time that is left. So there is time for another one.
 pub(super) fn renewal_limit(left: Duration) -> Duration {
     (left / 4).clamp(RENEWAL_LIMITS.0, RENEWAL_LIMITS.1)
+}
+
+/// How long a call with the time limit `within` may take if the store is slow, but answers: half of the lease's time.
+pub(crate) fn slow_write_limit(within: Duration, lease: Duration) -> Duration {
+    within.max((lease / 2).min(SLOWEST_WRITE))
 }
 
 /// The time for a release. It doubles with each failure, so that repeated calls do not overload a slow store.

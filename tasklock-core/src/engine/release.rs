@@ -137,6 +137,7 @@ impl StoreLease {
 
     /// Removes the lease from the store, and reports the outcome to the task `from`.
     pub(super) fn release(&mut self, cx: &mut Context<'_>, from: Option<TaskId>) {
+        self.leave_queue(cx);
         self.stop_waiting(cx);
         let may_be_at_store = self.enqueued || self.granted || self.in_doubt || self.call.is_some();
         self.phase = match may_be_at_store {

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{call::Failure, effect::AcquireError};
+use super::{call::Failure, effect::AcquireError, policy::slow_write_limit};
 use crate::{clock::Mono, options::Options, retry::TRY_ATTEMPTS};
 
 /// The longest time for one attempt.
@@ -16,6 +16,8 @@ const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
 pub struct Attempts {
     options: Arc<Options>,
     started: Mono,
+    /// The patience begins at this time, because the wait for admission is no outage.
+    admitted: Mono,
     count: u32,
     in_doubt: bool,
     /// Leases of an earlier attempt may not be released yet.
@@ -57,7 +59,7 @@ pub enum Next {
 
 impl Attempts {
     pub fn new(options: Arc<Options>, started: Mono) -> Self {
-        Attempts { options, started, count: 0, in_doubt: false, has_unused_leases: false }
+        Attempts { options, started, admitted: started, count: 0, in_doubt: false, has_unused_leases: false }
     }
 
     /// Whether an earlier attempt with the present lease IDs may still reach the store.
@@ -68,6 +70,17 @@ impl Attempts {
     /// Without an answer within this time, an attempt that is sent now has an unknown outcome.
     pub fn time_limit(&self, now: Mono) -> Duration {
         ATTEMPT_LIMIT.min(self.options.end_of_wait(self.started).since(now))
+    }
+
+    /// As [`time_limit`](Self::time_limit), if the store is slow, but answers.
+    pub fn slow_limit(&self, now: Mono) -> Duration {
+        slow_write_limit(ATTEMPT_LIMIT, self.options.ttl.length())
+            .min(self.options.end_of_wait(self.started).since(now))
+    }
+
+    /// The first attempt may be sent now.
+    pub fn admitted(&mut self, now: Mono) {
+        self.admitted = now;
     }
 
     /// Takes over the end of an attempt. With `withdraw`, the driver passes the lease IDs to the engine, which withdraws them.
@@ -90,7 +103,8 @@ impl Attempts {
             Tried::Busy | Tried::Granted { all_held: false } => Failure::Refused,
             Tried::Failed(failure) => failure,
         };
-        let is_late = now >= self.options.end_of_wait(self.started) || now.since(self.started) >= self.options.patience;
+        let is_late =
+            now >= self.options.end_of_wait(self.started) || now.since(self.admitted) >= self.options.patience;
         let is_enough = is_late || is_try && self.count >= TRY_ATTEMPTS;
         match failure == Failure::Fatal || is_enough || need == Need::Cancelled {
             true => Next::Fail { error: AcquireError::Store(failure), withdraw },

@@ -1,6 +1,6 @@
 //! The tasks of this process that wait for the lock, first in, first out.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{
     effect::{AcquireError, Context, Effect},
@@ -10,37 +10,51 @@ use super::{
 };
 use crate::{clock::Mono, mode::Mode, options::Options};
 
-/// Waiters stand in the order of their task IDs.
+/// Waiters stand in the order of their task IDs. A busy key may have very many, so no frequent step visits all of them.
 #[derive(Debug)]
 pub(super) struct WaitQueue {
-    waiters: VecDeque<Waiter>,
-    /// Waiters that the runtime does not poll. They keep their positions, and other waiters go first.
-    silent: Vec<Waiter>,
+    waiters: VecDeque<Entry>,
     /// How many of `waiters` make one attempt only.
     tries: usize,
-    /// No waiter gives up before this time.
-    gives_up: Mono,
+    rare: Option<Box<Rare>>,
+}
+
+#[derive(Debug, Default)]
+struct Rare {
+    /// Waiters that the runtime does not poll. They keep their positions, and other waiters go first.
+    silent: BTreeMap<TaskId, Entry>,
+    /// The waiters that may give up, by their `check_at`.
+    limited: BTreeSet<(Mono, TaskId)>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    waiter: Waiter,
+    /// The waiter does not give up before this time.
+    check_at: Mono,
 }
 
 impl WaitQueue {
     pub(super) fn new() -> Self {
-        WaitQueue { waiters: VecDeque::with_capacity(1), silent: Vec::new(), tries: 0, gives_up: Mono::NEVER }
+        WaitQueue { waiters: VecDeque::with_capacity(1), tries: 0, rare: None }
     }
 
     pub(super) fn push(&mut self, waiter: Waiter) {
-        self.tries += usize::from(waiter.options.is_try());
-        self.gives_up = self.gives_up.min(waiter.until());
-        if self.waiters.back().is_none_or(|last| last.task < waiter.task) {
-            return self.waiters.push_back(waiter);
+        let check_at = waiter.options.end_of_queueing(waiter.since).min(waiter.until());
+        if check_at != Mono::NEVER {
+            self.rare.get_or_insert_default().limited.insert((check_at, waiter.task));
         }
-        // A task that has lost its lock before it could use it returns to its position.
-        let position = self.waiters.partition_point(|other| other.task < waiter.task);
-        self.waiters.insert(position, waiter);
+        self.insert(Entry { waiter, check_at });
     }
 
     /// The first waiter that can take the lock.
     pub(super) fn front(&self) -> Option<&Waiter> {
-        self.waiters.front()
+        self.waiters.front().map(|entry| &entry.waiter)
+    }
+
+    /// The waiters that can take the lock.
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Waiter> {
+        self.waiters.iter().map(|entry| &entry.waiter)
     }
 
     /// The number of waiters that can take the lock.
@@ -49,11 +63,12 @@ impl WaitQueue {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiters.is_empty() && self.silent.is_empty()
+        self.waiters.is_empty() && self.rare.as_ref().is_none_or(|rare| rare.silent.is_empty())
     }
 
+    /// No waiter gives up before this time.
     pub(super) fn gives_up(&self) -> Mono {
-        self.gives_up
+        self.first_limit().map_or(Mono::NEVER, |(check_at, _)| check_at)
     }
 
     /// How many requests the store should have: one, or one for each waiter that can share the lock with the first.
@@ -61,7 +76,6 @@ impl WaitQueue {
         match self.front() {
             None => 0,
             Some(front) if front.options.mode == Mode::Shared => self
-                .waiters
                 .iter()
                 .take(SHARED_REQUESTS)
                 .take_while(|other| other.options.are_served_with(&front.options))
@@ -76,68 +90,103 @@ impl WaitQueue {
 
     /// Removes the first waiter, if a request with these options serves it.
     pub(super) fn pop_for(&mut self, options: &Options) -> Option<Waiter> {
-        if !self.waiters.front()?.options.are_served_with(options) {
+        if !self.front()?.options.are_served_with(options) {
             return None;
         }
-        let waiter = self.waiters.pop_front()?;
-        self.removed(&waiter);
-        Some(waiter)
+        let entry = self.waiters.pop_front()?;
+        self.tries -= usize::from(entry.waiter.options.is_try());
+        Some(self.forget(entry))
     }
 
     pub(super) fn remove(&mut self, task: TaskId) -> Option<Waiter> {
-        if let Some(place) = self.silent.iter().position(|waiter| waiter.task == task) {
-            return Some(self.silent.remove(place));
-        }
-        let waiter = self.waiters.remove(self.position(task)?)?;
-        self.removed(&waiter);
-        Some(waiter)
+        let entry = self.take(task).or_else(|| self.rare.as_mut()?.silent.remove(&task))?;
+        Some(self.forget(entry))
     }
 
     pub(super) fn set_silent(&mut self, task: TaskId) {
-        if let Some(waiter) = self.position(task).and_then(|place| self.waiters.remove(place)) {
-            self.tries -= usize::from(waiter.options.is_try());
-            self.silent.push(waiter);
+        if let Some(entry) = self.take(task) {
+            self.rare.get_or_insert_default().silent.insert(task, entry);
         }
     }
 
     pub(super) fn set_responsive(&mut self, task: TaskId) {
-        if let Some(place) = self.silent.iter().position(|waiter| waiter.task == task) {
-            let waiter = self.silent.swap_remove(place);
-            self.tries += usize::from(waiter.options.is_try());
-            let position = self.waiters.partition_point(|other| other.task < task);
-            self.waiters.insert(position, waiter);
+        if let Some(entry) = self.rare.as_mut().and_then(|rare| rare.silent.remove(&task)) {
+            self.insert(entry);
+        }
+    }
+
+    /// Checks the waiters that may give up by now. `check` returns the error of a waiter, or a later time for its next check.
+    pub(super) fn check_due(&mut self, cx: &mut Context<'_>, check: impl Fn(&Waiter) -> Result<Mono, AcquireError>) {
+        while let Some((_, task)) = self.first_limit().filter(|(check_at, _)| *check_at <= cx.now) {
+            let position = self.position(task);
+            let Some(Rare { silent, limited }) = self.rare.as_deref_mut() else { return };
+            limited.pop_first();
+            let Some(entry) = position.and_then(|at| self.waiters.get_mut(at)).or(silent.get_mut(&task)) else {
+                continue;
+            };
+            match check(&entry.waiter) {
+                Ok(later) => {
+                    entry.check_at = later;
+                    limited.insert((later, task));
+                }
+                Err(error) => self.fail_one(cx, task, error),
+            }
+        }
+    }
+
+    pub(super) fn fail_one(&mut self, cx: &mut Context<'_>, task: TaskId, error: AcquireError) {
+        if self.remove(task).is_some() {
+            cx.effects.push(Effect::Failed { task, error });
         }
     }
 
     /// Removes the waiters for which `error` returns an error.
     pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: impl Fn(&Waiter) -> Option<AcquireError>) {
-        let mut stays = |waiter: &Waiter| match error(waiter) {
-            None => true,
-            Some(error) => {
-                cx.effects.push(Effect::Failed { task: waiter.task, error });
-                false
-            }
-        };
-        self.waiters.retain(&mut stays);
-        self.silent.retain(&mut stays);
-        self.tries = self.waiters.iter().filter(|waiter| waiter.options.is_try()).count();
-        self.gives_up = self.waiters.iter().chain(&self.silent).map(Waiter::until).min().unwrap_or(Mono::NEVER);
+        let all = self.waiters.iter().chain(self.rare.iter().flat_map(|rare| rare.silent.values()));
+        let failed: Vec<_> = all.filter_map(|Entry { waiter, .. }| Some((waiter.task, error(waiter)?))).collect();
+        failed.into_iter().for_each(|(task, error)| self.fail_one(cx, task, error));
     }
 
     pub(super) fn fail_tries(&mut self, cx: &mut Context<'_>) {
-        if self.tries > 0 {
-            self.fail(cx, |waiter| waiter.options.is_try().then_some(AcquireError::Held));
+        if self.tries == 0 {
+            return;
         }
+        // A try fails as soon as it finds the lock held, so it is among the last waiters.
+        let tries = self.iter().rev().filter(|waiter| waiter.options.is_try()).take(self.tries);
+        let tries: Vec<_> = tries.map(|waiter| waiter.task).collect();
+        tries.into_iter().rev().for_each(|task| self.fail_one(cx, task, AcquireError::Held));
+    }
+
+    fn first_limit(&self) -> Option<(Mono, TaskId)> {
+        self.rare.as_ref()?.limited.first().copied()
     }
 
     fn position(&self, task: TaskId) -> Option<usize> {
-        self.waiters.binary_search_by_key(&task, |waiter| waiter.task).ok()
+        self.waiters.binary_search_by_key(&task, |entry| entry.waiter.task).ok()
     }
 
-    fn removed(&mut self, waiter: &Waiter) {
-        self.tries -= usize::from(waiter.options.is_try());
-        if self.is_empty() {
-            self.gives_up = Mono::NEVER;
+    fn insert(&mut self, entry: Entry) {
+        self.tries += usize::from(entry.waiter.options.is_try());
+        if self.waiters.back().is_none_or(|last| last.waiter.task < entry.waiter.task) {
+            return self.waiters.push_back(entry);
         }
+        // A task that has lost its lock before it could use it returns to its position.
+        let position = self.waiters.partition_point(|other| other.waiter.task < entry.waiter.task);
+        self.waiters.insert(position, entry);
+    }
+
+    fn take(&mut self, task: TaskId) -> Option<Entry> {
+        let entry = self.waiters.remove(self.position(task)?)?;
+        self.tries -= usize::from(entry.waiter.options.is_try());
+        Some(entry)
+    }
+
+    fn forget(&mut self, Entry { waiter, check_at }: Entry) -> Waiter {
+        if let Some(rare) = self.rare.as_mut().filter(|_| check_at != Mono::NEVER) {
+            rare.limited.remove(&(check_at, waiter.task));
+        }
+        // A process can hold very many locks, so each one should be small.
+        self.rare.take_if(|rare| rare.limited.is_empty() && rare.silent.is_empty());
+        waiter
     }
 }

@@ -23,7 +23,7 @@ impl Locker {
     /// | [`LockError::Timeout`] | the lock was not free within `wait` |
     /// | [`LockError::Held`] | the lock is held, and `wait` is zero |
     /// | [`LockError::WouldDeadlock`] | the calling body already holds `key` |
-    /// | [`LockError::Backend`] | the store refused the call, or failed for longer than `patience` |
+    /// | [`LockError::Backend`] | the store refused the call, or failed for longer than `patience`; or [overload](LockError::is_overloaded) |
     /// | [`LockError::InvalidKey`] | the key is invalid |
     /// | [`LockError::ShutDown`] | the locker was shut down, or its runtime has ended |
     ///

@@ -241,7 +241,7 @@ fn can_revoke(driver: &Driver) -> Result<(), LockError> {
     driver.backend().extensions().revoke.map(drop).ok_or_else(|| driver.unsupported("breaking locks"))
 }
 
-async fn end_leases(driver: &Driver, key: &Key, lease_id: Option<LeaseId>) -> Result<bool, LockError> {
+async fn end_leases(driver: &Arc<Driver>, key: &Key, lease_id: Option<LeaseId>) -> Result<bool, LockError> {
     can_revoke(driver)?;
     let key = key.clone();
     driver.ask(|store| async move { store.extensions().revoke.ok_or_else(gone)?.revoke(&key, lease_id).await }).await

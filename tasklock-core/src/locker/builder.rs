@@ -43,6 +43,7 @@ pub struct LockerBuilder {
     options: Options,
     demand: Demand,
     fairness: Fairness,
+    max_in_flight: usize,
     shutdown_timeout: Duration,
     reporting: Reporting,
 }
@@ -67,6 +68,7 @@ impl Locker {
 impl LockerBuilder {
     pub(crate) fn new(backend: Arc<dyn DynLock>) -> Self {
         LockerBuilder {
+            max_in_flight: backend.max_in_flight().max(1),
             backend,
             prefix: "tasklock".to_owned(),
             options: Options::new(Owner::this_process()),
@@ -90,6 +92,15 @@ impl LockerBuilder {
     /// The order in which several processes get a lock that all of them wait for: [`Fairness::Bounded`] by default.
     pub fn fairness(mut self, fairness: Fairness) -> Self {
         self.fairness = fairness;
+        self
+    }
+
+    /// How many acquisitions this locker has under way at its store, at least 1. The default depends on the store.
+    ///
+    /// Further acquisitions wait in this process, so that a peak of requests delays no renewal. If their `wait` ends there, the
+    /// error [is overload](LockError::is_overloaded). A task that waits for a held lock does not count.
+    pub fn max_in_flight(mut self, acquisitions: usize) -> Self {
+        self.max_in_flight = acquisitions;
         self
     }
 
@@ -175,6 +186,9 @@ impl LockerBuilder {
         if self.shutdown_timeout > LONGEST_WAIT {
             return Err(InvalidOption::new("shutdown_timeout", self.shutdown_timeout, "it is at most 30 days").into());
         }
+        if self.max_in_flight == 0 {
+            return Err(InvalidOption::new("max_in_flight", 0, "it is at least 1").into());
+        }
         self.backend.capabilities().check_ttl(self.options.ttl)?;
         if let Some(what) = self.demand.unmet(self.backend.capabilities()) {
             return Err(LockError::Unsupported { backend: self.backend.capabilities().backend, what });
@@ -182,8 +196,9 @@ impl LockerBuilder {
         let runtime = Handle::try_current().map_err(|_| LockError::NoRuntime)?;
         // Only the panic of a new timer shows that a runtime has no timers.
         panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).map_err(|_| LockError::NoRuntime)?;
-        let LockerBuilder { backend, options, fairness, shutdown_timeout, reporting, .. } = self;
-        let handle = DriverHandle::start(Setup { backend, fairness, shutdown_timeout, reporting, runtime });
+        let LockerBuilder { backend, options, fairness, max_in_flight, shutdown_timeout, reporting, .. } = self;
+        let handle =
+            DriverHandle::start(Setup { backend, fairness, max_in_flight, shutdown_timeout, reporting, runtime });
         Ok(Locker::of(handle, prefix, options))
     }
 }

@@ -12,10 +12,12 @@ use std::{
     task::Poll,
 };
 
+use futures_util::FutureExt as _;
 use tracing::Span;
 
 use super::{guard::Guard, guards::Guards, lease::Lease};
 use crate::{
+    clock::Mono,
     driver::{driver::Driver, hold::Status},
     ending::{LossReason, ReleaseOutcome},
     error::LockError,
@@ -31,7 +33,10 @@ tokio::task_local! {
 
 /// A running body, and the body around it.
 struct Frame {
+    /// The last lease of the body.
     lease: Lease,
+    /// All leases of a body under several keys, sorted by key.
+    all: Vec<Lease>,
     locker: usize,
     task: Option<tokio::task::Id>,
     /// The body is a future that may acquire this lock itself: see [`lend`].
@@ -66,6 +71,7 @@ impl Frame {
         let around = RUNNING.try_with(Arc::clone).ok();
         Frame {
             lease: guard.lease().clone(),
+            all: Vec::new(),
             locker: id(guard.driver()),
             task: tokio::task::try_id(),
             lends: AtomicBool::new(false),
@@ -73,14 +79,23 @@ impl Frame {
         }
     }
 
-    fn holds(&self, driver: &Arc<Driver>, key: &Key) -> bool {
-        self.locker == id(driver) && self.lease.key() == key && self.lease.is_held()
+    /// Returns `None` if there are no guards.
+    fn of_all(guards: &Guards) -> Option<Arc<Self>> {
+        Some(Arc::new(Frame { all: guards.leases(), ..Frame::new(guards.iter().next_back()?) }))
     }
 
-    /// Returns one frame for each guard, each inside the one before. `None`: there are no guards, and no body around.
-    fn of_all(guards: &Guards) -> Option<Arc<Self>> {
-        let around = RUNNING.try_with(Arc::clone).ok();
-        guards.iter().fold(around, |around, guard| Some(Arc::new(Frame { around, ..Frame::new(guard) })))
+    /// Returns the bodies that hold `key`, from this one outwards, each with its lease.
+    fn holders<'a>(
+        &'a self,
+        driver: &Arc<Driver>,
+        key: &'a Key,
+    ) -> impl Iterator<Item = (&'a Frame, &'a Lease)> + Clone {
+        let (frames, locker) = (successors(Some(self), |frame| frame.around.as_deref()), id(driver));
+        frames.filter(move |frame| frame.locker == locker).filter_map(move |frame| {
+            let found = frame.all.binary_search_by(|lease| lease.key().as_str().cmp(key.as_str()));
+            let lease = found.map_or(&frame.lease, |position| &frame.all[position]);
+            (lease.key() == key && lease.is_held()).then_some((frame, lease))
+        })
     }
 }
 
@@ -107,47 +122,37 @@ pub fn current() -> Option<Lease> {
 /// Returns whether this acquisition would wait forever for the calling body.
 pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &Options) -> bool {
     // A lease that expires ends the wait. Another task that is polled inside the body may wait while the body continues.
-    let is_certain = |frame: &Frame| !frame.lease.0.ends_by_itself() && frame.task == tokio::task::try_id();
-    let has = |frame: &Frame, member: &Arc<str>| frame.lease.0.member() == Some(member);
+    let is_certain =
+        |(frame, lease): &(&Frame, &Lease)| !lease.0.ends_by_itself() && frame.task == tokio::task::try_id();
     let search = |frame: &Arc<Frame>| {
-        let (mut next, mut permits) = (Some(frame), 0);
-        while let Some(frame) = next {
-            if frame.holds(driver, key) && is_certain(frame) {
-                permits += 1;
-                match (frame.lease.0.mode(), options.mode) {
-                    (Mode::Shared, Mode::Shared) => {}
-                    // Another member may be free, or be added.
-                    (Mode::Member, Mode::Member) if options.choice.named().is_none_or(|only| !has(frame, only)) => {}
-                    (Mode::Permit { .. }, Mode::Permit { of }) if permits < of.get() => {}
-                    _ => return true,
-                }
+        (1..).zip(frame.holders(driver, key).filter(is_certain)).any(|(permits, (_, Lease(hold)))| {
+            match (hold.mode(), options.mode) {
+                (Mode::Shared, Mode::Shared) => false,
+                // Another member may be free, or be added.
+                (Mode::Member, Mode::Member) => options.choice.named().is_some_and(|only| hold.member() == Some(only)),
+                (Mode::Permit { .. }, Mode::Permit { of }) => permits >= of.get(),
+                _ => true,
             }
-            next = frame.around.as_ref();
-        }
-        false
+        })
     };
     RUNNING.try_with(search).unwrap_or(false)
 }
 
-/// Lets the running body acquire these leases again, for one caller at a time.
+/// Lets the running body acquire its leases again, for one caller at a time.
 ///
 /// `#[synchronized]` wraps a future that its function returns. That future may come from a function with the same key.
 pub fn lend(leases: &[Lease]) {
-    let _ = RUNNING.try_with(|frame| {
-        let frames = successors(Some(frame), |frame| frame.around.as_ref());
-        frames.take(leases.len()).for_each(|frame| frame.lends.store(true, Ordering::Relaxed));
-    });
+    let _ = RUNNING.try_with(|frame| frame.lends.fetch_or(!leases.is_empty(), Ordering::Relaxed));
 }
 
 /// Returns the lease of `key` that the calling body [lends](lend), and the number of bodies around the caller that have it.
 pub(crate) fn lender(driver: &Arc<Driver>, key: &Key, mode: Mode) -> Option<(Lease, u32)> {
     let search = |frame: &Arc<Frame>| {
-        let frames = successors(Some(frame), |frame| frame.around.as_ref());
-        let innermost = frames.clone().find(|frame| frame.holds(driver, key))?;
-        let Lease(hold) = &innermost.lease;
+        let holders = frame.holders(driver, key);
+        let (innermost, lease @ Lease(hold)) = holders.clone().next()?;
         let lends = innermost.lends.load(Ordering::Relaxed) && innermost.task == tokio::task::try_id();
-        let bodies = frames.filter(|frame| Arc::ptr_eq(&frame.lease.0, hold)).count() as u32;
-        (lends && (hold.mode() == Mode::Exclusive || hold.mode() == mode)).then(|| (innermost.lease.clone(), bodies))
+        let bodies = holders.filter(|(_, other)| Arc::ptr_eq(&other.0, hold)).count() as u32;
+        (lends && (hold.mode() == Mode::Exclusive || hold.mode() == mode)).then(|| (lease.clone(), bodies))
     };
     RUNNING.try_with(search).ok().flatten()
 }
@@ -155,9 +160,7 @@ pub(crate) fn lender(driver: &Arc<Driver>, key: &Key, mode: Mode) -> Option<(Lea
 /// Returns the lease under which the calling body reads `key` already.
 pub(crate) fn reading(driver: &Arc<Driver>, key: &Key) -> Option<Lease> {
     let search = |frame: &Arc<Frame>| {
-        let mut frames = successors(Some(frame), |frame| frame.around.as_ref());
-        let reads = |frame: &&Arc<Frame>| frame.holds(driver, key) && frame.lease.0.mode() == Mode::Shared;
-        frames.find(reads).map(|frame| frame.lease.clone())
+        frame.holders(driver, key).map(|(_, lease)| lease).find(|lease| lease.0.mode() == Mode::Shared).cloned()
     };
     RUNNING.try_with(search).ok().flatten()
 }
@@ -181,9 +184,7 @@ where
         let body = pin!(RUNNING.scope(Arc::new(frame), span.in_scope(|| body(lease.clone()))));
         let body = in_span(&span, body);
         match on_lost {
-            OnLost::Cancel => {
-                while_held(leases, async { _ = lease.lost().await }, body).await.inspect_err(|_| lost(&span))?
-            }
+            OnLost::Cancel => while_held(&lease, body).await.inspect_err(|_| lost(&span))?,
             OnLost::Finish => body.await,
         }
         // The body is dropped here, before the lock is released.
@@ -217,7 +218,7 @@ pub(crate) async fn run_all<F: Future>(
         let body = in_span(&span, body);
         match on_lost {
             OnLost::Cancel => {
-                while_held(&leases, async { _ = guards.lost().await }, body).await.inspect_err(|_| lost(&span))?
+                while_all_held(&leases, async { _ = guards.lost().await }, body).await.inspect_err(|_| lost(&span))?
             }
             OnLost::Finish => body.await,
         }
@@ -355,14 +356,10 @@ fn lost(span: &Span) {
     spans::failed(span, "lost");
 }
 
-/// Polls the body until a lock is lost, and never after that. `lost` must complete when a lock is lost.
-async fn while_held<F: Future + Unpin>(
-    leases: &[Lease],
-    lost: impl Future<Output = ()>,
-    mut body: F,
-) -> Result<F::Output, LockError> {
-    let mut lost = pin!(lost);
-    let gone = || leases.iter().find(|lease| !lease.is_held()).map(|lease| lease.0.lost_error());
+/// Polls the body until the lock is lost, and never after that.
+async fn while_held<F: Future + Unpin>(lease: &Lease, mut body: F) -> Result<F::Output, LockError> {
+    let mut lost = pin!(lease.lost());
+    let gone = || lease.check().err();
     poll_fn(|cx| {
         // The clock decides, because the renewer has not run yet when a paused process continues.
         if let Some(error) = gone() {
@@ -372,9 +369,29 @@ async fn while_held<F: Future + Unpin>(
             return Poll::Ready(gone().map_or(Ok(value), Err));
         }
         match (lost.as_mut().poll(cx), gone()) {
-            (Poll::Ready(()), Some(error)) => Poll::Ready(Err(error)),
+            (Poll::Ready(_), Some(error)) => Poll::Ready(Err(error)),
             _ => Poll::Pending,
         }
+    })
+    .await
+}
+
+/// As [`while_held`]. A body may be polled once for each of very many keys, so the leases are only checked if one may have ended.
+/// `lost` must complete when a lock is lost.
+async fn while_all_held<F: Future + Unpin>(
+    leases: &[Lease],
+    lost: impl Future<Output = ()>,
+    mut body: F,
+) -> Result<F::Output, LockError> {
+    let (mut lost, mut safe_until) = (pin!(lost.fuse()), Mono::from_nanos(0));
+    let check = || leases.iter().try_for_each(Lease::check);
+    poll_fn(|cx| {
+        let is_due = leases.first().is_some_and(|Lease(hold)| hold.clock.now() >= safe_until);
+        if lost.as_mut().poll(cx).is_ready() || is_due {
+            safe_until = leases.iter().map(|Lease(hold)| hold.deadline()).min().unwrap_or(Mono::NEVER);
+            check()?;
+        }
+        Pin::new(&mut body).poll(cx).map(|value| check().map(|()| value))
     })
     .await
 }

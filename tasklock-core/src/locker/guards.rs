@@ -2,7 +2,7 @@
 
 use std::{fmt, future::pending, time::Duration, vec};
 
-use futures_util::future::{join_all, select_all};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::{guard::Guard, lease::Lease};
 use crate::{
@@ -57,13 +57,17 @@ impl Guards {
     /// Returns the guard of the key `name`.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&Guard> {
-        self.iter().find(|guard| guard.key().name() == name)
+        self.0.get(self.position(name)?)
     }
 
     /// Takes out the guard of the key `name`. From then on, it is independent of the others.
     pub fn take(&mut self, name: &str) -> Option<Guard> {
-        let place = self.0.iter().position(|guard| guard.key().name() == name)?;
-        Some(self.0.remove(place))
+        self.position(name).map(|position| self.0.remove(position))
+    }
+
+    /// All keys have the prefix of their locker, so the names are sorted, too.
+    fn position(&self, name: &str) -> Option<usize> {
+        self.0.binary_search_by(|guard| guard.key().name().cmp(name)).ok()
     }
 
     /// Returns whether all locks are still held: see [`Lease::is_held`].
@@ -93,21 +97,12 @@ impl Guards {
     ///
     /// This future can be dropped at any time.
     pub async fn lost(&self) -> (Key, LossReason) {
-        let (lease, reason) = self.first_lost().await;
-        (lease.key().clone(), reason)
-    }
-
-    pub(crate) async fn first_lost(&self) -> (Lease, LossReason) {
-        let lost = |lease: Lease| {
-            Box::pin(async move {
-                let reason = lease.lost().await;
-                (lease, reason)
-            })
-        };
-        if self.is_empty() {
-            return pending().await;
+        let loss = async |guard: &Guard| (guard.key().clone(), guard.lease().lost().await);
+        let mut losses: FuturesUnordered<_> = self.iter().map(loss).collect();
+        match losses.next().await {
+            Some(loss) => loss,
+            None => pending().await,
         }
-        select_all(self.leases().into_iter().map(lost)).await.0
     }
 
     /// Releases all locks, and waits until the store has confirmed the releases. After 5 s, the call returns an error, and the

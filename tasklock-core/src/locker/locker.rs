@@ -5,12 +5,23 @@ use std::{fmt, sync::Arc};
 use super::{guard::Guard, owners::Owners};
 use crate::{
     backend::Capabilities,
-    driver::{driver::Driver, handle::DriverHandle, hold::Hold, inspect::Stats, shutdown::Drained},
+    connect::Priority,
+    driver::{
+        driver::Driver,
+        handle::DriverHandle,
+        hold::Hold,
+        inspect::Stats,
+        questions::{ANSWER_WAIT, Asking},
+        shutdown::Drained,
+    },
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::{IntoKey, Key, Prefix},
     options::Options,
 };
+
+/// The most keys of `all` and `any`.
+const MOST_KEYS: usize = 100_000;
 
 /// Locks keys, on any backend. Cheap to clone.
 ///
@@ -68,10 +79,12 @@ impl Locker {
     ///
     /// This future can be dropped at any time.
     pub async fn ping(&self) -> Result<(), LockError> {
-        self.driver().ask(|store| async move { store.ping().await }).await
+        // A readiness check that fails in a peak would move the whole load to the other instances.
+        let asking = Asking::within(Priority::Begun, ANSWER_WAIT);
+        self.driver().ask_as(asking, |store| async move { store.ping().await }).await
     }
 
-    /// Counts the held locks, the keys with waiters and the calls in the background, for metrics and tests.
+    /// Counts the held locks, the keys with waiters, and the calls in the queue and in the background, for metrics and tests.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.driver().stats()
@@ -128,6 +141,17 @@ impl Locker {
     pub(crate) fn keys<K: IntoKey>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Key>, LockError> {
         let keys = keys.into_iter().map(|key| key.into_key_in(self.prefix())).collect::<Result<Vec<_>, _>>()?;
         if keys.is_empty() { Err(InvalidOption::new("keys", 0, "name at least one key").into()) } else { Ok(keys) }
+    }
+
+    /// Converts the keys of one lock, and reads no more of them than the limit needs.
+    pub(crate) fn keys_of_lock<K: IntoKey>(&self, keys: impl IntoIterator<Item = K>) -> Result<Vec<Key>, LockError> {
+        let keys = self.keys(keys.into_iter().take(MOST_KEYS + 1))?;
+        if keys.len() > MOST_KEYS {
+            let limit =
+                format!("one call takes at most {MOST_KEYS} keys: split the work, or lock one key for the whole set");
+            return Err(InvalidOption::new("keys", format_args!("more than {MOST_KEYS}"), limit).into());
+        }
+        Ok(keys)
     }
 }
 

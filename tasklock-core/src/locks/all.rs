@@ -20,7 +20,7 @@ use crate::{
 
 /// A lock on several keys: all of them, or none. Made by [`Locker::all`].
 ///
-/// The order of the keys does not matter, and duplicate keys count once. Tasks that lock their keys through `all` never cause a
+/// It takes up to 100,000 keys. The order of the keys does not matter, and duplicate keys count once. Tasks that lock their keys through `all` never cause a
 /// deadlock with each other. Code that acquires single keys in another order still can: limit the wait with
 /// [`wait`](AllKeys::wait).
 ///
@@ -59,7 +59,7 @@ impl Locker {
 impl AllKeys {
     pub(crate) fn new<K: IntoKey>(locker: Result<Locker, LockError>, keys: impl IntoIterator<Item = K>) -> Self {
         let sorted = |locker: &Locker| {
-            let mut keys = locker.keys(keys)?;
+            let mut keys = locker.keys_of_lock(keys)?;
             keys.sort_by(|a, b| a.as_str().cmp(b.as_str()));
             keys.dedup();
             Ok(keys)

@@ -2,7 +2,7 @@
 
 use std::{convert::identity, future::Future, pin::pin, sync::Arc};
 
-use futures_util::future::select_all;
+use futures_util::{StreamExt, stream::FuturesUnordered};
 
 use super::target::{Parts, Target};
 use crate::{
@@ -27,7 +27,7 @@ use crate::{
 /// [`key`](Lease::key) says which key was locked. If no key is free, the call waits for all of them at once, takes the first one
 /// granted, and leaves the other queues.
 ///
-/// Each call starts at a random key. So workers with one list do not all compete for its first key.
+/// The list has up to 100,000 keys. Each call starts at a random key. So workers with one list do not all compete for its first key.
 ///
 /// # Examples
 ///
@@ -57,7 +57,7 @@ impl Locker {
 
 impl AnyKey {
     pub(crate) fn new<K: IntoKey>(locker: &Locker, keys: impl IntoIterator<Item = K>) -> Self {
-        AnyKey { target: Target::new(Ok(locker.clone()), |locker| locker.keys(keys)) }
+        AnyKey { target: Target::new(Ok(locker.clone()), |locker| locker.keys_of_lock(keys)) }
     }
 
     setters!();
@@ -121,10 +121,10 @@ impl Parts<Vec<Key>> {
             outcome = self.try_each(&self.options, started, &mut held).await;
         }
         if matches!(outcome, Err(LockError::Held { .. })) && !self.options.is_try() {
-            let mut waits: Vec<_> =
-                self.in_turn().map(|key| Box::pin(acquire(locker, key, &self.options, Some(started)))).collect();
-            while !waits.is_empty() {
-                (outcome, _, waits) = select_all(waits).await;
+            let mut waits: FuturesUnordered<_> =
+                self.in_turn().map(|key| acquire(locker, key, &self.options, Some(started))).collect();
+            while let Some(ended) = waits.next().await {
+                outcome = ended;
                 // If the caller itself holds this key, another key may still become free.
                 if !matches!(outcome, Err(LockError::WouldDeadlock { .. })) {
                     break;
@@ -148,10 +148,12 @@ impl Parts<Vec<Key>> {
         held: &mut Option<(Key, Option<Arc<Holder>>)>,
     ) -> Result<Guard, LockError> {
         options.check()?;
-        let mut outcome = Err(LockError::ShutDown);
+        let (mut outcome, mut options) = (Err(LockError::ShutDown), options.clone());
         for key in self.in_turn() {
-            outcome = acquire(&self.locker, key, options, Some(started)).await;
+            outcome = acquire(&self.locker, key, &options, Some(started)).await;
             let Err(LockError::Held { key, holder }) = &outcome else { break };
+            // The call has had its turn, and does not queue again for each key.
+            Arc::make_mut(&mut options).is_begun = true;
             *held = Some((key.clone(), holder.clone()));
         }
         outcome

@@ -171,7 +171,8 @@ impl Job {
     }
 
     fn value(&self, part: &str) -> Result<LockValue, LockError> {
-        Ok(LockValue::at(self.0.locker()?, self.0.wanted()?.0.part(part)))
+        let (key, options) = self.0.wanted()?;
+        Ok(LockValue::at(self.0.locker()?, key.part(part)).waiting_as(options))
     }
 }
 

@@ -13,7 +13,11 @@ use crate::{
         erased::{DynLock, gone},
         pool_store::Health,
     },
-    driver::{driver::Driver, questions::ANSWER_WAIT},
+    connect::Priority,
+    driver::{
+        driver::Driver,
+        questions::{ANSWER_WAIT, Asking},
+    },
     error::{Applied, LockError},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
@@ -338,7 +342,7 @@ impl Pool {
         self.target.get().ok().map(|parts| &parts.of)
     }
 
-    pub(crate) fn at_store(&self) -> Result<(&Driver, Key), LockError> {
+    pub(crate) fn at_store(&self) -> Result<(&Arc<Driver>, Key), LockError> {
         let Parts { locker, of: key, .. } = self.target.get()?;
         Ok((locker.driver(), key.clone()))
     }
@@ -377,19 +381,19 @@ impl Pool {
         loop {
             let (pool, change) = (key.clone(), change.clone());
             let changed = |store: Arc<dyn DynLock>| async move { pools(&*store)?.change(&pool, &change).await };
-            let outcome = driver.ask_for(bound, changed).await;
+            let outcome = driver.ask_as(Asking::within(Priority::New, bound), changed).await;
             match outcome {
                 Err(LockError::Backend(error))
-                    if error.is_retryable() && error.applied() == Applied::No && attempt < TRY_ATTEMPTS =>
+                    if error.is_retryable()
+                        && !error.is_overload()
+                        && error.applied() == Applied::No
+                        && attempt < TRY_ATTEMPTS =>
                 {
                     driver.report(&key, Report::CallFailed { call: "change of a pool", error });
                     let pause = ERROR_PAUSES.pause(attempt);
                     // In the runtime of the locker, which has timers.
-                    let paused = |_| async move {
-                        tokio::time::sleep(pause).await;
-                        Ok(())
-                    };
-                    driver.ask(paused).await?;
+                    let paused = driver.runtime().spawn(async move { tokio::time::sleep(pause).await });
+                    paused.await.map_err(|_| LockError::ShutDown)?;
                     attempt += 1;
                 }
                 outcome => return outcome,

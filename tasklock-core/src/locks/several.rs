@@ -1,20 +1,20 @@
 //! Acquires several keys: all of them, or none.
 
-use std::{iter::repeat, sync::Arc, time::Duration};
+use std::{iter::repeat, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
-use tokio::{
-    sync::oneshot,
-    time::{sleep, timeout},
-};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::{sync::oneshot, time::sleep};
 
 use crate::{
     backend::{AcquireAllReply, Busy, Grant, Intent, Request, StepResult, erased::gone},
     clock::Mono,
+    connect::Priority,
     driver::{
+        admission::Admitted,
         seat::Acquired,
         shutdown::InBackground,
         store::{caught, failure},
+        time_limit::TimeLimit,
         waiting::{Attempt, Enqueued},
     },
     engine::{
@@ -24,7 +24,7 @@ use crate::{
     error::{BackendError, LockError},
     key::name::Key,
     lease_id::LeaseId,
-    locker::{acquire::acquire, current, guards::Guards, locker::Locker},
+    locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     options::{Options, Wait},
     report::reporter::Report,
     retry::ERROR_PAUSES,
@@ -40,51 +40,62 @@ pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Opt
     if let Some(key) = keys.iter().find(would_wait) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
-    let started = driver.now();
+    let (started, mut is_begun) = (driver.now(), false);
     let can = driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
     if can && !keys.iter().any(is_lent) && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
         let (step, in_background) = (InOneStep::new(locker, keys, options, started), InBackground::new(driver));
-        let (reply, guards) = oneshot::channel();
+        let (mut reply, guards) = oneshot::channel();
         // If the caller drops this future, the task goes on, and its guards release the locks.
         driver.runtime().spawn(async move {
-            let outcome = step.run(|| reply.is_closed()).await;
+            let outcome = step.run(&mut reply).await;
             drop(reply.send(outcome));
             drop(in_background);
         });
         match guards.await.unwrap_or(Err(LockError::ShutDown)) {
             Ok(Some(guards)) => return Ok(guards.complete()),
             Err(error) if !(options.take_over && error.has_overdue_holder()) => return Err(error),
-            _ => {}
+            _ => is_begun = true,
         }
     }
-    one_by_one(locker, keys, options, started).await.map(Guards::complete)
+    one_by_one(locker, keys, Options { is_begun, ..Options::clone(options) }, started).await.map(Guards::complete)
 }
 
 /// Acquires the keys in their order, which is the same for all tasks. So one of several tasks with the same keys always succeeds.
-async fn one_by_one(locker: &Locker, keys: &[Key], options: &Arc<Options>, started: Mono) -> Result<Guards, LockError> {
+async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mono) -> Result<Guards, LockError> {
     const SHORTEST_WAIT: Duration = Duration::from_millis(1);
-    let (driver, mut options) = (locker.driver(), options.clone());
+    let (driver, mut options) = (locker.driver(), Arc::new(options));
     let give_up = options.end_of_wait(started);
-    let mut guards = Guards::none();
+    let (mut guards, mut losses) = (Guards::none(), FuturesUnordered::new());
+    let loss = async |lease: Lease| {
+        lease.lost().await;
+        lease.0.lost_error()
+    };
     for key in keys {
         if give_up != Mono::NEVER {
             Arc::make_mut(&mut options).wait = Wait::For(give_up.since(driver.now()).max(SHORTEST_WAIT));
         }
         let next = tokio::select! {
             biased;
-            (lease, _) = guards.first_lost() => Err(lease.0.lost_error()),
+            Some(error) = losses.next() => Err(error),
             next = acquire(locker, key, &options, None) => next,
         };
-        guards.push(next.map_err(|error| match error {
+        let guard = next.map_err(|error| match error {
             LockError::Timeout { key, holder, .. } => {
                 LockError::Timeout { key, waited: driver.now().since(started), holder }
             }
             error => error,
-        })?);
+        })?;
+        losses.push(loss(guard.lease().clone()));
+        guards.push(guard);
+        if !options.is_begun {
+            Arc::make_mut(&mut options).is_begun = true;
+        }
     }
     guards.check().map(|()| guards)
 }
+
+type Outcome = Result<Option<Guards>, LockError>;
 
 /// Acquires all keys with one call. [`Attempts`] decides when to repeat the call.
 struct InOneStep {
@@ -107,12 +118,17 @@ impl InOneStep {
     }
 
     /// Returns `None` if other holders have some of the keys, and the caller may wait.
-    async fn run(mut self, is_cancelled: impl Fn() -> bool) -> Result<Option<Guards>, LockError> {
-        let driver = self.locker.driver().clone();
+    async fn run(mut self, caller: &mut oneshot::Sender<Outcome>) -> Outcome {
+        let (driver, mut priority) = (self.locker.driver().clone(), Priority::New);
         loop {
             let (mut guards, mut busy) = (Guards::none(), Vec::new());
+            let admitted = self.admission(priority, caller).await?;
             let sent = driver.now();
-            let (tried, error) = match self.call(sent).await {
+            let reply = self.call(priority, sent).await;
+            driver.note_end(priority, sent, reply.as_ref().err());
+            drop(admitted);
+            priority = Priority::Begun;
+            let (tried, error) = match reply {
                 Ok(AcquireAllReply::Granted(grants)) => {
                     guards = self.accept(sent, grants).await;
                     let all_held = guards.len() == self.requests.len() && guards.is_held();
@@ -134,7 +150,7 @@ impl InOneStep {
             };
             let need = match driver.check_open() {
                 Err(_) => Need::ShutDown,
-                Ok(()) if is_cancelled() => Need::Cancelled,
+                Ok(()) if caller.is_closed() => Need::Cancelled,
                 Ok(()) => Need::Waits,
             };
             let next = self.attempts.attempt_ended(driver.now(), tried, need);
@@ -163,14 +179,39 @@ impl InOneStep {
         }
     }
 
-    async fn call(&self, now: Mono) -> StepResult<AcquireAllReply> {
-        let driver = self.locker.driver();
+    async fn admission(
+        &mut self,
+        priority: Priority,
+        caller: &mut oneshot::Sender<Outcome>,
+    ) -> Result<Admitted, LockError> {
+        let (driver, end) = (self.locker.driver(), self.options.end_of_queueing(self.started));
+        let admitted = tokio::select! {
+            biased;
+            admitted = driver.admission(priority, end, self.options.patience) => admitted,
+            // No caller receives this error.
+            () = caller.closed() => Err(LockError::ShutDown),
+            () = driver.closes() => Err(LockError::ShutDown),
+        };
+        if admitted.is_err() && self.attempts.in_doubt() {
+            self.withdraw();
+        }
+        if priority == Priority::New {
+            self.attempts.admitted(driver.now());
+        }
+        admitted
+    }
+
+    async fn call(&self, priority: Priority, now: Mono) -> StepResult<AcquireAllReply> {
+        let (driver, attempts) = (self.locker.driver(), &self.attempts);
+        let (within, longest) = (attempts.time_limit(now), attempts.slow_limit(now));
+        let limit = TimeLimit { priority, within, longest, ttl: self.options.ttl, is_repeated: attempts.in_doubt() };
         let call = caught(async {
             driver.backend().extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
         });
+        let call = pin!(call);
         let reply = tokio::select! {
             biased;
-            reply = timeout(self.attempts.time_limit(now), call) => reply.ok(),
+            reply = driver.limited(limit, now, call, |_| {}) => reply.ok(),
             () = driver.closes() => None,
         };
         match reply.ok_or_else(|| BackendError::unknown("the store did not answer in time"))??? {

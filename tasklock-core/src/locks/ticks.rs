@@ -98,6 +98,8 @@ impl Record {
         let (start, mut attempts) = (Instant::now(), 0);
         loop {
             match call().await {
+                // The call has waited in the queue for as long as its options allow.
+                Err(error) if error.is_overloaded() => return Err(error),
                 Err(LockError::Backend(error))
                     if error.is_retryable() && can_repeat(&error) && start.elapsed() < self.patience =>
                 {

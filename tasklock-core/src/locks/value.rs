@@ -1,6 +1,6 @@
 //! [`LockValue`]: a short text beside a lock.
 
-use std::fmt;
+use std::{fmt, sync::Arc, time::Duration};
 
 use crate::{
     backend::{
@@ -8,11 +8,18 @@ use crate::{
         erased::gone,
         value_store::{When, check_keep, check_value},
     },
-    driver::driver::Driver,
+    clock::Mono,
+    connect::Priority,
+    driver::{
+        driver::Driver,
+        questions::{ANSWER_WAIT, Asking},
+        time_limit::TimeLimit,
+    },
+    engine::slow_write_limit,
     error::LockError,
     key::name::{IntoKey, Key},
-    locker::locker::Locker,
-    options::Ttl,
+    locker::{current::current, locker::Locker},
+    options::{Options, Ttl},
 };
 
 /// A short text that the store keeps for one key, beside its lock. Made by [`Locker::value`](crate::Locker::value). Every
@@ -43,6 +50,8 @@ use crate::{
 #[must_use = "nothing is read or changed until something is called on it"]
 pub struct LockValue {
     target: Result<(Locker, Key), LockError>,
+    /// The options of a job. Otherwise those of the locker apply.
+    options: Option<Arc<Options>>,
 }
 
 impl Locker {
@@ -55,23 +64,36 @@ impl Locker {
 impl LockValue {
     pub(crate) fn new(locker: &Locker, key: impl IntoKey) -> Self {
         let key = key.into_key_in(locker.prefix()).map_err(LockError::from);
-        LockValue { target: key.map(|key| (locker.clone(), key)) }
+        LockValue { target: key.map(|key| (locker.clone(), key)), options: None }
     }
 
     /// The value of a key that already has the prefix of the locker.
     pub(crate) fn at(locker: &Locker, key: Key) -> Self {
-        LockValue { target: Ok((locker.clone(), key)) }
+        LockValue { target: Ok((locker.clone(), key)), options: None }
+    }
+
+    /// Waits as long as an acquisition with these options does.
+    pub(crate) fn waiting_as(self, options: &Arc<Options>) -> Self {
+        LockValue { options: Some(options.clone()), ..self }
     }
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.as_ref().map(|(locker, _)| locker).map_err(Clone::clone)
     }
 
-    fn at_store(&self) -> Result<(&Driver, Key), LockError> {
+    fn at_store(&self) -> Result<(&Arc<Driver>, Key, Asking), LockError> {
         let (locker, key) = self.target.as_ref().map_err(Clone::clone)?;
         let driver = locker.driver();
         driver.check_values()?;
-        Ok((driver, key.clone()))
+        let options = self.options.as_ref().unwrap_or(locker.options());
+        let (zero, ttl) = (Mono::from_nanos(0), options.ttl);
+        let (priority, queues_for) = match current() {
+            Some(_) => (Priority::Begun, Duration::MAX),
+            None => (Priority::New, options.end_of_queueing(zero).since(zero)),
+        };
+        let longest = slow_write_limit(ANSWER_WAIT, ttl.length());
+        let limit = TimeLimit { longest, ttl, ..TimeLimit::fixed(priority, ANSWER_WAIT) };
+        Ok((driver, key.clone(), Asking { queues_for, limit }))
     }
 
     /// Returns the value, or `None` if there is none.
@@ -85,8 +107,10 @@ impl LockValue {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn get(&self) -> Result<Option<String>, LockError> {
-        let (driver, key) = self.at_store()?;
-        driver.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.value(&key).await }).await
+        let (driver, key, asking) = self.at_store()?;
+        driver
+            .ask_as(asking, |store| async move { store.extensions().values.ok_or_else(gone)?.value(&key).await })
+            .await
     }
 
     /// Sets the value. The store keeps it for `keep`: 50 ms to 24 h, or [`Ttl::Never`].
@@ -141,8 +165,13 @@ impl LockValue {
 
     async fn change(&self, change: ValueChange) -> Result<bool, LockError> {
         change.when.check()?;
-        let (driver, key) = self.at_store()?;
-        driver.ask(|store| async move { store.extensions().values.ok_or_else(gone)?.change(&key, &change).await }).await
+        let (driver, key, asking) = self.at_store()?;
+        driver
+            .ask_as(
+                asking,
+                |store| async move { store.extensions().values.ok_or_else(gone)?.change(&key, &change).await },
+            )
+            .await
     }
 }
 

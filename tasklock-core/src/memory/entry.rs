@@ -1,16 +1,18 @@
 //! One key: its holders, and its wait queue.
 
-use std::{collections::VecDeque, mem, slice, task::Waker, time::Duration};
+use std::{collections::VecDeque, task::Waker, time::Duration};
 
-use super::members::Members;
+use super::{
+    holders::{Held, Holders},
+    members::Members,
+};
 use crate::{
-    backend::{Grant, Request, Validity},
+    backend::{Grant, Request},
     clock::Mono,
-    holder::{Holder, Owner},
+    holder::Owner,
     lease_id::LeaseId,
     mode::{Choice, Mode},
     options::Ttl,
-    token::FencingToken,
 };
 
 /// How long a provisional grant lasts.
@@ -25,22 +27,6 @@ pub(super) struct Entry {
     pub(super) waiters: VecDeque<Waiter>,
     /// Only pools have members.
     pub(super) members: Option<Box<Members>>,
-}
-
-/// Nearly every key has one holder, which needs no allocation of its own.
-pub(super) enum Holders {
-    One(Held),
-    Several(Vec<Held>),
-}
-
-pub(super) struct Held {
-    pub(super) lease_id: LeaseId,
-    pub(super) token: FencingToken,
-    owner: Owner,
-    pub(super) since: Mono,
-    pub(super) expires: Mono,
-    /// The last acquisition, poll or renewal of the holder.
-    pub(super) heard: Mono,
 }
 
 pub(super) struct Waiter {
@@ -65,20 +51,16 @@ impl Entry {
     }
 
     pub(super) fn free() -> Self {
-        Entry { holders: Holders::none(), mode: Mode::Exclusive, waiters: VecDeque::new(), members: None }
+        Entry { holders: Holders::None, mode: Mode::Exclusive, waiters: VecDeque::new(), members: None }
     }
 
     /// Returns the lease with this ID, unless it has expired.
     pub(super) fn held_by(&mut self, lease_id: LeaseId, now: Mono) -> Option<&mut Held> {
-        if self.members.as_ref().is_some_and(|members| members.member_of(lease_id).is_none()) {
-            return None;
-        }
-        self.holders.as_mut_slice().iter_mut().find(|held| held.lease_id == lease_id && held.expires > now)
+        self.holders.get_mut(lease_id).filter(|held| held.expires > now)
     }
 
     pub(super) fn grant(&self, lease_id: LeaseId) -> Option<Grant> {
-        // New holders are at the end.
-        let grant = self.holders.as_slice().iter().rev().find(|held| held.lease_id == lease_id)?.grant();
+        let grant = self.holders.get(lease_id)?.grant();
         let member = self.members.as_ref().and_then(|members| members.member_of(lease_id));
         Some(member.cloned().map_or(grant.clone(), |member| grant.of_member(member)))
     }
@@ -112,7 +94,7 @@ impl Entry {
 
     pub(super) fn is_unused(&self) -> bool {
         let members = self.members.as_ref().is_some_and(|members| !members.is_empty());
-        self.holders.as_slice().is_empty() && self.waiters.is_empty() && !members
+        self.holders.len() == 0 && self.waiters.is_empty() && !members
     }
 
     pub(super) fn enqueue(&mut self, request: &Request, now: Mono) {
@@ -137,7 +119,7 @@ impl Entry {
     /// if the member that the other one needs is held.
     pub(super) fn settle(&mut self, token: &mut u64, mut caller: Option<&Request>, now: Mono) -> After {
         let mut after = After::default();
-        self.end_expired(now);
+        self.holders.expired(now).into_iter().for_each(|lease_id| _ = self.remove(lease_id));
         let mut next = 0;
         while let Some(waiter) = self.waiters.get(next) {
             let asks = caller.is_some_and(|caller| caller.lease_id == waiter.lease_id);
@@ -167,30 +149,12 @@ impl Entry {
         after
     }
 
-    /// A pool may have many holders. They are searched only when a lease may have expired.
-    fn end_expired(&mut self, now: Mono) {
-        if let Some(members) = &mut self.members {
-            if now < members.expires {
-                return;
-            }
-            members.expires = Mono::NEVER;
-            for held in self.holders.as_slice() {
-                if held.expires <= now {
-                    members.give_back(held.lease_id);
-                } else {
-                    members.expires = members.expires.min(held.expires);
-                }
-            }
-        }
-        self.holders.end_expired(now);
-    }
-
     /// Returns whether one more holder may join. Each caller brings its own number of permits.
     fn admits(&self, mode: Mode, choice: &Choice) -> bool {
         if let Some(members) = &self.members {
             return mode == Mode::Member && members.offers(choice);
         }
-        match (self.holders.as_slice().len(), self.mode, mode) {
+        match (self.holders.len(), self.mode, mode) {
             (_, _, Mode::Member) => false,
             (0, _, _) | (_, Mode::Shared, Mode::Shared) => true,
             (holders, Mode::Permit { .. }, Mode::Permit { of }) => holders < of.get() as usize,
@@ -201,79 +165,9 @@ impl Entry {
     fn admit(&mut self, held: Held, mode: Mode, choice: &Choice) {
         self.mode = mode;
         if let Some(members) = &mut self.members {
-            members.take(held.lease_id, choice, held.since, held.expires);
+            members.take(held.lease_id, choice, held.since);
         }
         self.holders.push(held);
-    }
-}
-
-impl Holders {
-    pub(super) fn as_slice(&self) -> &[Held] {
-        match self {
-            Holders::One(held) => slice::from_ref(held),
-            Holders::Several(several) => several,
-        }
-    }
-
-    pub(super) fn as_mut_slice(&mut self) -> &mut [Held] {
-        match self {
-            Holders::One(held) => slice::from_mut(held),
-            Holders::Several(several) => several,
-        }
-    }
-
-    pub(super) fn live(&self, now: Mono) -> impl Iterator<Item = &Held> {
-        self.as_slice().iter().filter(move |held| held.expires > now)
-    }
-
-    /// Returns whether this lease ID was a holder.
-    pub(super) fn remove(&mut self, lease_id: LeaseId) -> bool {
-        let Some(place) = self.as_slice().iter().position(|held| held.lease_id == lease_id) else { return false };
-        match self {
-            Holders::One(_) => *self = Self::none(),
-            Holders::Several(several) => drop(several.remove(place)),
-        }
-        true
-    }
-
-    fn end_expired(&mut self, now: Mono) {
-        match self {
-            Holders::One(held) if held.expires <= now => *self = Self::none(),
-            Holders::One(_) => {}
-            Holders::Several(several) => several.retain(|held| held.expires > now),
-        }
-    }
-
-    fn push(&mut self, held: Held) {
-        *self = match mem::replace(self, Self::none()) {
-            Holders::One(first) => Holders::Several(vec![first, held]),
-            Holders::Several(several) if several.is_empty() => Holders::One(held),
-            Holders::Several(mut several) => {
-                several.push(held);
-                Holders::Several(several)
-            }
-        };
-    }
-
-    fn none() -> Self {
-        Holders::Several(Vec::new())
-    }
-}
-
-impl Held {
-    pub(super) fn new(token: &mut u64, lease_id: LeaseId, owner: Owner, since: Mono, expires: Mono) -> Self {
-        *token += 1;
-        Held { lease_id, token: FencingToken::new(*token), owner, since, expires, heard: since }
-    }
-
-    pub(super) fn grant(&self) -> Grant {
-        Grant::new(Some(self.token), Validity::Until(self.expires))
-    }
-
-    pub(super) fn holder(&self, now: Mono) -> Holder {
-        let remaining = (self.expires != Mono::NEVER).then(|| self.expires.since(now));
-        let holder = Holder::new(self.owner.clone()).held(now.since(self.since)).remaining(remaining).token(self.token);
-        holder.last_heard(self.lease_id, now.since(self.heard))
     }
 }
 

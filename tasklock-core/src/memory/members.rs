@@ -23,8 +23,6 @@ pub(super) struct Members {
     /// The last member of each name, and until when it is remembered.
     had: HashMap<Arc<str>, (Arc<str>, Mono)>,
     forget_at: usize,
-    /// No lease expires before this time.
-    pub(super) expires: Mono,
 }
 
 #[derive(Clone, Copy)]
@@ -43,7 +41,6 @@ impl Members {
             held: HashMap::new(),
             had: HashMap::new(),
             forget_at: 0,
-            expires: Mono::NEVER,
         }
     }
 
@@ -81,7 +78,7 @@ impl Members {
     }
 
     /// Grants a free member to `lease_id`. The caller has checked that there is one.
-    pub(super) fn take(&mut self, lease_id: LeaseId, choice: &Choice, now: Mono, expires: Mono) {
+    pub(super) fn take(&mut self, lease_id: LeaseId, choice: &Choice, now: Mono) {
         let wanted = match choice {
             Choice::Any => None,
             Choice::Last(name) => self.had.get(name).filter(|(_, until)| *until > now).map(|(member, _)| member),
@@ -97,7 +94,6 @@ impl Members {
         }
         self.all.insert(member.clone(), Place::Held(lease_id));
         self.held.insert(lease_id, member);
-        self.expires = self.expires.min(expires);
     }
 
     /// Frees the member of `lease_id`, unless the member was removed from the pool.

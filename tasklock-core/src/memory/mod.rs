@@ -35,6 +35,7 @@
 //! unless a process grants more than a million locks per second on average.
 
 mod entry;
+mod holders;
 mod members;
 mod pools;
 mod values;
@@ -54,7 +55,8 @@ use std::{
 use hashbrown::{HashTable, hash_table};
 
 use self::{
-    entry::{After, Entry, Held, PROVISIONAL},
+    entry::{After, Entry, PROVISIONAL},
+    holders::Held,
     values::Table,
 };
 use crate::{
@@ -257,9 +259,7 @@ impl MemoryLock {
         held.heard = now;
         held.expires = claim.ttl.duration().map_or(Mono::NEVER, |ttl| now.after(ttl));
         let (expires, held) = (held.expires, held.token);
-        if let Some(members) = &mut entry.members {
-            members.expires = members.expires.min(expires);
-        }
+        entry.holders.expires_by(expires);
         let more = claim.reserve.map(|count| {
             let first = FencingToken::new(*token + 1);
             *token += u64::from(count.get());
@@ -303,8 +303,7 @@ impl MemoryLock {
 /// Returns the holder that blocks `request`, and the time until the next poll.
 fn busy(entry: &Entry, request: &Request, now: Mono) -> Busy {
     let in_the_way = request.choice.named().and_then(|member| entry.holder_of(member)?);
-    let holders =
-        entry.holders.as_slice().iter().filter(|held| in_the_way.is_none_or(|lease_id| lease_id == held.lease_id));
+    let holders = entry.holders.iter().filter(|held| in_the_way.is_none_or(|lease_id| lease_id == held.lease_id));
     let first = holders.min_by_key(|held| held.expires);
     let holder = first.map(|held| Arc::new(held.holder(now)));
     let soonest = first.map(|held| held.expires.since(now));
@@ -328,6 +327,10 @@ static HIGHEST: AtomicU64 = AtomicU64::new(0);
 impl AsyncLock for MemoryLock {
     fn capabilities(&self) -> &Capabilities {
         &CAPABILITIES
+    }
+
+    fn max_in_flight(&self) -> usize {
+        usize::MAX
     }
 
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>> {

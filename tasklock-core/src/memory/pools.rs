@@ -47,12 +47,14 @@ impl PoolStore for MemoryLock {
     ) -> BoxFuture<'a, StepResult<Vec<Option<LockState>>>> {
         Box::pin(async move {
             let now = self.now();
-            let state = |entry: &Entry, member: &str| {
-                let lease_id = entry.holder_of(member)?;
-                let held = entry.holders.live(now).find(|held| Some(held.lease_id) == lease_id);
-                Some(LockState::new(held.map(|held| Arc::new(held.holder(now))), None))
+            let states = |entry: &Entry| {
+                let state = |member: &Arc<str>| {
+                    let held = entry.holder_of(member)?.and_then(|lease_id| entry.holders.get(lease_id));
+                    let held = held.filter(|held| held.expires > now);
+                    Some(LockState::new(held.map(|held| Arc::new(held.holder(now))), None))
+                };
+                members.iter().map(state).collect()
             };
-            let states = |entry: &Entry| members.iter().map(|member| state(entry, member)).collect();
             Ok(self.look(pool, states).unwrap_or_else(|| members.iter().map(|_| None).collect()))
         })
     }

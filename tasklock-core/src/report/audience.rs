@@ -27,6 +27,9 @@ pub(crate) struct Reporting {
     pub(crate) groups: Option<Groups>,
 }
 
+/// Counts one call in the gauge of the queue, until it is dropped.
+pub(crate) struct QueueGauge(#[cfg(feature = "metrics")] metrics::Gauge);
+
 pub(crate) struct Audience {
     backend: &'static str,
     observers: Vec<Arc<dyn Observer>>,
@@ -58,6 +61,14 @@ impl Audience {
         !self.observers.is_empty()
     }
 
+    /// A call waits for its admission.
+    pub(crate) fn queued(&self) -> Option<QueueGauge> {
+        #[cfg(feature = "metrics")]
+        return catch_unwind(AssertUnwindSafe(|| self.metrics.queued().map(QueueGauge))).ok().flatten();
+        #[cfg(not(feature = "metrics"))]
+        None
+    }
+
     /// A receiver that panics keeps the event from no other receiver.
     pub(crate) fn observe(&self, event: &Observed<'_>) {
         let tell = |observer: &dyn Observer| {
@@ -68,6 +79,13 @@ impl Audience {
         #[cfg(feature = "metrics")]
         tell(&self.metrics);
         self.observers.iter().for_each(|observer| tell(&**observer));
+    }
+}
+
+#[cfg(feature = "metrics")]
+impl Drop for QueueGauge {
+    fn drop(&mut self) {
+        self.0.decrement(1);
     }
 }
 

@@ -9,8 +9,8 @@ use std::{
 };
 
 use metrics::{
-    Label, NoopRecorder, Recorder, SharedString, Unit, counter, describe_counter, describe_gauge, describe_histogram,
-    gauge, histogram,
+    Gauge, Label, NoopRecorder, Recorder, SharedString, Unit, counter, describe_counter, describe_gauge,
+    describe_histogram, gauge, histogram,
 };
 
 use super::{
@@ -25,6 +25,7 @@ use crate::{
 
 const ACQUIRE_DURATION: &str = "tasklock.acquire.duration";
 const ACQUIRE_ACTIVE: &str = "tasklock.acquire.active";
+const ACQUIRE_QUEUED: &str = "tasklock.acquire.queued";
 const HOLD_DURATION: &str = "tasklock.hold.duration";
 const LEASE_ACTIVE: &str = "tasklock.lease.active";
 const LEASE_LOSSES: &str = "tasklock.lease.losses";
@@ -82,6 +83,7 @@ impl Metrics {
         describe_histogram!(ACQUIRE_DURATION, Unit::Seconds, "Duration of calls that acquire a lock");
         describe_histogram!(HOLD_DURATION, Unit::Seconds, "Time from a grant to its release or loss");
         describe_gauge!(ACQUIRE_ACTIVE, "Tasks that are acquiring a lock");
+        describe_gauge!(ACQUIRE_QUEUED, "Calls that wait because this process has too many at the store");
         describe_gauge!(LEASE_ACTIVE, "Leases that tasks hold");
         describe_counter!(LEASE_LOSSES, "Leases that their holders have lost");
         describe_counter!(STORE_ERRORS, "Calls to the store that have failed");
@@ -95,12 +97,20 @@ impl Metrics {
         for gauge in [ACQUIRE_ACTIVE, LEASE_ACTIVE] {
             gauge!(gauge, self.grouped(&[], None)).increment(0);
         }
+        gauge!(ACQUIRE_QUEUED, "backend" => self.backend).increment(0);
         for reason in REASONS {
             counter!(LEASE_LOSSES, self.with("reason", name_of(reason))).increment(0);
         }
         for operation in OPERATIONS {
             counter!(STORE_ERRORS, self.with("operation", operation)).increment(0);
         }
+    }
+
+    /// Counts a call that waits for its admission. Returns the gauge, so that the end is counted by the same recorder.
+    pub(super) fn queued(&self) -> Option<Gauge> {
+        let queued = Metrics::are_recorded().then(|| gauge!(ACQUIRE_QUEUED, "backend" => self.backend))?;
+        queued.increment(1);
+        Some(queued)
     }
 
     fn lease_ended(&self, key: &Key, held: Duration, loss: Option<LossReason>) {

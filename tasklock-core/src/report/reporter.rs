@@ -1,6 +1,12 @@
 //! [`Reporter`]: tells observers and the log what happens to locks.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use super::{
     audience::{Audience, Reporting},
@@ -18,20 +24,26 @@ use crate::{
     token::FencingToken,
 };
 
+/// The time between two warnings of overload.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(60);
+
 pub(crate) struct Reporter {
     pub(crate) backend: &'static str,
     pub(crate) audience: Audience,
     /// The log and spans show numbers instead of keys.
     pub(super) redact: bool,
     pub(crate) outage: Outage,
+    /// When the log may mention overload again, in nanoseconds.
+    next_overload: AtomicU64,
 }
 
 /// One thing that has happened to a lock.
 pub(crate) enum Report {
     Waiting { position: Option<u32> },
-    StillWaiting { waited: Duration, holder: Option<Arc<Holder>> },
+    StillWaiting { waited: Duration, waiters: usize, holder: Option<Arc<Holder>> },
     Acquired { token: FencingToken, waited: Duration },
     TimedOut { waited: Duration },
+    NotAdmitted { error: BackendError },
     CallFailed { call: &'static str, error: BackendError },
     StoreFailed { operation: &'static str, error: BackendError },
     Renewed { error: Option<BackendError> },
@@ -48,7 +60,8 @@ pub(crate) enum Report {
 impl Reporter {
     pub(crate) fn new(reporting: Reporting, backend: &'static str, if_gone: LossReason) -> Self {
         let redact = reporting.redact;
-        Reporter { backend, audience: Audience::new(reporting, backend, if_gone), redact, outage: Outage::default() }
+        let (outage, next_overload) = Default::default();
+        Reporter { backend, audience: Audience::new(reporting, backend, if_gone), redact, outage, next_overload }
     }
 
     /// Whether anybody learns of events that are no problem.
@@ -60,15 +73,16 @@ impl Reporter {
         let (shown, backend) = (Shown { key, redact: self.redact }, self.backend);
         match event {
             Report::Waiting { position } => self.observe(&Observed::Waiting { key, position }),
-            Report::StillWaiting { waited, holder } => {
+            Report::StillWaiting { waited, waiters, holder } => {
                 let holder = holder.map_or_else(|| "unknown".to_owned(), |holder| holder.to_string());
-                tracing::warn!(target: "tasklock", key = %shown, backend, ?waited, holder, "still waiting");
+                tracing::warn!(target: "tasklock", key = %shown, backend, ?waited, waiters, holder, "still waiting");
             }
             Report::Acquired { token, waited } => {
                 tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), ?waited, "acquired");
                 self.observe(&Observed::Acquired { key, waited, token });
             }
             Report::TimedOut { waited } => self.observe(&Observed::TimedOut { key, waited }),
+            Report::NotAdmitted { error } => self.refused(now, &error),
             Report::CallFailed { call, error } => {
                 let error = Escaped(error);
                 tracing::debug!(target: "tasklock", key = %shown, backend, "{call} failed: {error}");
@@ -111,6 +125,14 @@ impl Reporter {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "{}", Escaped(text));
             }
             Report::Job { text, .. } => tracing::debug!(target: "tasklock", key = %shown, backend, "{text}"),
+        }
+    }
+
+    /// A call has failed while it waited for admission. An outage has its own lines.
+    pub(crate) fn refused(&self, now: Mono, error: &BackendError) {
+        let next = |next| (next <= now.as_nanos()).then(|| now.after(OVERLOAD_PAUSE).as_nanos());
+        if error.is_overload() && self.next_overload.fetch_update(Relaxed, Relaxed, next).is_ok() {
+            tracing::warn!(target: "tasklock", backend = self.backend, "{error}");
         }
     }
 

@@ -1,0 +1,127 @@
+//! [`CallContext`]: what the connections of a backend need to know about the call that they serve.
+//!
+//! The context is a task-local value, because it has to pass traits that users implement, such as `RecordStore`.
+
+use std::{
+    future::{Future, pending},
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+tokio::task_local! {
+    static CURRENT: CallContext;
+}
+
+/// The order in which calls get a connection: the first variant comes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Priority {
+    /// Renewals and confirmations. A delay can cost a holder its lock.
+    Held,
+    /// Releases, further attempts of a waiter, further keys of `all`, and the values of a body.
+    #[default]
+    Begun,
+    /// First attempts, and questions such as `inspect`.
+    New,
+}
+
+/// One call of the core to a backend. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct CallContext(Arc<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    priority: Priority,
+    is_patient: AtomicBool,
+    has_reply: AtomicBool,
+    /// Only a renewal continues after the core has given up its connection.
+    overdue: Option<CancellationToken>,
+}
+
+impl CallContext {
+    /// Returns a context for work that a backend does for several calls.
+    #[must_use]
+    pub fn new(priority: Priority) -> Self {
+        CallContext(Arc::new(State { priority, ..State::default() }))
+    }
+
+    /// For a renewal that continues after `overdue` is cancelled. The core and the backend can both cancel it.
+    pub(crate) fn of_renewal(overdue: CancellationToken) -> Self {
+        let (priority, is_patient) = (Priority::Held, AtomicBool::new(true));
+        CallContext(Arc::new(State { priority, is_patient, overdue: Some(overdue), ..State::default() }))
+    }
+
+    /// Returns the context of the running call. A task that the backend spawns needs [`scope`](Self::scope).
+    #[must_use]
+    pub fn current() -> Self {
+        CURRENT.try_with(Clone::clone).unwrap_or_default()
+    }
+
+    /// Runs `call` in this context.
+    pub fn scope<F: Future>(self, call: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(self, call)
+    }
+
+    /// Returns how urgent the call is.
+    #[must_use]
+    pub fn priority(&self) -> Priority {
+        self.0.priority
+    }
+
+    /// Returns whether the core waits for a reply after the backend's own time limit.
+    #[must_use]
+    pub fn is_patient(&self) -> bool {
+        self.0.is_patient.load(Relaxed)
+    }
+
+    pub(crate) fn set_patient(&self, is_patient: bool) {
+        self.0.is_patient.store(is_patient, Relaxed);
+    }
+
+    /// Returns whether a request of this call has ended since the last time. One call may need several requests.
+    pub(crate) fn take_reply(&self) -> bool {
+        self.0.has_reply.swap(false, Relaxed)
+    }
+}
+
+/// Waits for the reply to one request. Returns `None` after `limit`, unless the core [is patient](CallContext::is_patient).
+pub async fn reply_within<T, E>(limit: Duration, request: impl Future<Output = Result<T, E>>) -> Option<Result<T, E>> {
+    let (context, mut request) = (CallContext::current(), pin!(request));
+    let reply = match timeout(limit, &mut request).await {
+        Ok(reply) => reply,
+        Err(_) if context.is_patient() => {
+            context.0.overdue.iter().for_each(CancellationToken::cancel);
+            request.await
+        }
+        Err(_) => return None,
+    };
+    context.0.has_reply.fetch_or(reply.is_ok(), Relaxed);
+    Some(reply)
+}
+
+/// Waits for `request`, and calls `give_up_connection` if the request becomes overdue meanwhile.
+///
+/// The core repeats an overdue renewal, but still waits for its reply: the store may be slow, or the connection dead. So the
+/// action must do what dropping the request would do to the connections.
+pub async fn when_overdue<T>(request: impl Future<Output = T>, give_up_connection: impl FnOnce()) -> T {
+    let (context, mut request) = (CallContext::current(), pin!(request));
+    let overdue = async {
+        // A further request of an overdue call has not been silent for long.
+        match context.0.overdue.as_ref().filter(|overdue| !overdue.is_cancelled()) {
+            Some(overdue) => overdue.cancelled().await,
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        reply = &mut request => return reply,
+        () = overdue => give_up_connection(),
+    }
+    request.await
+}

@@ -1,0 +1,116 @@
+//! How calls wait for their [admission](super::admission), and why such a wait fails.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{sync::oneshot, time::timeout};
+
+use super::{
+    admission::{Admitted, Queued},
+    after::After,
+    driver::Driver,
+    hold::Place,
+    services::Services,
+};
+use crate::{
+    clock::Mono,
+    connect::Priority,
+    engine::{CallId, Input},
+    error::{BackendError, LockError},
+};
+
+/// How often a queued call checks whether the store still answers.
+const OUTAGE_CHECK: Duration = Duration::from_secs(1);
+/// A store that is silent for a call's whole wait is to blame for its failure, within these bounds.
+const TELLING_SILENCE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
+
+/// An attempt of the engine that waits for its admission.
+pub(super) struct QueuedAttempt {
+    pub(super) place: Place,
+    pub(super) id: CallId,
+    pub(super) priority: Priority,
+    pub(super) queued: Queued,
+    /// Completes when the engine no longer needs this attempt.
+    pub(super) stopped: oneshot::Receiver<()>,
+}
+
+impl Driver {
+    /// Lets the attempts of a step wait in tasks of their own. So no task that hangs can block the queue.
+    pub(super) fn queue_attempts(self: &Arc<Self>, after: &mut After) {
+        for mut attempt in after.queued.drain(..) {
+            attempt.queued.gauge = self.reporter().audience.queued();
+            self.runtime().spawn(self.clone().admit(attempt));
+        }
+    }
+
+    async fn admit(self: Arc<Self>, QueuedAttempt { place, id, priority, mut queued, mut stopped }: QueuedAttempt) {
+        let entered = self.now();
+        let outage = || self.services.liveness.outage_since(self.now()).map(|since| since.max(entered));
+        let admitted = loop {
+            tokio::select! {
+                biased;
+                _ = &mut stopped => return,
+                admitted = timeout(OUTAGE_CHECK, &mut queued) => match admitted {
+                    Ok(admitted) => break admitted,
+                    Err(_) => if let Some(since) = outage() {
+                        self.input(place, Input::Outage { since });
+                    },
+                },
+            }
+        };
+        drop(queued);
+        let (mut after, needs) = (After::admitting(id, admitted), self.services.admission.time_needed(priority));
+        let outage_since = outage();
+        let mut shard = self.shards.at(place.shard.into());
+        if let Some(slot) = shard.slot(place.slot) {
+            slot.tasks.waits_ended(|wait| wait == id);
+            shard.step(&self.services, place, self.now(), Input::Admitted { id, needs, outage_since }, &mut after);
+        }
+        drop(shard);
+        self.finish(&mut after);
+    }
+
+    /// Waits for the admission of a call that the engine does not know of: until `end`, or for `patience` of an outage.
+    pub(crate) async fn admission(
+        &self,
+        priority: Priority,
+        end: Mono,
+        patience: Duration,
+    ) -> Result<Admitted, LockError> {
+        let Services { admission, liveness, .. } = &self.services;
+        let mut queued = match admission.enter(priority) {
+            Ok(admitted) => return Ok(admitted),
+            Err(queued) => queued,
+        };
+        queued.gauge = self.reporter().audience.queued();
+        let entered = self.now();
+        let admitted = loop {
+            let admitted = timeout(end.since(self.now()).min(OUTAGE_CHECK), &mut queued).await.ok();
+            self.check_open()?;
+            let now = self.now();
+            let is_impatient = |since: Mono| now.since(since.max(entered)) >= patience;
+            if admitted.is_some() || now >= end || liveness.outage_since(now).is_some_and(is_impatient) {
+                break admitted;
+            }
+        };
+        drop(queued);
+        let now = self.now();
+        admitted.filter(|_| now.after(admission.time_needed(priority)) <= end).ok_or_else(|| {
+            let error = self.services.not_admitted(now, now.since(entered));
+            self.reporter().refused(now, &error);
+            error.into()
+        })
+    }
+}
+
+impl Services {
+    /// The error of a call that has waited this long, mostly for its admission.
+    pub(super) fn not_admitted(&self, now: Mono, waited: Duration) -> BackendError {
+        self.liveness.outage_error(now, waited.clamp(TELLING_SILENCE.0, TELLING_SILENCE.1)).unwrap_or_else(|| {
+            let (queued, limit) = (self.admission.queued(), self.admission.max_in_flight);
+            BackendError::overloaded(format!(
+                "this process has too many calls at once: {queued} wait for the store, which gets {limit} at a time. Start fewer \
+                 calls at once, allow a longer `wait` (`patience` for a try), or raise `max_in_flight` if the store has room"
+            ))
+        })
+    }
+}

@@ -1,0 +1,110 @@
+//! When a waiter gives up, and whether the cause is contention, overload or an outage.
+
+use std::time::Duration;
+
+use super::{
+    call::Failure,
+    effect::{AcquireError, Context},
+    ids::CallId,
+    input::Waiter,
+    key_state::{FailedAttempts, KeyState},
+    lease::StoreLease,
+    policy::LONG_ATTEMPT,
+};
+use crate::clock::Mono;
+
+/// An attempt or a confirmation that waits for admission, or for its answer.
+#[derive(Clone, Copy)]
+struct Unanswered {
+    since: Mono,
+    /// `None` before the admission.
+    sent: Option<Mono>,
+    /// The attempt before this one found the lock held.
+    was_held: bool,
+}
+
+impl KeyState {
+    /// Fails the waiters whose time is over.
+    pub(super) fn give_up(&mut self, cx: &mut Context<'_>) {
+        let (now, unanswered) = (cx.now, self.unanswered());
+        let sent = unanswered.and_then(|attempt| attempt.sent);
+        let is_queued = unanswered.is_some() && sent.is_none();
+        let (outage, slow_until) = (self.outage.as_ref().map(|outage| outage.failure), self.slow_until);
+        self.queue.check_due(cx, |waiter| {
+            let end = waiter.options.end_of_wait(waiter.since);
+            // Time in the queue is no outage for a try that is part of a call that may wait, as in `any`.
+            let start = match sent.filter(|_| waiter.options.may_wait() && outage.is_none()) {
+                Some(sent) => sent.max(waiter.since),
+                None => waiter.since,
+            };
+            let until = match is_queued {
+                true => waiter.options.end_of_queueing(waiter.since).min(waiter.until_if_sent(now)),
+                false => waiter.until_if_sent(start).max(slow_until).min(end),
+            };
+            if now < until {
+                return Ok(until);
+            }
+            let waited = now.since(waiter.since);
+            // The patience of a task that does not wait may end first. It has had no answer at all.
+            let is_impatient = now < end;
+            // A long attempt without an answer is no contention.
+            let is_long = |attempt: &Unanswered| {
+                now.since(attempt.since) >= if attempt.was_held { LONG_ATTEMPT } else { LONG_ATTEMPT.min(waited / 2) }
+            };
+            Err(match (outage, unanswered.filter(|attempt| is_impatient || is_long(attempt))) {
+                (Some(failure), _) => AcquireError::Store(failure),
+                (None, Some(attempt)) if attempt.has_mostly_queued(now) => AcquireError::NotAdmitted,
+                (None, None) if !is_impatient => AcquireError::Timeout { waited },
+                (None, _) => AcquireError::Store(Failure::Unknown),
+            })
+        });
+    }
+
+    /// The attempt may be sent, unless all waiters would be gone before its answer.
+    pub(super) fn admitted(&mut self, cx: &mut Context<'_>, id: CallId, needs: Duration, outage_since: Option<Mono>) {
+        if let Some(since) = outage_since {
+            self.fails_in_queue(cx, since);
+        }
+        let Some(lease) = self.leases.iter_mut().find(|lease| lease.is_queued && lease.next_call_id() == id) else {
+            return;
+        };
+        lease.is_queued = false;
+        let begun = |since| FailedAttempts { since, failure: Failure::Refused, attempts: 0, next_attempt: cx.now };
+        self.outage = self.outage.take().or(outage_since.map(begun).map(Box::new));
+        let answered = cx.now.after(needs);
+        let is_late = |waiter: &Waiter| match waiter.options.may_wait() {
+            true => waiter.options.end_of_wait(waiter.since) < answered,
+            false => waiter.until() < answered,
+        };
+        if self.queue.iter().rev().all(is_late) {
+            self.queue.fail(cx, |waiter| is_late(waiter).then_some(AcquireError::NotAdmitted));
+        }
+    }
+
+    /// The attempts of other keys have failed since this time. They count against the patience of these waiters, too.
+    pub(super) fn fails_in_queue(&mut self, cx: &mut Context<'_>, since: Mono) {
+        if !self.leases.iter().any(|lease| lease.is_queued) {
+            return;
+        }
+        let (now, since) = (cx.now, self.outage.as_ref().map_or(since, |outage| outage.since.min(since)));
+        let is_impatient = |waiter: &Waiter| now.since(since.max(waiter.since)) >= waiter.options.patience;
+        self.queue.fail(cx, |waiter| is_impatient(waiter).then_some(AcquireError::NotAdmitted));
+    }
+
+    fn unanswered(&self) -> Option<Unanswered> {
+        let attempts = self.leases.iter().filter(|lease| lease.is_requested() && !lease.is_busy());
+        attempts.filter_map(Unanswered::of).min_by_key(|attempt| attempt.since)
+    }
+}
+
+impl Unanswered {
+    fn of(lease: &StoreLease) -> Option<Self> {
+        let sent = lease.call.map(|call| call.sent);
+        let since = sent.unwrap_or(Mono::NEVER).min(lease.queued_since);
+        (since != Mono::NEVER).then_some(Unanswered { since, sent, was_held: lease.found_held.is_some() })
+    }
+
+    fn has_mostly_queued(self, now: Mono) -> bool {
+        self.sent.is_none_or(|sent| sent.since(self.since) > now.since(sent))
+    }
+}
