@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 use aws_sdk_dynamodb::Client;
 use futures_util::{StreamExt, future::join, stream};
 use tasklock_core::{
-    __private::connect::warn,
+    __private::connect::{CallContext, Priority, warn},
     Fencing, LockError, Locker, LockerBuilder, Reach, Ttl,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup,
@@ -135,7 +135,9 @@ impl AsyncLock for DynamoLock {
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let renew = |claim: Claim| async move { self.locks.renew(&claim).await };
-        stream::iter(claims.to_vec()).map(renew).buffered(MAX_CONCURRENT).collect().await
+        // One slow item must not delay the replies for the others. After failures, core renews each lease alone.
+        let context = if claims.len() == 1 { CallContext::current() } else { CallContext::new(Priority::Held) };
+        context.scope(stream::iter(claims.to_vec()).map(renew).buffered(MAX_CONCURRENT).collect()).await
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {

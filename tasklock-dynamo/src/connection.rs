@@ -9,6 +9,7 @@ use std::{
     error::Error,
     future::Future,
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use aws_sdk_dynamodb::{
@@ -17,7 +18,10 @@ use aws_sdk_dynamodb::{
     operation::update_item::UpdateItemError,
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
 };
-use tasklock_core::backend::{BackendError, Keys};
+use tasklock_core::{
+    __private::connect::reply_within,
+    backend::{BackendError, Keys},
+};
 
 use self::repeat::repeat_if;
 use crate::{
@@ -31,6 +35,8 @@ const PAGE: i32 = 500;
 /// A table, and the client that reaches it.
 pub(crate) struct Connection {
     pub(crate) client: Client,
+    /// The client for writes, and the time limit that replaces its own. The SDK's limit would also end a slow renewal.
+    writer: (Client, Duration),
     pub(crate) table: String,
     /// Whether the client repeats failed requests. A reply may then belong to a repetition.
     pub(crate) repeats: bool,
@@ -48,7 +54,15 @@ pub(crate) enum Written {
 impl Connection {
     pub(crate) fn new(client: Client, table: String) -> Self {
         let repeats = client.config().retry_config().is_none_or(|retry| retry.max_attempts() > 1);
-        Connection { client, table, repeats, was_accepted: AtomicBool::new(false) }
+        let writer = match client.config().timeout_config().filter(|_| !repeats) {
+            Some(limits) => {
+                let others = limits.to_builder().disable_operation_attempt_timeout().build();
+                let writer = Client::from_conf(client.config().to_builder().timeout_config(others).build());
+                (writer, limits.operation_attempt_timeout().unwrap_or(Duration::MAX))
+            }
+            None => (client.clone(), Duration::MAX),
+        };
+        Connection { client, writer, table, repeats, was_accepted: AtomicBool::new(false) }
     }
 
     /// Repeats a request after temporary errors. The request must do no harm if it takes effect twice.
@@ -90,8 +104,8 @@ impl Connection {
     }
 
     pub(crate) async fn write(&self, key: &str, change: Change, reply: ReturnValue) -> Result<Written, DynamoError> {
-        let Connection { client, table, .. } = self;
-        let result = client
+        let Connection { writer: (client, limit), table, .. } = self;
+        let write = client
             .update_item()
             .table_name(table)
             .key(layout::KEY, layout::key(key))
@@ -100,9 +114,8 @@ impl Connection {
             .set_expression_attribute_values(Some(change.values))
             .return_values(reply)
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
-            .send()
-            .await;
-        match result {
+            .send();
+        match reply_within(*limit, write).await.ok_or_else(|| DynamoError::unanswered_write(*limit))? {
             Ok(output) => {
                 self.was_accepted.store(true, Ordering::Relaxed);
                 Ok(Written::Done(output.attributes))

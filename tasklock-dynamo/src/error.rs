@@ -1,6 +1,6 @@
 //! The errors of DynamoDB. Each message says what to do.
 
-use std::{error::Error, io};
+use std::{error::Error, io, time::Duration};
 
 use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_dynamodb::{
@@ -162,6 +162,10 @@ impl DynamoError {
             }
             _ => Self::Unanswered { action, message: with_causes(error) },
         }
+    }
+
+    pub(crate) fn unanswered_write(limit: Duration) -> Self {
+        Self::Unanswered { action: "UpdateItem", message: format!("no answer within {limit:?}") }
     }
 
     /// Classifies an error by the code in the reply.

@@ -11,6 +11,7 @@ use std::{
 
 use aws_sdk_dynamodb::types::ReturnValue;
 use tasklock_core::{
+    __private::connect::reply_within,
     backend::{
         AcquireReply, Busy, Claim, Clock, Grant, Intent, Keys, LeaseId, Mode, Mono, ReleaseReply, RenewReply, Request,
         StepResult, Validity,
@@ -131,14 +132,11 @@ impl Locks {
         let limit = ttl.map_or(MAX_RENEWAL_TIME, |ttl| (ttl / RENEWAL_PART).min(MAX_RENEWAL_TIME));
         let until = ttl.map_or(Mono::NEVER, |ttl| self.now().after(ttl));
         let change = Change::renew(claim.lease_id, ttl);
-        match tokio::time::timeout(limit, self.connection.write(claim.key.as_str(), change, ReturnValue::None)).await {
-            Ok(Ok(Written::Done(_))) => Ok(RenewReply::held(Validity::Until(until), None)),
-            Ok(Ok(Written::Refused(_))) => Ok(RenewReply::NotHeld),
-            Ok(Err(error)) => Err(self.connection.backend_error(error)),
-            Err(_) => {
-                let message = format!("no answer within {limit:?}");
-                Err(DynamoError::Unanswered { action: "UpdateItem", message }.into())
-            }
+        match reply_within(limit, self.connection.write(claim.key.as_str(), change, ReturnValue::None)).await {
+            Some(Ok(Written::Done(_))) => Ok(RenewReply::held(Validity::Until(until), None)),
+            Some(Ok(Written::Refused(_))) => Ok(RenewReply::NotHeld),
+            Some(Err(error)) => Err(self.connection.backend_error(error)),
+            None => Err(DynamoError::unanswered_write(limit).into()),
         }
     }
 

@@ -3,6 +3,7 @@
 mod cluster;
 
 use std::{
+    mem,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -15,7 +16,7 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::{Client, Config, client::Body};
 use serde_json::Value;
 use tasklock_core::{
-    __private::connect::warn,
+    __private::connect::{warn, when_overdue},
     LockError,
     backend::{BackendError, StepResult},
 };
@@ -29,7 +30,7 @@ use crate::{
     layout::since_1970,
 };
 
-/// A request that is dropped after this time may have had a dead connection.
+/// A request that is dropped or overdue after this time may have had a dead connection.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The least time between two new clients. Each may run a login program.
 const BETWEEN_CLIENTS: Duration = Duration::from_secs(5);
@@ -141,9 +142,9 @@ impl Connection {
             .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
             .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
             .map_err(|error| setup(format!("a request is invalid: {error}")))?;
-        let mut unanswered = Unanswered { connection: self, since: Some(Instant::now()) };
-        let reply = client.send(request).await;
-        unanswered.since = None;
+        let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
+        let reply = when_overdue(client.send(request), || drop(unanswered.take())).await;
+        mem::forget(unanswered);
         reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
     }
 
@@ -196,12 +197,12 @@ impl Connection {
 /// If the network has forgotten one connection, each idle connection would cost a request its whole time limit.
 struct Unanswered<'a> {
     connection: &'a Connection,
-    since: Option<Instant>,
+    since: Instant,
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.since.is_some_and(|since| since.elapsed() >= SILENCE) {
+        if self.since.elapsed() >= SILENCE {
             self.connection.replace_client();
         }
     }

@@ -152,6 +152,10 @@ impl RecordStore for MySqlStore {
     const NAME: &'static str = "mysql";
     const DELETES: bool = true;
 
+    fn max_in_flight(&self) -> usize {
+        2 * self.pool.connections
+    }
+
     async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<u128>>>> {
         let answer = self.query(&Request::read(&self.table, key)).await?;
         Ok(Reply::new(answer.stored()?, answer.time()))

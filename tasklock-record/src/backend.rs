@@ -116,6 +116,10 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
         &self.shared.capabilities
     }
 
+    fn max_in_flight(&self) -> usize {
+        self.store().max_in_flight()
+    }
+
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         self.sweep_if_due();
         let (key, own, shared, now) =

@@ -20,7 +20,8 @@ use crate::record::Record;
 ///    If the write certainly had no effect, return [`BackendError::transient`], or [`BackendError::fatal`] if a retry cannot help.
 /// 4. **Keys are arbitrary text** of up to 1,200 bytes, and may contain a line break. If the store limits names, use
 ///    [`name_of`](crate::name_of).
-/// 5. **Any future may be dropped.** The backend drops a request after 10 s, or when its callers have gone.
+/// 5. **Any future may be dropped.** The backend drops a request when its callers have gone, and usually after 10 s. It may wait
+///    for a renewal until the lease ends, so a request without a reply must not block further requests.
 ///
 /// No two records that the backend writes are equal. So a hash of the content can serve as the version.
 pub trait RecordStore: Send + Sync + 'static {
@@ -33,6 +34,12 @@ pub trait RecordStore: Send + Sync + 'static {
     const WATCHES: bool = false;
     /// Whether the store has [`delete`](RecordStore::delete), and reports its time. Otherwise each record stays for ever.
     const DELETES: bool = false;
+
+    /// Returns how many acquisitions a process may have under way: see
+    /// [`AsyncLock::max_in_flight`](tasklock_core::backend::AsyncLock::max_in_flight).
+    fn max_in_flight(&self) -> usize {
+        32
+    }
 
     /// Returns the record of `key`, or `None` if there is none.
     fn read(&self, key: &str) -> impl Future<Output = StepResult<Reply<Option<Stored<Self::Version>>>>> + Send;

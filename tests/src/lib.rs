@@ -4,6 +4,7 @@ pub mod cancellation;
 pub mod child;
 pub mod conformance;
 pub mod holding;
+pub mod keeping;
 pub mod load;
 pub mod local;
 pub mod matrix;

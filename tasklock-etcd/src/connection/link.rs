@@ -5,10 +5,10 @@ use std::{future::Future, sync::Arc, time::Duration};
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use http::HeaderValue;
-use tasklock_core::backend::BackendError;
+use tasklock_core::{__private::connect::reply_within, backend::BackendError};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{sleep, timeout},
+    time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -153,14 +153,14 @@ impl Drop for Link {
     }
 }
 
-/// Limits a request to the timeout.
+/// Limits a request to the timeout, unless the core knows that the store is slow.
 pub(crate) async fn within<T>(
     config: &EtcdConfig,
     member: &Member,
     request: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
-    let late = |_| Failure::new(Kind::InDoubt, &member.shown, format!("no reply within {:?}", config.timeout));
-    timeout(config.timeout, request).await.map_err(late)?
+    let late = || Failure::new(Kind::InDoubt, &member.shown, format!("no reply within {:?}", config.timeout));
+    reply_within(config.timeout, request).await.ok_or_else(late)?
 }
 
 async fn credentials(config: &EtcdConfig) -> Result<Option<Authenticate>, BackendError> {

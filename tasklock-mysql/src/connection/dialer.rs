@@ -9,7 +9,7 @@ use std::{
 use futures_util::FutureExt as _;
 use mysql_async::{Conn, OptsBuilder, Value, prelude::Queryable as _};
 use tasklock_core::{
-    __private::connect::{Login, warn},
+    __private::connect::{Login, reply_within, warn},
     backend::BackendError,
 };
 use tokio::time::timeout;
@@ -123,7 +123,7 @@ pub(super) async fn execute(connection: &mut Conn, request: &Request) -> Result<
         results.drop_result().await.map_err(Failure::of_statement).map_err(late)?;
         if request.has_met_replica(&answer) { Err(late(Failure::read_only())) } else { Ok(answer) }
     };
-    timeout(TIMEOUT, exchange).await.unwrap_or_else(|_| Err(silence()))
+    reply_within(TIMEOUT, exchange).await.unwrap_or_else(|| Err(silence()))
 }
 
 /// Says goodbye in the background. Otherwise the server logs an aborted connection.

@@ -9,7 +9,7 @@ use std::{
 };
 
 use mysql_async::Conn;
-use tokio::sync::Semaphore;
+use tasklock_core::__private::connect::{CallContext, Turns, when_overdue};
 
 use crate::{
     config::MySqlConfig,
@@ -25,7 +25,8 @@ const SILENT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     dialer: Dialer,
-    places: Semaphore,
+    pub(crate) connections: usize,
+    turns: Turns,
     /// Each connection with the time of its last reply, the latest one last.
     idle: Mutex<Vec<(Conn, Instant)>>,
 }
@@ -39,7 +40,8 @@ pub(crate) struct Outcome {
 
 impl Pool {
     pub(crate) fn new(config: &MySqlConfig) -> Self {
-        Pool { dialer: Dialer::new(config), places: Semaphore::new(config.connections), idle: Mutex::default() }
+        let connections = config.connections;
+        Pool { dialer: Dialer::new(config), connections, turns: Turns::new(connections), idle: Mutex::default() }
     }
 
     /// Sends a request that may be executed twice.
@@ -47,9 +49,15 @@ impl Pool {
         self.send(request).await.result
     }
 
-    /// Tries an idle connection, and then a new one. The driver cannot say beforehand whether the server has closed a connection.
+    /// Waits for a connection, the most urgent call first. The connection of an overdue renewal counts as closed.
     pub(crate) async fn send(&self, request: &Request) -> Outcome {
-        let (_place, mut doubt) = (self.places.acquire().await, None);
+        let mut turn = Some(self.turns.take(CallContext::current().priority()).await);
+        when_overdue(self.send_now(request), || drop(turn.take())).await
+    }
+
+    /// Tries an idle connection, and then a new one. The driver cannot say beforehand whether the server has closed a connection.
+    async fn send_now(&self, request: &Request) -> Outcome {
+        let mut doubt = None;
         self.close_idle_since(Instant::now().checked_sub(IDLE));
         let idle = self.idle().pop();
         if let Some((connection, _)) = idle {
@@ -72,8 +80,8 @@ impl Pool {
     }
 
     async fn on(&self, mut connection: Conn, request: &Request) -> Result<Answer, Failure> {
-        let unanswered = Unanswered { pool: self, sent: Instant::now() };
-        let result = execute(&mut connection, request).await;
+        let mut unanswered = Some(Unanswered { pool: self, sent: Instant::now() });
+        let result = when_overdue(execute(&mut connection, request), || drop(unanswered.take())).await;
         mem::forget(unanswered);
         match &result {
             // The other connections lead to the same server.
@@ -81,7 +89,13 @@ impl Pool {
                 close(connection);
                 self.close_idle_since(Some(Instant::now()));
             }
-            _ => self.idle().push((connection, Instant::now())),
+            _ => {
+                let mut idle = self.idle();
+                idle.push((connection, Instant::now()));
+                // The connection of an overdue renewal returns, although another one may have replaced it.
+                let surplus = idle.len().saturating_sub(self.turns.free() + 1);
+                idle.drain(..surplus).for_each(|(connection, _)| drop(close(connection)));
+            }
         }
         result
     }
@@ -97,7 +111,7 @@ impl Pool {
     }
 }
 
-/// Notices a dropped request. If the network has forgotten all connections, each of them would cost a caller its whole time limit.
+/// Notices a dropped or overdue request. If the network has forgotten all connections, each of them would cost a caller its whole time limit.
 struct Unanswered<'a> {
     pool: &'a Pool,
     sent: Instant,

@@ -2,13 +2,17 @@
 
 use std::future::Future;
 
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::connect::CallContext,
+    backend::{BackendError, StepResult},
+};
 use tokio::sync::oneshot;
 
 use crate::protocol::Draft;
 
 pub(super) struct Call {
     pub(super) step: Box<dyn Step>,
+    pub(super) context: CallContext,
     /// Ends when the caller has gone.
     pub(super) caller: oneshot::Receiver<()>,
 }
@@ -37,7 +41,7 @@ impl Call {
             let _waiting = waiting;
             reply.await.unwrap_or_else(|_| Err(BackendError::unknown("the task that called the store has ended")))
         };
-        (Call { step: Box::new(Typed { step, last: None, to }), caller }, reply)
+        (Call { step: Box::new(Typed { step, last: None, to }), context: CallContext::current(), caller }, reply)
     }
 }
 

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use tasklock_core::backend::{Applied, BackendError, Clock, Mono, StepResult};
+use tasklock_core::{
+    __private::connect::reply_within,
+    backend::{Applied, BackendError, Clock, Mono, StepResult},
+};
 
 use super::mutex::locked;
 use crate::{
@@ -14,7 +17,7 @@ use crate::{
     store::{RecordStore, Reply, Stored},
 };
 
-/// The longest time for one request.
+/// The longest time for one request, unless the core knows that the store is slow.
 const REQUEST_LIMIT: Duration = Duration::from_secs(10);
 /// The least time between two calls of [`RecordStore::time`], once one of them has succeeded.
 const TIME_PAUSE: Duration = Duration::from_secs(60);
@@ -84,8 +87,8 @@ impl<S: RecordStore> Client<S> {
 }
 
 pub(super) async fn limited<T>(request: impl Future<Output = StepResult<T>>) -> StepResult<T> {
-    let silent = |_| Err(BackendError::unknown(format!("the store has not answered within {REQUEST_LIMIT:?}")));
-    tokio::time::timeout(REQUEST_LIMIT, request).await.unwrap_or_else(silent)
+    let silent = || Err(BackendError::unknown(format!("the store has not answered within {REQUEST_LIMIT:?}")));
+    reply_within(REQUEST_LIMIT, request).await.unwrap_or_else(silent)
 }
 
 /// For requests that change no lock, whether or not they arrive. Core then need not withdraw anything.

@@ -8,7 +8,10 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::connect::when_overdue,
+    backend::{BackendError, StepResult},
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
@@ -64,13 +67,19 @@ impl<S: RecordStore> Writer<S> {
     }
 
     async fn serve(&self, slot: &Slot<S::Version>) {
-        let _turn = timeout(PATIENCE, slot.writer.lock()).await;
+        let mut turn = timeout(PATIENCE, slot.writer.lock()).await.ok();
         let calls = mem::take(&mut *locked(&slot.pending));
+        let contexts = calls.iter().map(|call| &call.context);
+        let Some(context) = contexts.min_by_key(|context| (context.priority(), !context.is_patient())).cloned() else {
+            return;
+        };
         let (mut steps, callers): (Vec<_>, Vec<_>) = calls.into_iter().map(|call| (call.step, call.caller)).unzip();
         tokio::select! {
             biased;
             _ = join_all(callers) => {}
-            outcome = self.commit(slot, &mut steps) => steps.into_iter().for_each(|step| step.reply(outcome.clone())),
+            outcome = context.scope(when_overdue(self.commit(slot, &mut steps), || drop(turn.take()))) => {
+                steps.into_iter().for_each(|step| step.reply(outcome.clone()));
+            }
         }
     }
 

@@ -147,6 +147,11 @@ impl AsyncLock for RedisLock {
         &self.capabilities
     }
 
+    /// Four times the steps that the calls in progress carry, so that all calls are full.
+    fn max_in_flight(&self) -> usize {
+        1024
+    }
+
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         self.refuse_later_format(&request.key).await?;
         let slot = self.nodes.slot(|| slot_of(&request.key));

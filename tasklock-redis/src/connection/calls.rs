@@ -8,7 +8,10 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::let_others_run,
+    __private::{
+        connect::{CallContext, Priority},
+        let_others_run,
+    },
     backend::{BackendError, StepResult},
 };
 use tokio::{runtime::Handle, sync::oneshot};
@@ -53,6 +56,7 @@ struct Shared<S: ScriptStep> {
 struct Traffic<S: ScriptStep> {
     /// The number of calls in progress.
     in_progress: usize,
+    /// New acquisitions come last.
     waiting: VecDeque<Group<S>>,
     renewals: VecDeque<Group<S>>,
 }
@@ -63,6 +67,7 @@ struct Group<S: ScriptStep> {
     steps: Vec<S>,
     reply: oneshot::Sender<Answers<S>>,
     since: Instant,
+    is_new: bool,
 }
 
 impl<S: ScriptStep> Group<S> {
@@ -188,7 +193,11 @@ impl<S: ScriptStep> Traffic<S> {
     fn wait(&mut self, steps: Vec<S>) -> oneshot::Receiver<Answers<S>> {
         let (reply, answers) = oneshot::channel();
         if let Some(step) = steps.first() {
-            self.queue(step).push_back(Group { steps, reply, since: Instant::now() });
+            let (queue, is_new) =
+                (self.queue(step), S::MAY_OVERTAKE && CallContext::current().priority() == Priority::New);
+            let overtakes = !is_new && queue.back().is_some_and(|last| last.is_new);
+            let position = if overtakes { queue.partition_point(|group| !group.is_new) } else { queue.len() };
+            queue.insert(position, Group { steps, reply, since: Instant::now(), is_new });
         }
         answers
     }
@@ -327,6 +336,15 @@ mod tests {
         let steps: Vec<_> = traffic.next().into_iter().flat_map(|group| group.steps).collect();
         let renewals = steps.iter().filter(|step| step.0).count();
         (steps.len() - renewals, renewals)
+    }
+
+    #[tokio::test]
+    async fn a_release_goes_before_new_acquisitions() {
+        let mut traffic = Traffic { in_progress: 0, waiting: VecDeque::new(), renewals: VecDeque::new() };
+        for priority in [Priority::New, Priority::Begun, Priority::New, Priority::Held] {
+            CallContext::new(priority).scope(async { drop(traffic.wait(vec![One(false)])) }).await;
+        }
+        assert_eq!(traffic.next().iter().map(|group| group.is_new).collect::<Vec<_>>(), [false, false, true, true]);
     }
 
     #[test]

@@ -11,6 +11,9 @@ use crate::layout::slot::Slot;
 pub(crate) trait ScriptStep: Sized + fmt::Debug + Send + Sync + 'static {
     type Answer: fmt::Debug + Send + 'static;
 
+    /// Whether a step may go before new acquisitions that have waited longer.
+    const MAY_OVERTAKE: bool = true;
+
     /// In a cluster, the slot and the needed keys. Only steps with the same target can share a call.
     fn target(&self) -> Option<(Slot, Needs)> {
         None

@@ -171,6 +171,9 @@ impl Step {
 impl ScriptStep for Step {
     type Answer = Answer;
 
+    /// A withdrawal must follow the request for its vote.
+    const MAY_OVERTAKE: bool = false;
+
     fn is_bulk_renewal(&self) -> bool {
         self.kind == StepKind::Renew
     }

@@ -1,7 +1,7 @@
 //! Sends the requests of `object_store`, and keeps what that crate drops: the store's time, and the code of an error.
 
 use std::{
-    fmt,
+    fmt, mem,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, UNIX_EPOCH},
 };
@@ -20,7 +20,7 @@ use object_store::{
     },
 };
 use tasklock_core::{
-    __private::connect::{Tls, tls_failure},
+    __private::connect::{Tls, tls_failure, when_overdue},
     backend::BackendError,
 };
 use tasklock_record::StoreTime;
@@ -34,7 +34,7 @@ use crate::{
 
 /// Servers close idle connections. A write that meets such a close has an unknown outcome, so the client closes first.
 const IDLE: Duration = Duration::from_secs(15);
-/// A request that is dropped after this time casts doubt on all open connections.
+/// A request that is dropped or overdue after this time casts doubt on all open connections.
 const SILENCE: Duration = Duration::from_secs(1);
 
 type Pool = Client<Dialer, HttpRequestBody>;
@@ -49,7 +49,7 @@ pub(super) struct Transport {
 /// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
 struct Unanswered<'a> {
     transport: &'a Transport,
-    since: Option<Instant>,
+    since: Instant,
 }
 
 impl Transport {
@@ -71,9 +71,10 @@ impl Transport {
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
-        let mut unanswered = Unanswered { transport: self, since: Some(Instant::now()) };
-        let (mut head, body) = self.pool().request(request).await.map_err(|error| unsent_or_lost(&error))?.into_parts();
-        unanswered.since = None;
+        let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
+        let reply = when_overdue(self.pool().request(request), || drop(unanswered.take())).await;
+        let (mut head, body) = reply.map_err(|error| unsent_or_lost(&error))?.into_parts();
+        mem::forget(unanswered);
         // MinIO closes the connection after a refused write, and does not announce it.
         if is_write && !head.status.is_success() {
             connection.connection_metadata().iter().for_each(|connection| connection.poison());
@@ -101,7 +102,7 @@ impl Transport {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.since.is_some_and(|since| since.elapsed() >= SILENCE) {
+        if self.since.elapsed() >= SILENCE {
             self.transport.close_idle();
         }
     }

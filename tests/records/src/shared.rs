@@ -4,6 +4,7 @@
 
 pub mod command;
 pub mod faults;
+pub mod keeping;
 pub mod processes;
 pub mod suites;
 
@@ -18,6 +19,8 @@ macro_rules! shared_tests {
             suites::the_features_are_documented
             faults::a_restart_keeps_leases_and_tokens
             faults::lost_replies_leave_no_lease_behind
+            keeping::a_holder_outlasts_a_bad_network
+            keeping::a_peak_costs_no_held_lock
             processes::the_lock_of_a_killed_holder_passes_on
             processes::the_late_write_of_a_paused_holder_is_rejected
             processes::the_queue_moves_past_a_killed_first_waiter

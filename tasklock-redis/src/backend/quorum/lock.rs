@@ -212,6 +212,10 @@ impl AsyncLock for QuorumLock {
         &self.capabilities
     }
 
+    fn max_in_flight(&self) -> usize {
+        128
+    }
+
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         if request.mode != Mode::Exclusive {
             return Err(BackendError::fatal(format!("the redis-quorum backend does not support {:?}", request.mode)));

@@ -7,6 +7,7 @@ mod conformance_http;
 mod connecting;
 mod faults;
 mod input;
+mod keeping;
 mod many;
 mod processes;
 mod requests;

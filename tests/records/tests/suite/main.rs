@@ -12,6 +12,8 @@ mod kubernetes_leases;
 mod kubernetes_replies;
 #[cfg(feature = "kubernetes")]
 mod kubernetes_rights;
+#[cfg(feature = "kubernetes")]
+mod kubernetes_webhooks;
 
 #[cfg(feature = "s3")]
 mod s3;
