@@ -11,7 +11,7 @@
 
 DO $migration$
 DECLARE
-    revision        CONSTANT integer := 3;
+    revision        CONSTANT integer := 4;
     callers_role    CONSTANT text := current_setting('role');
     callers_timeout CONSTANT text := current_setting('lock_timeout');
     installed       integer; -- the revision before this script; 0: none
@@ -182,7 +182,8 @@ $$;
 
 -- Grants the lock to the next waiters. The caller has begun a step. Returns whether the commit must wait for the disk, because
 -- another waiter may start without a confirmation. A waiter with a negative inbox always confirms, and its confirmation waits for
--- the disk. This matters, because all commits with notifications take turns in the whole server.
+-- the disk. So does the call of `acquire` by which a waiter that polls learns of its grant. This matters, because all commits with
+-- notifications take turns in the whole server.
 CREATE OR REPLACE FUNCTION tasklock.grant_next(a_key text, a_floor bigint, a_caller uuid, a_ends timestamptz) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -232,7 +233,7 @@ BEGIN
          WHERE key = a_key AND ticket = next.ticket;
         IF next.lease_id <> a_caller THEN
             granted := true;
-            relied_on := relied_on OR coalesce(next.inbox >= 0, true);
+            relied_on := relied_on OR coalesce(next.inbox >= 0, false);
             IF next.inbox IS NOT NULL AND tasklock.can_notify() THEN
                 PERFORM pg_notify('tasklock_' || next.inbox, concat_ws(' ', 'granted', next.lease_id, fresh, micros));
             END IF;
@@ -431,6 +432,82 @@ BEGIN
         END LOOP;
     END IF;
     PERFORM tasklock.sync(true);
+    RETURN tokens;
+END $$;
+
+-- Carries out simple steps of many keys with one commit: 'a' acquires a free lock, 'c' confirms or renews a lease, and 'r' releases
+-- a lock without waiters. a_owners has four texts for each step. Returns the token of each step that is done. Null means that
+-- nothing has changed: the client then sends that step alone.
+-- A batch waits for no key and no row, so it needs no order of keys. It sends no notification, because such a commit holds a lock of
+-- the whole server. It must not call `acquire` or `release`: they can switch off the wait for the disk, for all steps.
+CREATE OR REPLACE FUNCTION tasklock.batch(
+    a_steps text[], a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[], a_inbox bigint, a_owners text[]
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
+DECLARE
+    tokens bigint[] := array_fill(NULL::bigint, ARRAY[cardinality(a_keys)]);
+    synced text := tasklock.sync(true);
+    newest tasklock.entry;
+    now    timestamptz;
+    ends   timestamptz;
+    fresh  bigint;
+BEGIN
+    FOR i IN 1..cardinality(a_keys) LOOP
+        -- As in `renew`, a confirmation needs only its row.
+        IF a_steps[i] <> 'c' THEN
+            -- Read first. A step lasts until the commit, and would delay the hand-over of a busy key for nothing.
+            SELECT * INTO newest FROM tasklock.entry WHERE key = a_keys[i] ORDER BY ticket DESC LIMIT 1;
+            CONTINUE WHEN a_steps[i] = 'a' AND newest.expires > '-infinity'
+                       OR a_steps[i] = 'r' AND newest.lease_id IS DISTINCT FROM a_lease_ids[i];
+            CONTINUE WHEN NOT tasklock.try_step(a_keys[i]);
+        END IF;
+        SELECT * INTO newest FROM tasklock.entry WHERE key = a_keys[i] ORDER BY ticket DESC LIMIT 1;
+        now := clock_timestamp();
+        ends := coalesce(now + a_ttls[i] * interval '1 ms', 'infinity');
+        IF a_steps[i] = 'c' THEN
+            UPDATE tasklock.entry e SET expires = ends, renewed = now
+              FROM (SELECT ticket FROM tasklock.entry
+                     WHERE key = a_keys[i] AND ticket >= newest.floor AND lease_id = a_lease_ids[i] AND mode = a_modes[i]
+                       AND token IS NOT NULL AND expires > '-infinity' FOR NO KEY UPDATE SKIP LOCKED) mine
+             WHERE e.key = a_keys[i] AND e.ticket = mine.ticket
+            RETURNING e.token INTO fresh;
+            tokens[i] := fresh;
+            CONTINUE;
+        ELSIF a_steps[i] = 'a' THEN
+            CONTINUE WHEN newest.expires > '-infinity'; -- a holder or a waiter, even if it has expired
+            PERFORM FROM tasklock.withdrawn WHERE lease_id = a_lease_ids[i];
+            CONTINUE WHEN FOUND;
+        ELSE
+            CONTINUE WHEN (newest.lease_id = a_lease_ids[i] AND newest.token IS NOT NULL AND newest.expires > '-infinity') IS NOT TRUE;
+        END IF;
+        IF newest.floor < newest.ticket THEN
+            PERFORM FROM tasklock.entry WHERE key = a_keys[i] AND ticket >= newest.floor AND ticket < newest.ticket LIMIT 1;
+            CONTINUE WHEN FOUND; -- the lock has other rows
+        END IF;
+        IF newest.ticket IS NOT NULL THEN
+            -- A transaction that has checked its token keeps its row.
+            PERFORM FROM tasklock.entry WHERE key = a_keys[i] AND ticket = newest.ticket FOR UPDATE SKIP LOCKED;
+            CONTINUE WHEN NOT FOUND;
+        END IF;
+        IF a_steps[i] = 'r' THEN
+            IF newest.keep THEN
+                UPDATE tasklock.entry SET expires = '-infinity', since = now WHERE key = a_keys[i] AND ticket = newest.ticket;
+            ELSE
+                DELETE FROM tasklock.entry WHERE key = a_keys[i] AND ticket = newest.ticket;
+            END IF;
+            tokens[i] := newest.token;
+            CONTINUE;
+        END IF;
+        fresh := tasklock.next_token();
+        IF newest.ticket IS NULL THEN
+            INSERT INTO tasklock.entry VALUES (a_keys[i], fresh, fresh, fresh, a_lease_ids[i], a_modes[i], now, now, ends, a_inbox,
+                                               a_owners[4 * i - 3:4 * i], fresh % 16 = 0);
+        ELSE
+            UPDATE tasklock.entry SET ticket = fresh, floor = fresh, token = fresh, lease_id = a_lease_ids[i], mode = a_modes[i],
+                   since = now, renewed = now, expires = ends, inbox = a_inbox, owner = a_owners[4 * i - 3:4 * i], keep = true
+             WHERE key = a_keys[i] AND ticket = newest.ticket;
+        END IF;
+        tokens[i] := fresh;
+    END LOOP;
     RETURN tokens;
 END $$;
 
@@ -646,7 +723,7 @@ END $$;
 -- Callers need no right on the tables. The statistics of a table that is mostly empty mislead the planner, so it must always use
 -- the index.
 FOR routine IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace
-               AND proname IN ('acquire', 'acquire_all', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
+               AND proname IN ('acquire', 'acquire_all', 'batch', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
                                'set_value', 'renew_with_value', 'sweep', 'check') LOOP
     EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path = pg_catalog, pg_temp', routine);
     EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off', routine);

@@ -50,11 +50,12 @@ pub(crate) fn run(
     let is_measured = |step: &Step| wants(step.name()) && (*step != Step::Peer || peer.is_some());
     let steps: Vec<Step> = Step::ALL.into_iter().filter(is_measured).collect();
     let crowds: Vec<Crowd> = Crowd::ALL.into_iter().filter(|crowd| wants(crowd.name())).collect();
-    let loads: Vec<Load> = Load::ALL.into_iter().filter(|load| wants(load.name)).collect();
+    let wanted = |loads: &[Load]| loads.iter().copied().filter(|load| wants(load.name)).collect::<Vec<_>>();
     let tables = vec![
         alone(runtime, plan, &scene, &steps)?,
         together(plan, &scene, &crowds)?,
-        slow_commits(runtime, plan, &loads)?,
+        slow_commits(runtime, plan, &wanted(&Load::SLOW_COMMITS))?,
+        rates(runtime, plan, &scene.server, &wanted(&Load::PEAK), ("postgres_peak", "a peak of requests"))?,
     ];
     Ok(Part::new(tables, NOTES))
 }
@@ -283,10 +284,14 @@ struct Load {
 }
 
 impl Load {
-    const ALL: [Load; 3] = [
+    const SLOW_COMMITS: [Load; 3] = [
         Load { name: "tasklock, one task", tasks: 1, parameters: "" },
         Load { name: "tasklock, 16 tasks on 16 keys", tasks: 16, parameters: "" },
         Load { name: "tasklock, 16 tasks on 16 keys, 16 connections", tasks: 16, parameters: "?connections=16" },
+    ];
+    const PEAK: [Load; 2] = [
+        Load { name: "tasklock, 16 tasks", tasks: 16, parameters: "?wait=1s" },
+        Load { name: "tasklock, 1600 tasks", tasks: 1_600, parameters: "?wait=1s" },
     ];
 
     /// Returns the locks per second.
@@ -298,8 +303,13 @@ impl Load {
             tasks.spawn(async move {
                 let mut locks = 0;
                 while started.elapsed() < counted.end {
-                    lock.acquire(format!("job:{task}")).await?.release().await?;
-                    locks += usize::from(counted.contains(&started.elapsed()));
+                    match lock.acquire(format!("job:{task}")).await {
+                        Err(error) if error.is_retryable() => sleep(Duration::from_millis(100)).await,
+                        guard => {
+                            guard?.release().await?;
+                            locks += usize::from(counted.contains(&started.elapsed()));
+                        }
+                    }
                 }
                 Ok::<_, Failure>(locks)
             });
@@ -312,12 +322,22 @@ impl Load {
 fn slow_commits(runtime: &Runtime, plan: Plan, loads: &[Load]) -> Result<Table, Failure> {
     let server = runtime.block_on(own_server());
     server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
-    let rate = |at: usize| runtime.block_on(loads[at].rate(&server, plan.crowd_span));
+    rates(runtime, plan, &server, loads, ("postgres_slow_commits", "commits slowed by 20 ms"))
+}
+
+fn rates(
+    runtime: &Runtime,
+    plan: Plan,
+    server: &Postgres,
+    loads: &[Load],
+    (id, title): (&str, &str),
+) -> Result<Table, Failure> {
+    let rate = |at: usize| runtime.block_on(loads[at].rate(server, plan.crowd_span));
     let per_load = interleave(loads.len(), plan.crowd_rounds, rate)?;
     let row = |(load, rounds): (&Load, &Vec<f64>)| (load.name.to_owned(), vec![Cell::of(median(rounds, |rate| *rate))]);
     Ok(Table {
-        id: "postgres_slow_commits".to_owned(),
-        title: "PostgreSQL: commits slowed by 20 ms".to_owned(),
+        id: id.to_owned(),
+        title: format!("PostgreSQL: {title}"),
         columns: vec![Column::new("per second", "per_second")],
         rows: loads.iter().zip(&per_load).map(row).collect(),
     })

@@ -1,4 +1,5 @@
 //! The public face of the crate: the backend, and the methods that change the schema.
 
+mod batches;
 pub(crate) mod lock;
 mod migrate;

@@ -34,10 +34,12 @@
 //!    grant does not.
 //! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous standbys. Most
 //!    other commits do not, because their loss only costs time.
+//! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts, confirmations, and
+//!    releases of long leases. The batch skips each key that is busy, and the client sends that step alone.
 //!
 //! # Cost
 //!
-//! One round trip to acquire, to release, and to renew up to 512 leases.
+//! One round trip to acquire, to release, and to renew up to 512 leases. Under load, up to 64 acquisitions share a round trip.
 //!
 //! # Failure modes
 //!

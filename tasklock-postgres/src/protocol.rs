@@ -2,5 +2,6 @@
 
 pub(crate) mod check;
 pub(crate) mod isolation;
+pub(crate) mod ordered;
 pub(crate) mod pool;
 pub(crate) mod statement;

@@ -80,8 +80,9 @@ const PARTS: &[Part] = &[
     Part { name: "cli", selection: "-p tasklock-cli", programs: &["redis-server", "postgres"], skipped: &[] },
     Part {
         name: "examples",
-        selection: "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service --features redis-tests,cron",
-        programs: &["redis-server"],
+        selection: "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service \
+                    --features redis-tests,postgres-tests,cron",
+        programs: &["redis-server", "postgres"],
         skipped: &[],
     },
 ];

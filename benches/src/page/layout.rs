@@ -251,6 +251,12 @@ const POSTGRES: &[Layout] = &[
         ],
         columns: &[("turns per second", "postgres_slow_commits", "{per_second}")],
     },
+    Layout {
+        name: "postgres-peak",
+        corner: "load",
+        rows: &[("16 tasks", "tasklock, 16 tasks"), ("1600 tasks", "tasklock, 1600 tasks")],
+        columns: &[("turns per second", "postgres_peak", "{per_second}")],
+    },
 ];
 
 const RABBITMQ: &[Layout] = &[

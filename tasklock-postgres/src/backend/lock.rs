@@ -1,8 +1,9 @@
-//! [`PostgresLock`]: each call of the backend is one statement.
+//! [`PostgresLock`]: each call of the backend is one statement, or one step of a batch.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use tasklock_core::{
+    __private::connect::CallContext,
     Fencing, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
@@ -22,13 +23,15 @@ use tokio::{
 };
 
 use crate::{
+    backend::batches::{Batches, Outcome},
     config::settings::PostgresConfig,
     connection::{checkup, dialer::Dialer, inbox::Inbox, listener::Listener, pool::Connections},
     layout::{requirements, schema},
     protocol::{
         isolation::ReadCommitted,
+        ordered::Ordered,
         pool::Pool,
-        statement::{self, Entry, read_token, single},
+        statement::{self, Entry, Step, read_token, single},
     },
 };
 
@@ -47,12 +50,20 @@ const MOST: usize = 100;
 const SWEEP: Duration = Duration::from_secs(60);
 /// From this revision on, the listener's connection can execute steps without taking its own waiters for dead.
 const SHARES_THE_LISTENER: u32 = 3;
+/// From this revision on, the schema has `tasklock.batch`.
+const HAS_BATCHES: u32 = 4;
+/// The acquisitions under way for each connection, with batches and without.
+const IN_FLIGHT: (usize, usize) = (24, 4);
+/// The release of a shorter lease does not wait for the disk, and gains nothing from a batch. `tasklock.release` has this time, too.
+const LONG_LEASE: Duration = Duration::from_secs(60);
 /// A removal of this many rows has left some.
 const SWEPT: &str = "500";
 
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
     pool: Arc<dyn Pool>,
+    batches: Option<Arc<Batches>>,
+    max_in_flight: usize,
     inbox: Arc<Inbox>,
     listener: Arc<Listener>,
     events: AsyncMutex<UnboundedReceiver<Event>>,
@@ -82,7 +93,7 @@ impl PostgresConfig {
             schema::migrate(&*pool).await?;
         }
         let default_level = requirements::check(&*pool).await?;
-        let pool: Arc<dyn Pool> = Arc::new(ReadCommitted::new(pool.clone(), &default_level));
+        let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &default_level)), self.connections));
         let revision = schema::installed(&*pool).await?.unwrap_or_default();
         if !self.migrate {
             schema::warn_of(revision, None);
@@ -94,8 +105,11 @@ impl PostgresConfig {
         let (mut background, listening) = (JoinSet::new(), listener.start().await?);
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
+        let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
         Ok(PostgresLock {
             pool,
+            max_in_flight: self.connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
+            batches,
             inbox,
             listener,
             events: AsyncMutex::new(events),
@@ -122,9 +136,23 @@ impl PostgresLock {
         Locker::new(PostgresConfig::from_url(url.as_ref())?.connect().await?)
     }
 
+    /// Sends the statement `alone`. If a step `can_share` a commit, a batch may carry it out instead.
+    async fn send(&self, alone: &str, can_share: bool, step: impl FnOnce() -> Step + Send) -> StepResult<Outcome> {
+        match self.batches.as_ref().filter(|_| can_share) {
+            Some(batches) => batches.send(step, alone).await,
+            None => self.pool.query(alone).await.map(Outcome::Alone),
+        }
+    }
+
     async fn attempt(&self, request: &Request) -> StepResult<AcquireReply> {
-        let sent = self.clock.now();
-        let rows = self.pool.query(&statement::acquire(request, self.inbox.address())?).await?;
+        let (sent, alone) = (self.clock.now(), statement::acquire(request, self.inbox.address())?);
+        let granted = |token| Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
+        let is_first = !matches!(request.intent, Intent::Poll { .. });
+        let rows =
+            match self.send(&alone, is_first, || Step::Acquire(Claim::of(request), request.owner.clone())).await? {
+                Outcome::Done(token) => return granted(token),
+                Outcome::Alone(rows) => rows,
+            };
         let row = rows.first().map_or(&[][..], Vec::as_slice);
         let [token, ahead, retry, _answered_at, holder @ ..] = row else {
             return Err(BackendError::unknown("postgres: the answer has no row"));
@@ -133,7 +161,7 @@ impl PostgresLock {
             return Err(BackendError::fatal("this acquisition was withdrawn before"));
         }
         if let Some(token) = read_token(token.as_deref()) {
-            return Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
+            return granted(token);
         }
         let retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
         let holder = Entry::read(holder).filter(|entry| !entry.waits).map(|entry| Arc::new(entry.holder));
@@ -167,6 +195,10 @@ impl AsyncLock for PostgresLock {
         &self.capabilities
     }
 
+    fn max_in_flight(&self) -> usize {
+        self.max_in_flight
+    }
+
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         if request.intent != Intent::Try {
             self.inbox.expect(request.lease_id);
@@ -191,8 +223,11 @@ impl AsyncLock for PostgresLock {
         order.sort_by_key(|index| claims[*index].key.as_str());
         let sorted: Vec<_> = order.iter().map(|index| &claims[*index]).collect();
         let sent = self.clock.now();
-        let rows = match self.pool.query(&statement::renew(&sorted)).await {
-            Ok(rows) => rows,
+        // A batch has the time limit of the address, and a patient renewal has none.
+        let can_share = claims.len() == 1 && !CallContext::current().is_patient();
+        let rows = match self.send(&statement::renew(&sorted), can_share, || Step::Confirm(claims[0].clone())).await {
+            Ok(Outcome::Done(token)) => return vec![Ok(RenewReply::held(until(claims[0].ttl, sent), Some(token)))],
+            Ok(Outcome::Alone(rows)) => rows,
             Err(error) => return claims.iter().map(|_| Err(error.clone())).collect(),
         };
         let mut replies = vec![Ok(RenewReply::NotHeld); claims.len()];
@@ -205,9 +240,14 @@ impl AsyncLock for PostgresLock {
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        let released = single(self.pool.query(&statement::release(claim)).await?)?;
+        let is_long = claim.ttl.duration().is_none_or(|ttl| ttl > LONG_LEASE);
+        let can_share = is_long && claim.token.is_some() && !claim.in_doubt;
+        let was_held = match self.send(&statement::release(claim), can_share, || Step::Release(claim.clone())).await? {
+            Outcome::Done(_) => true,
+            Outcome::Alone(rows) => single(rows)?.as_deref() == Some("t"),
+        };
         self.inbox.forget(claim.lease_id);
-        Ok(if released.as_deref() == Some("t") { ReleaseReply::Released } else { ReleaseReply::NotHeld })
+        Ok(if was_held { ReleaseReply::Released } else { ReleaseReply::NotHeld })
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {

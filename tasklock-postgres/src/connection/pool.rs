@@ -5,17 +5,14 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tasklock_core::backend::{BackendError, BoxFuture, StepResult};
-use tokio::{
-    sync::{Mutex as AsyncMutex, Semaphore},
-    time::timeout,
+use tasklock_core::{
+    __private::connect::when_overdue,
+    backend::{BackendError, BoxFuture, StepResult},
 };
+use tokio::sync::{Mutex as AsyncMutex, Semaphore};
 
 use crate::{
-    connection::{
-        dialer::Dialer,
-        session::{DEPTH, Session},
-    },
+    connection::{dialer::Dialer, session::Session},
     protocol::pool::{Pool, Rows},
 };
 
@@ -27,13 +24,13 @@ const QUIET: Duration = Duration::from_secs(30);
 /// A few connections. Each opens when all others are in use.
 ///
 /// One connection would be enough for correct locks. But a grant waits for the disk, and the server executes the statements of
-/// one connection one after the other.
+/// one connection one after the other. [`Ordered`](crate::protocol::ordered::Ordered) lets no more statements in than there are
+/// connections. So statements share a connection only if the server refuses a further one.
 pub(crate) struct Connections {
     dialer: Arc<Dialer>,
     limit: usize,
     members: Arc<Mutex<Members>>,
-    statements: Semaphore,
-    /// Also counts the connections that are still closing.
+    /// Also counts the connections that are still closing, or wait for the reply to an overdue renewal.
     sockets: Arc<Semaphore>,
     /// The last failed attempt to connect.
     opening: Arc<AsyncMutex<Option<(Instant, BackendError)>>>,
@@ -56,8 +53,8 @@ struct Member {
 
 impl Connections {
     pub(crate) fn new(dialer: Arc<Dialer>, limit: usize) -> Self {
-        let (statements, sockets) = (Semaphore::new(limit * DEPTH), Arc::new(Semaphore::new(2 * limit)));
-        Connections { dialer, limit, members: Arc::default(), statements, sockets, opening: Arc::default() }
+        let sockets = Arc::new(Semaphore::new(2 * limit));
+        Connections { dialer, limit, members: Arc::default(), sockets, opening: Arc::default() }
     }
 
     /// Offers the listener's connection, which has just answered. A quiet client then closes its other connections.
@@ -88,12 +85,13 @@ impl Connections {
             return self.take(true).ok_or_else(|| error.clone());
         }
         let (dialer, sockets, members) = (self.dialer.clone(), self.sockets.clone(), self.members.clone());
+        let limit = self.limit;
         // The renewal of a short lease gives up before a silent host does. The attempt continues, for the next renewal.
         let opening = self.dialer.runtime().spawn(async move {
             let socket = sockets.acquire_owned().await;
             match Session::open(&dialer, move |_| _ = &socket).await {
                 Ok(session) => {
-                    lock(&members).own.push(Member::new(Arc::new(session)));
+                    lock(&members).add(Arc::new(session), limit);
                     None
                 }
                 Err(error) => Some(last_failure.insert((Instant::now(), error)).1.clone()),
@@ -112,12 +110,12 @@ impl Connections {
         if own.iter().chain(&*lent).any(|member| member.statements > 0) {
             *overlapped = Some(Instant::now());
         }
-        let is_full = own.len() >= self.limit;
+        let (is_full, is_own) = (own.len() >= self.limit, !own.is_empty());
         // The listener's connection comes last, because a statement delays its notifications.
         let member = own.iter_mut().min_by_key(|member| member.statements).or(lent.as_mut());
         let member = member.filter(|member| member.statements == 0 || is_full || even_busy)?;
         member.statements += 1;
-        Some(InUse { pool: self, session: member.session.clone(), began: Instant::now(), end: End::Abandoned })
+        Some(InUse { pool: self, session: member.session.clone(), is_own, began: Instant::now(), end: End::Abandoned })
     }
 
     fn no_connection(&self) -> BackendError {
@@ -128,14 +126,30 @@ impl Connections {
 impl Pool for Connections {
     fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>> {
         Box::pin(async move {
-            let turn = timeout(self.dialer.timeout(), self.statements.acquire()).await;
-            let _turn = turn.map_err(|_| self.no_connection())?;
-            let mut in_use = self.session().await?;
-            let answer = in_use.session.query(sql).await;
-            in_use.end =
-                if answer.as_ref().is_err_and(BackendError::is_retryable) { End::Failed } else { End::Answered };
+            let in_use = self.session().await?;
+            let (session, is_own, mut in_use) = (in_use.session.clone(), in_use.is_own, Some(in_use));
+            let give_up = || {
+                session.note_silence();
+                in_use = None;
+            };
+            let answer = when_overdue(session.query(sql), give_up).await;
+            let end = if answer.as_ref().is_err_and(BackendError::is_retryable) { End::Failed } else { End::Answered };
+            match &mut in_use {
+                Some(in_use) => in_use.end = end,
+                // The server is only slow, and a new connection would be slow to open.
+                None if is_own && end == End::Answered => lock(&self.members).add(session, self.limit),
+                None => {}
+            }
             answer
         })
+    }
+}
+
+impl Members {
+    fn add(&mut self, session: Arc<Session>, limit: usize) {
+        if self.own.len() < limit {
+            self.own.push(Member::new(session));
+        }
     }
 }
 
@@ -149,6 +163,7 @@ impl Member {
 struct InUse<'a> {
     pool: &'a Connections,
     session: Arc<Session>,
+    is_own: bool,
     began: Instant,
     end: End,
 }

@@ -9,7 +9,10 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::connect::reply_within,
+    backend::{BackendError, StepResult},
+};
 use tokio::{
     sync::{oneshot, watch},
     time::{sleep, timeout},
@@ -22,8 +25,8 @@ use crate::{
     protocol::pool::{Rows, rows_of},
 };
 
-/// The most statements in progress on a connection. If commits hang, each one needs a cancellation of its own.
-pub(super) const DEPTH: usize = 16;
+/// The most statements of a connection that are cancelled. If commits hang, each one needs a cancellation of its own.
+const DEPTH: usize = 16;
 /// The time that the server gets to finish a statement, before the next cancellation.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 /// The longest time for the request that cancels a statement.
@@ -99,8 +102,8 @@ impl Session {
     pub(super) async fn query(&self, sql: &str) -> StepResult<Rows> {
         let unreplicated = self.counts.unreplicated.load(Ordering::Acquire);
         self.counts.unanswered.fetch_add(1, Ordering::AcqRel);
-        let Ok(answer) = timeout(self.dialer.timeout(), rows_of(&self.client, sql)).await else {
-            self.dialer.has_failed(self.host);
+        let Some(answer) = reply_within(self.dialer.timeout(), rows_of(&self.client, sql)).await else {
+            self.note_silence();
             return Err(BackendError::unknown(format!("postgres: {} does not answer", self.dialer.shown())));
         };
         self.counts.unanswered.fetch_sub(1, Ordering::AcqRel);
@@ -108,6 +111,11 @@ impl Session {
             return Err(BackendError::unknown("postgres: the commit may not have reached the synchronous standby"));
         }
         answer.map_err(|error| failed_at(self.dialer.shown(), error))
+    }
+
+    /// The next connection begins with another host.
+    pub(super) fn note_silence(&self) {
+        self.dialer.has_failed(self.host);
     }
 
     pub(super) fn is_closed(&self) -> bool {

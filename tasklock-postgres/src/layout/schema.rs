@@ -18,7 +18,7 @@ use crate::{
 pub const SCHEMA: &str = include_str!("../../schema.sql");
 
 /// The revision of the schema that [`SCHEMA`] installs. Locks also work on older and later revisions.
-pub const SCHEMA_REVISION: u32 = 3;
+pub const SCHEMA_REVISION: u32 = 4;
 
 /// Reads the revision as part 1 of `schema.sql` does.
 const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL THEN 0 \
@@ -127,7 +127,8 @@ mod tests {
     use super::*;
 
     /// The checksum of the script at each revision from 2 on. A released line never changes.
-    const CHECKSUMS: &[(u32, u64)] = &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96)];
+    const CHECKSUMS: &[(u32, u64)] =
+        &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96), (4, 0x9cda_e670_0fbd_0514)];
 
     /// FNV-1a, without comments and white space.
     fn checksum(script: &str) -> u64 {

@@ -39,8 +39,12 @@ fn mode(mode: Mode) -> StepResult<i32> {
 }
 
 fn owner(owner: &Owner) -> String {
+    format!("ARRAY[{}]", texts_of(owner))
+}
+
+fn texts_of(owner: &Owner) -> String {
     let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(literal);
-    format!("ARRAY[{name}, {host}, '{}', {application}]", owner.pid())
+    format!("{name}, {host}, '{}', {application}", owner.pid())
 }
 
 /// An array of this type, with one element for each claim.
@@ -76,15 +80,43 @@ pub(crate) fn acquire_all(requests: &[Request], inbox: Option<i64>) -> StepResul
     ))
 }
 
-/// The claims must be sorted by key.
-pub(crate) fn renew(claims: &[&Claim]) -> String {
+/// A step that can share a statement with others.
+pub(crate) enum Step {
+    Acquire(Claim, Owner),
+    Confirm(Claim),
+    Release(Claim),
+}
+
+pub(crate) fn batch(steps: &[Step], inbox: Option<i64>) -> String {
+    let parts = steps.iter().map(|step| match step {
+        Step::Acquire(claim, owner) => ("'a'", claim, Some(owner)),
+        Step::Confirm(claim) => ("'c'", claim, None),
+        Step::Release(claim) => ("'r'", claim, None),
+    });
+    let claims = parts.clone().map(|(_, claim, _)| claim);
     format!(
-        "SELECT unnest(tasklock.renew({}, {}, {}, {}))",
-        array("text", claims, |claim| literal(claim.key.as_str())),
-        array("uuid", claims, |claim| id(claim.lease_id)),
-        array("integer", claims, |claim| mode(claim.mode).unwrap_or(0).to_string()),
+        "SELECT unnest(tasklock.batch({}, {}, {}, {}))",
+        array("text", parts.clone(), |(kind, ..)| kind.to_owned()),
+        arrays_of(claims),
+        optional(inbox),
+        array("text", parts, |(.., owner)| owner.map_or_else(|| "NULL,NULL,NULL,NULL".to_owned(), texts_of)),
+    )
+}
+
+/// The keys, lease IDs, modes and ttls of these claims.
+fn arrays_of<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> String {
+    format!(
+        "{}, {}, {}, {}",
+        array("text", claims.clone(), |claim| literal(claim.key.as_str())),
+        array("uuid", claims.clone(), |claim| id(claim.lease_id)),
+        array("integer", claims.clone(), |claim| mode(claim.mode).unwrap_or(0).to_string()),
         array("bigint", claims, |claim| ms(claim.ttl)),
     )
+}
+
+/// The claims must be sorted by key.
+pub(crate) fn renew(claims: &[&Claim]) -> String {
+    format!("SELECT unnest(tasklock.renew({}))", arrays_of(claims.iter().copied()))
 }
 
 pub(crate) fn renew_with_value(claim: &Claim, value: &str, keep: Ttl) -> StepResult<String> {

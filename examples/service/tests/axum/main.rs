@@ -3,6 +3,8 @@
 #![cfg(unix)]
 
 mod metrics;
+#[cfg(feature = "postgres-tests")]
+mod postgres;
 #[cfg(feature = "redis-tests")]
 mod redis;
 mod service;

@@ -68,29 +68,36 @@ async fn a_value_survives_a_crash() {
     assert_eq!(locker(&server.url()).await.value("import").get().await.unwrap().as_deref(), Some("done"));
 }
 
-/// The release grants the lock to the next waiter.
+/// A notified waiter of the first release starts at once. A waiter that polls starts after its next call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_to_a_waiter_survives_a_crash() {
     let server = forgetful_server().await;
-    let pass_on = "DO $$
-        DECLARE
-            former uuid := md5('former');
-            next   uuid := md5('next');
-        BEGIN
-            ASSERT (tasklock.acquire('job', former, 0, 30000, false, NULL, '{a,b,1,c}')).token > 0;
-            COMMIT;
-            ASSERT (tasklock.acquire('job', next, 0, 30000, true, NULL, '{a,b,1,c}')).ahead = 0;
-            COMMIT;
-            ASSERT tasklock.release('job', former, false);
-            COMMIT;
-        END $$";
-    server.admin(pass_on).await;
-    server.kill();
-    server.restart();
-    let survives = "DO $$ BEGIN
-            ASSERT EXISTS (SELECT FROM tasklock.entry WHERE lease_id = md5('next')::uuid AND token IS NOT NULL);
-        END $$";
-    server.admin(survives).await;
+    for (key, inbox) in [("notified", "7"), ("polls", "NULL")] {
+        let acquire =
+            |id| format!("tasklock.acquire('{key}', md5('{id}')::uuid, 0, 30000, true, {inbox}, '{{a,b,1,c}}')");
+        let (former, next) = (acquire("former"), acquire("next"));
+        let pass_on = format!(
+            "DO $$ BEGIN
+                PERFORM set_config('tasklock.inbox', '7', false);
+                ASSERT ({former}).token > 0;
+                COMMIT;
+                ASSERT ({next}).ahead = 0;
+                COMMIT;
+                ASSERT tasklock.release('{key}', md5('former')::uuid, false);
+                COMMIT;
+                IF {inbox} IS NULL THEN
+                    ASSERT ({next}).token > 0;
+                    COMMIT;
+                END IF;
+            END $$"
+        );
+        server.admin(&pass_on).await;
+        server.kill();
+        server.restart();
+        let granted =
+            format!("SELECT FROM tasklock.entry WHERE key = '{key}' AND lease_id = md5('next')::uuid AND token > 0");
+        assert_eq!(server.count(&granted).await, 1, "{key}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! PostgreSQL, on servers that the tests start.
 
+mod batches;
 mod cancellation;
 mod check;
 mod conformance;
@@ -10,6 +11,7 @@ mod failover;
 mod faults;
 mod growth;
 mod holding;
+mod keeping;
 mod late_writes;
 mod migration;
 mod notifications;

@@ -1,0 +1,34 @@
+//! [`Ordered`]: decides which statement gets the next connection.
+
+use std::sync::Arc;
+
+use tasklock_core::{
+    __private::connect::{CallContext, Turn, Turns, when_overdue},
+    backend::{BoxFuture, StepResult},
+};
+
+use crate::protocol::pool::{Pool, Rows};
+
+/// Passes one statement for each connection to a pool, the most urgent first. So no statement waits behind a busy connection, and
+/// no renewal waits behind new acquisitions.
+pub(crate) struct Ordered {
+    pool: Arc<dyn Pool>,
+    pub(crate) turns: Turns,
+}
+
+impl Ordered {
+    pub(crate) fn new(pool: Arc<dyn Pool>, connections: usize) -> Self {
+        Ordered { pool, turns: Turns::new(connections) }
+    }
+
+    pub(crate) async fn query_in(&self, turn: Turn, sql: &str) -> StepResult<Rows> {
+        let mut turn = Some(turn);
+        when_overdue(self.pool.query(sql), || drop(turn.take())).await
+    }
+}
+
+impl Pool for Ordered {
+    fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>> {
+        Box::pin(async move { self.query_in(self.turns.take(CallContext::current().priority()).await, sql).await })
+    }
+}
