@@ -7,10 +7,22 @@ use std::env;
 use self::shadow::Shadow;
 use crate::{Failure, cargo, programs, releases, test};
 
+const SERVERS: &[&str] = &[
+    "etcd",
+    "kube-apiserver",
+    "mariadb",
+    "mariadbd",
+    "minio",
+    "openssl",
+    "postgres",
+    "rabbitmq-server",
+    "redis-server",
+];
+
 /// Further arguments go to `cargo test`.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let releases = releases::all()?;
-    programs::ensure(&["postgres", "rabbitmq-server", "redis-server"])?;
+    programs::ensure(SERVERS)?;
     let mut peers = Vec::new();
     for release in &releases {
         let shadow = Shadow::create(release)?;

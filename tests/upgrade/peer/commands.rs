@@ -16,6 +16,8 @@
 //! | `set KEY TEXT` | sets the value; `TEXT` is the rest of the line | `set` |
 //! | `get KEY` | reads the value | the value or `none` |
 //! | `once KEY TICK` | runs a job for the tick | `ran` or `done` |
+//! | `jobs` | lists the jobs | `KEY:TICK:PID` of each last run |
+//! | `forget KEY` | deletes all records of the job | `true` if it had ticks |
 //! | `assign POOL MEMBER…` | fills the pool | `assigned` |
 //! | `members POOL` | reads the pool | the sorted members |
 //! | `member POOL TENANT` | acquires a member with an affinity, without waiting; `drop POOL` releases it | `MEMBER TOKEN` or `busy` |
@@ -118,6 +120,19 @@ impl Peer {
             }
             ["get", key] => lock.value(key).get().await?.unwrap_or("none".into()),
             ["once", key, tick] => if runs(&lock, key, tick.parse()?).await? { "ran" } else { "done" }.into(),
+            #[cfg(feature = "second-release")]
+            ["jobs"] => {
+                let mut jobs = Vec::new();
+                for (key, run) in lock.jobs("").await? {
+                    let (tick, owner) =
+                        (run.tick.duration_since(UNIX_EPOCH)?.as_secs(), run.owner.ok_or("no details")?);
+                    run.ended.zip(run.took).filter(|_| !run.failed).ok_or("wrong details")?;
+                    jobs.push(format!("{}:{tick}:{}", key.name(), owner.pid()));
+                }
+                jobs.join(" ")
+            }
+            #[cfg(feature = "second-release")]
+            ["forget", key] => lock.job(key).forget_all().await?.to_string(),
             ["assign", pool, ref members @ ..] => {
                 lock.pool(pool).assign(members).await?;
                 "assigned".into()

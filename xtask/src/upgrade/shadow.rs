@@ -111,12 +111,17 @@ impl Shadow {
     /// Returns the folder of the package.
     fn add_peer(&self) -> Result<String, Failure> {
         let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
-        let dependencies = present.split_once("\n[dependencies]\n").and_then(|(_, rest)| rest.split("\n[").next());
+        let section =
+            |name| present.split_once(&format!("\n[{name}]\n")).and_then(|(_, rest)| rest.split("\n[").next());
+        let is_first_release = !self.root.join(self.name("release")).join("tasklock-record").exists();
+        let features = section("features").filter(|_| !is_first_release).unwrap_or_default();
         let released = format!("tasklock = {{ path = \"../{}/tasklock\"", self.name("release"));
-        let dependencies = replace(dependencies.unwrap_or_default(), "tasklock = { workspace = true", &released)?;
+        let dependencies =
+            replace(section("dependencies").unwrap_or_default(), "tasklock = { workspace = true", &released)?;
         let name = self.name("peer");
         let manifest = format!(
-            "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[dependencies]\n{dependencies}\n\
+            "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[lints.rust]\nunexpected_cfgs = \"allow\"\n\n\
+             [features]\n{features}\n[dependencies]\n{dependencies}\n\
              [[example]]\nname = \"peer\"\npath = \"../{PEER}/peer/main.rs\"\n"
         );
         fs::create_dir(self.root.join(&name))?;

@@ -16,6 +16,13 @@ use tokio::{process::Command, time::sleep};
 #[derive(Clone, Debug)]
 pub(crate) struct Version(PathBuf);
 
+/// The oldest release that can run a scenario.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Since {
+    First,
+    Second,
+}
+
 impl Version {
     pub(crate) fn present() -> Self {
         Version(env!("CARGO_BIN_EXE_peer").into())
@@ -28,9 +35,16 @@ impl Version {
             .collect()
     }
 
-    /// Each release with the present code, in both orders.
-    pub(crate) fn pairs() -> Vec<[Self; 2]> {
-        Self::released().into_iter().flat_map(|old| [[old.clone(), Self::present()], [Self::present(), old]]).collect()
+    /// Each release from `since` on with the present code, in both orders.
+    pub(crate) async fn pairs(since: Since) -> Vec<[Self; 2]> {
+        let mut pairs = Vec::new();
+        for old in Self::released() {
+            if since == Since::First || old.command().arg("second-release").output().await.unwrap().stdout == b"true" {
+                pairs.extend([[old.clone(), Self::present()], [Self::present(), old]]);
+            }
+        }
+        assert!(!pairs.is_empty(), "no release can run this test");
+        pairs
     }
 
     pub(crate) async fn start(&self, url: &str) -> Worker {

@@ -160,6 +160,20 @@ pub(crate) async fn a_tick_runs_once(_: &Store, first: &mut Worker, second: &mut
     expect(first, "once report 1000", "done").await;
 }
 
+pub(crate) async fn jobs_are_listed_with_details(_: &Store, first: &mut Worker, second: &mut Worker) {
+    let (one, two) = (first.pid(), second.pid());
+    expect(first, "once report 1000", "ran").await;
+    expect(second, "once Zoë 2000", "ran").await;
+    for peer in [&mut *first, &mut *second] {
+        expect(peer, "jobs", &format!("Zoë:2000:{two} report:1000:{one}")).await;
+    }
+    expect(second, "once report 3000", "ran").await;
+    expect(first, "forget Zoë", "true").await;
+    for peer in [first, second] {
+        expect(peer, "jobs", &format!("report:3000:{two}")).await;
+    }
+}
+
 pub(crate) async fn a_pool_is_shared(_: &Store, first: &mut Worker, second: &mut Worker) {
     let member = async |peer: &mut Worker, tenant: &str| {
         let answer = peer.ask(&format!("member licences {tenant}")).await;

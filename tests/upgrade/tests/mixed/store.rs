@@ -10,6 +10,7 @@ use tasklock_tests::{
 use tasklock_tests_dynamodb::{Emulator, REGION, TABLE};
 use tasklock_tests_postgres::{Postgres, Settings};
 use tasklock_tests_rabbitmq::Broker;
+use tasklock_tests_records::{Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio, with_parameters};
 
 use crate::peer::Version;
 
@@ -22,6 +23,10 @@ pub(crate) enum Kind {
     Postgres,
     DynamoDb,
     RabbitMq,
+    Kubernetes,
+    S3,
+    MySql,
+    Etcd,
 }
 
 impl Kind {
@@ -30,7 +35,7 @@ impl Kind {
     }
 
     pub(crate) fn counts_waiters(self) -> bool {
-        matches!(self, Kind::Redis | Kind::Postgres)
+        matches!(self, Kind::Redis | Kind::Postgres | Kind::Kubernetes | Kind::S3 | Kind::MySql | Kind::Etcd)
     }
 }
 
@@ -68,6 +73,10 @@ impl Store {
             }
             // A broker takes long to start, so all tests share one.
             Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().url(), LeaseId::fresh()),
+            Kind::Kubernetes => on_shared::<Kubernetes>().await,
+            Kind::S3 => on_shared::<Minio>().await,
+            Kind::MySql => on_shared::<MySql>().await,
+            Kind::Etcd => on_shared::<Etcd>().await,
         };
         Store { kind, folder, url, _servers: servers, _emulator: emulator }
     }
@@ -75,6 +84,11 @@ impl Store {
     pub(crate) async fn start(&self, version: &Version) -> Worker {
         version.start(&self.url).await
     }
+}
+
+/// An address with a prefix of its own.
+async fn on_shared<S: Server>() -> String {
+    with_parameters(&S::shared().await.url(), &format!("prefix={}", LeaseId::fresh()))
 }
 
 /// The server of all tests. It does not wait for the disk: a waiter of the first release must confirm its grant in 1 s.
