@@ -35,6 +35,10 @@ pub mod local {}
 pub mod leader {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/load.md")]
+pub mod load {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/locks.md")]
 pub mod locks {}
 
