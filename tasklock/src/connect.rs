@@ -108,11 +108,19 @@ pub(crate) async fn connect_over(
     defaults: impl FnOnce(LockerBuilder) -> LockerBuilder,
 ) -> Result<LockerBuilder, LockError> {
     let mut address = Address::parse(url)?;
-    let common = Common::take(&mut address)?;
+    let mut common = Common::take(&mut address)?;
     let make = registered().get(address.url().scheme()).cloned();
     let builder = match (make, address.scheme()) {
-        (Some(make), _) => make(&mut address),
-        (None, Some(scheme)) => schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?,
+        (Some(make), _) => {
+            // A backend that was written for a release may have a parameter of this name.
+            let builder = make(&mut address);
+            common.take_max_in_flight(&mut address)?;
+            builder
+        }
+        (None, Some(scheme)) => {
+            common.take_max_in_flight(&mut address)?;
+            schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?
+        }
         (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
     };
     // Reports unknown parameters before the first connection.
@@ -201,10 +209,13 @@ impl Common {
             Some(text) => Some(address.shown().duration("wait", text)?.into()),
         };
         let shutdown_timeout = address.take_duration("shutdown_timeout")?;
-        let max_in_flight = address.take("max_in_flight").map(|text| text.parse::<NonZeroUsize>()).transpose();
-        let max_in_flight =
-            max_in_flight.map_err(|_| address.wrong("`max_in_flight`: write a whole number, at least 1"))?;
-        Ok(Common { prefix, ttl, wait, max_in_flight, shutdown_timeout })
+        Ok(Common { prefix, ttl, wait, max_in_flight: None, shutdown_timeout })
+    }
+
+    fn take_max_in_flight(&mut self, address: &mut Address) -> Result<(), InvalidUrl> {
+        let number = address.take("max_in_flight").map(|text| text.parse()).transpose();
+        self.max_in_flight = number.map_err(|_| address.wrong("`max_in_flight`: write a whole number, at least 1"))?;
+        Ok(())
     }
 
     fn apply(self, mut builder: LockerBuilder) -> LockerBuilder {

@@ -9,10 +9,11 @@
 //! | releases and withdrawals | four times `max_in_flight`, because a shutdown has many at once |
 //! | renewals and confirmations | none |
 //!
-//! The wait for a notification is no call under way.
+//! The wait for a notification is no call under way. New calls also wait while releases do: a store that grants faster than it
+//! releases would otherwise keep ever more locks that no task holds.
 
 use std::{
-    future::Future,
+    future::{Future, ready},
     pin::Pin,
     sync::{
         Arc,
@@ -25,11 +26,14 @@ use std::{
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     task::coop::unconstrained,
+    time::timeout,
 };
 
 use crate::{backend::BoxFuture, clock::nanos, connect::Priority, report::audience::QueueGauge};
 
 const RELEASES_PER_ACQUISITION: usize = 4;
+/// The longest wait of a new call for releases. Releases that hang must not stop all work.
+const RELEASES_FIRST: Duration = Duration::from_millis(500);
 /// A larger limit is none. A locker then spends no time on counting.
 const LARGEST_LIMIT: usize = 1 << 24;
 
@@ -75,9 +79,24 @@ impl Admission {
     #[inline]
     pub(super) fn enter(&self, priority: Priority) -> Result<Admitted, Queued> {
         match (priority, &self.new, &self.begun) {
-            (Priority::New, Some(lane), _) | (Priority::Begun, _, Some(lane)) => lane.enter(),
+            (Priority::New, Some(lane), _) => match lane.enter() {
+                Ok(admitted) if self.waiting_releases().is_some() => Err(lane.queue(Box::pin(ready(admitted)))),
+                entered => entered,
+            },
+            (Priority::Begun, _, Some(lane)) => lane.enter(),
             _ => Ok(Admitted::default()),
         }
+    }
+
+    /// Follows the wait of a queued call: a new one lets the waiting releases go first.
+    pub(super) async fn after_releases(&self, priority: Priority) {
+        if let Some(releases) = self.waiting_releases().filter(|_| priority == Priority::New) {
+            let _ = timeout(RELEASES_FIRST, releases.permits.acquire()).await;
+        }
+    }
+
+    fn waiting_releases(&self) -> Option<&Lane> {
+        self.releases.as_ref().filter(|lane| lane.queued.load(Relaxed) > 0)
     }
 
     pub(super) async fn release(&self) -> Admitted {
@@ -120,8 +139,12 @@ impl Lane {
         if let Poll::Ready(admitted) = admitted.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return Ok(admitted);
         }
+        Err(self.queue(admitted))
+    }
+
+    fn queue(&self, admitted: BoxFuture<'static, Admitted>) -> Queued {
         self.queued.fetch_add(1, Relaxed);
-        Err(Queued { admitted, queued: self.queued.clone(), gauge: None })
+        Queued { admitted, queued: self.queued.clone(), gauge: None }
     }
 }
 

@@ -57,6 +57,7 @@ impl Driver {
                 },
             }
         };
+        self.services.admission.after_releases(priority).await;
         drop(queued);
         let (mut after, needs) = (After::admitting(id, admitted), self.services.admission.time_needed(priority));
         let outage_since = outage();
@@ -92,6 +93,9 @@ impl Driver {
                 break admitted;
             }
         };
+        if admitted.is_some() {
+            let _ = timeout(end.since(self.now()), admission.after_releases(priority)).await;
+        }
         drop(queued);
         let now = self.now();
         admitted.filter(|_| now.after(admission.time_needed(priority)) <= end).ok_or_else(|| {

@@ -245,6 +245,18 @@ async fn what_is_held_or_begun_passes_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn releases_do_not_pile_up_if_grants_are_faster() {
+    let (lock, faults, store) = faulty_with(|builder| builder.max_in_flight(4));
+    faults.always(Op::TryAcquire, Fault::DelayRequest(MS(1)));
+    faults.always(Op::Release, Fault::DelayRequest(MS(50)));
+    let mut crowd = crowd(&lock, 1_000);
+    while let Some(ended) = crowd.join_next().await {
+        ended.unwrap().unwrap();
+        assert!(store.len() <= 40, "{} locks wait for their release", store.len());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_tasks_of_one_key_keep_their_order() {
     for fairness in [Fairness::Bounded, Fairness::Strict] {
         let (lock, _, _, _crowd) = overloaded(|builder| builder.fairness(fairness)).await;
@@ -285,6 +297,16 @@ async fn the_limit_is_checked_and_can_be_in_the_address() {
         let error = tasklock::connect(format!("memory:?max_in_flight={wrong}")).await.unwrap_err();
         assert!(error.to_string().contains("at least 1"), "{error}");
     }
+}
+
+#[tokio::test]
+async fn a_registered_backend_keeps_its_parameter_of_that_name() {
+    let make = |address: &mut tasklock::backend::Address| {
+        assert_eq!(address.take("max_in_flight").as_deref(), Some("few"));
+        async { Ok(Locker::builder(MemoryLock::new())) }
+    };
+    tasklock::backend::register_scheme("narrow", make).unwrap();
+    tasklock::connect("narrow:?max_in_flight=few").await.unwrap();
 }
 
 /// One call of any kind, which may be cancelled. A call without a limit must get its lock.
