@@ -1,0 +1,172 @@
+//! The calls of one lease: which one is due, whether it is admitted, and how long it may take.
+
+use std::{mem::take, time::Duration};
+
+use super::{
+    call::{Answer, Call, StoreCall},
+    effect::{Context, Effect},
+    ids::{CallId, TaskId},
+    input::Change,
+    lease::{CallUnderWay, HeldBy, Phase, StoreLease},
+    policy::{
+        SHORTEST_ATTEMPT_LIMIT, SHORTEST_PAUSE, SHORTEST_TTL, SLOWEST_RENEWAL, deadline, release_limit, renewal_limit,
+        slow_write_limit,
+    },
+    wait_queue::WaitQueue,
+};
+use crate::{
+    backend::{Intent, Validity},
+    clock::Mono,
+    connect::Priority,
+};
+
+impl StoreLease {
+    /// Makes the call that is due, if none is under way. Returns the answer, if the store has it at once.
+    pub(super) fn call_if_due(&mut self, cx: &mut Context<'_>, queue: &WaitQueue) -> Option<Answer> {
+        if self.call.is_some() || self.is_queued {
+            return None;
+        }
+        let due = cx.now >= self.next_call;
+        let mut extends = None;
+        let call = match self.phase {
+            Phase::Requested { .. } if due => {
+                if !cx.effects.admit(self.next_call_id(), self.priority()) {
+                    (self.is_queued, self.queued_since) = (true, self.queued_since.min(cx.now));
+                    return None;
+                }
+                if self.calls == 0 {
+                    self.requested_at = cx.now;
+                }
+                let intent = match self.calls {
+                    _ if queue.has_only_tries() => Intent::Try,
+                    0 => Intent::Wait,
+                    attempt => Intent::Poll { attempt },
+                };
+                Call::TryAcquire { intent, first_sent: self.requested_at }
+            }
+            Phase::Requested { busy: true } if cx.policy.notifies && !self.only_polls => {
+                Call::Wait { until: self.next_call, first_sent: self.requested_at }
+            }
+            Phase::Confirming => Call::Confirm { ttl: self.ttl() },
+            Phase::Held(HeldBy { task, extension: Some(change), .. }) => {
+                extends = Some(task);
+                let ttl = if let Change::Ttl(ttl) = change { ttl } else { self.ttls.current };
+                Call::Renew { ttl, reserve: 0 }
+            }
+            Phase::Held(_) | Phase::Deferred { .. } if due => Call::Renew { ttl: self.ttls.current, reserve: 0 },
+            Phase::HandingOff { .. } => {
+                Call::Renew { ttl: self.ttl(), reserve: self.hand_offs.next_reservation(queue.len()) }
+            }
+            Phase::Leaving { until } if due => {
+                Call::Renew { ttl: until.since(cx.now).max(SHORTEST_TTL).min(cx.policy.longest_ttl), reserve: 0 }
+            }
+            Phase::Releasing { .. } if due => Call::Release { ttl: self.ttls.longest() },
+            _ => return None,
+        };
+        self.send(cx, call, extends)
+    }
+
+    fn send(&mut self, cx: &mut Context<'_>, call: Call, extends: Option<TaskId>) -> Option<Answer> {
+        let (now, deadline_before) = (cx.now, self.deadline);
+        let within = match call {
+            Call::TryAcquire { .. } | Call::Confirm { .. } => self.options.patience.max(SHORTEST_ATTEMPT_LIMIT),
+            Call::Wait { until, .. } => until.since(now),
+            Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now)),
+            Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
+        };
+        let left = self.deadline.since(now);
+        let (longest, priority) = match (call, self.phase) {
+            (Call::TryAcquire { .. }, _) => (slow_write_limit(within, self.ttl()), self.priority()),
+            (Call::Confirm { ttl }, _) => (slow_write_limit(within, ttl), Priority::Held),
+            (Call::Renew { .. }, _) if extends.is_some() => (slow_write_limit(within, left), Priority::Held),
+            (Call::Renew { .. }, Phase::Held(_) | Phase::Deferred { .. }) => {
+                (left.min(SLOWEST_RENEWAL), Priority::Held)
+            }
+            (Call::Renew { .. }, _) => (within, Priority::Held),
+            (Call::Wait { .. } | Call::Release { .. }, _) => (within, Priority::Begun),
+        };
+        if let Call::Renew { ttl, .. } = call {
+            // From now on the store may have the lease for this ttl only.
+            self.set_deadline(cx, self.deadline.min(deadline(ttl, now, Validity::Session)));
+        }
+        let leaves = matches!(self.phase, Phase::Leaving { .. });
+        self.call = Some(CallUnderWay { call, sent: now, extends: extends.is_some(), leaves, deadline_before });
+        self.calls += 1;
+        cx.effects.call(&StoreCall {
+            id: self.call_id(),
+            call,
+            options: self.options.clone(),
+            token: self.token,
+            member: self.member.clone(),
+            in_doubt: self.in_doubt,
+            holder: if let Phase::Held(hold) = self.phase { Some(hold.task) } else { None },
+            extends,
+            failures: self.failures,
+            within,
+            longest,
+            priority,
+        })
+    }
+
+    /// The priority of the next attempt.
+    fn priority(&self) -> Priority {
+        if self.calls == 0 && !self.is_begun { Priority::New } else { Priority::Begun }
+    }
+
+    pub(super) fn next_call_id(&self) -> CallId {
+        CallId { lease: self.id, number: self.calls + 1 }
+    }
+
+    /// Ends the wait for admission.
+    pub(super) fn leave_queue(&mut self, cx: &mut Context<'_>) {
+        if take(&mut self.is_queued) {
+            cx.effects.push(Effect::StopWaiting(self.next_call_id()));
+        }
+    }
+
+    /// A task that holds other keys waits for this request.
+    pub(super) fn hurry(&mut self, cx: &mut Context<'_>) {
+        if self.priority() == Priority::New {
+            self.is_begun = true;
+            self.leave_queue(cx);
+        }
+    }
+
+    pub(super) fn call_id(&self) -> CallId {
+        CallId { lease: self.id, number: self.calls }
+    }
+
+    /// Ends the call with this ID. `None` if another call has followed, or if the wait was stopped.
+    pub(super) fn end_call(&mut self, id: CallId) -> Option<CallUnderWay> {
+        let ended = if id == self.call_id() { self.call.take()? } else { return None };
+        self.queued_since = Mono::NEVER;
+        Some(ended)
+    }
+
+    /// Ends a wait under way. All other calls go on, because they may change what the store has.
+    pub(super) fn stop_waiting(&mut self, cx: &mut Context<'_>) {
+        if matches!(self.call, Some(CallUnderWay { call: Call::Wait { .. }, .. })) {
+            self.call = None;
+            cx.effects.push(Effect::StopWaiting(self.call_id()));
+        }
+    }
+
+    /// Repeats a request or a release without a pause.
+    pub(super) fn retry_now(&mut self, cx: &mut Context<'_>) {
+        if let Phase::Requested { .. } = self.phase {
+            self.stop_waiting(cx);
+            self.poll_now(cx.now);
+        } else if let Phase::Releasing { .. } = self.phase {
+            self.next_call = cx.now;
+        }
+    }
+
+    pub(super) fn poll_now(&mut self, now: Mono) {
+        (self.phase, self.next_call) = (Phase::Requested { busy: false }, now);
+    }
+
+    pub(super) fn retry_after(&mut self, now: Mono, pause: Duration) {
+        self.phase = Phase::Requested { busy: false };
+        self.next_call = now.after(pause.max(SHORTEST_PAUSE));
+    }
+}
