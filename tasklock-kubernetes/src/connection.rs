@@ -41,7 +41,7 @@ pub(crate) struct Connection {
     pub(crate) is_secure: bool,
     is_trusted: AtomicBool,
     /// `None` after `close`.
-    client: Arc<Mutex<Option<Client>>>,
+    client: Arc<Mutex<Option<Arc<Client>>>>,
     /// Locked while a new client is made.
     settings: Arc<tokio::sync::Mutex<Settings>>,
 }
@@ -75,7 +75,7 @@ impl Connection {
                 place: Place { server: format!("{}{port}", url.host().unwrap_or_default()), namespace },
                 is_secure: url.scheme_str() == Some("https") && !read.accept_invalid_certs,
                 is_trusted: AtomicBool::new(false),
-                client: Arc::new(Mutex::new(Some(cluster::client(read.clone())?))),
+                client: Arc::new(Mutex::new(Some(Arc::new(cluster::client(read.clone())?)))),
                 settings: Arc::new(Settings { source, config: read, replaced: None }.into()),
             })
         });
@@ -142,8 +142,12 @@ impl Connection {
             .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
             .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
             .map_err(|error| setup(format!("a request is invalid: {error}")))?;
-        let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
+        let mut unanswered = Some(Unanswered { connection: self, client: &client, since: Instant::now() });
         let reply = when_overdue(client.send(request), || drop(unanswered.take())).await;
+        // The server is only slow, and a new connection would be slow to open.
+        if unanswered.is_none() && reply.as_ref().is_ok_and(|reply| reply.status().is_success()) {
+            install(&self.client, &client);
+        }
         mem::forget(unanswered);
         reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
     }
@@ -182,7 +186,7 @@ impl Connection {
                 Err(error) => warn(format_args!("the last valid settings are used: {error}")),
             }
             match cluster::client(settings.config.clone()) {
-                Ok(client) => lock(&present).iter_mut().for_each(|present| *present = client.clone()),
+                Ok(client) => install(&present, &Arc::new(client)),
                 Err(error) => warn(format_args!("the last valid credentials are used: {error}")),
             }
             settings.replaced = Some(Instant::now());
@@ -197,15 +201,23 @@ impl Connection {
 /// If the network has forgotten one connection, each idle connection would cost a request its whole time limit.
 struct Unanswered<'a> {
     connection: &'a Connection,
+    client: &'a Arc<Client>,
     since: Instant,
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.since.elapsed() >= SILENCE {
+        let is_present =
+            lock(&self.connection.client).as_ref().is_some_and(|present| Arc::ptr_eq(present, self.client));
+        if is_present && self.since.elapsed() >= SILENCE {
             self.connection.replace_client();
         }
     }
+}
+
+/// A closed connection stays closed.
+fn install(place: &Mutex<Option<Arc<Client>>>, client: &Arc<Client>) {
+    lock(place).iter_mut().for_each(|present| *present = client.clone());
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -2,7 +2,7 @@
 
 use std::{
     fmt, mem,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -37,7 +37,7 @@ const IDLE: Duration = Duration::from_secs(15);
 /// A request that is dropped or overdue after this time casts doubt on all open connections.
 const SILENCE: Duration = Duration::from_secs(1);
 
-type Pool = Client<Dialer, HttpRequestBody>;
+type Pool = Arc<Client<Dialer, HttpRequestBody>>;
 
 /// A pool of connections with HTTP/1.1. It follows no redirect.
 #[derive(Clone)]
@@ -49,6 +49,7 @@ pub(super) struct Transport {
 /// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
 struct Unanswered<'a> {
     transport: &'a Transport,
+    pool: &'a Pool,
     since: Instant,
 }
 
@@ -58,22 +59,31 @@ impl Transport {
     }
 
     pub(super) fn close_idle(&self) {
-        *self.pool.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.present() = None;
+    }
+
+    fn present(&self) -> MutexGuard<'_, Option<Pool>> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pool(&self) -> Pool {
         let new = || {
             let mut pool = Client::builder(TokioExecutor::new());
-            pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone())
+            Arc::new(pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone()))
         };
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(new).clone()
+        self.present().get_or_insert_with(new).clone()
     }
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
-        let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
-        let reply = when_overdue(self.pool().request(request), || drop(unanswered.take())).await;
+        let pool = self.pool();
+        let mut unanswered = Some(Unanswered { transport: self, pool: &pool, since: Instant::now() });
+        let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
         let (mut head, body) = reply.map_err(|error| unsent_or_lost(&error))?.into_parts();
+        // The server is only slow, and a new connection would be slow to open.
+        if unanswered.is_none() {
+            *self.present() = Some(pool.clone());
+        }
         mem::forget(unanswered);
         // MinIO closes the connection after a refused write, and does not announce it.
         if is_write && !head.status.is_success() {
@@ -103,7 +113,7 @@ impl Transport {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if self.since.elapsed() >= SILENCE {
-            self.transport.close_idle();
+            self.transport.present().take_if(|present| Arc::ptr_eq(present, self.pool));
         }
     }
 }
