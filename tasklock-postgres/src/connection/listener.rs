@@ -121,7 +121,7 @@ impl Listener {
                 Err(_) => sleep(LONG_PAUSE).await,
             }
             pauses.wait().await;
-            attempt = self.listen_again().await.unwrap_or_else(|error| {
+            attempt = self.listen().await.unwrap_or_else(|error| {
                 // A refused login is repeated soon, because the password may be rotating.
                 Err(Obstacle::Failed(BackendError::transient(error.to_string())))
             });
@@ -141,13 +141,6 @@ impl Listener {
         } else if self.inbox.address().is_some() {
             self.inbox.close();
         }
-    }
-
-    async fn listen_again(&self) -> StepResult<Result<Listening, Obstacle>> {
-        if is_true(&single(self.pool.query(&format!("SELECT {QUEUE_IS_FULL}")).await?)?) {
-            return Err(BackendError::transient(FULL_QUEUE));
-        }
-        self.listen().await
     }
 
     /// The outer error is a mistake in the address.
@@ -174,6 +167,10 @@ impl Listener {
 
     /// Finds out whether notifications arrive on this connection. A slow server causes an error, never a wrong result.
     async fn probe(&self, session: &Session, mut notified: watch::Receiver<bool>) -> StepResult<Probe> {
+        // Not through the pool: a statement that is too slow costs its connection, which a holder may need.
+        if is_true(&single(session.query(&format!("SELECT {QUEUE_IS_FULL}")).await?)?) {
+            return Err(BackendError::transient(FULL_QUEUE));
+        }
         let (inbox, backend) = (self.inbox.number, single(session.query(BACKEND).await?)?);
         let has_moved = async || Ok::<_, BackendError>(single(session.query(BACKEND).await?)? != backend);
         if single(self.pool.query(BACKEND).await?)? == backend || has_moved().await? {
