@@ -439,13 +439,14 @@ END $$;
 -- a lock without waiters. a_owners has four texts for each step. Returns the token of each step that is done. Null means that
 -- nothing has changed: the client then sends that step alone.
 -- A batch waits for no key and no row, so it needs no order of keys. It sends no notification, because such a commit holds a lock of
--- the whole server. It must not call `acquire` or `release`: they can switch off the wait for the disk, for all steps.
+-- the whole server. It does not call `acquire` or `release`, which may do both.
 CREATE OR REPLACE FUNCTION tasklock.batch(
     a_steps text[], a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[], a_inbox bigint, a_owners text[]
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     tokens bigint[] := array_fill(NULL::bigint, ARRAY[cardinality(a_keys)]);
-    synced text := tasklock.sync(true);
+    waits  boolean := a_steps && '{a,c}'; -- for the disk; as in `release`, the end of a short lease need not
+    synced text;
     newest tasklock.entry;
     now    timestamptz;
     ends   timestamptz;
@@ -495,6 +496,7 @@ BEGIN
                 DELETE FROM tasklock.entry WHERE key = a_keys[i] AND ticket = newest.ticket;
             END IF;
             tokens[i] := newest.token;
+            waits := waits OR newest.expires > now + interval '1 min';
             CONTINUE;
         END IF;
         fresh := tasklock.next_token();
@@ -508,6 +510,7 @@ BEGIN
         END IF;
         tokens[i] := fresh;
     END LOOP;
+    synced := tasklock.sync(waits);
     RETURN tokens;
 END $$;
 

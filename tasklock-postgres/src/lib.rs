@@ -35,7 +35,7 @@
 //! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous standbys. Most
 //!    other commits do not, because their loss only costs time.
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts, confirmations, and
-//!    releases of long leases. The batch skips each key that is busy, and the client sends that step alone.
+//!    releases. The batch skips each key that is busy, and the client sends that step alone.
 //!
 //! # Cost
 //!

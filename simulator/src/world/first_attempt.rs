@@ -178,6 +178,7 @@ impl World {
                 failures: 0,
                 within: Duration::ZERO,
                 longest: Duration::ZERO,
+                is_slow: false,
                 priority: Priority::New,
             };
             let (key, is_new) = (key_of(lease), self.at_store(lease).is_none());

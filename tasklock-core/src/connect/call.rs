@@ -4,7 +4,6 @@
 
 use std::{
     future::{Future, pending},
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -24,9 +23,11 @@ tokio::task_local! {
 pub enum Priority {
     /// Renewals and confirmations. A delay can cost a holder its lock.
     Held,
-    /// Releases, further attempts of a waiter, further keys of `all`, and the values of a body.
+    /// Further attempts of a waiter, further keys of `all`, and the values of a body.
     #[default]
     Begun,
+    /// Releases and withdrawals. They take turns with begun calls, because either kind may come in thousands.
+    Ending,
     /// First attempts, and questions such as `inspect`.
     New,
 }
@@ -40,6 +41,8 @@ struct State {
     priority: Priority,
     is_patient: AtomicBool,
     has_reply: AtomicBool,
+    /// The backend's own time limit does not make the call overdue.
+    is_slow: bool,
     /// Only a renewal continues after the core has given up its connection.
     overdue: Option<CancellationToken>,
 }
@@ -52,9 +55,9 @@ impl CallContext {
     }
 
     /// For a renewal that continues after `overdue` is cancelled. The core and the backend can both cancel it.
-    pub(crate) fn of_renewal(overdue: CancellationToken) -> Self {
+    pub(crate) fn of_renewal(overdue: CancellationToken, is_slow: bool) -> Self {
         let (priority, is_patient) = (Priority::Held, AtomicBool::new(true));
-        CallContext(Arc::new(State { priority, is_patient, overdue: Some(overdue), ..State::default() }))
+        CallContext(Arc::new(State { priority, is_patient, is_slow, overdue: Some(overdue), ..State::default() }))
     }
 
     /// Returns the context of the running call. A task that the backend spawns needs [`scope`](Self::scope).
@@ -80,6 +83,20 @@ impl CallContext {
         self.0.is_patient.load(Relaxed)
     }
 
+    /// Returns whether the core has given up the connection of this renewal, and only waits in case the store is slow.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        self.0.overdue.as_ref().is_some_and(CancellationToken::is_cancelled)
+    }
+
+    /// Completes when the call [is overdue](Self::is_overdue).
+    pub async fn overdue(&self) {
+        match &self.0.overdue {
+            Some(overdue) => overdue.cancelled().await,
+            None => pending().await,
+        }
+    }
+
     pub(crate) fn set_patient(&self, is_patient: bool) {
         self.0.is_patient.store(is_patient, Relaxed);
     }
@@ -91,37 +108,42 @@ impl CallContext {
 }
 
 /// Waits for the reply to one request. Returns `None` after `limit`, unless the core [is patient](CallContext::is_patient).
-pub async fn reply_within<T, E>(limit: Duration, request: impl Future<Output = Result<T, E>>) -> Option<Result<T, E>> {
-    let (context, mut request) = (CallContext::current(), pin!(request));
-    let reply = match timeout(limit, &mut request).await {
-        Ok(reply) => reply,
-        Err(_) if context.is_patient() => {
-            context.0.overdue.iter().for_each(CancellationToken::cancel);
-            request.await
-        }
-        Err(_) => return None,
-    };
-    context.0.has_reply.fetch_or(reply.is_ok(), Relaxed);
-    Some(reply)
+pub fn reply_within<T, E>(
+    limit: Duration,
+    request: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Option<Result<T, E>>> {
+    // A driver's future is large. Each async layer would double it, until a debug build overflows its stack.
+    let mut request = Box::pin(request);
+    async move {
+        let context = CallContext::current();
+        let reply = match timeout(limit, &mut request).await {
+            Ok(reply) => reply,
+            Err(_) if context.is_patient() => {
+                context.0.overdue.iter().filter(|_| !context.0.is_slow).for_each(CancellationToken::cancel);
+                request.await
+            }
+            Err(_) => return None,
+        };
+        context.0.has_reply.fetch_or(reply.is_ok(), Relaxed);
+        Some(reply)
+    }
 }
 
 /// Waits for `request`, and calls `give_up_connection` if the request becomes overdue meanwhile.
 ///
 /// The core repeats an overdue renewal, but still waits for its reply: the store may be slow, or the connection dead. So the
 /// action must do what dropping the request would do to the connections.
-pub async fn when_overdue<T>(request: impl Future<Output = T>, give_up_connection: impl FnOnce()) -> T {
-    let (context, mut request) = (CallContext::current(), pin!(request));
-    let overdue = async {
-        // A further request of an overdue call has not been silent for long.
-        match context.0.overdue.as_ref().filter(|overdue| !overdue.is_cancelled()) {
-            Some(overdue) => overdue.cancelled().await,
-            None => pending().await,
+pub fn when_overdue<T>(request: impl Future<Output = T>, give_up_connection: impl FnOnce()) -> impl Future<Output = T> {
+    // On the heap for the same reason as in `reply_within`.
+    let mut request = Box::pin(request);
+    async move {
+        let context = CallContext::current();
+        tokio::select! {
+            biased;
+            reply = &mut request => return reply,
+            // A further request of an overdue call has not been silent for long.
+            () = context.overdue(), if !context.is_overdue() => give_up_connection(),
         }
-    };
-    tokio::select! {
-        biased;
-        reply = &mut request => return reply,
-        () = overdue => give_up_connection(),
+        request.await
     }
-    request.await
 }

@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use super::call::Priority;
 use crate::shards::lock;
 
-/// After so many begun calls in a row, a new one goes first. Otherwise the polls for busy keys could block all free keys.
+/// After so many other calls in a row, a new one goes first. Otherwise the polls for busy keys could block all free keys.
 const MOST_OVERTAKEN: u32 = 8;
 
 /// Limits the requests in progress. New calls leave one turn for others, unless there is only one. Clones share their turns.
@@ -23,9 +23,11 @@ struct State {
     /// How many more turns new calls may have.
     free_for_new: usize,
     /// The waiting calls of each priority.
-    waiting: [VecDeque<oneshot::Sender<Turn>>; 3],
-    /// How many begun calls have gone before the first new one.
+    waiting: [VecDeque<oneshot::Sender<Turn>>; 4],
+    /// How many other calls have gone before the first new one.
     overtaken: u32,
+    /// Of begun and ending calls, the ending ones are next.
+    ending_is_next: bool,
 }
 
 /// The right to have one request in progress, until it is dropped.
@@ -42,6 +44,7 @@ impl Turns {
             free_for_new,
             waiting: Default::default(),
             overtaken: 0,
+            ending_is_next: false,
         })))
     }
 
@@ -98,12 +101,18 @@ impl State {
 
     /// Takes a turn for the waiting call that comes next.
     fn next(&mut self) -> Option<(Priority, oneshot::Sender<Turn>)> {
-        use Priority::{Begun, Held, New};
-        let order = if self.overtaken < MOST_OVERTAKEN { [Held, Begun, New] } else { [Held, New, Begun] };
+        use Priority::{Begun, Ending, Held, New};
+        let [first, second] = if self.ending_is_next { [Ending, Begun] } else { [Begun, Ending] };
+        let order =
+            if self.overtaken < MOST_OVERTAKEN { [Held, first, second, New] } else { [Held, New, first, second] };
         let priority = order.into_iter().find(|next| !self.waiting[*next as usize].is_empty() && self.take(*next))?;
         match priority {
-            Begun if !self.waiting[New as usize].is_empty() => self.overtaken = MOST_OVERTAKEN.min(self.overtaken + 1),
-            Begun | New => self.overtaken = 0,
+            Begun | Ending => {
+                let new_ones_wait = !self.waiting[New as usize].is_empty();
+                self.overtaken = if new_ones_wait { MOST_OVERTAKEN.min(self.overtaken + 1) } else { 0 };
+                self.ending_is_next = priority == Begun;
+            }
+            New => self.overtaken = 0,
             Held => {}
         }
         Some((priority, self.waiting[priority as usize].pop_front()?))
@@ -146,6 +155,11 @@ mod tests {
     #[tokio::test]
     async fn what_is_held_goes_first_on_one_connection() {
         assert_eq!(order(&[New, Begun, New, Held, Begun]).await, [Held, Begun, Begun, New, New]);
+    }
+
+    #[tokio::test]
+    async fn releases_and_begun_calls_take_turns() {
+        assert_eq!(order(&[Ending, Ending, Ending, Begun, Begun]).await, [Begun, Ending, Begun, Ending, Ending]);
     }
 
     #[tokio::test]

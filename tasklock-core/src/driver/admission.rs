@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [new](Priority::New): first attempts, and questions | `max_in_flight` |
 //! | [begun](Priority::Begun): further attempts, further keys of `all`, the values of a body | `max_in_flight` |
-//! | releases and withdrawals | four times `max_in_flight`, because a shutdown has many at once |
+//! | releases and withdrawals | twice `max_in_flight` |
 //! | renewals and confirmations | none |
 //!
 //! The wait for a notification is no call under way. New calls also wait while releases do: a store that grants faster than it
@@ -31,9 +31,9 @@ use tokio::{
 
 use crate::{backend::BoxFuture, clock::nanos, connect::Priority, report::audience::QueueGauge};
 
-const RELEASES_PER_ACQUISITION: usize = 4;
+const RELEASES_PER_ACQUISITION: usize = 2;
 /// The longest wait of a new call for releases. Releases that hang must not stop all work.
-const RELEASES_FIRST: Duration = Duration::from_millis(500);
+const RELEASES_FIRST: Duration = Duration::from_secs(5);
 /// A larger limit is none. A locker then spends no time on counting.
 const LARGEST_LIMIT: usize = 1 << 24;
 
@@ -81,6 +81,11 @@ impl Admission {
         match (priority, &self.new, &self.begun) {
             (Priority::New, Some(lane), _) => match lane.enter() {
                 Ok(admitted) if self.waiting_releases().is_some() => Err(lane.queue(Box::pin(ready(admitted)))),
+                Err(queued) if lane.queued.load(Relaxed) == 1 => {
+                    // The times of an earlier queue may be very old.
+                    self.usual_time.store(0, Relaxed);
+                    Err(queued)
+                }
                 entered => entered,
             },
             (Priority::Begun, _, Some(lane)) => lane.enter(),
@@ -118,7 +123,7 @@ impl Admission {
         self.usual_time.store(if usual == 0 { time } else { usual - usual / 8 + time / 8 }, Relaxed);
     }
 
-    /// The time that a call must have left, so that admitting it is worthwhile.
+    /// The time that a call must have left, so that admitting it is worthwhile. Half of its wait is always enough.
     ///
     /// In a long peak, the first call of the queue is always about to give up. The store would only grant locks that nobody uses.
     pub(super) fn time_needed(&self, priority: Priority) -> Duration {

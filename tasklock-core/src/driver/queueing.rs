@@ -57,7 +57,9 @@ impl Driver {
                 },
             }
         };
-        self.services.admission.after_releases(priority).await;
+        if outage().is_none() {
+            self.services.admission.after_releases(priority).await;
+        }
         drop(queued);
         let (mut after, needs) = (After::admitting(id, admitted), self.services.admission.time_needed(priority));
         let outage_since = outage();
@@ -93,12 +95,12 @@ impl Driver {
                 break admitted;
             }
         };
-        if admitted.is_some() {
+        if admitted.is_some() && liveness.outage_since(self.now()).is_none() {
             let _ = timeout(end.since(self.now()), admission.after_releases(priority)).await;
         }
         drop(queued);
-        let now = self.now();
-        admitted.filter(|_| now.after(admission.time_needed(priority)) <= end).ok_or_else(|| {
+        let (now, needs) = (self.now(), admission.time_needed(priority).min(end.since(entered) / 2));
+        admitted.filter(|_| now.after(needs) <= end).ok_or_else(|| {
             let error = self.services.not_admitted(now, now.since(entered));
             self.reporter().refused(now, &error);
             error.into()

@@ -75,11 +75,12 @@ async fn renew_together(mut unanswered: Unanswered) {
     let _renewing = driver.services.alarm.renewing();
     let calls = &unanswered.calls;
     let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();
-    let is_kept = calls.iter().all(|call| call.is_kept);
+    let (is_kept, is_slow) = (calls.iter().all(|call| call.is_kept), calls.iter().any(|call| call.call.is_slow));
     let within = calls.iter().map(|call| call.call.within).min().unwrap_or_default();
     let longest = calls.iter().map(|call| call.call.longest).max().unwrap_or_default();
     let (overdue, sent) = (CancellationToken::new(), driver.now());
-    let context = if is_kept { CallContext::of_renewal(overdue.clone()) } else { CallContext::new(Priority::Held) };
+    let context =
+        if is_kept { CallContext::of_renewal(overdue.clone(), is_slow) } else { CallContext::new(Priority::Held) };
     let mut renewal = pin!(context.scope(renew(&driver, &claims)));
     if let Ok(Some(replies)) = timeout(within, overdue.run_until_cancelled(&mut renewal)).await {
         return answer(&mut unanswered, &claims, replies, within);

@@ -37,6 +37,8 @@ pub struct StoreCall {
     /// If the store is only slow, the driver may wait this long. A plain renewal is then answered twice: see
     /// [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
     pub longest: Duration,
+    /// The last renewal was overdue, or about as slow. `within` allows for that, and the limits of the backend do not.
+    pub is_slow: bool,
     pub priority: Priority,
 }
 

@@ -9,7 +9,7 @@ use super::{
     input::Waiter,
     key_state::{FailedAttempts, KeyState},
     lease::StoreLease,
-    policy::LONG_ATTEMPT,
+    policy::{LAST_ATTEMPT, LONG_ATTEMPT},
 };
 use crate::clock::Mono;
 
@@ -69,12 +69,15 @@ impl KeyState {
             return;
         };
         lease.is_queued = false;
+        if let Some(since) = outage_since {
+            lease.patient_until = since.after(lease.options.patience).max(cx.now.after(LAST_ATTEMPT));
+        }
         let begun = |since| FailedAttempts { since, failure: Failure::Refused, attempts: 0, next_attempt: cx.now };
         self.outage = self.outage.take().or(outage_since.map(begun).map(Box::new));
-        let answered = cx.now.after(needs);
-        let is_late = |waiter: &Waiter| match waiter.options.may_wait() {
-            true => waiter.options.end_of_wait(waiter.since) < answered,
-            false => waiter.until() < answered,
+        let now = cx.now;
+        let is_late = |waiter: &Waiter| {
+            let end = if waiter.options.may_wait() { waiter.options.end_of_wait(waiter.since) } else { waiter.until() };
+            end.since(now) < needs.min(end.since(waiter.since) / 2)
         };
         if self.queue.iter().rev().all(is_late) {
             self.queue.fail(cx, |waiter| is_late(waiter).then_some(AcquireError::NotAdmitted));

@@ -44,6 +44,8 @@ pub(super) struct StoreLease {
     pub(super) requested_at: Mono,
     /// The sending of the last call that the store confirmed.
     renewed_at: Mono,
+    /// How long the last renewal took, if the store is slow.
+    pub(super) slow_renewal: Option<Duration>,
     /// The store may have a position in its wait queue for this lease.
     pub(super) enqueued: bool,
     /// The store has prompted the next attempt. It may have a provisional grant for that attempt.
@@ -62,6 +64,8 @@ pub(super) struct StoreLease {
     pub(super) is_queued: bool,
     /// Since when the next attempt, or the one under way, has waited for admission. [`Mono::NEVER`] if it has not waited.
     pub(super) queued_since: Mono,
+    /// An attempt that is admitted during an outage ends with the patience of its waiter, at this time.
+    pub(super) patient_until: Mono,
 }
 
 /// The attempts that found the lock held, while one task was the first waiter.
@@ -154,6 +158,7 @@ impl StoreLease {
             failures: 0,
             requested_at: now,
             renewed_at: now,
+            slow_renewal: None,
             enqueued: false,
             was_notified: false,
             only_polls: false,
@@ -162,6 +167,7 @@ impl StoreLease {
             polls_from: Mono::from_nanos(0),
             is_queued: false,
             queued_since: Mono::NEVER,
+            patient_until: Mono::NEVER,
         }
     }
 
@@ -280,6 +286,8 @@ impl StoreLease {
     /// The store has confirmed a renewal.
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, sent: Mono, validity: Validity) {
         (self.renewed_at, self.failures) = (sent, 0);
+        let took = cx.now.since(sent);
+        self.slow_renewal = self.slow_renewal.filter(|before| took > *before / 2).map(|_| took);
         self.set_deadline(cx, deadline(self.ttls.reliable(), sent, validity));
         if let Phase::Held(HeldBy { renew, .. }) | Phase::Deferred { renew, .. } = self.phase {
             self.schedule_renewal(renew);
@@ -294,6 +302,7 @@ impl StoreLease {
             return;
         }
         self.renewed(cx, sent, validity);
+        self.slow_renewal = Some(cx.now.since(sent));
         if let Some(call) = &mut self.call {
             call.deadline_before = self.deadline;
         }

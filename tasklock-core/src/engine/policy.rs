@@ -67,6 +67,8 @@ pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
 pub(super) const LONG_ATTEMPT: Duration = Duration::from_secs(2);
 /// An attempt or a confirmation may take as long as its task is patient, and at least this time.
 pub(crate) const SHORTEST_ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
+/// The least time for an attempt that is admitted just before its patience is over.
+pub(super) const LAST_ATTEMPT: Duration = Duration::from_secs(1);
 /// No ttl makes an attempt or an extension wait longer for a slow store.
 const SLOWEST_WRITE: Duration = Duration::from_secs(60);
 /// The longest wait for an overdue renewal, which only a very long lease reaches.
@@ -112,8 +114,11 @@ pub(super) fn polls_after_miss(round_trip: Duration) -> RetryPolicy {
 }
 
 /// A renewal may take a quarter of the time that is left. So there is time for another one.
-pub(super) fn renewal_limit(left: Duration) -> Duration {
-    (left / 4).clamp(RENEWAL_LIMITS.0, RENEWAL_LIMITS.1)
+///
+/// If the last renewal was `slow`, this one may take half as long again. Further renewals would only be in its way.
+pub(super) fn renewal_limit(left: Duration, slow: Option<Duration>) -> Duration {
+    let usual = (left / 4).clamp(RENEWAL_LIMITS.0, RENEWAL_LIMITS.1);
+    slow.map_or(usual, |last| usual.max((last * 3 / 2).min(left / 5 * 4)))
 }
 
 /// How long a call with the time limit `within` may take if the store is slow, but answers: half of the lease's time.

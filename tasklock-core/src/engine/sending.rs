@@ -69,9 +69,11 @@ impl StoreLease {
     fn send(&mut self, cx: &mut Context<'_>, call: Call, extends: Option<TaskId>) -> Option<Answer> {
         let (now, deadline_before) = (cx.now, self.deadline);
         let within = match call {
-            Call::TryAcquire { .. } | Call::Confirm { .. } => self.options.patience.max(SHORTEST_ATTEMPT_LIMIT),
+            Call::TryAcquire { .. } | Call::Confirm { .. } => {
+                self.options.patience.max(SHORTEST_ATTEMPT_LIMIT).min(self.patient_until.since(now))
+            }
             Call::Wait { until, .. } => until.since(now),
-            Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now)),
+            Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now), self.slow_renewal),
             Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
         };
         let left = self.deadline.since(now);
@@ -83,7 +85,8 @@ impl StoreLease {
                 (left.min(SLOWEST_RENEWAL), Priority::Held)
             }
             (Call::Renew { .. }, _) => (within, Priority::Held),
-            (Call::Wait { .. } | Call::Release { .. }, _) => (within, Priority::Begun),
+            (Call::Wait { .. }, _) => (within, Priority::Begun),
+            (Call::Release { .. }, _) => (within, Priority::Ending),
         };
         if let Call::Renew { ttl, .. } = call {
             // From now on the store may have the lease for this ttl only.
@@ -104,6 +107,7 @@ impl StoreLease {
             failures: self.failures,
             within,
             longest,
+            is_slow: self.slow_renewal.is_some(),
             priority,
         })
     }
@@ -139,7 +143,7 @@ impl StoreLease {
     /// Ends the call with this ID. `None` if another call has followed, or if the wait was stopped.
     pub(super) fn end_call(&mut self, id: CallId) -> Option<CallUnderWay> {
         let ended = if id == self.call_id() { self.call.take()? } else { return None };
-        self.queued_since = Mono::NEVER;
+        (self.queued_since, self.patient_until) = (Mono::NEVER, Mono::NEVER);
         Some(ended)
     }
 

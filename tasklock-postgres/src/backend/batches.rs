@@ -38,8 +38,8 @@ pub(super) struct Batches {
 
 #[derive(Default)]
 struct State {
-    /// One for each priority. A task waits for the next connection for each queue that is not empty.
-    queues: [VecDeque<Waiting>; 3],
+    /// One for each priority, so that releases need not wait for the disk with grants. A task waits for the next connection for each queue that is not empty.
+    queues: [VecDeque<Waiting>; 4],
     refused: Option<Instant>,
 }
 

@@ -54,8 +54,6 @@ const SHARES_THE_LISTENER: u32 = 3;
 const HAS_BATCHES: u32 = 4;
 /// The acquisitions under way for each connection, with batches and without.
 const IN_FLIGHT: (usize, usize) = (24, 4);
-/// The release of a shorter lease does not wait for the disk, and gains nothing from a batch. `tasklock.release` has this time, too.
-const LONG_LEASE: Duration = Duration::from_secs(60);
 /// A removal of this many rows has left some.
 const SWEPT: &str = "500";
 
@@ -240,8 +238,7 @@ impl AsyncLock for PostgresLock {
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        let is_long = claim.ttl.duration().is_none_or(|ttl| ttl > LONG_LEASE);
-        let can_share = is_long && claim.token.is_some() && !claim.in_doubt;
+        let can_share = claim.token.is_some() && !claim.in_doubt;
         let was_held = match self.send(&statement::release(claim), can_share, || Step::Release(claim.clone())).await? {
             Outcome::Done(_) => true,
             Outcome::Alone(rows) => single(rows)?.as_deref() == Some("t"),

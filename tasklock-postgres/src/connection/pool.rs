@@ -6,7 +6,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::connect::when_overdue,
+    __private::connect::{CallContext, when_overdue},
     backend::{BackendError, BoxFuture, StepResult},
 };
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
@@ -60,9 +60,12 @@ impl Connections {
     /// Offers the listener's connection, which has just answered. A quiet client then closes its other connections.
     pub(super) fn borrow(&self, session: &Arc<Session>) {
         let mut members = lock(&self.members);
-        members.lent.get_or_insert_with(|| Member::new(session.clone()));
         if members.overlapped.is_none_or(|at| at.elapsed() > QUIET) {
             members.own.retain(|member| member.statements > 0);
+        }
+        // After a late reply, it may be among the own connections.
+        if !members.has(session) {
+            members.lent.get_or_insert_with(|| Member::new(session.clone()));
         }
     }
 
@@ -110,12 +113,12 @@ impl Connections {
         if own.iter().chain(&*lent).any(|member| member.statements > 0) {
             *overlapped = Some(Instant::now());
         }
-        let (is_full, is_own) = (own.len() >= self.limit, !own.is_empty());
+        let is_full = own.len() >= self.limit;
         // The listener's connection comes last, because a statement delays its notifications.
         let member = own.iter_mut().min_by_key(|member| member.statements).or(lent.as_mut());
         let member = member.filter(|member| member.statements == 0 || is_full || even_busy)?;
         member.statements += 1;
-        Some(InUse { pool: self, session: member.session.clone(), is_own, began: Instant::now(), end: End::Abandoned })
+        Some(InUse { pool: self, session: member.session.clone(), began: Instant::now(), end: End::Abandoned })
     }
 
     fn no_connection(&self) -> BackendError {
@@ -126,19 +129,24 @@ impl Connections {
 impl Pool for Connections {
     fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>> {
         Box::pin(async move {
+            let context = CallContext::current();
+            if context.is_overdue() {
+                lock(&self.members).give_up_if_one_hangs();
+            }
             let in_use = self.session().await?;
-            let (session, is_own, mut in_use) = (in_use.session.clone(), in_use.is_own, Some(in_use));
+            let (session, mut in_use) = (in_use.session.clone(), Some(in_use));
             let give_up = || {
                 session.note_silence();
                 in_use = None;
             };
             let answer = when_overdue(session.query(sql), give_up).await;
             let end = if answer.as_ref().is_err_and(BackendError::is_retryable) { End::Failed } else { End::Answered };
-            match &mut in_use {
-                Some(in_use) => in_use.end = end,
-                // The server is only slow, and a new connection would be slow to open.
-                None if is_own && end == End::Answered => lock(&self.members).add(session, self.limit),
-                None => {}
+            if let Some(in_use) = &mut in_use {
+                in_use.end = end;
+            }
+            // The server is only slow, and a new connection would be slow to open.
+            if end == End::Answered && context.is_overdue() {
+                lock(&self.members).add(session, self.limit);
             }
             answer
         })
@@ -147,9 +155,26 @@ impl Pool for Connections {
 
 impl Members {
     fn add(&mut self, session: Arc<Session>, limit: usize) {
-        if self.own.len() < limit {
+        if self.own.len() < limit && !self.has(&session) {
             self.own.push(Member::new(session));
         }
+    }
+
+    fn has(&self, session: &Arc<Session>) -> bool {
+        self.own.iter().chain(&self.lent).any(|member| Arc::ptr_eq(&member.session, session))
+    }
+
+    fn give_up_if_one_hangs(&mut self) {
+        let is_silent = |member: &Member| member.answered.elapsed() >= SUSPICIOUS;
+        if self.own.iter().chain(&self.lent).any(|member| member.statements > 0 && is_silent(member)) {
+            self.give_up(is_silent);
+        }
+    }
+
+    /// The listener offers its connection again if it still answers.
+    fn give_up(&mut self, is_doubtful: impl Fn(&Member) -> bool) {
+        self.own.retain(|member| !is_doubtful(member));
+        self.lent.take_if(|member| is_doubtful(member));
     }
 }
 
@@ -163,7 +188,6 @@ impl Member {
 struct InUse<'a> {
     pool: &'a Connections,
     session: Arc<Session>,
-    is_own: bool,
     began: Instant,
     end: End,
 }
@@ -178,20 +202,17 @@ enum End {
 
 impl Drop for InUse<'_> {
     fn drop(&mut self) {
-        let Members { own, lent, .. } = &mut *lock(&self.pool.members);
+        let members = &mut *lock(&self.pool.members);
         let is_this = |member: &Member| Arc::ptr_eq(&member.session, &self.session);
         if self.end == End::Answered {
-            if let Some(member) = own.iter_mut().chain(lent).find(|member| is_this(member)) {
+            if let Some(member) = members.own.iter_mut().chain(&mut members.lent).find(|member| is_this(member)) {
                 (member.statements, member.answered) = (member.statements.saturating_sub(1), Instant::now());
             }
             return;
         }
         // A network forgets all connections at once. Trying them one after the other would outlast the caller's patience.
         let is_suspicious = self.began.elapsed() >= SUSPICIOUS.min(self.pool.dialer.timeout());
-        let is_doubtful = |member: &Member| is_this(member) || is_suspicious && member.answered < self.began;
-        own.retain(|member| !is_doubtful(member));
-        // The listener offers it again if it still answers.
-        lent.take_if(|member| is_doubtful(member));
+        members.give_up(|member| is_this(member) || is_suspicious && member.answered < self.began);
     }
 }
 

@@ -128,7 +128,7 @@ mod tests {
 
     /// The checksum of the script at each revision from 2 on. A released line never changes.
     const CHECKSUMS: &[(u32, u64)] =
-        &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96), (4, 0x9cda_e670_0fbd_0514)];
+        &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96), (4, 0x7fe6_5262_0969_108a)];
 
     /// FNV-1a, without comments and white space.
     fn checksum(script: &str) -> u64 {

@@ -29,6 +29,14 @@ impl Ordered {
 
 impl Pool for Ordered {
     fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>> {
-        Box::pin(async move { self.query_in(self.turns.take(CallContext::current().priority()).await, sql).await })
+        Box::pin(async move {
+            let context = CallContext::current();
+            tokio::select! {
+                biased;
+                turn = self.turns.take(context.priority()) => self.query_in(turn, sql).await,
+                // All statements may hang on dead connections, for longer than the lease lasts.
+                () = context.overdue() => self.pool.query(sql).await,
+            }
+        })
     }
 }

@@ -208,6 +208,34 @@ async fn patience_holds_in_the_queue_while_the_store_answers_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_admission_during_an_outage_does_not_restart_the_patience() {
+    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(4));
+    [Op::TryAcquire, Op::Release, Op::Ping].into_iter().for_each(|op| faults.always(op, Fault::Hang));
+    let call = |number: u64| {
+        let key = lock.key(format!("key:{number}"));
+        async move {
+            sleep(MS(300 * number)).await;
+            let start = Instant::now();
+            key.acquire().await.unwrap_err();
+            start.elapsed()
+        }
+    };
+    for took in (0..100).map(call).collect::<JoinSet<_>>().join_all().await {
+        assert!((S(10)..=S(11)).contains(&took), "{took:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_slow_time_refuses_no_call() {
+    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(4).wait(S(1)));
+    faults.always(Op::TryAcquire, Fault::DelayRequest(S(2)));
+    crowd(&lock, 40).join_all().await;
+    sleep(S(60)).await;
+    faults.always(Op::TryAcquire, Fault::DelayRequest(MS(70)));
+    crowd(&lock, 40).join_all().await.into_iter().collect::<Result<(), _>>().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn busy_keys_block_no_free_one() {
     let (lock, _, store) = faulty_with(|builder| builder.max_in_flight(2));
     let _held = other(&store).all((0..100).map(|number| format!("crowd:{number}"))).acquire().await.unwrap();

@@ -25,6 +25,23 @@ async fn a_holder_keeps_its_lock_while_each_renewal_is_slow() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn renewals_are_repeated_early_only_while_the_store_is_quick() {
+    let (lock, faults, _) = faulty();
+    let guard = lock.acquire("job").await.unwrap();
+    faults.always(Op::Renew, Fault::DelayRequest(S(8)));
+    sleep(S(40)).await;
+    let before = faults.count(Op::Renew);
+    sleep(S(100)).await;
+    assert!(faults.count(Op::Renew) - before <= 11, "a slow store gets one call for each renewal");
+    faults.clear();
+    sleep(S(30)).await;
+    guard.extend(S(30)).await.unwrap();
+    faults.next(Op::Renew, Fault::Hang);
+    sleep(S(17)).await;
+    assert!(guard.remaining() > S(28));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_late_renewal_counts_from_its_sending_and_only_before_the_deadline() {
     for (delay, lost_after) in [(19, 39), (21, 29)] {
         let (lock, faults, _) = faulty();

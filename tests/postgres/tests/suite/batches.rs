@@ -114,6 +114,19 @@ async fn grants_and_long_releases_survive_a_crash_and_a_failover() {
     assert_eq!(standby.count(HELD).await, 1 + guards.len() + later.len(), "after a failover");
 }
 
+#[tokio::test]
+async fn releases_of_short_leases_share_a_statement_and_wait_for_no_disk() {
+    let primary = own_server().await;
+    let standby = primary.synchronous_standby().await;
+    let lock = builder(&format!("{}?connections=1", primary.url())).await.ttl(Duration::from_secs(59)).build().unwrap();
+    let guards = try_each(&lock, keys(20)).await;
+    primary.admin("UPDATE tasklock.entry SET keep = true").await;
+    standby.pause();
+    release_each(guards).await;
+    assert!(transactions(&primary).await <= 3, "a statement for each key");
+    standby.resume();
+}
+
 /// A waiter behind a connection pooler polls. Its own call waits for the standby, and so covers the release.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_release_to_a_waiter_that_polls_waits_for_no_disk() {
