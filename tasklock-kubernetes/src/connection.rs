@@ -41,7 +41,9 @@ pub(crate) struct Connection {
     pub(crate) is_secure: bool,
     is_trusted: AtomicBool,
     /// `None` after `close`.
-    client: Arc<Mutex<Option<Arc<Client>>>>,
+    client: Arc<Mutex<Option<Client>>>,
+    /// When the last overdue request got its reply.
+    answered_late: Mutex<Option<Instant>>,
     /// Locked while a new client is made.
     settings: Arc<tokio::sync::Mutex<Settings>>,
 }
@@ -75,7 +77,8 @@ impl Connection {
                 place: Place { server: format!("{}{port}", url.host().unwrap_or_default()), namespace },
                 is_secure: url.scheme_str() == Some("https") && !read.accept_invalid_certs,
                 is_trusted: AtomicBool::new(false),
-                client: Arc::new(Mutex::new(Some(Arc::new(cluster::client(read.clone())?)))),
+                client: Arc::new(Mutex::new(Some(cluster::client(read.clone())?))),
+                answered_late: Mutex::default(),
                 settings: Arc::new(Settings { source, config: read, replaced: None }.into()),
             })
         });
@@ -142,11 +145,12 @@ impl Connection {
             .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
             .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
             .map_err(|error| setup(format!("a request is invalid: {error}")))?;
-        let mut unanswered = Some(Unanswered { connection: self, client: &client, since: Instant::now() });
+        let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
         let reply = when_overdue(client.send(request), || drop(unanswered.take())).await;
         // The server is only slow, and a new connection would be slow to open.
         if unanswered.is_none() && reply.as_ref().is_ok_and(|reply| reply.status().is_success()) {
-            install(&self.client, &client);
+            *lock(&self.answered_late) = Some(Instant::now());
+            lock(&self.client).iter_mut().for_each(|present| *present = client.clone());
         }
         mem::forget(unanswered);
         reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
@@ -186,7 +190,7 @@ impl Connection {
                 Err(error) => warn(format_args!("the last valid settings are used: {error}")),
             }
             match cluster::client(settings.config.clone()) {
-                Ok(client) => install(&present, &Arc::new(client)),
+                Ok(client) => lock(&present).iter_mut().for_each(|present| *present = client.clone()),
                 Err(error) => warn(format_args!("the last valid credentials are used: {error}")),
             }
             settings.replaced = Some(Instant::now());
@@ -201,23 +205,15 @@ impl Connection {
 /// If the network has forgotten one connection, each idle connection would cost a request its whole time limit.
 struct Unanswered<'a> {
     connection: &'a Connection,
-    client: &'a Arc<Client>,
     since: Instant,
 }
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let is_present =
-            lock(&self.connection.client).as_ref().is_some_and(|present| Arc::ptr_eq(present, self.client));
-        if is_present && self.since.elapsed() >= SILENCE {
+        if self.since.elapsed() >= SILENCE && *lock(&self.connection.answered_late) < Some(self.since) {
             self.connection.replace_client();
         }
     }
-}
-
-/// A closed connection stays closed.
-fn install(place: &Mutex<Option<Arc<Client>>>, client: &Arc<Client>) {
-    lock(place).iter_mut().for_each(|present| *present = client.clone());
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -37,52 +37,58 @@ const IDLE: Duration = Duration::from_secs(15);
 /// A request that is dropped or overdue after this time casts doubt on all open connections.
 const SILENCE: Duration = Duration::from_secs(1);
 
-type Pool = Arc<Client<Dialer, HttpRequestBody>>;
+type Pool = Client<Dialer, HttpRequestBody>;
 
 /// A pool of connections with HTTP/1.1. It follows no redirect.
 #[derive(Clone)]
 pub(super) struct Transport {
     dialer: Dialer,
-    pool: Arc<Mutex<Option<Pool>>>,
+    shared: Arc<Mutex<Shared>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    pool: Option<Pool>,
+    /// When the last overdue request got its reply.
+    answered_late: Option<Instant>,
 }
 
 /// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
 struct Unanswered<'a> {
     transport: &'a Transport,
-    pool: &'a Pool,
     since: Instant,
 }
 
 impl Transport {
     pub(super) fn new(tls: Tls) -> Self {
-        Transport { dialer: Dialer::new(tls), pool: Arc::default() }
+        Transport { dialer: Dialer::new(tls), shared: Arc::default() }
     }
 
     pub(super) fn close_idle(&self) {
-        *self.present() = None;
+        self.shared().pool = None;
     }
 
-    fn present(&self) -> MutexGuard<'_, Option<Pool>> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    fn shared(&self) -> MutexGuard<'_, Shared> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pool(&self) -> Pool {
         let new = || {
             let mut pool = Client::builder(TokioExecutor::new());
-            Arc::new(pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone()))
+            pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone())
         };
-        self.present().get_or_insert_with(new).clone()
+        self.shared().pool.get_or_insert_with(new).clone()
     }
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
+        let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
         let pool = self.pool();
-        let mut unanswered = Some(Unanswered { transport: self, pool: &pool, since: Instant::now() });
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
         let (mut head, body) = reply.map_err(|error| unsent_or_lost(&error))?.into_parts();
         // The server is only slow, and a new connection would be slow to open.
         if unanswered.is_none() {
-            *self.present() = Some(pool.clone());
+            *self.shared() = Shared { pool: Some(pool), answered_late: Some(Instant::now()) };
         }
         mem::forget(unanswered);
         // MinIO closes the connection after a refused write, and does not announce it.
@@ -112,8 +118,8 @@ impl Transport {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.since.elapsed() >= SILENCE {
-            self.transport.present().take_if(|present| Arc::ptr_eq(present, self.pool));
+        if self.since.elapsed() >= SILENCE && self.transport.shared().answered_late < Some(self.since) {
+            self.transport.close_idle();
         }
     }
 }
