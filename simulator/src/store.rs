@@ -48,7 +48,7 @@ pub(crate) struct Holder {
     pub(crate) lease: LeaseId,
     pub(crate) terms: Terms,
     pub(crate) member: Option<Member>,
-    token: FencingToken,
+    pub(crate) token: FencingToken,
     /// The ttl of the last renewal.
     pub(crate) ttl: Duration,
     /// The arrival of the last call that gave the lease its time.

@@ -45,9 +45,7 @@ impl World {
             Effect::Granted(Granted { task, lease, .. }) if is_for_other(*task, *lease) => {
                 "the attempt was for another task"
             }
-            Effect::Granted(Granted { lease, .. }) if self.at_store(*lease).is_some_and(|lease| lease.provisional) => {
-                "the grant is provisional"
-            }
+            Effect::Granted(granted) if self.is_provisional(granted) => "the grant is provisional",
             Effect::Granted(Granted { lease, .. }) if self.has_other_ttl(*lease) => {
                 "the lease has the ttl of an earlier holder"
             }
@@ -64,6 +62,12 @@ impl World {
         Err(format!("process {process}: {}, but {reason}", trace::effect(effect, self.clocks[process])))
     }
 
+    /// After a revocation, a late duplicate can get a further grant under the same lease ID. Its token is larger.
+    fn is_provisional(&self, Granted { lease, token, .. }: &Granted) -> bool {
+        let holder = self.at_store(*lease).filter(|holder| token.is_none_or(|token| holder.token <= token));
+        holder.is_some_and(|holder| holder.provisional)
+    }
+
     fn has_other_ttl(&self, lease: LeaseId) -> bool {
         self.at_store(lease).is_some_and(|holder| holder.ttl != holder.terms.ttl)
     }
@@ -77,7 +81,9 @@ impl World {
         let is_simple = self.processes.len() == 1 && self.locks.len() == 1 && self.setup.modes == [Mode::Exclusive];
         // The request of a later task that waits may find the lock held by the process itself.
         let is_last = task > self.last_waiter;
-        if !is_simple || !is_last || self.setup.strict || self.setup.first_attempts || !self.faults.is_calm() {
+        // The late duplicate of an attempt can get a lease again that its process has released.
+        let is_calm = self.faults.is_calm() && self.faults.late_duplicates == 0;
+        if !is_simple || !is_last || self.setup.strict || self.setup.first_attempts || !is_calm {
             return false;
         }
         let needs_lock = |task: &Task| match task.state {
