@@ -5,15 +5,15 @@ use std::{sync::Arc, task::Waker};
 use tokio::sync::oneshot;
 
 use super::{
-    admission::Admitted,
-    hold::Hold,
+    admission::{Admitted, Queued},
+    hold::{Hold, Place},
     own_call::OwnCall,
-    queueing::QueuedAttempt,
     seat::{Acquired, wake},
     services::Services,
     store::PendingCall,
 };
 use crate::{
+    connect::Priority,
     ending::ReleaseOutcome,
     engine::{CallId, TaskId},
     error::{BackendError, LockError},
@@ -37,6 +37,16 @@ pub(super) struct After {
     pub(super) queued: Vec<QueuedAttempt>,
     /// The admission for the attempt with this ID, until the engine makes the attempt.
     pub(super) admitted: Option<Box<(CallId, Admitted)>>,
+}
+
+/// An attempt of the engine that waits for its admission.
+pub(super) struct QueuedAttempt {
+    pub(super) place: Place,
+    pub(super) id: CallId,
+    pub(super) priority: Priority,
+    pub(super) queued: Queued,
+    /// Completes when the engine no longer needs this attempt.
+    pub(super) stopped: oneshot::Receiver<()>,
 }
 
 pub(super) enum Later {

@@ -18,7 +18,7 @@
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 //! 5. The [`Alarm`](alarm::Alarm) wakes the renewer. If a blocked worker stops the timers, the [`watchdog`] wakes another worker.
 //! 6. The [`Admission`](admission::Admission) limits the calls under way, and further ones wait: [`queueing`].
-//! 7. [`Liveness`](liveness::Liveness) says whether the store answers. A slow store gets more time: [`time_limit`], [`renewing`].
+//! 7. [`Liveness`](liveness::Liveness) says whether the store answers. A slow store gets more time: [`limiting`], [`renewing`].
 
 pub(crate) mod admission;
 mod after;
@@ -31,6 +31,7 @@ mod extension_queue;
 pub(crate) mod handle;
 pub(crate) mod hold;
 pub(crate) mod inspect;
+mod limiting;
 mod liveness;
 mod notes;
 mod own_call;

@@ -12,9 +12,8 @@ use std::{
 
 use super::{
     admission::Admitted,
-    after::{After, Later},
+    after::{After, Later, QueuedAttempt},
     hold::{End, Hold, Place, Status},
-    queueing::QueuedAttempt,
     seat::Acquired,
     services::Services,
     store::PendingCall,

@@ -2,19 +2,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{sync::oneshot, time::timeout};
+use tokio::time::timeout;
 
 use super::{
-    admission::{Admitted, Queued},
-    after::After,
+    admission::Admitted,
+    after::{After, QueuedAttempt},
     driver::Driver,
-    hold::Place,
     services::Services,
 };
 use crate::{
     clock::Mono,
     connect::Priority,
-    engine::{CallId, Input},
+    engine::Input,
     error::{BackendError, LockError},
 };
 
@@ -22,16 +21,6 @@ use crate::{
 const OUTAGE_CHECK: Duration = Duration::from_secs(1);
 /// A store that is silent for a call's whole wait is to blame for its failure, within these bounds.
 const TELLING_SILENCE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(2));
-
-/// An attempt of the engine that waits for its admission.
-pub(super) struct QueuedAttempt {
-    pub(super) place: Place,
-    pub(super) id: CallId,
-    pub(super) priority: Priority,
-    pub(super) queued: Queued,
-    /// Completes when the engine no longer needs this attempt.
-    pub(super) stopped: oneshot::Receiver<()>,
-}
 
 impl Driver {
     /// Lets the attempts of a step wait in tasks of their own. So no task that hangs can block the queue.
