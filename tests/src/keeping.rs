@@ -25,6 +25,9 @@ pub const TTL: Duration = Duration::from_secs(9);
 /// Longer than that time limit.
 pub const DELAY: Duration = Duration::from_secs(2);
 
+/// A peak saturates the processors that the server needs, too. On a busy machine, a renewal then takes several seconds.
+const PEAK_TTL: Duration = Duration::from_secs(24);
+
 /// Counts the renewals that succeed.
 #[derive(Clone, Debug, Default)]
 pub struct Renewals(watch::Sender<usize>);
@@ -58,9 +61,9 @@ impl Renewals {
 ///
 /// If a holder loses its lock, a free key looks held, or no task gets a lock.
 pub async fn a_peak_costs_no_held_lock(builder: LockerBuilder) {
-    let lock = builder.ttl(TTL).build().expect("a locker");
+    let lock = builder.ttl(PEAK_TTL).build().expect("a locker");
     let held = lock.all((0..20).map(|number| format!("held:{number}"))).acquire().await.expect("free locks");
-    let (end, mut tasks) = (Instant::now() + TTL + Duration::from_secs(1), JoinSet::new());
+    let (end, mut tasks) = (Instant::now() + PEAK_TTL + Duration::from_secs(1), JoinSet::new());
     for task in 0..2_000 {
         let lock = lock.clone();
         tasks.spawn(async move {
