@@ -290,8 +290,8 @@ impl Load {
         Load { name: "tasklock, 16 tasks on 16 keys, 16 connections", tasks: 16, parameters: "?connections=16" },
     ];
     const PEAK: [Load; 2] = [
-        Load { name: "tasklock, 16 tasks", tasks: 16, parameters: "?wait=1s" },
-        Load { name: "tasklock, 1600 tasks", tasks: 1_600, parameters: "?wait=1s" },
+        Load { name: "tasklock, 16 tasks", tasks: 16, parameters: "" },
+        Load { name: "tasklock, 1600 tasks", tasks: 1_600, parameters: "" },
     ];
 
     /// Returns the locks per second.
@@ -303,7 +303,7 @@ impl Load {
             tasks.spawn(async move {
                 let mut locks = 0;
                 while started.elapsed() < counted.end {
-                    match lock.acquire(format!("job:{task}")).await {
+                    match lock.key(format!("job:{task}")).wait(Duration::from_secs(1)).acquire().await {
                         Err(error) if error.is_retryable() => sleep(Duration::from_millis(100)).await,
                         guard => {
                             guard?.release().await?;
