@@ -213,7 +213,7 @@ impl Checks {
         let Some(task @ Task { state: State::Waiting, silent: false, .. }) = self.tasks.get(&id).cloned() else {
             return Err(format!("{} received the lock, but was {:?}", trace::task_name(id), self.tasks.get(&id)));
         };
-        if task.until <= held.since {
+        if task.too_late <= held.since {
             return Err(format!("{} received the lock after the end of its wait", trace::task_name(id)));
         }
         within_maximum(&held, &task.options)?;

@@ -16,6 +16,8 @@ pub(crate) struct Task {
     pub(crate) options: Arc<Options>,
     /// When the task gives up.
     pub(crate) until: Mono,
+    /// The task must not get the lock from this time on.
+    pub(crate) too_late: Mono,
     /// If the task makes a limited number of attempts: it may give up when its process has found the lock held this often.
     pub(crate) timeout_from: Option<u32>,
     pub(crate) state: State,

@@ -97,7 +97,10 @@ impl World {
         let waiter = Waiter { task, since, options: Arc::new(options) };
         let (options, until, state) = (waiter.options.clone(), waiter.until(), State::Waiting);
         let (silent, extending, arrival) = (false, false, None);
-        let noted = Task { process, options, until, timeout_from, state, silent, extending, arrival };
+        // The time of a try that is part of a waiting call, as in `any`, counts from its attempt. Only that call's wait is fixed.
+        let is_part = options.tries && options.wait != Wait::Try;
+        let too_late = if is_part { options.end_of_wait(since) } else { until };
+        let noted = Task { process, options, until, too_late, timeout_from, state, silent, extending, arrival };
         self.locks[key].checks.tasks.insert(task, noted);
         waiter
     }

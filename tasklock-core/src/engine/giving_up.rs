@@ -27,14 +27,14 @@ impl KeyState {
     /// Fails the waiters whose time is over.
     pub(super) fn give_up(&mut self, cx: &mut Context<'_>) {
         let (now, unanswered) = (cx.now, self.unanswered());
-        let admitted = unanswered.and_then(|attempt| attempt.sent.filter(|sent| attempt.since < *sent));
-        let is_queued = unanswered.is_some_and(|attempt| attempt.sent.is_none());
+        let sent = unanswered.and_then(|attempt| attempt.sent);
+        let is_queued = unanswered.is_some() && sent.is_none();
         let (outage, slow_until) = (self.outage.as_ref().map(|outage| outage.failure), self.slow_until);
         self.queue.check_due(cx, |waiter| {
             let end = waiter.options.end_of_wait(waiter.since);
             // Time in the queue is no outage for a try that is part of a call that may wait, as in `any`.
-            let start = match admitted.filter(|_| waiter.options.may_wait() && outage.is_none()) {
-                Some(admitted) => admitted.max(waiter.since),
+            let start = match sent.filter(|_| waiter.options.may_wait() && outage.is_none()) {
+                Some(sent) => sent.max(waiter.since),
                 None => waiter.since,
             };
             let until = match is_queued {
