@@ -102,7 +102,8 @@ fn every_page_with_code_is_a_test() {
     let sources = members.map(|member| read(&format!("{member}/src/lib.rs")));
     for page in pages() {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
-        assert_eq!(included, 1, "{page} is included by this many members");
+        let least = usize::from(read(&page).contains("```rust"));
+        assert!((least..=1).contains(&included), "{page} is included by {included} members");
     }
 }
 
@@ -126,15 +127,7 @@ fn no_block_of_rust_escapes_the_compiler() {
 /// The examples in the documentation of every crate show what users write: they depend on `tasklock` alone.
 #[test]
 fn examples_in_the_documentation_use_the_facade() {
-    let mut sources = Vec::new();
-    for entry in fs::read_dir(root()).expect("the project") {
-        let entry = entry.expect("an entry");
-        if entry.file_name().to_string_lossy().starts_with("tasklock") {
-            rust_files(&entry.path().join("src"), &mut sources);
-        }
-    }
-    assert!(sources.len() > 50, "only {} files were found", sources.len());
-    for path in sources {
+    for path in published_sources() {
         let text = fs::read_to_string(&path).expect("a source file");
         let mut code = false;
         for line in text.lines().map(str::trim) {
@@ -178,15 +171,9 @@ fn the_root_of_the_crate_is_as_decided() {
 /// Each message in `docs/errors.md` is one that the library can produce.
 #[test]
 fn the_errors_documented_are_those_of_the_library() {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(root()).expect("the project") {
-        let entry = entry.expect("an entry");
-        if entry.file_name().to_string_lossy().starts_with("tasklock") {
-            rust_files(&entry.path().join("src"), &mut files);
-        }
-    }
     // A text goes on in the next line of the source behind a backslash.
-    let code: String = files.iter().map(|path| fs::read_to_string(path).expect("a source file")).collect();
+    let code: String =
+        published_sources().iter().map(|path| fs::read_to_string(path).expect("a source file")).collect();
     let code: String = code.split("\\\n").map(|line| format!("{} ", line.trim())).collect();
     let (code, page) = (plain(&code), read("docs/errors.md"));
     let mut unknown = Vec::new();
@@ -202,10 +189,48 @@ fn the_errors_documented_are_those_of_the_library() {
     assert!(unknown.is_empty(), "nothing produces {unknown:#?}");
 }
 
+/// A text in capitals counts as a variable if it has an underscore, begins with `PG`, or is passed to `var` or `var_os`.
+#[test]
+fn the_table_of_variables_misses_none() {
+    const OTHER_TEXTS: [&str; 4] = ["CARGO_PKG_VERSION", "PG", "VERIFY_CA", "VERIFY_IDENTITY"];
+    let (page, mut found) = (read("docs/variables.md"), BTreeSet::new());
+    for path in published_sources() {
+        if path.ends_with("tests.rs") || path.parent().is_some_and(|folder| folder.ends_with("tests")) {
+            continue;
+        }
+        let text = fs::read_to_string(path).expect("a source file");
+        let code = text.split("\nmod tests {").next().expect("the code before the tests");
+        for (before, name) in code.split('"').zip(code.split('"').skip(1)) {
+            let is_name = name.starts_with(|c: char| c.is_ascii_uppercase())
+                && name.chars().all(|c| matches!(c, 'A'..='Z' | '0'..='9' | '_'));
+            let is_read = before.ends_with("var(") || before.ends_with("var_os(");
+            if is_name && (is_read || name.contains('_') || name.starts_with("PG")) && !OTHER_TEXTS.contains(&name) {
+                found.insert(name.to_owned());
+            }
+        }
+    }
+    assert!(found.contains("TASKLOCK_URL"), "the search finds only {found:?}");
+    found.retain(|name| !page.contains(&format!("`{name}`")));
+    assert!(found.is_empty(), "add {found:?} to docs/variables.md, or to OTHER_TEXTS");
+}
+
 /// Without the marks that differ between a message and the source.
 fn plain(text: &str) -> String {
     let words = text.replace(['"', '\\', '`'], " ");
     words.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// The source files of the published crates.
+fn published_sources() -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(root()).expect("the project") {
+        let entry = entry.expect("an entry");
+        if entry.file_name().to_string_lossy().starts_with("tasklock") {
+            rust_files(&entry.path().join("src"), &mut files);
+        }
+    }
+    assert!(files.len() > 50, "only {} files were found", files.len());
+    files
 }
 
 pub(crate) fn rust_files(folder: &Path, found: &mut Vec<PathBuf>) {
