@@ -1,6 +1,7 @@
 //! Several processes use one key. Each process is this program, started again as a child.
 
 use std::{
+    collections::BTreeMap,
     env,
     fmt::Write as _,
     io::{Read as _, stdin},
@@ -11,10 +12,7 @@ use std::{
 use tasklock_tests::servers::RedisServer;
 use tokio::{runtime::Runtime, task::JoinSet};
 
-use super::{
-    peers::{Kind, Times},
-    sent,
-};
+use super::peers::{Kind, Times};
 use crate::{
     apart::Apart,
     stats::{Laps, Spread, quantile},
@@ -218,4 +216,11 @@ pub(crate) async fn round_trip(server: &RedisServer, pace: Duration) -> Result<f
         Ok::<_, Failure>(Spread::from(laps).p50)
     };
     tokio::spawn(task).await?
+}
+
+/// The number of commands that clients sent. A script counts as one. `also` names the commands to count besides
+/// scripts, PING and SUBSCRIBE.
+pub(crate) fn sent(counts: &BTreeMap<String, u64>, also: &[&str]) -> f64 {
+    let names = ["evalsha", "eval", "ping", "subscribe"].iter().chain(also);
+    names.filter_map(|name| counts.get(*name)).sum::<u64>() as f64
 }

@@ -7,7 +7,7 @@ use tokio::{runtime::Runtime, task::JoinSet};
 
 use super::{
     delay::{DELAY, Delay},
-    peers::{Kind, Peer},
+    peers::{Kind, MOST_KEYS, Peer},
 };
 use crate::{
     Plan,
@@ -18,7 +18,6 @@ use crate::{
 
 /// The numbers of tasks, and of the keys that these tasks use together.
 const LOADS: [(usize, usize); 3] = [(1, KEYS), (64, KEYS), (640, MOST_KEYS)];
-pub(super) const MOST_KEYS: usize = 10 * KEYS;
 
 /// Returns a table for each load: first on loopback, then with a delay.
 pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer) -> Result<Vec<Table>, Failure> {

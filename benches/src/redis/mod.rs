@@ -5,14 +5,14 @@ pub(crate) mod delay;
 mod free;
 mod peers;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use tasklock_tests::servers::RedisServer;
 use tokio::runtime::Runtime;
 
 use self::crowd::{Crowd, Seen};
 pub(crate) use self::{
-    crowd::{child, round_trip},
+    crowd::{child, round_trip, sent},
     peers::Kind,
 };
 use crate::{
@@ -162,11 +162,4 @@ fn hand_over(
         ],
         rows: rows.collect(),
     })
-}
-
-/// The number of commands that clients sent. A script counts as one. `also` names the commands to count besides
-/// scripts, PING and SUBSCRIBE.
-pub(crate) fn sent(counts: &BTreeMap<String, u64>, also: &[&str]) -> f64 {
-    let names = ["evalsha", "eval", "ping", "subscribe"].iter().chain(also);
-    names.filter_map(|name| counts.get(*name)).sum::<u64>() as f64
 }

@@ -18,9 +18,10 @@ use tasklock::{
 };
 use tokio::time::sleep;
 
-use super::free::MOST_KEYS;
-use crate::subject::Failure;
+use crate::subject::{Failure, KEYS};
 
+/// The keys of the largest load on free locks.
+pub(super) const MOST_KEYS: usize = 10 * KEYS;
 const TTL: Duration = Duration::from_secs(30);
 
 /// Every subject, in the order of the tables.
