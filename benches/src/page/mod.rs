@@ -1,17 +1,20 @@
 //! Writes the kept figures into `docs/benchmarks.md`, and draws the chart beside that page.
 //!
-//! The page has a place for each table of [`layout`], and one for the date and machine of each part. A place begins
-//! with `<!-- table: NAME -->` or `<!-- run: PART -->`, and ends with `<!-- end -->`. Other text is never changed.
+//! The page has [`marks`] for each table of [`layout`], and for the table of dates and machines. Other text is never changed.
 
 mod chart;
 mod layout;
+mod marks;
 
-use std::{fs, ops::Range, path::Path};
+use std::{fs, path::Path};
 
-use self::layout::{Layout, PARTS};
+use self::{
+    layout::{Layout, PARTS},
+    marks::{place, rows},
+};
 use crate::{record::Record, report::Part, subject::Failure};
 
-const END: &str = "\n\n<!-- end -->";
+const RUNS_HEAD: &str = "| [parts](#run-the-benchmarks) | date and machine |\n|---|---|";
 
 /// Renders the figures that are kept in `folder`. A place without a measurement keeps its text.
 pub(crate) fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
@@ -29,33 +32,38 @@ pub(crate) fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
     Ok(fs::write(document, page)?)
 }
 
-/// Writes the tables of one part, and the line about its run.
+/// Writes the tables of one part, and notes its run.
 fn fill(page: &mut String, record: &Record, layouts: &[Layout]) -> Result<(), Failure> {
     for layout in layouts {
-        let place = place(page, "table", layout.name)?;
+        let place = place(page, layout.name)?;
         match layout.markdown(&record.part) {
             Some(table) => page.replace_range(place, &table),
             None => eprintln!("{}: not measured, the page keeps this table", layout.name),
         }
     }
-    let Record { name, date, machine, seconds, .. } = record;
-    let mut line = format!("Part `{name}`: measured on {date} in {seconds} s, on {machine}.");
-    if let Some(doubt) = record.doubt() {
-        eprintln!("{name}: {doubt}");
-        line.push_str(&format!(" **{doubt}**"));
-    }
-    page.replace_range(place(page, "run", name)?, &line);
-    Ok(())
+    note_run(page, record)
 }
 
-/// Finds the text between the marks of a place.
-fn place(page: &str, kind: &str, name: &str) -> Result<Range<usize>, Failure> {
-    let mark = format!("<!-- {kind}: {name} -->\n");
-    let start = page.find(&mark).ok_or_else(|| format!("the page lacks the line {}", mark.trim()))? + mark.len();
-    match page[start..].split_once(END) {
-        Some((text, _)) if !text.contains("<!--") => Ok(start..start + text.len()),
-        _ => Err(format!("the text after {} must end with an empty line and {}", mark.trim(), END.trim()).into()),
+/// Writes the date and the machine of one part. Parts share a row if these are equal.
+fn note_run(page: &mut String, record: &Record) -> Result<(), Failure> {
+    let mut run = format!("{}, on {}.", record.date, record.machine);
+    if let Some(doubt) = record.doubt() {
+        eprintln!("{}: {doubt}", record.name);
+        run.push_str(&format!(" **{doubt}**"));
     }
+    let (earlier, mut groups) = (rows(page, "runs")?, Vec::<(String, &str)>::new());
+    for (name, _) in PARTS {
+        let part = format!("`{name}`");
+        let kept = earlier.iter().find(|row| row[0].contains(&part)).and_then(|row| row.get(1).copied());
+        let Some(run) = (name == record.name).then_some(run.as_str()).or(kept) else { continue };
+        match groups.iter_mut().find(|(_, other)| *other == run) {
+            Some((parts, _)) => parts.push_str(&format!(", {part}")),
+            None => groups.push((part, run)),
+        }
+    }
+    let lines: Vec<String> = groups.iter().map(|(parts, run)| format!("| {parts} | {run} |")).collect();
+    page.replace_range(place(page, "runs")?, &format!("{RUNS_HEAD}\n{}", lines.join("\n")));
+    Ok(())
 }
 
 impl Layout {
@@ -87,7 +95,7 @@ impl Layout {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{marks::END, *};
     use crate::report::Table;
 
     const FREE: Layout = Layout {
@@ -105,9 +113,9 @@ mod tests {
         ])
     }
 
-    fn page(free: &str, run: &str) -> String {
+    fn page(free: &str, runs: &str) -> String {
         format!(
-            "a\n<!-- table: free -->\n{free}{END}\nb\n<!-- table: busy -->\nkept{END}\n<!-- run: redis -->\n{run}{END}\nc"
+            "a\n<!-- table: free -->\n{free}{END}\nb\n<!-- table: busy -->\nkept{END}\n<!-- table: runs -->\n{RUNS_HEAD}\n{runs}{END}\nc"
         )
     }
 
@@ -121,8 +129,16 @@ mod tests {
         let mut text = page("old", "old");
         for _ in 0..2 {
             fill(&mut text, &record(), &[FREE, BUSY])?;
-            assert_eq!(text, page(table, "Part `redis`: measured on 2026-12-25 in 60 s, on 2 cores."));
+            assert_eq!(text, page(table, "| `redis` | 2026-12-25, on 2 cores. |"));
         }
+        Ok(())
+    }
+
+    #[test]
+    fn parts_share_a_row_if_their_runs_are_equal() -> Result<(), Failure> {
+        let mut text = page("old", "| `redis`, `pools` | earlier |\n| `held` | 2026-12-25, on 2 cores. |");
+        note_run(&mut text, &record())?;
+        assert_eq!(text, page("old", "| `redis`, `held` | 2026-12-25, on 2 cores. |\n| `pools` | earlier |"));
         Ok(())
     }
 
@@ -149,13 +165,11 @@ mod tests {
 
     #[test]
     fn the_page_has_a_place_for_each_table_and_no_other() -> Result<(), Failure> {
-        let (page, mut places) = (include_str!("../../../docs/benchmarks.md"), 0);
-        for (part, layouts) in PARTS {
-            place(page, "run", part)?;
-            layouts.iter().try_for_each(|layout| place(page, "table", layout.name).map(drop))?;
-            places += 1 + layouts.len();
-        }
-        assert_eq!(page.matches(END).count(), places);
+        let page = include_str!("../../../docs/benchmarks.md");
+        let layouts = PARTS.iter().flat_map(|(_, layouts)| *layouts);
+        let names: Vec<&str> = layouts.map(|layout| layout.name).chain(["runs"]).collect();
+        names.iter().try_for_each(|name| place(page, name).map(drop))?;
+        assert_eq!(page.matches(END).count(), names.len());
         Ok(())
     }
 }
