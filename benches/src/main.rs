@@ -53,8 +53,8 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --names N     number of new keys for RabbitMQ
 
   --json FOLDER         also keep the figures there, in a file for each part; not with --only
-  --render DOCUMENT     measure nothing: write the figures that are kept into this document,
-                        and draw waits.svg beside it
+  --render DOCUMENT     measure nothing: write the figures that are kept into this document
+                        and into ../README.md, and draw waits.svg beside the document
   --dynamodb-lock PATH  the program built from benches/dynamodb-lock, a peer
   --postgres-lock PATH  the program built from benches/postgres-lock, a peer
   --record-peers PATH   the program built from benches/record-peers";

@@ -1,10 +1,11 @@
-//! Writes the kept figures into `docs/benchmarks.md`, and draws the chart beside that page.
+//! Writes the kept figures into `docs/benchmarks.md` and the README, and draws the chart beside that page.
 //!
 //! The page has [`marks`] for each table of [`layout`], and for the table of dates and machines. Other text is never changed.
 
 mod chart;
 mod layout;
 mod marks;
+mod readme;
 
 use std::{fs, path::Path};
 
@@ -18,7 +19,9 @@ const RUNS_HEAD: &str = "| [parts](#run-the-benchmarks) | date and machine |\n|-
 
 /// Renders the figures that are kept in `folder`. A place without a measurement keeps its text.
 pub(crate) fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
-    let mut page = fs::read_to_string(document).map_err(|e| format!("{}: {e}", document.display()))?;
+    let read = |path: &Path| fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()));
+    let readme_path = document.with_file_name("..").join("README.md");
+    let (mut page, mut readme) = (read(document)?, read(&readme_path)?);
     for (name, layouts) in PARTS {
         let Some(record) = Record::read(folder, name)? else {
             eprintln!("{name}: not measured, the page keeps its tables");
@@ -29,7 +32,9 @@ pub(crate) fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
             fs::write(document.with_file_name("waits.svg"), chart)?;
         }
     }
-    Ok(fs::write(document, page)?)
+    readme::fill(&mut readme, &page)?;
+    fs::write(document, page)?;
+    Ok(fs::write(readme_path, readme)?)
 }
 
 /// Writes the tables of one part, and notes its run.
