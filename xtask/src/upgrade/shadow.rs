@@ -183,7 +183,10 @@ mod tests {
                  tokio = {{ version = \"1.47\" }}\n"
             )
         };
-        assert_eq!(with_version(&manifest("0.1.0"), "0.0.0-old"), manifest("0.0.0-old"));
+        let pinned = manifest("0.1.0").replace("\"c\", version = \"", "\"c\", version = \"=");
+        for released in [manifest("0.1.0"), pinned] {
+            assert_eq!(with_version(&released, "0.0.0-old"), manifest("0.0.0-old"));
+        }
     }
 
     #[test]
