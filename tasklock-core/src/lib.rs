@@ -41,6 +41,7 @@ mod escape;
 mod holder;
 #[cfg(feature = "axum")]
 mod http;
+mod jobs;
 mod key;
 mod lease_id;
 mod locker;

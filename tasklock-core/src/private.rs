@@ -16,7 +16,7 @@ use crate::{
 };
 
 #[cfg(feature = "cron")]
-pub use crate::locks::cron::time_zone;
+pub use crate::jobs::cron::time_zone;
 pub use crate::{escape::Escaped, key::encode::KeyBuilder, locker::current::lend, workers::let_others_run};
 
 /// What all backends share to reach a store.

@@ -18,33 +18,20 @@
 
 pub(crate) mod all;
 pub(crate) mod any;
-#[cfg(feature = "cron")]
-pub(crate) mod cron;
-mod events;
-mod job;
-mod job_index;
 pub(crate) mod keyed;
-pub(crate) mod leader;
-pub(crate) mod once;
 pub(crate) mod pool;
 pub(crate) mod pool_guard;
 pub(crate) mod pool_member;
 pub(crate) mod reentrant;
 pub(crate) mod rw;
-#[cfg(feature = "cron")]
-mod schedule;
 mod several;
 mod target;
-mod ticks;
 pub(crate) mod value;
 
 pub use self::{
     all::AllKeys,
     any::AnyKey,
-    job::{Job, JobRun},
     keyed::KeyLock,
-    leader::{Campaign, Leader, Leadership, Term},
-    once::{Once, OnceKey, Tick},
     pool::{Pool, Scan},
     pool_guard::PoolGuard,
     pool_member::PoolMember,
@@ -53,8 +40,16 @@ pub use self::{
     value::LockValue,
 };
 #[cfg(feature = "cron")]
-pub use self::{
+pub use crate::jobs::{
     cron::Cron,
     schedule::{Schedule, ScheduleEvent},
 };
-pub use crate::{ending::ReleaseOutcome, locker::guards::Guards};
+pub use crate::{
+    ending::ReleaseOutcome,
+    jobs::{
+        job::{Job, JobRun},
+        leader::{Campaign, Leader, Leadership, Term},
+        once::{Once, OnceKey, Tick},
+    },
+    locker::guards::Guards,
+};

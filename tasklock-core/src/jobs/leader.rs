@@ -5,12 +5,13 @@ use std::{convert::Infallible, fmt, future::Future, ops::Deref, pin::pin, sync::
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{events::Leading, keyed::KeyLock};
+use super::events::Leading;
 use crate::{
     error::LockError,
     holder::Holder,
     key::name::{IntoKey, Key},
     locker::{current, guard::Guard, lease::Lease, locker::Locker},
+    locks::keyed::KeyLock,
     options::{Options, Wait, setters},
     report::observer::Observed,
     retry::ERROR_PAUSES,

@@ -10,7 +10,6 @@ use tokio::{select, time::Instant};
 use super::{
     events::JobCall,
     job::Job,
-    keyed::KeyLock,
     ticks::{Record, number_of, time_of},
 };
 use crate::{
@@ -18,6 +17,7 @@ use crate::{
     holder::Holder,
     key::name::IntoKey,
     locker::{current, guard::Guard, lease::Lease, locker::Locker},
+    locks::keyed::KeyLock,
     options::{Options, Wait, setters},
     report::{outcome::JobOutcome, reporter::Report},
 };

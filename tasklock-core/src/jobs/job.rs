@@ -6,9 +6,7 @@ use futures_util::future::try_join_all;
 
 use super::{
     job_index::JobIndex,
-    keyed::KeyLock,
     ticks::{Record, number_of, time_of},
-    value::LockValue,
 };
 use crate::{
     backend::value_store::When,
@@ -16,6 +14,7 @@ use crate::{
     holder::Owner,
     key::name::{IntoKey, Key},
     locker::locker::Locker,
+    locks::{keyed::KeyLock, value::LockValue},
     options::Ttl,
 };
 
@@ -50,7 +49,7 @@ pub struct Job(pub(super) KeyLock);
 /// The run of a job for its latest tick that is done.
 ///
 /// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is also so for
-/// an [`at_most_once`](super::OnceKey::at_most_once) job that has not ended.
+/// an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct JobRun {
@@ -62,7 +61,7 @@ pub struct JobRun {
     pub took: Option<Duration>,
     /// The process that ran the job.
     pub owner: Option<Owner>,
-    /// Whether the job returned an error. Only with [`at_most_once`](super::OnceKey::at_most_once) is such a tick done.
+    /// Whether the job returned an error. Only with [`at_most_once`](crate::locks::OnceKey::at_most_once) is such a tick done.
     pub failed: bool,
 }
 

@@ -6,12 +6,12 @@
 
 use futures_util::future::try_join_all;
 
-use super::value::LockValue;
 use crate::{
     backend::value_store::{MOST, When},
     error::LockError,
     key::name::Key,
     locker::locker::Locker,
+    locks::value::LockValue,
     options::Ttl,
 };
 

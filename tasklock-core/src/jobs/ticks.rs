@@ -8,10 +8,10 @@ use std::{
 
 use tokio::time::{Instant, sleep};
 
-use super::value::LockValue;
 use crate::{
     backend::value_store::When,
     error::{BackendError, InvalidOption, LockError},
+    locks::value::LockValue,
     options::Ttl,
     retry::ERROR_PAUSES,
 };
