@@ -1,12 +1,8 @@
 //! Prints the library's warnings about the set-up. The command says everything else in its own words.
 
-use std::{
-    collections::BTreeSet,
-    fmt,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, fmt, sync::Mutex};
 
-use tasklock::__private::connect::SETUP;
+use tasklock::__private::{connect::SETUP, lock};
 use tracing::{Event, Metadata, Subscriber, field::Field, span};
 
 /// From now on, prints each warning once.
@@ -25,7 +21,7 @@ impl Subscriber for Warnings {
 
     fn event(&self, event: &Event<'_>) {
         event.record(&mut |_: &Field, text: &dyn fmt::Debug| {
-            if self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(format!("{text:?}")) {
+            if lock(&self.0).insert(format!("{text:?}")) {
                 say!("warning: {text:?}");
             }
         });

@@ -48,6 +48,7 @@ mod locker;
 pub mod locks;
 pub mod memory;
 mod mode;
+mod mutex;
 mod options;
 mod report;
 mod retry;

@@ -17,7 +17,9 @@ use crate::{
 
 #[cfg(feature = "cron")]
 pub use crate::jobs::cron::time_zone;
-pub use crate::{escape::Escaped, key::encode::KeyBuilder, locker::current::lend, workers::let_others_run};
+pub use crate::{
+    escape::Escaped, key::encode::KeyBuilder, locker::current::lend, mutex::lock, workers::let_others_run,
+};
 
 /// What all backends share to reach a store.
 pub mod connect {

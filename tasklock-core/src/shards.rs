@@ -1,10 +1,10 @@
 //! A table split by key, so that threads with different keys rarely meet.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use hashbrown::HashTable;
 
-use crate::key::name::Key;
+use crate::{key::name::Key, mutex::lock};
 
 /// Independent parts, each behind its own lock and in its own cache lines.
 #[derive(Debug)]
@@ -47,11 +47,6 @@ impl<T> Shards<T> {
     pub(crate) fn iter(&self) -> impl Iterator<Item = MutexGuard<'_, T>> {
         self.0.iter().map(|shard| lock(&shard.0))
     }
-}
-
-/// A panic elsewhere leaves nothing half done: no critical section runs foreign code, but for `clone` of wakers.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Shrinks a table that is nearly empty.

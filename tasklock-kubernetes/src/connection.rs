@@ -5,7 +5,7 @@ mod cluster;
 use std::{
     mem,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -16,7 +16,10 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::{Client, Config, client::Body};
 use serde_json::Value;
 use tasklock_core::{
-    __private::connect::{warn, when_overdue},
+    __private::{
+        connect::{warn, when_overdue},
+        lock,
+    },
     LockError,
     backend::{BackendError, StepResult},
 };
@@ -214,8 +217,4 @@ impl Drop for Unanswered<'_> {
             self.connection.replace_client();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

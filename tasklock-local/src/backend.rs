@@ -6,13 +6,14 @@ mod socket;
 use std::{
     collections::{HashMap, hash_map},
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use tasklock_core::{
+    __private::lock,
     Ttl,
     backend::{
         AcquireAllReply, AcquireReply, BackendError, Busy, Claim, Clock, Grant, LeaseId, Losses, Mode, Mono,
@@ -28,7 +29,7 @@ use crate::{
     layout::Content,
     protocol::{
         Attempt, CONFLICT_PAUSE, Lease, Leases, Locks, MAX_REMOVED, Notifier, TokenClock, WaitMethod, announce_break,
-        lock, sweep,
+        sweep,
     },
 };
 
@@ -295,9 +296,8 @@ impl Leases for Store {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        for shard in &mut self.leases {
-            let leases = shard.get_mut().unwrap_or_else(PoisonError::into_inner);
-            for (_, lease) in leases.drain().filter(|(_, lease)| lease.is_of_this_process()) {
+        for shard in &self.leases {
+            for (_, lease) in lock(shard).drain().filter(|(_, lease)| lease.is_of_this_process()) {
                 self.locks.release(lease);
             }
         }

@@ -12,7 +12,7 @@ mod values;
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::Mutex,
     thread,
     time::Duration,
 };
@@ -415,8 +415,4 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// Returns `now` plus the ttl. `None` means that the lease or value never expires.
 fn end_of_ttl(ttl: Ttl, now: u64) -> Option<u64> {
     ttl.duration().map(|ttl| now.saturating_add(u64::try_from(ttl.as_micros()).unwrap_or(u64::MAX)))
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -3,11 +3,12 @@
 use std::{
     collections::HashMap,
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tasklock_core::{
+    __private::lock,
     Fencing, LockError, Locker, Reach,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Checkup, Claim, Clock, Event,
@@ -388,8 +389,4 @@ impl fmt::Debug for RabbitLock {
 /// the lock to another client. So the grant is short, and core confirms it with a renewal.
 fn provisional_grant(subscription: &Subscription, lock: &ReceivedLock) -> Grant {
     Grant::new(Some(lock.token), Validity::Until(subscription.session().safe_until())).provisional()
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,7 +7,7 @@ use std::{
     fmt,
     future::Future,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -20,7 +20,10 @@ use lapin::{
     types::ShortString,
 };
 use tasklock_core::{
-    __private::connect::{Login, Pauses, warn},
+    __private::{
+        connect::{Login, Pauses, warn},
+        lock,
+    },
     auth::Credentials,
     backend::{Advice, BackendError, Clock, Mono, StepResult},
 };
@@ -223,7 +226,7 @@ impl Session {
     }
 
     fn idle(&self) -> MutexGuard<'_, VecDeque<Channel>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.idle)
     }
 }
 

@@ -5,7 +5,7 @@ mod queue;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -15,6 +15,7 @@ use lapin::{
     types::{FieldTable, ShortString},
 };
 use tasklock_core::{
+    __private::lock,
     FencingToken,
     backend::{Event, LeaseId, Mono, StepResult, wall_micros},
 };
@@ -211,11 +212,11 @@ impl Subscription {
     }
 
     fn delivery(&self) -> MutexGuard<'_, Option<u64>> {
-        self.delivery.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.delivery)
     }
 
     fn reader(&self) -> MutexGuard<'_, Option<JoinHandle<()>>> {
-        self.reader.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.reader)
     }
 
     fn set_ended(&self) {

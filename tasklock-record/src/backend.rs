@@ -2,7 +2,6 @@
 
 mod call;
 mod client;
-mod mutex;
 mod slots;
 mod upkeep;
 mod waiting;
@@ -17,6 +16,7 @@ use std::{
 
 use futures_util::{StreamExt, stream};
 use tasklock_core::{
+    __private::lock,
     Fencing, Reach, Ttl,
     backend::{
         AcquireReply, Advice, AsyncLock, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions, Keys, LeaseId,
@@ -27,7 +27,7 @@ use tasklock_core::{
     keys::Key,
 };
 
-use self::{client::limited, mutex::locked, waiting::Waiting, writer::Writer};
+use self::{client::limited, waiting::Waiting, writer::Writer};
 use crate::{options::RecordOptions, record::Record, store::RecordStore};
 
 /// The most renewals of one call that are under way at once.
@@ -100,7 +100,7 @@ impl<S: RecordStore> RecordLock<S> {
     }
 
     fn sweep_if_due(&self) {
-        let (now, mut next) = (self.writer.client.mono(), locked(&self.shared.next_sweep));
+        let (now, mut next) = (self.writer.client.mono(), lock(&self.shared.next_sweep));
         let next = next.get_or_insert_with(|| now.after(SWEEP_PAUSE.mul_f64(0.1 + fastrand::f64() / 10.0)));
         if S::DELETES && now >= *next {
             *next = now.after(SWEEP_PAUSE);

@@ -6,12 +6,15 @@ use std::{
     collections::HashMap,
     future::Future,
     num::NonZeroUsize,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, LazyLock, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tasklock_core::{
-    __private::connect::{Address, Scheme},
+    __private::{
+        connect::{Address, Scheme},
+        lock,
+    },
     LockError, Locker, LockerBuilder, Ttl, Wait,
     errors::InvalidUrl,
 };
@@ -133,7 +136,7 @@ type Make = Arc<dyn Fn(&mut Address) -> Connecting + Send + Sync>;
 
 fn registered() -> MutexGuard<'static, HashMap<String, Make>> {
     static SCHEMES: LazyLock<Mutex<HashMap<String, Make>>> = LazyLock::new(Mutex::default);
-    SCHEMES.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&SCHEMES)
 }
 
 /// Adds a scheme for a backend of your own to [`connect`] and [`from_env`](crate::from_env), in the whole process.

@@ -12,7 +12,7 @@ use super::documents::{root, rust_files};
 const CRATES: &[(&str, &str)] = &[
     (
         "tasklock-core",
-        "workers ending key token clock shards lease_id mode escape holder error http retry connect options report backend engine driver \
+        "workers mutex ending key token clock shards lease_id mode escape holder error http retry connect options report backend engine driver \
          memory locker locks jobs blocking testing private",
     ),
     ("tasklock-redis", "config layout error protocol connection backend"),

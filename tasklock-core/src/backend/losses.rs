@@ -8,7 +8,7 @@ use std::{
 use tokio::sync::Notify;
 
 use super::request::Event;
-use crate::{ending::LossReason, lease_id::LeaseId, shards::lock};
+use crate::{ending::LossReason, lease_id::LeaseId, mutex::lock};
 
 /// Reports broken locks to all clones of a backend in this process.
 ///

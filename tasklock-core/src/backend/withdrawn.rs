@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::request::StepResult;
-use crate::{clock::Mono, error::BackendError, lease_id::LeaseId, shards::lock};
+use crate::{clock::Mono, error::BackendError, lease_id::LeaseId, mutex::lock};
 
 /// Remembers withdrawn lease IDs for a minute, in the memory of this process.
 ///

@@ -4,10 +4,11 @@ use std::{
     fs::File,
     io::{self, Read as _},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use super::{shown::printable, warning::warn};
+use crate::mutex::lock;
 
 /// The largest file of passwords, in MiB. Tokens of cloud providers have up to about 16 KiB.
 pub const PASSWORD_LIMIT: u64 = 1;
@@ -58,7 +59,7 @@ pub(super) struct LastValid<K, T>(Arc<Mutex<Option<(K, T)>>>);
 impl<K: PartialEq, T: Clone> LastValid<K, T> {
     /// Returns what was read from `files` now, or else what was read from them before. `what` names it for a warning.
     pub(super) fn or_last(&self, files: K, read: Result<T, String>, what: &str) -> Result<T, String> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         match (read, &*last) {
             (Ok(content), _) => Ok(last.insert((files, content)).1.clone()),
             (Err(why), Some((before, content))) if *before == files => {

@@ -8,7 +8,7 @@ use std::{
 use tokio::sync::oneshot;
 
 use super::call::Priority;
-use crate::shards::lock;
+use crate::mutex::lock;
 
 /// After so many other calls in a row, a new one goes first. Otherwise the polls for busy keys could block all free keys.
 const MOST_OVERTAKEN: u32 = 8;

@@ -18,8 +18,8 @@ use crate::{
     error::LockError,
     key::name::Key,
     mode::Mode,
+    mutex::lock,
     options::{Options, Renew, Ttl},
-    shards::lock,
     token::FencingToken,
 };
 

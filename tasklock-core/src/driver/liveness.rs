@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{clock::Mono, engine::SHORTEST_ATTEMPT_LIMIT, error::BackendError, shards::lock};
+use crate::{clock::Mono, engine::SHORTEST_ATTEMPT_LIMIT, error::BackendError, mutex::lock};
 
 pub(super) struct Liveness {
     last_answer: AtomicU64,

@@ -12,7 +12,7 @@ use std::{
 use tokio::runtime::Handle;
 
 use super::seat::wake;
-use crate::{shards::lock, workers::share_woken_task};
+use crate::{mutex::lock, workers::share_woken_task};
 
 /// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an acquisition.
 ///

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::hold::Hold;
-use crate::{error::LockError, shards::lock};
+use crate::{error::LockError, mutex::lock};
 
 #[derive(Default)]
 pub(super) struct Seat(Mutex<State>);

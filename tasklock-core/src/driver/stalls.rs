@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use crate::{clock::Mono, shards::lock};
+use crate::{clock::Mono, mutex::lock};
 
 /// A busy machine alone causes shorter delays.
 const SHORTEST: Duration = Duration::from_millis(25);

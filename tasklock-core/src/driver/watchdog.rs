@@ -13,7 +13,7 @@ use std::{
 
 use crate::{
     clock::{Clock, Mono},
-    shards::lock,
+    mutex::lock,
 };
 
 pub(super) trait Watched: Send + Sync {

@@ -1,12 +1,9 @@
 //! The locker of `#[synchronized]` functions that name none.
 
-use std::{
-    future::Future,
-    sync::{PoisonError, RwLock},
-};
+use std::{future::Future, sync::RwLock};
 
 use super::locker::Locker;
-use crate::error::LockError;
+use crate::{error::LockError, mutex::unpoisoned};
 
 static DEFAULT: RwLock<Option<Locker>> = RwLock::new(None);
 
@@ -25,7 +22,7 @@ tokio::task_local! {
 ///
 /// [`LockError::DefaultInstalled`] if a locker is installed already, and its runtime still runs.
 pub fn install_default(locker: Locker) -> Result<(), LockError> {
-    let mut default = DEFAULT.write().unwrap_or_else(PoisonError::into_inner);
+    let mut default = unpoisoned(DEFAULT.write());
     if default.as_ref().is_some_and(|installed| !installed.driver().has_stopped()) {
         return Err(LockError::DefaultInstalled);
     }
@@ -65,6 +62,6 @@ pub async fn scope<F: Future>(locker: Locker, body: F) -> F::Output {
 ///
 /// [`LockError::NoLocker`] if there is neither.
 pub fn default_locker() -> Result<Locker, LockError> {
-    let installed = || DEFAULT.read().unwrap_or_else(PoisonError::into_inner).clone();
+    let installed = || unpoisoned(DEFAULT.read()).clone();
     SCOPED.try_with(Clone::clone).ok().or_else(installed).ok_or(LockError::NoLocker)
 }

@@ -71,8 +71,9 @@ use crate::{
     key::name::Key,
     lease_id::LeaseId,
     mode::Mode,
+    mutex::lock,
     options::Ttl,
-    shards::{Shards, give_back_room, lock},
+    shards::{Shards, give_back_room},
     token::FencingToken,
 };
 

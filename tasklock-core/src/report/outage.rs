@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{clock::Mono, shards::lock};
+use crate::{clock::Mono, mutex::lock};
 
 /// An outage is over when no call has failed for so long. So a store that fails now and then has one outage, not hundreds.
 const QUIET: Duration = Duration::from_secs(5);

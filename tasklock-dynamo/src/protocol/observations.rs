@@ -1,12 +1,8 @@
 //! The last heartbeats of other holders, and since when each has not changed.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Mutex, time::Duration};
 
-use tasklock_core::{backend::Mono, keys::Key};
+use tasklock_core::{__private::lock, backend::Mono, keys::Key};
 
 use crate::layout::Heartbeat;
 
@@ -44,7 +40,7 @@ impl Observations {
     /// Records the heartbeat in a reply that arrived before `now`. Returns the time until the lock is stale, or `None`
     /// if its lease never expires.
     pub(crate) fn record(&self, key: &Key, heartbeat: Heartbeat, ttl: Option<Duration>, now: Mono) -> Option<Duration> {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = lock(&self.0);
         let new = Observation { heartbeat, ttl, first_seen: now, last_seen: now };
         match table.observations.get_mut(key) {
             Some(known) if known.heartbeat == heartbeat => {
@@ -62,14 +58,14 @@ impl Observations {
 
     /// Returns the heartbeat if it has not changed for the holder's whole ttl.
     pub(crate) fn stale_heartbeat(&self, key: &Key, now: Mono) -> Option<Heartbeat> {
-        let table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = lock(&self.0);
         let known = table.observations.get(key)?;
         (known.time_left(now) == Some(Duration::ZERO)).then_some(known.heartbeat)
     }
 
     /// Removes an observation, because the lock is free, or this client has it.
     pub(crate) fn forget(&self, key: &Key) {
-        let mut table = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = lock(&self.0);
         table.observations.remove(key);
         if table.observations.capacity() > SMALL_COUNT && table.observations.len() < table.observations.capacity() / 8 {
             table.observations.shrink_to(SMALL_COUNT);
@@ -77,7 +73,7 @@ impl Observations {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).observations.len()
+        lock(&self.0).observations.len()
     }
 }
 

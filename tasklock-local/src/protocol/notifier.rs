@@ -22,7 +22,7 @@ use rustix::{
     io::{FdFlags, fcntl_setfd, ioctl_fionbio},
     net::{AddressFamily, SocketAddrUnix, SocketType},
 };
-use tasklock_core::backend::LeaseId;
+use tasklock_core::{__private::lock, backend::LeaseId};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{UnixListener, UnixSocket, UnixStream},
@@ -30,7 +30,6 @@ use tokio::{
     task::AbortHandle,
 };
 
-use super::lock;
 use crate::{LocalError, connection::Directory};
 
 const ENDING: &str = "sock";

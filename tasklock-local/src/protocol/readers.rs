@@ -13,11 +13,12 @@ use std::{
 };
 
 use tasklock_core::{
+    __private::lock,
     backend::wall_micros,
     inspect::{Holder, Owner},
 };
 
-use super::{SpareFiles, lock};
+use super::SpareFiles;
 use crate::{
     connection::{Directory, LockFile},
     layout::{ReaderName, Record},

@@ -9,8 +9,8 @@ use std::{
 };
 
 use rustix::process::{Resource, getrlimit};
+use tasklock_core::__private::lock;
 
-use super::lock;
 use crate::{
     LocalError,
     connection::{Directory, LockFile},

@@ -8,9 +8,9 @@
 use std::{fs, hint, sync::Mutex, thread};
 
 use rustix::time::{ClockId, clock_gettime};
-use tasklock_core::{FencingToken, backend::wall_micros};
+use tasklock_core::{__private::lock, FencingToken, backend::wall_micros};
 
-use super::{CONFLICT_PAUSE, lock};
+use super::CONFLICT_PAUSE;
 use crate::{
     LocalError,
     connection::{Directory, LockFile},

@@ -1,16 +1,16 @@
 //! Gives the driver its settings of TLS. It accepts no configuration of `rustls`, only the content of files.
 
-use std::{
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::{path::Path, sync::Mutex};
 
 use mysql_async::{ClientIdentity, SslOpts};
 use rustls::{
     RootCertStore,
     crypto::{CryptoProvider, ring},
 };
-use tasklock_core::__private::connect::{CERTIFICATE_LIMIT, Tls, read_file, warn};
+use tasklock_core::__private::{
+    connect::{CERTIFICATE_LIMIT, Tls, read_file, warn},
+    lock,
+};
 
 use crate::config::{Ssl, SslMode};
 
@@ -45,7 +45,7 @@ impl Encryption {
     /// Returns the settings for one connection. The error means that the files were never valid.
     pub(super) fn settings(&self) -> Result<SslOpts, String> {
         let read = self.read();
-        let mut last = self.last_valid.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_valid);
         match (read, &*last) {
             (Ok(settings), _) => Ok(last.insert(settings).clone()),
             (Err(why), Some(settings)) => {

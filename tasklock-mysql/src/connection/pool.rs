@@ -4,12 +4,15 @@
 
 use std::{
     mem,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use mysql_async::Conn;
-use tasklock_core::__private::connect::{CallContext, Turns, when_overdue};
+use tasklock_core::__private::{
+    connect::{CallContext, Turns, when_overdue},
+    lock,
+};
 
 use crate::{
     config::MySqlConfig,
@@ -107,7 +110,7 @@ impl Pool {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<(Conn, Instant)>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.idle)
     }
 }
 

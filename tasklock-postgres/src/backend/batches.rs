@@ -3,13 +3,16 @@
 use std::{
     collections::VecDeque,
     iter,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
 use tasklock_core::{
-    __private::connect::{CallContext, Priority},
+    __private::{
+        connect::{CallContext, Priority},
+        lock,
+    },
     FencingToken,
     backend::{BackendError, StepResult},
 };
@@ -122,6 +125,6 @@ impl Batches {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }

@@ -3,13 +3,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
 
 use tasklock_core::{
+    __private::lock,
     FencingToken, LossReason,
     backend::{Clock, Event, Grant, LeaseId, Mono, Request, WaitReply},
 };
@@ -113,6 +114,6 @@ impl Inbox {
     }
 
     fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, watch::Sender<News>>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiters)
     }
 }

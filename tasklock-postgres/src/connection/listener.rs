@@ -1,12 +1,12 @@
 //! [`Listener`]: the connection that receives the notifications for all waiters of this client.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::{connect::Pauses, lock},
     backend::{Advice, BackendError, StepResult},
 };
 use tokio::{
@@ -92,7 +92,7 @@ impl Listener {
 
     /// Says why waiters poll, if they do.
     pub(crate) fn advice(&self) -> Option<Advice> {
-        Some(match self.obstacle.lock().unwrap_or_else(PoisonError::into_inner).as_ref()? {
+        Some(match lock(&self.obstacle).as_ref()? {
             Obstacle::Pooler => Advice::new(
                 "a connection pooler forwards no notifications, so waiters poll",
                 "add `direct=` with the address of the server, or of a pooler in session mode: a waiter can get a free lock \
@@ -130,7 +130,7 @@ impl Listener {
     }
 
     fn note(&self, attempt: &Result<Listening, Obstacle>) {
-        *self.obstacle.lock().unwrap_or_else(PoisonError::into_inner) = attempt.as_ref().err().cloned();
+        *lock(&self.obstacle) = attempt.as_ref().err().cloned();
         match (attempt, &self.borrower) {
             (Ok((session, _)), Some(borrower)) => borrower.borrow(session),
             (Err(_), Some(borrower)) => borrower.return_borrowed(),

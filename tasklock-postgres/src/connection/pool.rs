@@ -1,12 +1,15 @@
 //! [`Connections`]: the default [`Pool`].
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
 use tasklock_core::{
-    __private::connect::{CallContext, when_overdue},
+    __private::{
+        connect::{CallContext, when_overdue},
+        lock,
+    },
     backend::{BackendError, BoxFuture, StepResult},
 };
 use tokio::sync::{Mutex as AsyncMutex, Semaphore};
@@ -214,8 +217,4 @@ impl Drop for InUse<'_> {
         let is_suspicious = self.began.elapsed() >= SUSPICIOUS.min(self.pool.dialer.timeout());
         members.give_up(|member| is_this(member) || is_suspicious && member.answered < self.began);
     }
-}
-
-fn lock(members: &Mutex<Members>) -> MutexGuard<'_, Members> {
-    members.lock().unwrap_or_else(PoisonError::into_inner)
 }

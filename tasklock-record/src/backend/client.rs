@@ -7,11 +7,10 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::connect::reply_within,
+    __private::{connect::reply_within, lock},
     backend::{Applied, BackendError, Clock, Mono, StepResult},
 };
 
-use super::mutex::locked;
 use crate::{
     clock::{Now, StoreClock},
     store::{RecordStore, Reply, Stored},
@@ -40,27 +39,27 @@ impl<S: RecordStore> Client<S> {
     }
 
     pub(super) fn now(&self) -> Now {
-        locked(&self.store_clock).now(self.mono())
+        lock(&self.store_clock).now(self.mono())
     }
 
     /// Requests the store's time, if the last reading is old. Returns `false` if only the reply to a read can bring it.
     pub(super) async fn update_time(&self) -> StepResult<bool> {
         let now = self.mono();
-        if locked(&self.store_clock).is_fresh(now) {
+        if lock(&self.store_clock).is_fresh(now) {
             return Ok(true);
         }
-        let last = *locked(&self.time_requested);
+        let last = *lock(&self.time_requested);
         if last.is_none_or(|(requested, _)| now.since(requested) >= TIME_PAUSE) {
             // If this request hangs, the next renewal goes on with the old reading.
-            *locked(&self.time_requested) = last.map(|(_, has_time)| (now, has_time));
+            *lock(&self.time_requested) = last.map(|(_, has_time)| (now, has_time));
             match self.send(async { self.store.time().await.map(|time| Reply::new(time.is_some(), time)) }).await {
-                Ok((has_time, _)) => *locked(&self.time_requested) = Some((now, has_time)),
+                Ok((has_time, _)) => *lock(&self.time_requested) = Some((now, has_time)),
                 Err(error) if last.is_none() => return Err(without_effect(error)),
                 Err(_) => {}
             }
         }
-        let has_time = locked(&self.time_requested).is_some_and(|(_, has_time)| has_time);
-        Ok(has_time || !locked(&self.store_clock).is_known())
+        let has_time = lock(&self.time_requested).is_some_and(|(_, has_time)| has_time);
+        Ok(has_time || !lock(&self.store_clock).is_known())
     }
 
     pub(super) async fn read(&self, key: &str) -> StepResult<Option<Stored<S::Version>>> {
@@ -81,7 +80,7 @@ impl<S: RecordStore> Client<S> {
     ) -> StepResult<(T, Duration)> {
         let sent = self.mono();
         let Reply { value, time } = limited(request).await?;
-        let jump = time.map(|time| locked(&self.store_clock).note(time, sent, self.mono()));
+        let jump = time.map(|time| lock(&self.store_clock).note(time, sent, self.mono()));
         Ok((value, jump.unwrap_or_default()))
     }
 }

@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use tasklock_core::backend::Mono;
+use tasklock_core::{__private::lock, backend::Mono};
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
-use super::{call::Call, mutex::locked};
+use super::call::Call;
 use crate::{protocol::Observations, store::Stored};
 
 /// The table keeps about this many slots that no call uses.
@@ -60,7 +60,7 @@ impl<V> Slots<V> {
     }
 
     pub(super) fn get(table: &Mutex<Self>, key: &str, now: Mono) -> Arc<Slot<V>> {
-        let mut table = locked(table);
+        let mut table = lock(table);
         if table.slots.len() >= table.cleanup_at {
             table.clean_up(now);
         }
@@ -94,7 +94,7 @@ mod tests {
         let in_use = Slots::get(&table, "in use", now);
         for number in 0..10 * KEPT {
             Slots::get(&table, &number.to_string(), now);
-            assert!(locked(&table).slots.len() <= KEPT + 2);
+            assert!(lock(&table).slots.len() <= KEPT + 2);
         }
         assert!(Arc::ptr_eq(&in_use, &Slots::get(&table, "in use", now)));
     }

@@ -3,12 +3,12 @@
 use std::{future::pending, sync::Mutex, time::Duration};
 
 use tasklock_core::{
-    __private::connect::warn,
+    __private::{connect::warn, lock},
     backend::{AcquireReply, Busy, Mono, Request},
 };
 use tokio::time::sleep;
 
-use super::{mutex::locked, slots::Slot, writer::Writer};
+use super::{slots::Slot, writer::Writer};
 use crate::{protocol::Draft, store::RecordStore};
 
 /// The shortest pause between two polls, for each position in the queue.
@@ -42,7 +42,7 @@ impl Waiting {
     }
 
     fn may_watch(&self, now: Mono) -> bool {
-        locked(&self.watch_refused).is_none_or(|refused| now.since(refused) >= NO_WATCH)
+        lock(&self.watch_refused).is_none_or(|refused| now.since(refused) >= NO_WATCH)
     }
 
     /// One waiter watches for all. If it goes, the next one watches.
@@ -52,7 +52,7 @@ impl Waiting {
         let Some(since) = since.filter(|_| self.may_watch(client.mono())) else { return };
         let ended = client.store.watch(&slot.key, &since, &|stored| slot.note(Some(&stored), client.mono())).await;
         if let Some(error) = ended.err().filter(|error| !error.is_retryable()) {
-            if locked(&self.watch_refused).replace(client.mono()).is_none() {
+            if lock(&self.watch_refused).replace(client.mono()).is_none() {
                 warn(format_args!("waiters poll, because the store refuses to notify them: {error}"));
             }
         }

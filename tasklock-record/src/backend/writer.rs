@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 use tasklock_core::{
-    __private::connect::when_overdue,
+    __private::{connect::when_overdue, lock},
     backend::{BackendError, StepResult},
 };
 use tokio::time::{sleep, timeout};
@@ -17,7 +17,6 @@ use tokio::time::{sleep, timeout};
 use super::{
     call::{Call, Step},
     client::{Client, without_effect},
-    mutex::locked,
     slots::{Slot, Slots},
 };
 use crate::{
@@ -60,7 +59,7 @@ impl<S: RecordStore> Writer<S> {
         step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
     ) -> impl Future<Output = StepResult<T>> + Send {
         let ((call, reply), slot, writer) = (Call::new(step), self.slot(key), self.clone());
-        locked(&slot.pending).push(call);
+        lock(&slot.pending).push(call);
         // In a task of its own, because the first caller may hang or go.
         tokio::spawn(async move { writer.serve(&slot).await });
         reply
@@ -68,7 +67,7 @@ impl<S: RecordStore> Writer<S> {
 
     async fn serve(&self, slot: &Slot<S::Version>) {
         let mut turn = timeout(PATIENCE, slot.writer.lock()).await.ok();
-        let calls = mem::take(&mut *locked(&slot.pending));
+        let calls = mem::take(&mut *lock(&slot.pending));
         let contexts = calls.iter().map(|call| &call.context);
         let Some(context) = contexts.min_by_key(|context| (context.priority(), !context.is_patient())).cloned() else {
             return;

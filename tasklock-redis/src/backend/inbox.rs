@@ -2,11 +2,12 @@
 
 use std::{
     collections::{HashMap, hash_map},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tasklock_core::{
+    __private::lock,
     FencingToken,
     backend::{Clock, Grant, LeaseId, Losses, Mono, Request, StepResult, WaitReply},
 };
@@ -180,7 +181,7 @@ impl Inbox {
     }
 
     fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, Waiter>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.waiters)
     }
 }
 

@@ -3,12 +3,12 @@
 use std::{
     fmt,
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tasklock_core::{
-    __private::connect::Shown,
+    __private::{connect::Shown, lock},
     LockError, Ttl,
     backend::{
         AcquireReply, Applied, AsyncLock, BackendError, Capabilities, Claim, Clock, Event, Extensions, Intent, Mode,
@@ -89,7 +89,7 @@ impl RedisLock {
     }
 
     pub(crate) fn names_of(&self, owner: &Owner) -> Arc<str> {
-        let mut last = self.last_owner.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_owner);
         match &*last {
             Some((known, names)) if known == owner => names.clone(),
             _ => last.insert((owner.clone(), names_of(owner))).1.clone(),

@@ -12,12 +12,12 @@ use std::{
     fmt,
     future::Future,
     mem,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, Weak},
     time::Duration,
 };
 
 use tasklock_core::{
-    __private::{connect::warn, stored_key},
+    __private::{connect::warn, lock, stored_key},
     Ttl,
     backend::{Claim, Clock, Mode, Mono, StepResult},
     keys::Key,
@@ -199,7 +199,7 @@ impl Releases {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -3,14 +3,14 @@
 use std::{
     collections::VecDeque,
     iter, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use tasklock_core::{
     __private::{
         connect::{CallContext, Priority},
-        let_others_run,
+        let_others_run, lock,
     },
     backend::{BackendError, StepResult},
 };
@@ -185,7 +185,7 @@ impl<S: ScriptStep> Shared<S> {
     }
 
     fn traffic(&self) -> MutexGuard<'_, Traffic<S>> {
-        self.traffic.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.traffic)
     }
 }
 

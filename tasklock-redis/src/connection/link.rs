@@ -3,7 +3,7 @@
 use std::{
     slice,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -11,7 +11,7 @@ use std::{
 
 use redis::{Cmd, ErrorKind, PushKind, RedisError, RedisResult, ServerErrorKind, Value, aio::MultiplexedConnection};
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::{connect::Pauses, lock},
     backend::{BackendError, Keys, StepResult},
 };
 
@@ -259,7 +259,7 @@ impl Link {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

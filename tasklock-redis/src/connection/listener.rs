@@ -4,12 +4,13 @@ use std::{
     collections::HashSet,
     fmt,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use redis::{PushInfo, PushKind, Value};
+use tasklock_core::__private::lock;
 use tokio::sync::Notify;
 
 use crate::connection::endpoint::OnPush;
@@ -47,7 +48,7 @@ impl Bound {
     }
 
     fn slots(&self) -> MutexGuard<'_, HashSet<Slot>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -3,12 +3,13 @@
 use std::{
     collections::{BTreeSet, HashMap},
     future::Future,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
 use redis::Value;
 use tasklock_core::{
+    __private::lock,
     backend::{Advice, BackendError, Clock, Mono, StepResult},
     keys::Key,
 };
@@ -151,11 +152,11 @@ impl FormatCheck {
     }
 
     fn forbidden(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.forbidden.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.forbidden)
     }
 
     fn due(&self) -> MutexGuard<'_, HashMap<String, Mono>> {
-        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.due)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     fmt, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, UNIX_EPOCH},
 };
 
@@ -20,7 +20,10 @@ use object_store::{
     },
 };
 use tasklock_core::{
-    __private::connect::{Tls, tls_failure, when_overdue},
+    __private::{
+        connect::{Tls, tls_failure, when_overdue},
+        lock,
+    },
     backend::BackendError,
 };
 use tasklock_record::StoreTime;
@@ -69,7 +72,7 @@ impl Transport {
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared)
     }
 
     fn pool(&self) -> Pool {

@@ -2,11 +2,14 @@
 
 use std::{
     collections::{HashMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use tasklock_core::backend::{BackendError, LeaseId, Mono, StepResult};
+use tasklock_core::{
+    __private::lock,
+    backend::{BackendError, LeaseId, Mono, StepResult},
+};
 
 use super::ballots::Ballots;
 
@@ -134,7 +137,7 @@ impl Acquisitions {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

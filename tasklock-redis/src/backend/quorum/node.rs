@@ -2,12 +2,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::{connect::Pauses, lock},
     backend::{Advice, BackendError, BoxFuture, Keys, StepResult},
 };
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
@@ -233,7 +233,7 @@ impl Unanswered {
     }
 
     fn releases(&self) -> MutexGuard<'_, Releases> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
@@ -290,8 +290,4 @@ async fn submit(calls: StepResult<Calls<Step>>, mut steps: Vec<Step>) -> Vec<Ste
 
 fn no_step() -> StepResult<Answer> {
     Err(BackendError::fatal("redis quorum: no step was sent"))
-}
-
-fn lock(connection: &Mutex<Connection>) -> MutexGuard<'_, Connection> {
-    connection.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,12 +1,12 @@
 //! Revoked leases. Each node publishes lease ID and ballot to all clients, because a vote does not name the client of its
 //! holder. A lease is lost when a majority of the nodes has published them.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
-use tasklock_core::backend::{Event, LeaseId, Losses};
+use tasklock_core::{
+    __private::lock,
+    backend::{Event, LeaseId, Losses},
+};
 
 /// The channel that every client of a quorum subscribes to.
 pub(super) const CHANNEL: &str = "tasklock:1:inbox:revoked";
@@ -32,7 +32,7 @@ impl Revocations {
             return;
         };
         let Ok(lease_id) = u128::from_str_radix(lease_id, 16) else { return };
-        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut messages = lock(&self.messages);
         let known = messages.iter().position(|(known, _)| known == message);
         let nodes = known.and_then(|index| messages.remove(index)).map_or(0, |(_, nodes)| nodes) | 1 << node;
         if nodes.count_ones() as usize == self.majority {

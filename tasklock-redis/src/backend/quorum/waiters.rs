@@ -3,11 +3,11 @@
 use std::{
     collections::HashMap,
     future::pending,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use tasklock_core::backend::LeaseId;
+use tasklock_core::{__private::lock, backend::LeaseId};
 use tokio::sync::Notify;
 
 /// After the first notification, a waiter polls at the latest after this time. The nodes may disagree on the longest waiter,
@@ -84,7 +84,7 @@ impl Waiters {
     }
 
     fn by_lease_id(&self) -> MutexGuard<'_, HashMap<LeaseId, Waiter>> {
-        self.by_lease_id.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.by_lease_id)
     }
 }
 

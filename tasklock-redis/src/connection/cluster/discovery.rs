@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
@@ -11,7 +11,7 @@ use std::{
 
 use redis::Value;
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::{connect::Pauses, lock},
     LockError,
     backend::{BackendError, StepResult},
 };
@@ -72,7 +72,7 @@ impl Cluster {
         subscribed?;
         let map_updater =
             cluster.runtime.spawn(keep_map_current(Arc::downgrade(&cluster), cluster.recheck_map.clone()));
-        *cluster.map_updater.lock().unwrap_or_else(PoisonError::into_inner) = Some(map_updater);
+        *lock(&cluster.map_updater) = Some(map_updater);
         Ok(cluster)
     }
 

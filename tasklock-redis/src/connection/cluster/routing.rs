@@ -4,11 +4,14 @@ use std::{
     collections::HashMap,
     fmt,
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak, atomic::AtomicUsize},
+    sync::{Arc, Mutex, MutexGuard, Weak, atomic::AtomicUsize},
     time::Instant,
 };
 
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::lock,
+    backend::{BackendError, StepResult},
+};
 use tokio::{runtime::Handle, sync::Notify, task::JoinHandle};
 
 use super::{
@@ -79,7 +82,7 @@ impl Cluster {
         for node in nodes.values().filter_map(|node| node.get()) {
             node.close();
         }
-        if let Some(map_updater) = self.map_updater.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(map_updater) = lock(&self.map_updater).take() {
             map_updater.abort();
         }
     }
@@ -175,7 +178,7 @@ impl Cluster {
     }
 
     pub(super) fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 }
 

@@ -1,11 +1,14 @@
 //! The way to a node of a cluster.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Instant,
 };
 
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::lock,
+    backend::{BackendError, StepResult},
+};
 use tokio::sync::OnceCell;
 
 use crate::connection::node::Node;
@@ -30,7 +33,7 @@ impl Way {
         asked: Instant,
         open: impl AsyncFnOnce() -> StepResult<Node>,
     ) -> StepResult<Arc<Node>> {
-        let failed = || self.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let failed = || lock(&self.failed);
         let attempt = async || {
             if let Some((_, error)) = failed().as_ref().filter(|(at, _)| *at >= asked) {
                 return Err(error.clone());

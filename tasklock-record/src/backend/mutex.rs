@@ -1,7 +1,0 @@
-//! Mutexes that stay usable after a panic.
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-pub(super) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
