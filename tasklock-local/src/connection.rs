@@ -12,7 +12,7 @@ use std::{
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use tasklock_core::{backend::LeaseId, keys::Key};
 
-use crate::{LocalConfig, LocalError, layout::file_name};
+use crate::{config::LocalConfig, error::LocalError, layout::file_name};
 
 pub(crate) use self::lock_file::LockFile;
 

@@ -13,10 +13,11 @@ use tasklock_core::{
     keys::Key,
 };
 
-use super::{MAX_KEYS, Store};
+use super::store::{MAX_KEYS, Store};
 use crate::{
-    LocalConfig, LocalError,
+    config::LocalConfig,
     connection::Directory,
+    error::LocalError,
     protocol::{CONFLICT_PAUSE, list},
 };
 

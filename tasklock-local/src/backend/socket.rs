@@ -11,10 +11,14 @@ use tasklock_core::{
     keys::Key,
 };
 
-use super::{POLL_PAUSE, Store, file};
+use super::{
+    file::{self, FileLock},
+    store::{POLL_PAUSE, Store},
+};
 use crate::{
-    FileLock, LocalConfig, LocalError,
+    config::LocalConfig,
     connection::Directory,
+    error::LocalError,
     protocol::{Notifier, WaitMethod, wait_for_release},
 };
 

@@ -8,7 +8,7 @@ use tasklock_core::{
     keys::Key,
 };
 
-use crate::{LocalConfig, LocalError};
+use crate::{config::LocalConfig, error::LocalError};
 
 macro_rules! unsupported {
     ($(#[$doc:meta])* $name:ident, $backend:literal, $($wait:ident)?) => {

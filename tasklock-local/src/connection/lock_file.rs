@@ -15,8 +15,8 @@ use rustix::{
 };
 
 use crate::{
-    LocalError,
     connection::file_info::FileInfo,
+    error::LocalError,
     layout::{Content, MAX_RECORD, MAX_VALUE_FILE, Value, key_behind_record},
 };
 

@@ -2,7 +2,7 @@
 
 use tasklock_core::FencingToken;
 
-use super::Record;
+use super::record::Record;
 
 /// What the name of a reader says. The file itself has the owner. Times are as in a [`Record`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -3,9 +3,13 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use crate::{LocalError, connection::LockFile, layout::Value};
+use crate::{connection::LockFile, error::LocalError, layout::Value};
+
+/// The pause before a step is repeated that conflicts with another process. The other process needs only microseconds.
+pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(1);
 
 /// One process has the gate of a key at a time, for microseconds. If the process dies, the next one can enter.
 pub(crate) struct Gate(LockFile);

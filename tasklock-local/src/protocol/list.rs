@@ -5,8 +5,8 @@ use std::{collections::BinaryHeap, fs, path::Path};
 use tasklock_core::backend::Keys;
 
 use crate::{
-    LocalError,
     connection::LockFile,
+    error::LocalError,
     layout::{file_name, is_cut_name, key_of},
 };
 

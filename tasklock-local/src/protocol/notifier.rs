@@ -30,7 +30,7 @@ use tokio::{
     task::AbortHandle,
 };
 
-use crate::{LocalError, connection::Directory};
+use crate::{connection::Directory, error::LocalError};
 
 const ENDING: &str = "sock";
 /// The longest path of a socket that the system accepts, with the zero byte at its end.

@@ -18,7 +18,7 @@ use tasklock_core::{
     inspect::{Holder, Owner},
 };
 
-use super::SpareFiles;
+use super::spares::SpareFiles;
 use crate::{
     connection::{Directory, LockFile},
     layout::{ReaderName, Record},

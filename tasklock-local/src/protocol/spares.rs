@@ -12,8 +12,8 @@ use rustix::process::{Resource, getrlimit};
 use tasklock_core::__private::lock;
 
 use crate::{
-    LocalError,
     connection::{Directory, LockFile},
+    error::LocalError,
 };
 
 /// The limit for spare files. They also use at most a sixteenth of the descriptors that this process may open.

@@ -5,10 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{TokenClock, values::remove_if_expired};
+use super::{token_clock::TokenClock, values::remove_if_expired};
 use crate::{
-    LocalError,
     connection::{Directory, LockFile},
+    error::LocalError,
     layout::Content,
 };
 

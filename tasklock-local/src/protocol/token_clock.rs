@@ -10,10 +10,10 @@ use std::{fs, hint, sync::Mutex, thread};
 use rustix::time::{ClockId, clock_gettime};
 use tasklock_core::{__private::lock, FencingToken, backend::wall_micros};
 
-use super::CONFLICT_PAUSE;
+use super::gate::CONFLICT_PAUSE;
 use crate::{
-    LocalError,
     connection::{Directory, LockFile},
+    error::LocalError,
     layout::Record,
 };
 

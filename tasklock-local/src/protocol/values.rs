@@ -5,13 +5,16 @@ use std::{fs, path::Path};
 
 use tasklock_core::{Ttl, backend::ValueChange, keys::Key};
 
-use super::{Gate, Locks, end_of_ttl};
-use crate::{LocalError, connection::LockFile, layout::Value};
+use super::{
+    gate::Gate,
+    locks::{Locks, end_of_ttl},
+};
+use crate::{connection::LockFile, error::LocalError, layout::Value};
 
 impl Locks {
     pub(crate) fn value(&self, key: &Key) -> Result<Option<String>, LocalError> {
-        let Some(file) = self.open_existing(&self.directory.value_path(key))? else { return Ok(None) };
-        let value = file.read_value()?.filter(|value| !value.has_expired(self.clock.now()));
+        let Some(file) = self.open_existing(&self.directory().value_path(key))? else { return Ok(None) };
+        let value = file.read_value()?.filter(|value| !value.has_expired(self.clock().now()));
         Ok(value.map(|value| value.text))
     }
 
@@ -24,14 +27,14 @@ impl Locks {
         }
         match &change.to {
             Some((text, keep)) => self.set_value(gate, key, text, *keep).map(|()| Some(true)),
-            None if value.is_some() => remove_file(&self.directory.value_path(key)).map(|()| Some(true)),
+            None if value.is_some() => remove_file(&self.directory().value_path(key)).map(|()| Some(true)),
             None => Ok(Some(false)),
         }
     }
 
     pub(crate) fn set_value(&self, gate: Gate, key: &Key, text: &str, keep: Ttl) -> Result<(), LocalError> {
-        let value = Value { text: text.to_owned(), until: end_of_ttl(keep, self.clock.now()) };
-        gate.publish(&value, &self.directory.value_path(key))
+        let value = Value { text: text.to_owned(), until: end_of_ttl(keep, self.clock().now()) };
+        gate.publish(&value, &self.directory().value_path(key))
     }
 }
 
