@@ -1,4 +1,4 @@
-//! The structure of the core and the backends, as ARCHITECTURE.md describes it.
+//! The structure of all published crates, as ARCHITECTURE.md describes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -8,29 +8,21 @@ use std::{
 
 use super::documents::{root, rust_files};
 
-/// The modules of each crate. Each module imports only from modules before it.
-const CRATES: &[(&str, &str)] = &[
-    (
-        "tasklock-core",
-        "workers mutex ending key token clock shards lease_id mode escape holder error http retry connect options report backend engine driver \
-         memory locker locks jobs blocking testing private",
-    ),
-    ("tasklock-redis", "config layout error protocol connection backend"),
-    ("tasklock-mysql", "error layout protocol config connection backend"),
-    ("tasklock-dynamo", "error layout config connection protocol backend"),
-    ("tasklock-s3", "error layout config connection protocol backend"),
-    ("tasklock-etcd", "error layout config protocol connection backend"),
-    ("tasklock-kubernetes", "error layout config connection protocol backend"),
-    ("tasklock-rabbitmq", "error layout config connection protocol backend"),
-    ("tasklock-record", "name options record store clock protocol backend testing"),
-    ("tasklock-postgres", "error protocol layout config connection backend"),
-];
+/// The modules of the core. Each module imports only from modules before it.
+const CORE: &str = "workers mutex ending key token clock shards lease_id mode escape holder error http retry connect options \
+                    report backend engine driver memory locker locks jobs blocking testing private";
+
+/// Every other published crate is the backend of a store.
+const WITHOUT_STORE: [&str; 5] = ["tasklock", "tasklock-cli", "tasklock-core", "tasklock-macros", "tasklock-record"];
+
+/// The files or modules that each file or module imports from.
+type Imports = BTreeMap<String, BTreeSet<String>>;
 
 #[test]
 fn all_backends_have_the_same_modules() {
     const MODULES: [&str; 7] = ["backend", "config", "connection", "error", "layout", "lib", "protocol"];
-    for backend in ["dynamo", "etcd", "kubernetes", "local", "mysql", "postgres", "rabbitmq", "redis", "s3"] {
-        let (source, mut files) = (root().join(format!("tasklock-{backend}/src")), Vec::new());
+    for backend in published().iter().filter(|name| !WITHOUT_STORE.contains(&name.as_str())) {
+        let (source, mut files) = (root().join(backend).join("src"), Vec::new());
         rust_files(&source, &mut files);
         assert!(!files.iter().any(|file| file.ends_with("mod.rs")), "{backend}: write `room.rs`, not `room/mod.rs`");
         files.retain(|file| file.parent() == Some(&source));
@@ -40,58 +32,84 @@ fn all_backends_have_the_same_modules() {
 }
 
 #[test]
-fn modules_import_only_from_modules_above_them() {
-    for (name, modules) in CRATES {
-        let order: Vec<&str> = modules.split_whitespace().collect();
-        let rank = |path: &str| {
-            let module = path.split('/').next().expect("a module").trim_end_matches(".rs");
-            order.iter().position(|known| *known == module).unwrap_or_else(|| panic!("{module} is not in the list"))
-        };
-        for (file, imports) in imports(name) {
-            // The public paths of jobs begin with `locks`.
-            for import in imports.iter().filter(|import| !(file == "locks/mod.rs" && import.starts_with("jobs/"))) {
-                assert!(rank(import) <= rank(&file), "{name}: {file} imports from {import}, which is below it");
-            }
+fn modules_of_the_core_import_only_from_modules_above_them() {
+    let rank = |module: &str| {
+        CORE.split_whitespace()
+            .position(|known| known == module)
+            .unwrap_or_else(|| panic!("{module} is not in the list"))
+    };
+    for (module, imports) in between_modules(&imports("tasklock-core")) {
+        for import in imports {
+            assert!(rank(&import) < rank(&module), "{module} imports from {import}, which is below it");
         }
     }
 }
 
 #[test]
-fn no_file_imports_from_itself_in_a_circle() {
-    for (name, _) in CRATES {
-        let (imports, mut done) = (imports(name), BTreeSet::new());
-        assert!(imports.values().any(|imports| !imports.is_empty()), "no imports found in {name}");
-        for file in imports.keys() {
-            visit(file, &imports, &mut Vec::new(), &mut done);
+fn no_file_and_no_module_imports_from_itself_in_a_circle() {
+    for name in published() {
+        let files = imports(&name);
+        assert!(files.values().any(|imports| !imports.is_empty()), "no imports found in {name}");
+        for imports in [&files, &between_modules(&files)] {
+            let mut done = BTreeSet::new();
+            let circle = imports.keys().find_map(|start| circle(start, imports, &mut Vec::new(), &mut done));
+            assert_eq!(circle, None, "{name} has a circle");
         }
     }
 }
 
-fn visit<'a>(
-    file: &'a str,
-    imports: &'a BTreeMap<String, BTreeSet<String>>,
+/// Returns the folders of the members of the workspace that are published.
+fn published() -> Vec<String> {
+    let manifest = |folder: &str| fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
+    let workspace = manifest(".");
+    let members = workspace.split_once("\nmembers = [").and_then(|(_, rest)| rest.split(']').next()).expect("members");
+    let is_published = |member: &&str| !manifest(member).contains("\npublish = false");
+    let found: Vec<_> = members.split('"').skip(1).step_by(2).filter(is_published).map(str::to_owned).collect();
+    assert!(found.len() > WITHOUT_STORE.len(), "only {found:?} are published");
+    found
+}
+
+/// Returns a chain of imports that begins with `path` and `next`, and ends at one of its own links.
+fn circle<'a>(
+    next: &'a str,
+    imports: &'a Imports,
     path: &mut Vec<&'a str>,
     done: &mut BTreeSet<&'a str>,
-) {
-    assert!(!path.contains(&file), "a circle: {path:?} and back to {file}");
-    if done.contains(file) {
-        return;
+) -> Option<String> {
+    if path.contains(&next) {
+        return Some(format!("{} -> {next}", path.join(" -> ")));
     }
-    path.push(file);
-    imports.get(file).into_iter().flatten().for_each(|import| visit(import, imports, path, done));
+    if !done.insert(next) {
+        return None;
+    }
+    path.push(next);
+    let found = imports.get(next).into_iter().flatten().find_map(|import| circle(import, imports, path, done));
     path.pop();
-    done.insert(file);
+    found
+}
+
+/// Joins the files of each module at the top of a crate.
+fn between_modules(files: &Imports) -> Imports {
+    let module = |file: &str| file.split(['/', '.']).next().expect("a module").to_owned();
+    let mut modules = Imports::new();
+    for (file, imports) in files {
+        // The public paths of jobs begin with `locks`.
+        let imports = imports.iter().filter(|import| !(file == "locks/mod.rs" && import.starts_with("jobs/")));
+        let others = imports.map(|import| module(import)).filter(|other| *other != module(file));
+        modules.entry(module(file)).or_default().extend(others);
+    }
+    modules
 }
 
 /// Which files each file of a crate imports from.
-fn imports(of: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn imports(of: &str) -> Imports {
     let source = root().join(of).join("src");
     let mut files = Vec::new();
     rust_files(&source, &mut files);
     let name = |path: &Path| path.strip_prefix(&source).expect("a source file").display().to_string();
     let is_test = |file: &PathBuf| name(file).contains("tests");
     // The old names forward to the public API, as a user would.
-    files.retain(|file| !matches!(name(file).as_str(), "lib.rs" | "deprecated.rs") && !is_test(file));
+    files.retain(|file| !matches!(name(file).as_str(), "lib.rs" | "main.rs" | "deprecated.rs") && !is_test(file));
     let imports_of = |file: &PathBuf| {
         let folder = file.parent().expect("a folder");
         let code = fs::read_to_string(file).expect("a source file");
@@ -102,7 +120,9 @@ fn imports(of: &str) -> BTreeMap<String, BTreeSet<String>> {
         };
         // Unit tests import what users do.
         let code = code.split("\nmod tests {").next().unwrap_or_default();
-        let code: Vec<&str> = code.lines().filter(|line| !line.trim_start().starts_with("//")).collect();
+        // For a module inside a file, `super` is that file.
+        let counts = |line: &&str| !line.trim_start().starts_with("//") && !line.starts_with("    use super::");
+        let code: Vec<&str> = code.lines().filter(counts).collect();
         let mut add = |from: &Path, path: &str| {
             // What is in no file of its own is in the module itself.
             let own = [from.join("mod.rs"), from.with_extension("rs")].into_iter().find(|module| module.exists());
