@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use http::uri::Authority;
 use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store, Tls, Verify, warn},
+    __private::connect::{Address, Host, Login, Shown, Store, Tls, Verify, certificate_and_key},
     LockError,
     auth::CredentialsProvider,
     errors::{InvalidOption, InvalidUrl},
@@ -125,13 +125,7 @@ impl EtcdConfig {
     pub(crate) fn check_certificates(&self) -> Result<(), InvalidUrl> {
         let Some(tls) = &self.tls else { return Ok(()) };
         tls.client_config().map_err(|reason| self.shown.wrong(reason))?;
-        if tls.verify == Verify::Nothing {
-            warn(format_args!(
-                "etcd at {}: the certificate of the server is not checked, so an impostor could read the password; if you have \
-                 the server's authority, write `ca=` instead",
-                self.shown
-            ));
-        }
+        tls.warn_if_unchecked("etcd", &self.shown);
         Ok(())
     }
 
@@ -180,9 +174,8 @@ fn tls(address: &mut Address, has_tls: bool) -> Result<Option<Tls>, InvalidUrl> 
     tls.system_roots = tls.authorities.is_none();
     tls.certificate = file(address, "cert")?.map(Into::into);
     tls.key = file(address, "key")?.map(Into::into);
-    if tls.certificate.is_some() != tls.key.is_some() {
-        return Err(address.wrong("`cert` and `key` go together"));
-    }
+    certificate_and_key(tls.certificate.as_ref(), tls.key.as_ref(), "`cert` and `key`")
+        .map_err(|reason| address.wrong(reason))?;
     if is_insecure {
         tls.verify = Verify::Nothing;
     }

@@ -3,7 +3,7 @@
 use std::{fmt, path::PathBuf};
 
 use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store},
+    __private::connect::{Address, Host, Login, Shown, Store, certificate_and_key},
     LockError,
     auth::CredentialsProvider,
     errors::InvalidUrl,
@@ -166,16 +166,16 @@ impl Ssl {
                 return Err(address.wrong(format!("`ssl-mode`: write {modes}")));
             }
         };
-        let reason = match mode {
-            _ if is_socket && mode != SslMode::Disabled => "a socket has no TLS: remove `ssl-mode` and `ssl-ca`",
-            _ if certificate.is_some() != key.is_some() => "`ssl-cert` and `ssl-key` go together: name both files",
-            // The system's authorities sign certificates for everybody.
-            SslMode::VerifyCa if authorities.is_none() => {
-                "`VERIFY_CA` needs `ssl-ca`: add it, or write `VERIFY_IDENTITY`"
-            }
-            _ => return Ok(Ssl { mode, authorities, certificate, key }),
-        };
-        Err(address.wrong(reason))
+        if is_socket && mode != SslMode::Disabled {
+            return Err(address.wrong("a socket has no TLS: remove `ssl-mode` and `ssl-ca`"));
+        }
+        certificate_and_key(certificate.as_ref(), key.as_ref(), "`ssl-cert` and `ssl-key`")
+            .map_err(|reason| address.wrong(reason))?;
+        // The system's authorities sign certificates for everybody.
+        if mode == SslMode::VerifyCa && authorities.is_none() {
+            return Err(address.wrong("`VERIFY_CA` needs `ssl-ca`: add it, or write `VERIFY_IDENTITY`"));
+        }
+        Ok(Ssl { mode, authorities, certificate, key })
     }
 }
 

@@ -6,7 +6,7 @@ use std::{fmt, time::Duration};
 
 use lapin::uri::SASLMechanism;
 use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store, Tls, Verify, warn},
+    __private::connect::{Address, Host, Login, Shown, Store, Tls},
     LockError,
     auth::CredentialsProvider,
     errors::{InvalidOption, InvalidUrl},
@@ -245,12 +245,7 @@ impl RabbitConfig {
             return Err(self.shown.wrong("`auth_mechanism=external` needs `amqps://` with `certfile` and `keyfile`"));
         }
         let Some(tls) = &self.tls else { return Ok(()) };
-        if tls.verify == Verify::Nothing {
-            warn(format_args!(
-                "`{}`: with `verify=verify_none`, any server can pose as the broker: set `cacertfile` instead",
-                self.shown
-            ));
-        }
+        tls.warn_if_unchecked("rabbitmq", &self.shown);
         tls.client_config().map(drop).map_err(|why| self.shown.wrong(why))
     }
 
@@ -363,7 +358,7 @@ mod tests {
             [tls.authorities, tls.certificate, tls.key],
             ["/ca.pem", "/c.pem", "/k.pem"].map(|path| Some(path.into()))
         );
-        assert!(tls.verify == Verify::default() && config.mechanism == SASLMechanism::External);
+        assert!(tls.verify == Tls::default().verify && config.mechanism == SASLMechanism::External);
     }
 
     #[test]

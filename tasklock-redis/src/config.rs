@@ -8,7 +8,7 @@ use std::{fmt, path::PathBuf, sync::Arc, time::Duration};
 
 use redis::{Client, aio::MultiplexedConnection};
 use tasklock_core::{
-    __private::connect::{Address, Login, Scheme, Shown, Store, Tls, Verify, warn},
+    __private::connect::{Address, Login, Scheme, Shown, Store, Tls, certificate_and_key},
     LockError,
     auth::CredentialsProvider,
     errors::{InvalidOption, InvalidUrl},
@@ -324,9 +324,8 @@ impl RedisConfig {
     /// Reads the certificates at the start, because a wrong file is then a mistake in the address.
     pub(crate) fn check_certificates(&self) -> Result<(), InvalidUrl> {
         let Some(tls) = &self.tls else { return Ok(()) };
-        if tls.certificate.is_some() != tls.key.is_some() {
-            return Err(self.shown.wrong("`cert` and `key` go together"));
-        }
+        certificate_and_key(tls.certificate.as_ref(), tls.key.as_ref(), "`cert` and `key`")
+            .map_err(|reason| self.shown.wrong(reason))?;
         #[cfg(feature = "tls")]
         tls.client_config().map_err(|reason| self.shown.wrong(reason))?;
         Ok(())
@@ -334,15 +333,7 @@ impl RedisConfig {
 
     /// Returns whether there was a warning.
     pub(crate) fn warn_if_insecure(&self) -> bool {
-        let is_insecure = self.tls.as_ref().is_some_and(|tls| tls.verify == Verify::Nothing);
-        if is_insecure {
-            warn(format_args!(
-                "redis at {}: the certificate of the server is not checked, so an impostor could read the password; if you have the \
-                 server's authority, write `ca=` instead",
-                self.shown
-            ));
-        }
-        is_insecure
+        self.tls.as_ref().is_some_and(|tls| tls.warn_if_unchecked("redis", &self.shown))
     }
 
     /// Returns the open connection of the caller, if there is one.

@@ -13,7 +13,7 @@ use x509_cert::{
     der::{Decode as _, Encode as _},
 };
 
-use super::files::{CERTIFICATE_LIMIT, named, read_file};
+use super::files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file};
 
 /// The content of the files.
 #[derive(Clone)]
@@ -43,11 +43,8 @@ impl Certificates {
                 return Err(format!("{} is no authority: its certificates are broken", named(path)));
             }
         }
-        let client = match (certificate, key) {
-            (Some(certificate), Some(key)) => Some(Arc::new(identity(certificate, key)?)),
-            (None, None) => None,
-            _ => return Err("the certificate and the key of a client go together: name both files".to_owned()),
-        };
+        let files = certificate_and_key(certificate, key, "the certificate and the key of a client")?;
+        let client = files.map(|(certificate, key)| identity(certificate, key).map(Arc::new)).transpose()?;
         Ok(Certificates { authorities: Arc::new(Authorities { certificates, roots }), client })
     }
 }

@@ -27,6 +27,14 @@ pub fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>, String> {
     Ok(content)
 }
 
+/// Returns the files of the client's certificate and key, unless both are missing. `names` is what the error calls them.
+pub fn certificate_and_key<T>(certificate: Option<T>, key: Option<T>, names: &str) -> Result<Option<(T, T)>, String> {
+    if certificate.is_some() != key.is_some() {
+        return Err(format!("{names} go together: name both files"));
+    }
+    Ok(certificate.zip(key))
+}
+
 /// Returns the name of a file for a message. Users sometimes put a key itself where its path belongs.
 pub(super) fn named(path: &Path) -> String {
     let text = path.to_string_lossy();

@@ -43,7 +43,7 @@ pub use self::handshake::tls_failure;
 pub use self::{
     address::Address,
     call::{CallContext, Priority, reply_within, when_overdue},
-    files::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, read_file},
+    files::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, read_file},
     hint::EXAMPLES,
     login::Login,
     parts::Host,

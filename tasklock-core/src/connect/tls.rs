@@ -4,6 +4,7 @@ use std::{fmt, path::PathBuf};
 
 #[cfg(feature = "tls")]
 use super::{certificates::Certificates, files::LastValid};
+use super::{shown::Shown, warning::warn};
 
 /// What a client checks in the certificate of a server.
 ///
@@ -40,6 +41,20 @@ pub struct Tls {
     pub version_1_3: bool,
     #[cfg(feature = "tls")]
     pub(super) last: LastValid<[Option<PathBuf>; 3], Certificates>,
+}
+
+impl Tls {
+    /// Warns if the client accepts every certificate, and returns whether it does.
+    pub fn warn_if_unchecked(&self, backend: &str, address: &Shown) -> bool {
+        let is_unchecked = self.verify == Verify::Nothing;
+        if is_unchecked {
+            warn(format_args!(
+                "{backend} at {address}: the certificate of the server is not checked, so an impostor could read the \
+                 password; if you have the server's authority, write `ca=` instead"
+            ));
+        }
+        is_unchecked
+    }
 }
 
 impl Default for Tls {
