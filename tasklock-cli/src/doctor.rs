@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
-use tasklock::{__private::connect::Store, Fencing, FencingToken, LockError, Locker, Reach};
+use tasklock::{Fencing, FencingToken, LockError, Locker, Reach};
 use tokio::{join, time::sleep};
 
 use crate::{
     args::Cli,
     exit::{Failure, STORE},
     show::print,
-    store::{address, connect, describe, leave},
+    store::{connect, describe, has, leave},
 };
 
 /// Leases end by the clock of the store. A difference to other clocks only confuses people who compare logs.
@@ -90,12 +90,13 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     });
 
     #[cfg(feature = "postgres")]
-    if capabilities.backend == "postgres" {
-        findings.push(schema(cli).await);
-    }
+    findings.extend(schema(cli).await);
 
-    // S3 keeps an object for each key.
-    let key = if capabilities.backend == "s3" { "doctor".to_owned() } else { format!("doctor-{}", std::process::id()) };
+    let key = if has(cli, |store| store.keeps_every_key) {
+        "doctor".to_owned()
+    } else {
+        format!("doctor-{}", std::process::id())
+    };
     match lock.list(&key).next().await {
         Ok(_) => findings.push(Finding::good("list", "`tasklock ls` works")),
         Err(LockError::Unsupported { .. }) => {}
@@ -112,8 +113,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     match trial(lock, &key).await {
         Ok(token) => {
             findings.push(Finding::good("lock", "acquired, renewed and released"));
-            // These stores make tokens from their clock, in µs.
-            if capabilities.fencing == Fencing::Strong && matches!(capabilities.backend, "redis" | "postgres") {
+            if capabilities.fencing == Fencing::Strong && has(cli, |store| store.tokens_are_time) {
                 let store = UNIX_EPOCH + Duration::from_micros(token.get());
                 let apart = store.duration_since(before).unwrap_or_else(|error| error.duration());
                 let result = format!("{apart:.1?} apart from this machine");
@@ -124,13 +124,10 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
             if capabilities.notifies {
                 findings.push(match notification(cli, lock, &key).await {
                     Ok(time) if time > HELD => {
-                        let advice = match capabilities.backend {
-                            "kubernetes" | "etcd" => {
-                                "allow the user to watch, and let proxies pass watches: otherwise, waiters poll"
-                            }
-                            _ => {
-                                "allow the user to publish messages: otherwise, a waiter can get a free lock 10 s late"
-                            }
+                        let advice = if has(cli, |store| store.waiters_watch) {
+                            "allow the user to watch, and let proxies pass watches: otherwise, waiters poll"
+                        } else {
+                            "allow the user to publish messages: otherwise, a waiter can get a free lock 10 s late"
                         };
                         Finding::bad("waiters", "are not notified of a free lock", advice)
                     }
@@ -147,22 +144,16 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     findings
 }
 
-/// The lasting errors of the stores of records name their own repair, which the general advice could contradict.
+/// The general advice could contradict an error that names its own repair.
 fn repair(cli: &Cli, is_temporary: bool, general: &'static str) -> &'static str {
-    let store = address(cli).ok().and_then(|(address, _)| address.scheme()).map(|scheme| scheme.store);
-    match store {
-        Some(Store::Kubernetes | Store::S3 | Store::MySql | Store::Etcd) if !is_temporary => {
-            "do what this message says"
-        }
-        _ => general,
-    }
+    if !is_temporary && has(cli, |store| store.errors_name_repair) { "do what this message says" } else { general }
 }
 
 #[cfg(feature = "postgres")]
-async fn schema(cli: &Cli) -> Finding {
+async fn schema(cli: &Cli) -> Option<Finding> {
     use tasklock::postgres::SCHEMA_REVISION;
 
-    match crate::schema::revision(cli).await {
+    Some(match crate::schema::revision(cli).await.transpose()? {
         // Locks work on every revision. So a check that passed before an upgrade of this program still passes.
         Ok(revision) if revision < SCHEMA_REVISION => Finding::good(
             "schema",
@@ -172,7 +163,7 @@ async fn schema(cli: &Cli) -> Finding {
         ),
         Ok(revision) => Finding::good("schema", crate::schema::describe(revision)),
         Err(error) => Finding::failed("schema", error, UNREACHABLE),
-    }
+    })
 }
 
 /// Returns the usual time until the store replies.

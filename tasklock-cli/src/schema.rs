@@ -56,10 +56,13 @@ async fn mysql(_: &Cli, _: bool) -> Result<String, Failure> {
     Err(store::not_built("mysql", "mysql"))
 }
 
-/// Returns the revision in the database.
+/// Returns the revision in the database, or `None` if the store has no schema with revisions.
 #[cfg(feature = "postgres")]
-pub(crate) async fn revision(cli: &Cli) -> Result<u32, Failure> {
-    Ok(config(cli, Store::Postgres, PostgresConfig::from_address)?.schema_revision().await?)
+pub(crate) async fn revision(cli: &Cli) -> Result<Option<u32>, Failure> {
+    if !belongs_to(&store::address(cli)?.0, Store::Postgres) {
+        return Ok(None);
+    }
+    Ok(Some(config(cli, Store::Postgres, PostgresConfig::from_address)?.schema_revision().await?))
 }
 
 /// Describes a revision that needs no upgrade.

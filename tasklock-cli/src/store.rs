@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use tasklock::{
     __private::{
         Origin, address_in_environment,
-        connect::{Address, Store},
-        times_in_environment,
+        connect::{Address, Description, Store},
+        is_built, times_in_environment,
     },
-    FileLock, LocalConfig, LockError, Locker,
+    FileLock, LocalConfig, LockError, Locker, Reach,
 };
 use tokio::time::{sleep, timeout};
 
@@ -99,25 +99,18 @@ pub(crate) fn address(cli: &Cli) -> Result<(Address, &'static str), LockError> {
 /// Rejects a store that the command cannot use.
 fn check(address: &Address) -> Result<(), Failure> {
     let Some(scheme) = address.scheme() else { return Ok(()) };
-    let (feature, is_built) = match scheme.store {
-        Store::Memory => {
-            let problem = "`memory:` protects nothing between processes: use `file:` for commands on this machine, or a server \
-                           such as `redis://host`";
-            return Err(Failure::new(USAGE, problem));
-        }
-        Store::File | Store::Socket => return Ok(()),
-        Store::DynamoDb => ("dynamodb", cfg!(feature = "dynamodb")),
-        Store::RabbitMq => ("rabbitmq", cfg!(feature = "rabbitmq")),
-        Store::Postgres => ("postgres", cfg!(feature = "postgres")),
-        Store::Kubernetes => ("kubernetes", cfg!(feature = "kubernetes")),
-        Store::S3 => ("s3", cfg!(feature = "s3")),
-        Store::MySql => ("mysql", cfg!(feature = "mysql")),
-        Store::Etcd => ("etcd", cfg!(feature = "etcd")),
-        Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster | Store::RedisQuorum => {
-            ("redis", cfg!(feature = "redis"))
-        }
-    };
-    if is_built { Ok(()) } else { Err(not_built(scheme.name, feature)) }
+    if scheme.store == Store::Memory {
+        let problem = "`memory:` protects nothing between processes: use `file:` for commands on this machine, or a server \
+                       such as `redis://host`";
+        return Err(Failure::new(USAGE, problem));
+    }
+    if is_built(scheme.store) { Ok(()) } else { Err(not_built(scheme.name, scheme.store.description().feature)) }
+}
+
+/// Returns whether the description of the store has this property.
+pub(crate) fn has(cli: &Cli, property: fn(&Description) -> bool) -> bool {
+    let scheme = address(cli).ok().and_then(|(address, _)| address.scheme());
+    scheme.is_some_and(|scheme| property(scheme.store.description()))
 }
 
 /// The failure of a program that lacks this feature.
@@ -130,9 +123,9 @@ pub(crate) fn not_built(scheme: &str, feature: &str) -> Failure {
 pub(crate) fn describe(cli: &Cli, lock: &Locker) -> String {
     let backend = lock.capabilities().backend;
     let Ok((address, source)) = address(cli) else { return backend.to_owned() };
-    let place = match backend {
+    let place = match lock.capabilities().reach {
         _ if address.shown().is_hidden() => backend.to_owned(),
-        "file" | "socket" => format!("{backend}, in {}", directory(address.url().path())),
+        Reach::Host => format!("{backend}, in {}", directory(address.url().path())),
         _ => address.to_string(),
     };
     format!("{place}, prefix {}, from {source}", address.peek("prefix").unwrap_or("tasklock"))

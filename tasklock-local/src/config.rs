@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use tasklock_core::{backend::Address, errors::InvalidUrl};
+
 /// The directory of a [`FileLock`](crate::FileLock) or a [`SocketLock`](crate::SocketLock).
 ///
 /// By default, this is the user's own directory. Name a directory if some processes run as services, because their
@@ -34,6 +36,25 @@ impl LocalConfig {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Takes the directory and its parameters out of an address.
+    #[doc(hidden)]
+    pub fn from_address(address: &mut Address) -> Result<Self, InvalidUrl> {
+        let (scheme, url) = (address.url().scheme(), address.url());
+        let wrong = || address.wrong(format!("write `{scheme}:` or an absolute path, `{scheme}:///directory`"));
+        if address.is_relative() || url.host_str().is_some() || url.fragment().is_some() {
+            return Err(wrong());
+        }
+        let mut config = Self::new();
+        if !matches!(url.path(), "" | "/") {
+            config = config.directory(url.to_file_path().map_err(|()| wrong())?);
+        }
+        Ok(config.network(match address.take("network").as_deref() {
+            None | Some("refuse") => false,
+            Some("allow") => true,
+            Some(other) => return Err(address.wrong(format!("`network={other}`: write `allow` or `refuse`"))),
+        }))
     }
 
     /// Uses this directory.

@@ -20,6 +20,7 @@ use tasklock_core::{
 };
 
 use self::schemes::Connecting;
+pub use self::schemes::is_built;
 
 /// Connects to the store with this address. All instances of a service must share one store.
 ///

@@ -155,7 +155,10 @@ pub use tasklock_s3 as s3;
 pub mod __private {
     pub use tasklock_core::__private::*;
 
-    pub use crate::env::{Origin, address_in_environment, times_in_environment};
+    pub use crate::{
+        connect::is_built,
+        env::{Origin, address_in_environment, times_in_environment},
+    };
 }
 
 #[doc(hidden)]

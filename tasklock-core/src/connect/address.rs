@@ -11,8 +11,9 @@ use super::{
     keywords,
     parameters::{self, Parameter, nearest},
     parts::{Host, Parts},
-    schemes::{Scheme, Store},
+    schemes::{Scheme, description},
     shown::{Shown, printable},
+    stores::Store,
 };
 use crate::error::{InvalidUrl, LockError};
 
@@ -81,16 +82,17 @@ impl Address {
 /// For the crates of this project.
 #[doc(hidden)]
 impl Address {
-    /// Reads a URL, or a keyword string of libpq.
+    /// Reads a URL, or a keyword string.
     pub fn parse(text: &str) -> Result<Self, InvalidUrl> {
         let (text, broken) = (text.trim(), |reason: &str| InvalidUrl::new("the address", reason));
         if text.len() > LONGEST {
             return Err(broken(&format!("has {} bytes; the limit is {LONGEST}: use `password_file=`", text.len())));
         }
         let hint = hint::instead(text);
-        let read = if keywords::are_keywords(text) {
+        let with_keywords = Scheme::all().find(|scheme| scheme.store.description().has_keywords);
+        let read = if let Some(scheme) = with_keywords.filter(|_| keywords::are_keywords(text)) {
             let pairs = keywords::pairs(text).map_err(broken);
-            let parts = Parts { scheme: "postgres".to_owned(), hosts: vec![String::new()], ..Parts::default() };
+            let parts = Parts { scheme: scheme.name.to_owned(), hosts: vec![String::new()], ..Parts::default() };
             pairs.and_then(|pairs| Self::new(parts, parameters::of_pairs(pairs), true))
         } else {
             let parts = Parts::of(&respell(text)).ok_or_else(|| broken(&format!("is not a URL: {EXAMPLES}")));
@@ -119,7 +121,7 @@ impl Address {
     }
 
     fn of_parts(parts: Parts) -> Result<Self, InvalidUrl> {
-        let parameters = parameters::of_query(&parts.query, Scheme::named(&parts.scheme).map(|scheme| scheme.store));
+        let parameters = parameters::of_query(&parts.query, Scheme::named(&parts.scheme).is_some());
         Self::new(parts, parameters, false)
     }
 
@@ -151,7 +153,7 @@ impl Address {
         Ok(Address { parts, url, others, parameters, known: Vec::new(), shown, hint: None, refusal, is_keywords })
     }
 
-    /// Returns the scheme if it is one of tasklock's own. That of a keyword string is `postgres`.
+    /// Returns the scheme if it is one of tasklock's own. A keyword string has that of its store.
     #[must_use]
     pub fn scheme(&self) -> Option<Scheme> {
         Scheme::named(&self.parts.scheme)
@@ -183,11 +185,11 @@ impl Address {
             return InvalidUrl::new("the address", format!("is not a URL: {EXAMPLES}"));
         }
         let scheme = self.parts.scheme.as_str();
-        let advice = match nearest(scheme, known.iter().copied()) {
-            _ if scheme == "rabbitmq" => ", did you mean `amqp`?".to_owned(),
-            _ if scheme == "k8s" => ", did you mean `kubernetes`?".to_owned(),
-            near if near.is_empty() || self.scheme().is_some() => format!("; {}", otherwise(known)),
-            near => near,
+        let meant = Scheme::all().find(|own| own.store.description().mistaken_schemes.contains(&scheme));
+        let advice = match (meant, nearest(scheme, known.iter().copied())) {
+            (Some(meant), _) => format!(", did you mean `{}`?", meant.name),
+            (_, near) if near.is_empty() || self.scheme().is_some() => format!("; {}", otherwise(known)),
+            (_, near) => near,
         };
         InvalidUrl::new(self.shown.as_str(), format!("unknown scheme `{scheme}`{advice}"))
     }
@@ -245,6 +247,13 @@ impl Address {
         self.parameters.iter().find(|given| given.name == name).map(|given| given.value.as_str())
     }
 
+    /// Reads `+` as a plus sign instead of a space, in all parameters but these.
+    pub fn keep_plus_signs_except_in(&mut self, names: &[&str]) {
+        for parameter in self.parameters.iter_mut().filter(|given| !names.contains(&given.name.as_str())) {
+            parameter.value.clone_from(&parameter.literal);
+        }
+    }
+
     /// Takes the parameters with these names, in this order, and passes each to a configuration.
     pub fn configure<C>(
         &mut self,
@@ -263,8 +272,8 @@ impl Address {
         if !self.others.is_empty() {
             return Err(self.wrong(format!("names several hosts; `{}` is for one", self.parts.scheme)));
         }
-        let store = self.scheme().map(|scheme| scheme.store);
-        self.parameters.first().map_or(Ok(()), |parameter| Err(self.wrong(parameter.unknown(&self.known, store))))
+        let tls_advice = description(&self.parts.scheme).tls_advice;
+        self.parameters.first().map_or(Ok(()), |parameter| Err(self.wrong(parameter.unknown(&self.known, tls_advice))))
     }
 
     /// Returns the address for messages.
@@ -278,16 +287,12 @@ impl Address {
 fn respell(text: &str) -> String {
     let text = text.replace(['\t', '\n', '\r'], "");
     let Some((scheme, rest)) = text.split_once("://") else { return text };
-    match Scheme::named(scheme).map(|scheme| scheme.store) {
-        // The colons of an ARN are no port.
-        Some(Store::DynamoDb) if rest.starts_with("arn:") => format!("{scheme}:///{rest}"),
-        // For psql, the password ends only at the `@`.
-        Some(Store::Postgres) => match rest.split_once('@') {
-            Some((userinfo, after)) if is_userinfo(userinfo) => {
-                format!("{scheme}://{}@{after}", userinfo.replace('?', "%3F").replace('#', "%23"))
-            }
-            _ => text,
-        },
+    let store = description(scheme);
+    match rest.split_once('@') {
+        _ if store.opaque_host.is_some_and(|start| rest.starts_with(start)) => format!("{scheme}:///{rest}"),
+        Some((userinfo, after)) if store.has_lax_password && is_userinfo(userinfo) => {
+            format!("{scheme}://{}@{after}", userinfo.replace('?', "%3F").replace('#', "%23"))
+        }
         _ => text,
     }
 }
@@ -295,17 +300,15 @@ fn respell(text: &str) -> String {
 /// Returns whether the text before the first `@` is a user with a password, and not `db:5432?user=me`.
 fn is_userinfo(text: &str) -> bool {
     let (place, query) = text.split_once('?').unwrap_or((text, ""));
-    let last = parameters::of_query(&format!("{query}@"), None).pop();
+    let last = parameters::of_query(&format!("{query}@"), false).pop();
     let is_in_value = last.is_some_and(|last| !doubt::has_stray_at_sign(&last));
     place.contains(':') && !text.contains('/') && !is_in_value
 }
 
 /// Joins the parts that are known to be harmless.
 fn harmless(parts: &Parts, parameters: &[Parameter], is_keywords: bool) -> String {
-    let store = Scheme::named(&parts.scheme).map(|scheme| scheme.store);
-    let scheme_is_reserved = Scheme::named(&parts.scheme).is_some_and(Scheme::is_reserved);
-    let is_place =
-        |given: &&Parameter| store == Some(Store::Postgres) && ["host", "port", "dbname"].contains(&&*given.name);
+    let store = description(&parts.scheme);
+    let is_place = |given: &&Parameter| store.place.contains(&given.name.as_str());
     let place: Vec<_> =
         parameters.iter().filter(is_place).map(|given| format!("{}={}", given.name, given.value)).collect();
     let Parts { scheme, hosts, path, .. } = parts;
@@ -313,7 +316,7 @@ fn harmless(parts: &Parts, parameters: &[Parameter], is_keywords: bool) -> Strin
         (_, false) if is_keywords => place.join(" "),
         (false, true) => format!("{scheme}://{}{path}", hosts.join(",")),
         (false, false) => format!("{scheme}://{}{path}?{}", hosts.join(","), place.join("&")),
-        _ if scheme_is_reserved || path.is_empty() || hint::server(&format!("{scheme}:{path}")).is_some() => {
+        _ if store.is_reserved || path.is_empty() || hint::server(&format!("{scheme}:{path}")).is_some() => {
             format!("{scheme}:{path}")
         }
         // This may be `user:password`.

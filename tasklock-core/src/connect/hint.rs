@@ -3,7 +3,8 @@
 use super::{
     doubt::names_password,
     parts::{Host, Parts},
-    schemes::{Scheme, Store},
+    schemes::Scheme,
+    stores::Store,
 };
 
 /// Shown if the text does not say which store is meant.
@@ -34,13 +35,9 @@ pub(super) fn instead(text: &str) -> Option<String> {
     if let Some(scheme) = Scheme::named(text) {
         return Some(format!("is only a scheme: write `{}`", scheme.example()));
     }
-    let scheme = match server(text)?.port {
-        Some(5671) => "amqps",
-        Some(5672) => "amqp",
-        Some(5432 | 6432) => "postgres",
-        Some(26379) => "redis-sentinel",
-        _ => "redis",
-    };
+    let port = server(text)?.port;
+    let mut usual = Store::ALL.iter().flat_map(|store| store.description().ports);
+    let scheme = usual.find(|(usual, _)| Some(*usual) == port).map_or("redis", |(_, scheme)| scheme);
     Some(format!("does not say which kind of store it is: write `{scheme}://{text}`"))
 }
 

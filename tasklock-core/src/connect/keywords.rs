@@ -1,4 +1,4 @@
-//! Reads the keyword strings of libpq: `host=db dbname=shop password='a b'`.
+//! Reads keyword strings: `host=db dbname=shop password='a b'`.
 
 /// Returns whether the text begins with `keyword=`.
 pub(super) fn are_keywords(text: &str) -> bool {

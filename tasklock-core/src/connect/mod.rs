@@ -4,6 +4,7 @@
 //! |---|---|
 //! | read an address | [`Address`]: a backend has `from_address(&mut Address)`, and its `from_url` calls [`Address::read`] |
 //! | find the store of a scheme | [`Scheme`] |
+//! | describe a store | its row in `stores.rs`: a [`Description`] |
 //! | name an address in a message, or quote a driver's error | [`Shown`]; nothing else may show a part of an address |
 //! | get user and password for a connection | [`Login`] |
 //! | encrypt a connection | [`Tls`]; with the feature `tls`, its `client_config`, and `tls_failure` for the errors |
@@ -30,6 +31,7 @@ mod parts;
 mod pauses;
 mod schemes;
 mod shown;
+mod stores;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -48,8 +50,9 @@ pub use self::{
     login::Login,
     parts::Host,
     pauses::Pauses,
-    schemes::{Scheme, Store},
+    schemes::Scheme,
     shown::Shown,
+    stores::{Description, Store},
     tls::{Tls, Verify},
     turns::{Turn, Turns},
     warning::{SETUP, warn},

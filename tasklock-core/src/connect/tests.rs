@@ -90,6 +90,7 @@ fn only_harmless_parts_are_shown() {
 #[test]
 fn parts_are_decoded_as_the_tool_of_the_store_does() {
     let mut address = Address::parse("postgres://a%40b:p#s?s+%ff@:5433,[::1]/my%20shop?user=a+b&dbname=a+b").unwrap();
+    address.keep_plus_signs_except_in(&["dbname"]);
     assert_eq!((address.user().unwrap().unwrap(), address.password().unwrap()), ("a@b".into(), b"p#s?s+\xff".into()));
     let hosts = [Host { name: String::new(), port: Some(5433) }, Host { name: "::1".into(), port: None }];
     assert_eq!(address.take_hosts().unwrap(), hosts);

@@ -18,6 +18,9 @@ use crate::{
     protocol::pool::Pool,
 };
 
+/// Parameters in which `+` is a space, unlike in psql. They select the store, or never contain a plus sign.
+const WITH_SPACES: [&str; 4] = ["host", "dbname", "options", "timeout"];
+
 const TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 const CONNECTIONS: usize = 4;
@@ -107,6 +110,7 @@ impl PostgresConfig {
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         address.scheme_of(&[Store::Postgres])?;
         address.refuse_fragment()?;
+        address.keep_plus_signs_except_in(&WITH_SPACES);
         let (login, database) = (Login::of(address)?, address.path("database")?);
         let before_query = [("user", login.user().unwrap_or_default().to_owned()), ("dbname", database)];
         let config = PostgresConfig {
@@ -262,6 +266,14 @@ mod tests {
 
     fn parsed(url: &str) -> PostgresConfig {
         PostgresConfig::from_url(url).unwrap_or_else(|error| panic!("{url}: {error}"))
+    }
+
+    #[test]
+    fn a_plus_sign_is_a_space_only_in_some_parameters() {
+        let config = parsed("postgres://db?user=a+b&application_name=a+b%20c&dbname=a+b%2Bc&timeout=1s+500ms");
+        assert_eq!(["user", "application_name", "dbname"].map(|name| &config.given[name]), ["a+b", "a+b c", "a b+c"]);
+        assert_eq!(config.timeout, Duration::from_millis(1500));
+        assert_eq!(parsed("dbname=a+b").given["dbname"], "a+b");
     }
 
     #[test]

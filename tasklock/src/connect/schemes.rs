@@ -3,46 +3,65 @@
 use tasklock_core::{
     __private::connect::{Address, Scheme, Store},
     LockError, Locker, LockerBuilder, MemoryLock,
-    backend::BoxFuture,
+    backend::{AsyncLock, BoxFuture},
     errors::InvalidUrl,
 };
 
 pub(super) type Connecting = BoxFuture<'static, Result<LockerBuilder, LockError>>;
 
+/// Takes the parameters of a store out of an address. The text is the prefix of the locker, if known.
+type Prepare = fn(&mut Address, Option<String>) -> Result<Connecting, LockError>;
+
 /// Returns the connection to make. `prefix` is that of the locker, if known.
-#[cfg_attr(not(feature = "redis"), allow(unused_variables))]
 pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -> Result<Connecting, LockError> {
-    match scheme.store {
-        Store::Memory => memory(address),
+    let Some(prepare) = backend(scheme.store) else {
+        let feature = scheme.feature();
+        let reason = format!("needs the feature `{feature}`: run `cargo add tasklock --features {feature}`");
+        return Err(InvalidUrl::new(address.to_string(), reason).into());
+    };
+    prepare(address, prefix.map(str::to_owned))
+}
+
+/// Returns whether this program has the backend of a store.
+#[must_use]
+pub fn is_built(store: Store) -> bool {
+    backend(store).is_some()
+}
+
+fn backend(store: Store) -> Option<Prepare> {
+    Some(match store {
+        Store::Memory => |address, _| memory(address),
         #[cfg(feature = "local")]
-        Store::File | Store::Socket => local(address),
+        Store::File | Store::Socket => |address, _| local(address),
         #[cfg(feature = "redis")]
-        Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster => {
-            redis(address, prefix.map(str::to_owned))
-        }
+        Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster => redis,
         #[cfg(feature = "redis")]
-        Store::RedisQuorum => redis_quorum(address, prefix.map(str::to_owned)),
+        Store::RedisQuorum => redis_quorum,
         #[cfg(feature = "dynamodb")]
-        Store::DynamoDb => dynamodb(address),
+        Store::DynamoDb => |address, _| Ok(Box::pin(tasklock_dynamo::DynamoBuilder::from_address(address)?.connect())),
         #[cfg(feature = "s3")]
-        Store::S3 => s3(address),
+        Store::S3 => |address, _| Ok(builder(tasklock_s3::S3Config::from_address(address)?.connect())),
         #[cfg(feature = "mysql")]
-        Store::MySql => mysql(address),
+        Store::MySql => |address, _| Ok(builder(tasklock_mysql::MySqlConfig::from_address(address)?.connect())),
         #[cfg(feature = "kubernetes-unversioned")]
-        Store::Kubernetes => kubernetes(address),
-        #[cfg(feature = "rabbitmq")]
-        Store::RabbitMq => rabbitmq(address),
-        #[cfg(feature = "postgres")]
-        Store::Postgres => postgres(address),
-        #[cfg(feature = "etcd")]
-        Store::Etcd => etcd(address),
-        #[allow(unreachable_patterns)] // with all features
-        _ => {
-            let feature = scheme.feature().unwrap_or_default();
-            let reason = format!("needs the feature `{feature}`: run `cargo add tasklock --features {feature}`");
-            Err(InvalidUrl::new(address.to_string(), reason).into())
+        Store::Kubernetes => {
+            |address, _| Ok(builder(tasklock_kubernetes::KubernetesConfig::from_address(address)?.connect()))
         }
-    }
+        #[cfg(feature = "rabbitmq")]
+        Store::RabbitMq => |address, _| Ok(builder(tasklock_rabbitmq::RabbitConfig::from_address(address)?.connect())),
+        #[cfg(feature = "postgres")]
+        Store::Postgres => {
+            |address, _| Ok(builder(tasklock_postgres::PostgresConfig::from_address(address)?.connect()))
+        }
+        #[cfg(feature = "etcd")]
+        Store::Etcd => |address, _| Ok(builder(tasklock_etcd::EtcdConfig::from_address(address)?.connect())),
+        #[allow(unreachable_patterns)] // with all features
+        _ => return None,
+    })
+}
+
+fn builder(backend: impl Future<Output = Result<impl AsyncLock, LockError>> + Send + 'static) -> Connecting {
+    Box::pin(async { Ok(Locker::builder(backend.await?)) })
 }
 
 fn memory(address: &Address) -> Result<Connecting, LockError> {
@@ -53,26 +72,13 @@ fn memory(address: &Address) -> Result<Connecting, LockError> {
         "" => MemoryLock::new(),
         name => MemoryLock::named(name),
     };
-    Ok(Box::pin(async { Ok(Locker::builder(store)) }))
+    Ok(builder(async { Ok(store) }))
 }
 
 #[cfg(feature = "local")]
 fn local(address: &mut Address) -> Result<Connecting, LockError> {
-    let (scheme, url) = (address.url().scheme(), address.url());
-    let wrong = || address.wrong(format!("write `{scheme}:` or an absolute path, `{scheme}:///directory`"));
-    if address.is_relative() || url.host_str().is_some() || url.fragment().is_some() {
-        return Err(wrong().into());
-    }
-    let mut config = tasklock_local::LocalConfig::new();
-    if !matches!(url.path(), "" | "/") {
-        config = config.directory(url.to_file_path().map_err(|()| wrong())?);
-    }
-    let socket = scheme == "socket";
-    config = config.network(match address.take("network").as_deref() {
-        None | Some("refuse") => false,
-        Some("allow") => true,
-        Some(other) => return Err(address.wrong(format!("`network={other}`: write `allow` or `refuse`")).into()),
-    });
+    let config = tasklock_local::LocalConfig::from_address(address)?;
+    let socket = address.url().scheme() == "socket";
     Ok(Box::pin(async move {
         Ok(if socket {
             Locker::builder(tasklock_local::SocketLock::open(&config).await?)
@@ -105,45 +111,4 @@ fn redis_quorum(address: &mut Address, prefix: Option<String>) -> Result<Connect
         }
         Ok(Locker::builder(backend))
     }))
-}
-
-#[cfg(feature = "dynamodb")]
-fn dynamodb(address: &mut Address) -> Result<Connecting, LockError> {
-    Ok(Box::pin(tasklock_dynamo::DynamoBuilder::from_address(address)?.connect()))
-}
-
-#[cfg(feature = "s3")]
-fn s3(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_s3::S3Config::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
-}
-
-#[cfg(feature = "etcd")]
-fn etcd(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_etcd::EtcdConfig::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
-}
-
-#[cfg(feature = "mysql")]
-fn mysql(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_mysql::MySqlConfig::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
-}
-
-#[cfg(feature = "kubernetes-unversioned")]
-fn kubernetes(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_kubernetes::KubernetesConfig::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
-}
-
-#[cfg(feature = "rabbitmq")]
-fn rabbitmq(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_rabbitmq::RabbitConfig::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
-}
-
-#[cfg(feature = "postgres")]
-fn postgres(address: &mut Address) -> Result<Connecting, LockError> {
-    let config = tasklock_postgres::PostgresConfig::from_address(address)?;
-    Ok(Box::pin(async { Ok(Locker::builder(config.connect().await?)) }))
 }
