@@ -29,7 +29,7 @@ mod tests {
     fn only_characters_that_control_are_escaped() {
         let shown = Escaped("a\x1b[2J\r\n\u{9b}\u{202e}b").to_string();
         assert_eq!(shown, r"a\u001b[2J\r\n\u009b\u202eb");
-        for plain in [&shown, "billing@web-3:4711", "日本語 \"é\" C:\\"] {
+        for plain in [&shown, "billing@web-3:4711", "`redis://…`", "日本語 \"é\" C:\\"] {
             assert_eq!(Escaped(plain).to_string(), plain);
         }
     }

@@ -81,6 +81,9 @@ fn foreign(text: &str) -> Option<String> {
         "pyamqp" | "librabbitmq" | "amqp+ssl" | "amqp+tls" => {
             "is an address for another driver: write `amqp://user:password@host/vhost`, or `amqps://` for TLS"
         }
+        "tcp" if text.starts_with("tcp://") => {
+            "does not say which kind of store it is: in place of `tcp://`, write for example `redis://` or `postgres://`"
+        }
         "arn" if text.contains(":dynamodb:") => "is an ARN: write `dynamodb://` before it",
         _ if Scheme::named(start).is_some_and(|scheme| scheme.store != Store::Redis) => return None,
         _ if !text.contains("://") && text.contains(';') && has(&["host=", "server="]) => {

@@ -32,6 +32,7 @@ fn mistakes_are_explained_without_the_password() {
         ("cache:6380,password=hunter2,ssl=True", "write `rediss://:password@host:6380`"),
         ("redis://cache:6380,password=hunter2,ssl=True", "write `rediss://:password@host:6380`"),
         ("mysql://app:hunter2@db/shop?ssl=true", "write `ssl-mode=REQUIRED`"),
+        ("tcp://:hunter2@cache:6379", "in place of `tcp://`, write for example `redis://`"),
         ("k8s://shop", "did you mean `kubernetes`?"),
         ("etcd://app:hunter2@a?tls=true", "write `etcds://`"),
         ("postgres://app@db/shop&password=hunter2", "`?` before the first parameter"),

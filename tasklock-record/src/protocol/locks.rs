@@ -128,6 +128,17 @@ fn sharing(mode: Mode) -> StepResult<Sharing> {
         Mode::Exclusive => Ok(Sharing::Exclusive),
         Mode::Shared => Ok(Sharing::Shared),
         Mode::Permit { of } => Ok(Sharing::Permit(of)),
-        _ => Err(BackendError::fatal("this store has no pools: choose Redis or PostgreSQL")),
+        _ => Err(BackendError::fatal("this store has no pools: choose Redis")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_store_with_pools_is_recommended() {
+        let error = sharing(Mode::Member).unwrap_err().to_string();
+        assert!(error.ends_with("choose Redis"), "{error}");
     }
 }
