@@ -18,15 +18,8 @@ use super::files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file};
 /// The content of the files.
 #[derive(Clone)]
 pub(super) struct Certificates {
-    pub(super) authorities: Arc<Authorities>,
+    pub(super) authorities: Arc<[CertificateDer<'static>]>,
     pub(super) client: Option<Arc<CertifiedKey>>,
-}
-
-/// The authorities of a file.
-#[derive(Debug)]
-pub(super) struct Authorities {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) roots: RootCertStore,
 }
 
 impl Certificates {
@@ -36,16 +29,16 @@ impl Certificates {
         certificate: Option<&Path>,
         key: Option<&Path>,
     ) -> Result<Self, String> {
-        let (mut certificates, mut roots) = (Vec::new(), RootCertStore::empty());
+        let mut certificates = Vec::new();
         if let Some(path) = authorities {
             certificates = chain(path)?;
-            if roots.add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
+            if RootCertStore::empty().add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
                 return Err(format!("{} is no authority: its certificates are broken", named(path)));
             }
         }
         let files = certificate_and_key(certificate, key, "the certificate and the key of a client")?;
         let client = files.map(|(certificate, key)| identity(certificate, key).map(Arc::new)).transpose()?;
-        Ok(Certificates { authorities: Arc::new(Authorities { certificates, roots }), client })
+        Ok(Certificates { authorities: certificates.into(), client })
     }
 }
 

@@ -18,6 +18,8 @@ mod address;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;
+#[cfg(feature = "tls")]
+mod common_name;
 pub(crate) mod credentials;
 mod doubt;
 mod files;

@@ -2,7 +2,7 @@
 //!
 //! `rustls` follows the rules of the public web. OpenSSL also accepts three things that the manuals of servers produce: X.509
 //! version 1, a certificate that is its own authority, and a name that stands only in the subject. This file adds them, for the
-//! authorities of the user's file alone.
+//! authorities of the user's file alone. `x509-cert` parses the certificates, and `rustls` checks each signature.
 
 use std::sync::Arc;
 
@@ -20,12 +20,15 @@ use rustls::{
 };
 use x509_cert::{
     Certificate, Version,
-    der::{Decode as _, Encode as _, oid::db::rfc4519::COMMON_NAME},
-    ext::pkix::{SubjectAltName, name::GeneralName},
+    der::{Decode as _, Encode as _},
+    ext::pkix::{BasicConstraints, KeyUsage},
     spki::AlgorithmIdentifierOwned,
 };
 
-use super::{certificates::Authorities, tls::Verify};
+use super::{
+    common_name::{is_common_name, may_vouch_for},
+    tls::Verify,
+};
 
 const UNKNOWN: Error = Error::InvalidCertificate(CertificateError::UnknownIssuer);
 const BAD_SIGNATURE: Error = Error::InvalidCertificate(CertificateError::BadSignature);
@@ -33,7 +36,7 @@ const BAD_SIGNATURE: Error = Error::InvalidCertificate(CertificateError::BadSign
 #[derive(Debug)]
 pub(super) struct Verifier {
     pub(super) verify: Verify,
-    pub(super) authorities: Arc<Authorities>,
+    pub(super) authorities: Arc<[CertificateDer<'static>]>,
     pub(super) system_roots: bool,
     pub(super) algorithms: WebPkiSupportedAlgorithms,
 }
@@ -42,26 +45,33 @@ impl Verifier {
     /// Checks the chain by the rules of the public web.
     fn chain(
         &self,
-        roots: &RootCertStore,
+        authorities: Vec<CertificateDer<'_>>,
         server: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(server)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, self.algorithms.all)
+        let (parsed, mut roots) = (ParsedCertificate::try_from(server)?, RootCertStore::empty());
+        roots.add_parsable_certificates(authorities);
+        verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)
     }
 
-    /// Returns whether an authority of the file has signed this certificate directly.
-    fn has_signed(&self, server: &Certificate) -> bool {
-        let (Ok(signed), Some(signature)) = (server.tbs_certificate.to_der(), server.signature.as_bytes()) else {
-            return false;
+    /// Checks a certificate of version 1, which one of the authorities must have signed directly.
+    fn old(&self, authorities: &[CertificateDer<'_>], server: &Certificate, now: UnixTime) -> Result<(), Error> {
+        let content = &server.tbs_certificate;
+        let (Ok(signed), Some(signature)) = (content.to_der(), server.signature.as_bytes()) else {
+            return Err(UNKNOWN);
         };
-        let fitting =
-            || self.algorithms.all.iter().filter(|known| is(&server.signature_algorithm, &known.signature_alg_id()));
-        let authorities = self.authorities.certificates.iter().filter_map(|der| Certificate::from_der(der).ok());
-        authorities
-            .filter(|authority| authority.tbs_certificate.subject == server.tbs_certificate.issuer)
-            .any(|authority| fitting().any(|algorithm| signs(&authority, *algorithm, &signed, signature)))
+        // Version 1 has no extensions, so nothing here would obey them.
+        if content.extensions.is_some() || content.signature != server.signature_algorithm {
+            return Err(CertificateError::BadEncoding.into());
+        }
+        let fitting = || self.algorithms.all.iter().filter(|known| is(&content.signature, &known.signature_alg_id()));
+        let is_signed = authorities
+            .iter()
+            .filter_map(|der| Certificate::from_der(der).ok())
+            .filter(|authority| authority.tbs_certificate.subject == content.issuer)
+            .any(|authority| fitting().any(|algorithm| signs(&authority, *algorithm, &signed, signature)));
+        if is_signed { is_current(server, now) } else { Err(UNKNOWN) }
     }
 }
 
@@ -79,25 +89,32 @@ impl ServerCertVerifier for Verifier {
         }
         let parsed = Certificate::from_der(server).ok();
         let is_own_authority = parsed.as_ref().is_some_and(|c| c.tbs_certificate.subject == c.tbs_certificate.issuer);
-        let is_pinned = is_own_authority && self.authorities.certificates.iter().any(|known| known == server);
-        let by_file = match &parsed {
-            Some(parsed) if is_pinned => is_current(parsed, now),
-            Some(parsed) if parsed.tbs_certificate.version == Version::V1 => {
-                // The rules of the public web cannot accept it either.
-                self.has_signed(parsed).then(|| is_current(parsed, now)).ok_or(UNKNOWN)?
+        let is_pinned = is_own_authority && self.authorities.iter().any(|known| known == server);
+        let is_old = parsed.as_ref().is_some_and(|parsed| parsed.tbs_certificate.version == Version::V1);
+        // Checks the certificate with those authorities and intermediates that count.
+        let by_file = |counts: &dyn Fn(&[u8]) -> bool| {
+            let authorities: Vec<_> =
+                self.authorities.iter().filter(|der| may_sign(der) && counts(der)).cloned().collect();
+            let intermediates: Vec<_> = intermediates.iter().filter(|der| counts(der)).cloned().collect();
+            match &parsed {
+                Some(parsed) if is_pinned => is_current(parsed, now),
+                Some(parsed) if is_old => self.old(&authorities, parsed, now),
+                _ if is_own_authority => Err(UNKNOWN),
+                _ => self.chain(authorities, server, &intermediates, now),
             }
-            _ if is_own_authority => Err(UNKNOWN),
-            _ => self.chain(&self.authorities.roots, server, intermediates, now),
+        };
+        let has_common_name = || {
+            parsed.as_ref().is_some_and(|parsed| is_common_name(parsed, name))
+                && by_file(&|authority| may_vouch_for(authority, name)).is_ok()
         };
         let has_name = || verify_server_name(&ParsedCertificate::try_from(server)?, name);
-        match by_file {
+        match by_file(&|_| true) {
             Ok(()) if self.verify == Verify::Authority || (is_pinned && self.verify == Verify::NameUnlessPinned) => {}
-            Ok(()) if parsed.is_some_and(|parsed| subject_names(&parsed, name)) => {}
+            Ok(()) if has_common_name() => {}
             Ok(()) => has_name().map_err(|_| CertificateError::NotValidForName)?,
-            Err(error) if self.system_roots && (error == UNKNOWN || error == BAD_SIGNATURE) => {
-                let mut roots = RootCertStore::empty();
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-                let by_system = self.chain(&roots, server, intermediates, now);
+            // The rules of the public web cannot accept version 1.
+            Err(error) if self.system_roots && !is_old && (error == UNKNOWN || error == BAD_SIGNATURE) => {
+                let by_system = self.chain(rustls_native_certs::load_native_certs().certs, server, intermediates, now);
                 by_system.map_err(|error| if is_own_authority { UNKNOWN } else { error })?;
                 has_name()?;
             }
@@ -142,6 +159,13 @@ fn version_1(certificate: &CertificateDer<'_>) -> Option<Certificate> {
     Certificate::from_der(certificate).ok().filter(|parsed| parsed.tbs_certificate.version == Version::V1)
 }
 
+/// Returns `false` if a certificate says that it is no authority. The file then only pins it, and its key may sign no others.
+fn may_sign(certificate: &[u8]) -> bool {
+    let Ok(Certificate { tbs_certificate: content, .. }) = Certificate::from_der(certificate) else { return true };
+    !matches!(content.get::<BasicConstraints>(), Ok(Some((_, limits))) if !limits.ca)
+        && !matches!(content.get::<KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign())
+}
+
 /// Returns whether the key of `signer` has made this signature.
 fn signs(
     signer: &Certificate,
@@ -166,24 +190,4 @@ fn is_current(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
         now if now > validity.not_after.to_unix_duration().as_secs() => Err(CertificateError::Expired.into()),
         _ => Ok(()),
     }
-}
-
-/// Returns whether the common name is this name. It counts only if the certificate has no other name of that kind.
-fn subject_names(certificate: &Certificate, name: &ServerName<'_>) -> bool {
-    let Ok(others) = certificate.tbs_certificate.get::<SubjectAltName>() else { return false };
-    let is_number = matches!(name, ServerName::IpAddress(_));
-    let has_others = others.iter().flat_map(|(_, others)| &others.0).any(|other| match other {
-        GeneralName::DnsName(_) => !is_number,
-        GeneralName::IpAddress(_) => is_number,
-        _ => false,
-    });
-    let mut subject = certificate.tbs_certificate.subject.0.iter().flat_map(|part| part.0.iter());
-    let Some(common) = subject.find(|part| part.oid == COMMON_NAME).filter(|_| !has_others) else { return false };
-    let name = name.to_str();
-    let wildcard = name.split_once('.').filter(|_| !is_number).map(|(_, domain)| format!("*.{domain}"));
-    wildcard
-        .iter()
-        .map(String::as_str)
-        .chain([&*name])
-        .any(|name| common.value.value().eq_ignore_ascii_case(name.as_bytes()))
 }

@@ -1,11 +1,12 @@
 //! Which certificates of servers the client accepts. The suites of the stores repeat the main cases with real servers.
 
-use std::{process::Command, sync::Arc, time::Duration};
+use std::{fs, process::Command, sync::Arc, time::Duration};
 
 use rustls::{
     ClientConnection, Connection, ServerConfig, ServerConnection, SupportedProtocolVersion,
     crypto::ring,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
+    server::ParsedCertificate,
     sign::{CertifiedKey, SingleCertAndKey},
     time_provider::TimeProvider,
     version::{TLS12, TLS13},
@@ -14,17 +15,48 @@ use tasklock::__private::connect::{Tls, Verify, tls_failure};
 use tasklock_tests::servers::{Folder, make_certificates, make_own_authority, make_signed};
 
 const UNKNOWN: &str = "no trusted authority";
+const DAY: i64 = 86_400;
 const OTHER_NAME: &str = "for another name";
 
 /// `server` has the name `localhost` as an alternative name, `old` and `own` only as the common name.
 fn certificates() -> Folder {
     let folder = Folder::new();
     make_certificates(&folder);
-    make_signed(&folder, "old", "localhost", None);
+    make_old(&folder, "old", "localhost");
     make_signed(&folder, "elsewhere", "localhost", Some("subjectAltName=DNS:elsewhere"));
     make_own_authority(&folder, "own", "localhost");
     // It has the name of the true authority, but another key.
     make_own_authority(&folder, "false", "tasklock-tests");
+    folder
+}
+
+/// Creates a certificate of X.509 version 1, signed by `ca.pem`.
+fn make_old(folder: &Folder, file: &str, common_name: &str) {
+    let is_old = || {
+        let refusal = ParsedCertificate::try_from(&read(folder, file)).err();
+        format!("{refusal:?}").contains("UnsupportedCertVersion")
+    };
+    make_signed(folder, file, common_name, None);
+    if !is_old() {
+        // OpenSSL 3.2 and later make version 1 only on demand.
+        let sign =
+            format!("req -x509v1 -config /dev/null -in {file}.csr -CA ca.pem -CAkey ca.key -days 2 -out {file}.pem");
+        let output = Command::new("openssl").current_dir(folder.path()).args(sign.split(' ')).output().unwrap();
+        assert!(is_old(), "{output:?}");
+    }
+}
+
+fn read(folder: &Folder, file: &str) -> CertificateDer<'static> {
+    CertificateDer::from_pem_file(folder.file(&format!("{file}.pem"))).unwrap()
+}
+
+/// Returns a new folder whose `ca.pem` has these extensions, and is signed by that of `above`.
+fn authority_below(above: &Folder, extensions: &str) -> Folder {
+    let folder = Folder::new();
+    make_signed(above, "below", "below", Some(extensions));
+    for ending in ["pem", "key"] {
+        fs::copy(above.file(&format!("below.{ending}")), folder.file(&format!("ca.{ending}"))).unwrap();
+    }
     folder
 }
 
@@ -35,25 +67,25 @@ fn trusting(folder: &Folder, authority: &str, verify: Verify) -> Tls {
 }
 
 #[derive(Debug)]
-struct Later(Duration);
+struct Later(i64);
 
 impl TimeProvider for Later {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()) + self.0))
+        Some(UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs().checked_add_signed(self.0)?)))
     }
 }
 
 struct Server<'a> {
     folder: &'a Folder,
-    certificate: &'a str,
+    chain: Vec<CertificateDer<'static>>,
     key: &'a str,
-    /// How far the clock of the client is ahead.
-    later: Duration,
+    /// How far the clock of the client is ahead, in seconds.
+    later: i64,
 }
 
 impl<'a> Server<'a> {
     fn new(folder: &'a Folder, file: &'a str) -> Self {
-        Server { folder, certificate: file, key: file, later: Duration::ZERO }
+        Server { folder, chain: vec![read(folder, file)], key: file, later: 0 }
     }
 
     /// Returns why the client refuses the server, or an empty text. Both versions of TLS must agree.
@@ -69,10 +101,9 @@ impl<'a> Server<'a> {
         name: &'static str,
         version: &'static SupportedProtocolVersion,
     ) -> Result<(), rustls::Error> {
-        let chain =
-            vec![CertificateDer::from_pem_file(self.folder.file(&format!("{}.pem", self.certificate))).unwrap()];
         let key = PrivateKeyDer::from_pem_file(self.folder.file(&format!("{}.key", self.key))).unwrap();
-        let identity = SingleCertAndKey::from(CertifiedKey::new(chain, ring::sign::any_supported_type(&key)?));
+        let identity =
+            SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), ring::sign::any_supported_type(&key)?));
         let server =
             ServerConfig::builder_with_provider(ring::default_provider().into()).with_protocol_versions(&[version])?;
         let server = server.with_no_client_auth().with_cert_resolver(Arc::new(identity));
@@ -136,11 +167,88 @@ fn a_server_needs_a_current_certificate_and_its_key() {
     let folder = certificates();
     for case @ (file, authority) in [("server", "ca"), ("old", "ca"), ("own", "own")] {
         let tls = trusting(&folder, authority, Verify::Authority);
-        let expired = Server { later: Duration::from_secs(3 * 86_400), ..Server::new(&folder, file) };
+        let expired = Server { later: 3 * DAY, ..Server::new(&folder, file) };
         let refusal = expired.handshake(&tls, "localhost", &TLS13).unwrap_err();
         assert_says(&tls_failure(&refusal).unwrap().to_lowercase(), "expired", case);
         let thief = Server { key: "false", ..Server::new(&folder, file) };
         assert_says(&thief.refusal(&tls, "localhost"), UNKNOWN, case);
+    }
+}
+
+#[test]
+fn version_1_needs_the_right_signature_issuer_date_and_name() {
+    let folder = certificates();
+    let (old, tls) = (|| Server::new(&folder, "old"), trusting(&folder, "ca", Verify::Name));
+    assert_eq!(old().refusal(&tls, "localhost"), "");
+
+    let changed = |change: fn(&mut [u8])| {
+        let mut bytes = read(&folder, "old").to_vec();
+        change(&mut bytes);
+        Server { chain: vec![bytes.into()], ..old() }
+    };
+    let signature = changed(|bytes| *bytes.last_mut().unwrap() ^= 1);
+    assert_says(&signature.refusal(&tls, "localhost"), UNKNOWN, "a changed signature");
+    let content = changed(|bytes| {
+        let name = bytes.windows(9).position(|text| text == b"localhost").unwrap();
+        bytes[name] = b'v';
+    });
+    assert_says(&content.refusal(&tls, "vocalhost"), UNKNOWN, "a changed name under the old signature");
+
+    for issuer in ["own", "false"] {
+        assert_says(&old().refusal(&trusting(&folder, issuer, Verify::Name), "localhost"), UNKNOWN, issuer);
+    }
+    // Only the name of this authority differs: it has the key that has signed.
+    let rename = "req -x509 -key ca.key -out renamed.pem -days 2 -subj /CN=renamed".split(' ');
+    assert!(Command::new("openssl").current_dir(folder.path()).args(rename).status().unwrap().success());
+    assert_says(&old().refusal(&trusting(&folder, "renamed", Verify::Name), "localhost"), UNKNOWN, "renamed");
+
+    for (later, says) in [(3 * DAY, "Expired"), (-DAY, "NotValidYet")] {
+        assert_says(&Server { later, ..old() }.refusal(&tls, "localhost"), says, later);
+    }
+    for name in ["other", "localhost.example", "sub.localhost", "127.0.0.1"] {
+        assert_says(&old().refusal(&tls, name), OTHER_NAME, name);
+    }
+}
+
+#[test]
+fn the_name_constraints_of_an_authority_hold_for_the_common_name() {
+    let root = certificates();
+    let limits = "permitted;DNS:shop.test,excluded;DNS:bank.shop.test,permitted;IP:127.0.0.0/255.255.255.0";
+    let folder = authority_below(&root, &format!("basicConstraints=CA:TRUE\nnameConstraints={limits}"));
+    for case @ (common_name, name, says) in [
+        ("shop.test", "shop.test", ""),
+        ("*.shop.test", "db.shop.test", ""),
+        ("*.shop.test", "bank.shop.test", OTHER_NAME),
+        ("workshop.test", "workshop.test", OTHER_NAME),
+        ("127.0.0.1", "127.0.0.1", ""),
+        ("127.0.1.1", "127.0.1.1", OTHER_NAME),
+    ] {
+        make_old(&folder, "old", common_name);
+        make_signed(&folder, "new", common_name, Some("basicConstraints=CA:FALSE"));
+        for file in ["old", "new"] {
+            let refusal = Server::new(&folder, file).refusal(&trusting(&folder, "ca", Verify::Name), name);
+            assert_says(&refusal, says, (file, case));
+        }
+        let chained = Server { chain: vec![read(&folder, "new"), read(&folder, "ca")], ..Server::new(&folder, "new") };
+        assert_says(&chained.refusal(&trusting(&root, "ca", Verify::Name), name), says, ("intermediate", case));
+    }
+}
+
+#[test]
+fn a_certificate_that_is_no_authority_signs_no_others() {
+    let root = certificates();
+    for (extension, says) in [
+        ("basicConstraints=CA:TRUE", ""),
+        ("basicConstraints=CA:FALSE", UNKNOWN),
+        ("keyUsage=digitalSignature", UNKNOWN),
+    ] {
+        let folder = authority_below(&root, extension);
+        make_old(&folder, "old", "localhost");
+        make_signed(&folder, "new", "localhost", Some("subjectAltName=DNS:localhost"));
+        for file in ["old", "new"] {
+            let refusal = Server::new(&folder, file).refusal(&trusting(&folder, "ca", Verify::Name), "localhost");
+            assert_says(&refusal, says, (file, extension));
+        }
     }
 }
 
@@ -155,7 +263,7 @@ fn the_name_is_always_checked_for_the_authorities_of_the_system() {
         let output = child.env("SSL_CERT_FILE", folder.file("system.pem")).output().unwrap();
         return assert!(String::from_utf8_lossy(&output.stdout).contains("1 passed"), "{output:?}");
     };
-    std::fs::copy(folder.file("ca.pem"), system).unwrap();
+    fs::copy(folder.file("ca.pem"), system).unwrap();
     let (server, mut tls) = (Server::new(&folder, "server"), trusting(&folder, "own", Verify::Authority));
     assert_eq!(server.refusal(&tls, "localhost"), "");
     assert_says(&server.handshake(&tls, "other", &TLS13).unwrap_err().to_string(), "not valid for name", "system");

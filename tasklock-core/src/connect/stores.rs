@@ -1,0 +1,184 @@
+//! The table of tasklock's own stores. The parser of addresses, its hints and the command read it.
+//!
+//! A row stands here, and not in the crate of its store, because a program without that crate must still recognize the address.
+//! It hides the password, and names the missing feature.
+
+/// What the shared code must know about a kind of store.
+#[derive(Debug)]
+pub struct Description {
+    pub(super) schemes: &'static [&'static str],
+    /// The schemes that demand TLS.
+    pub(super) tls_schemes: &'static [&'static str],
+    /// What people write in place of the first scheme.
+    pub(super) mistaken_schemes: &'static [&'static str],
+    /// The usual ports, with the scheme to suggest for each.
+    pub(super) ports: &'static [(u16, &'static str)],
+    /// What follows the colon in an example.
+    pub(super) example: &'static str,
+    /// The answer to a parameter such as `ssl=true`.
+    pub(super) tls_advice: &'static str,
+    /// Whether an address begins with `scheme://host`.
+    pub(super) has_host: bool,
+    /// Whether programs cannot register the schemes. Released programs may have registered those of a new store, and keep them.
+    pub(super) is_reserved: bool,
+    /// Whether an address may be a keyword string, such as `host=db dbname=shop`. Only one store can have them.
+    pub(super) has_keywords: bool,
+    /// Whether a password may contain `?` and `#`, because only the `@` ends it.
+    pub(super) has_lax_password: bool,
+    /// The start of a text that stands in place of the host, and whose colons are no port.
+    pub(super) opaque_host: Option<&'static str>,
+    /// The parameters that say where the store is. Messages show them.
+    pub(super) place: &'static [&'static str],
+    /// The feature of the crate `tasklock`, and of the command. It is empty if the store needs none.
+    pub feature: &'static str,
+    /// The feature of the crate `tasklock` for the schemes with TLS, if they have their own.
+    pub(super) tls_feature: Option<&'static str>,
+    /// Whether a fencing token is the time of the store, in µs.
+    pub tokens_are_time: bool,
+    /// Whether something remains at the store for each key that was ever used.
+    pub keeps_every_key: bool,
+    /// Whether waiters watch a record, instead of receiving a message.
+    pub waiters_watch: bool,
+    /// Whether each lasting error names its own repair.
+    pub errors_name_repair: bool,
+}
+
+/// A row has these values unless it names others.
+pub(super) const USUAL: Description = Description {
+    schemes: &[],
+    tls_schemes: &[],
+    mistaken_schemes: &[],
+    ports: &[],
+    example: "//localhost",
+    tls_advice: "for TLS write `rediss://`",
+    has_host: true,
+    is_reserved: false,
+    has_keywords: false,
+    has_lax_password: false,
+    opaque_host: None,
+    place: &[],
+    feature: "",
+    tls_feature: None,
+    tokens_are_time: false,
+    keeps_every_key: false,
+    waiters_watch: false,
+    errors_name_repair: false,
+};
+const LOCAL: Description = Description { example: "", has_host: false, is_reserved: true, feature: "local", ..USUAL };
+const REDIS: Description =
+    Description { is_reserved: true, feature: "redis", tls_feature: Some("redis-tls"), tokens_are_time: true, ..USUAL };
+const RECORDS: Description = Description { errors_name_repair: true, ..USUAL };
+
+/// Makes the enum from the rows, so that no store can lack its row.
+macro_rules! stores {
+    ($($store:ident $row:tt)*) => {
+        /// The kind of store that a scheme names.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        #[allow(missing_docs)] // each row describes its store
+        pub enum Store {
+            $($store),*
+        }
+
+        impl Store {
+            pub(super) const ALL: &[Store] = &[$(Store::$store),*];
+
+            /// Returns the row of this store.
+            #[must_use]
+            pub fn description(self) -> &'static Description {
+                match self {
+                    $(Store::$store => &Description $row),*
+                }
+            }
+        }
+    };
+}
+
+stores! {
+    Memory { schemes: &["memory"], feature: "", ..LOCAL }
+    File { schemes: &["file"], ..LOCAL }
+    Socket { schemes: &["socket"], ..LOCAL }
+    Redis { schemes: &["redis", "valkey"], tls_schemes: &["rediss", "valkeys"], ..REDIS }
+    RedisSocket { schemes: &["redis+unix", "valkey+unix", "unix"], example: "///run/redis.sock", has_host: false, ..REDIS }
+    RedisSentinel {
+        schemes: &["redis-sentinel", "valkey-sentinel"],
+        tls_schemes: &["rediss-sentinel", "valkeys-sentinel"],
+        ports: &[(26379, "redis-sentinel")],
+        ..REDIS
+    }
+    RedisCluster {
+        schemes: &["redis-cluster", "valkey-cluster"],
+        tls_schemes: &["rediss-cluster", "valkeys-cluster"],
+        ..REDIS
+    }
+    RedisQuorum {
+        schemes: &["redis-quorum", "valkey-quorum"],
+        tls_schemes: &["rediss-quorum", "valkeys-quorum"],
+        example: "//a,b,c",
+        tokens_are_time: false,
+        ..REDIS
+    }
+    DynamoDb {
+        schemes: &["dynamodb"],
+        example: "//table",
+        is_reserved: true,
+        opaque_host: Some("arn:"),
+        feature: "dynamodb",
+        ..USUAL
+    }
+    RabbitMq {
+        schemes: &["amqp"],
+        tls_schemes: &["amqps"],
+        mistaken_schemes: &["rabbitmq"],
+        ports: &[(5671, "amqps"), (5672, "amqp")],
+        tls_advice: "for TLS write `amqps://`",
+        is_reserved: true,
+        feature: "rabbitmq",
+        ..USUAL
+    }
+    Postgres {
+        schemes: &["postgres", "postgresql"],
+        ports: &[(5432, "postgres"), (6432, "postgres")],
+        example: "//localhost/database",
+        tls_advice: "for TLS write `sslmode=require` or `sslmode=verify-full`",
+        is_reserved: true,
+        has_keywords: true,
+        has_lax_password: true,
+        place: &["host", "port", "dbname"],
+        feature: "postgres",
+        tokens_are_time: true,
+        ..USUAL
+    }
+    Kubernetes {
+        schemes: &["kubernetes"],
+        mistaken_schemes: &["k8s"],
+        example: "//namespace",
+        tls_advice: "the kubeconfig has the settings of TLS",
+        feature: "kubernetes",
+        waiters_watch: true,
+        ..RECORDS
+    }
+    S3 {
+        schemes: &["s3"],
+        example: "//bucket/prefix",
+        tls_advice: "for TLS write `endpoint=https://…`",
+        feature: "s3",
+        keeps_every_key: true,
+        ..RECORDS
+    }
+    MySql {
+        schemes: &["mysql", "mariadb"],
+        example: "//localhost/database",
+        tls_advice: "for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`",
+        feature: "mysql",
+        ..RECORDS
+    }
+    Etcd {
+        schemes: &["etcd"],
+        tls_schemes: &["etcds"],
+        example: "//a,b,c",
+        tls_advice: "for TLS write `etcds://`",
+        feature: "etcd",
+        waiters_watch: true,
+        ..RECORDS
+    }
+}
