@@ -79,6 +79,11 @@ impl LockerBuilder {
         }
     }
 
+    #[cfg(feature = "testing")]
+    pub(crate) fn into_backend(self) -> Arc<dyn DynLock> {
+        self.backend
+    }
+
     /// The text before every key at the store: `tasklock` by default. Lockers with different prefixes never share a lock.
     ///
     /// At most 64 characters of `A-Z a-z 0-9 - _ . /`, or an empty text for no prefix.

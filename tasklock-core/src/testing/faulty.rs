@@ -4,7 +4,7 @@ use std::{
     collections::{HashMap, VecDeque},
     fmt,
     future::{Future, pending},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -21,6 +21,7 @@ use crate::{
     holder::LockState,
     key::name::Key,
     lease_id::LeaseId,
+    mutex,
     options::Ttl,
 };
 
@@ -39,6 +40,8 @@ pub enum Fault {
     DelayReply(Duration),
     /// The request reaches the store twice. The call returns the first reply.
     Duplicate,
+    /// The request reaches the store twice. The call returns the second reply, as if a driver had repeated it.
+    Repeat,
     /// The call returns at once, as if the reply were lost. The request reaches the store after this time.
     Straggle(Duration),
     /// The request does not reach the store, and the call never returns.
@@ -166,7 +169,7 @@ impl Faults {
     }
 
     fn plan(&self) -> MutexGuard<'_, Plan> {
-        self.0.plan.lock().unwrap_or_else(PoisonError::into_inner)
+        mutex::lock(&self.0.plan)
     }
 }
 
@@ -237,6 +240,10 @@ impl<B: AsyncLock> Faulty<B> {
                 let first = call().await;
                 let _ = call().await;
                 first
+            }
+            Some(Fault::Repeat) => {
+                let _ = call().await;
+                call().await
             }
             Some(Fault::Straggle(delay)) => {
                 let late = call();

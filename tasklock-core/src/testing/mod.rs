@@ -4,10 +4,12 @@
 //! |---|---|
 //! | a backend | [`conformance::run_all`], the test suite that every backend must pass |
 //! | a service with a failing or slow store | [`Faulty`], a backend whose calls fail as planned |
+//! | several stores with one piece of code | [`AnyLock`], a backend of any type |
 //! | a body whose lock is lost | [`lose`], which ends a lease at once |
 //! | a future that is dropped halfway | [`poll_times`] |
 //! | that nothing remains in the background | [`until_quiet`] |
 
+mod any_lock;
 pub mod conformance;
 mod faulty;
 
@@ -18,7 +20,10 @@ use std::{
     time::Duration,
 };
 
-pub use self::faulty::{Call, Fault, Faults, Faulty, Op};
+pub use self::{
+    any_lock::AnyLock,
+    faulty::{Call, Fault, Faults, Faulty, Op},
+};
 use crate::{
     ending::LossReason,
     key::name::{IntoKey, pool_key},

@@ -1,8 +1,11 @@
 //! [`Interrupted`]: a store whose next write loses its reply, or arrives late.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
-use tasklock_core::backend::{BackendError, StepResult};
+use tasklock_core::{
+    __private::lock,
+    backend::{BackendError, StepResult},
+};
 
 use super::writes::written;
 use crate::{
@@ -30,7 +33,7 @@ impl<S: RecordStore> Interrupted<S> {
 
     /// Returns the state before.
     pub(super) fn set(&self, state: State<S::Version>) -> State<S::Version> {
-        std::mem::replace(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner), state)
+        std::mem::replace(&mut lock(&self.state), state)
     }
 
     /// Lets the delayed write arrive, and returns whether it has succeeded.

@@ -1,8 +1,11 @@
 //! Stale holders, the state of locks, and values.
 
-use std::{collections::HashSet, time::Instant};
+use std::{
+    collections::HashSet,
+    time::{Duration, Instant},
+};
 
-use super::{Duration, SHORT_TTLS, Suite, locker};
+use super::{SHORT_TTLS, Suite, locker};
 use crate::{
     backend::{AsyncLock, value_store::When},
     clock::Clock,
@@ -17,7 +20,7 @@ use crate::{
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// `break_if_stale` ends a lease only if its grant and its last renewal are older than the given time. This applies to all
     /// modes.
-    pub async fn only_the_silent_are_stale(&self) {
+    pub async fn only_leases_without_renewals_are_stale(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let declared = here.capabilities();
         if !declared.signs_of_life {
@@ -63,7 +66,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// `inspect_all` returns the state of several locks. `availability` distinguishes leases that expire from permanent ones.
-    pub async fn who_holds_what_is_told(&self) {
+    pub async fn inspect_all_returns_the_holders(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let names = ["ends", "endless", "free"].map(|name| self.name(&format!("who {name}")));
         let ends = here.acquire(&names[0]).await.expect("a free key");
@@ -124,7 +127,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A value changes only if its present content meets the condition. All clients can read it.
-    pub async fn values_change_on_condition(&self) {
+    pub async fn a_value_changes_only_if_its_condition_is_met(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let name = self.name("value }{ %");
         let value = here.value(&name);
@@ -176,7 +179,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A value exists for as long as its writer has set, and no longer.
-    pub async fn values_end(&self) {
+    pub async fn values_expire(&self) {
         let here = locker(self.client().await);
         for (number, ttl) in SHORT_TTLS.into_iter().enumerate() {
             let value = here.value(self.name(&format!("value ends {number}")));
@@ -205,7 +208,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A holder sets the value beside its lock. The ttl of its lease stays. A former holder sets nothing.
-    pub async fn only_the_holder_updates(&self) {
+    pub async fn only_the_holder_sets_the_value(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let value = there.value(self.name("update"));
         if !keeps_values(&value).await {

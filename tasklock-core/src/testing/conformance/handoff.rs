@@ -1,10 +1,16 @@
 //! Reserved fencing tokens, and the hand-off within a process that needs them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    num::NonZeroU32,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use tokio::task::JoinSet;
 
-use super::{Arc, NonZeroU32, Suite, busy, granted, locker, released, renew, request};
+use super::{Suite, busy, granted, locker, released, renew, request};
 use crate::{
     backend::{AsyncLock, Claim, Intent, RenewReply},
     token::FencingToken,
@@ -52,7 +58,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A process with many waiters does not keep other processes from the lock.
-    pub async fn a_busy_process_lets_others_in(&self) {
+    pub async fn a_busy_process_starves_no_other(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let name = self.name("busy");
         if !here.capabilities().fair {

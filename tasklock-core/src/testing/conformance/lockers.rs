@@ -1,18 +1,23 @@
 //! Locks as users hold them: renewed, dropped, and cancelled at any await.
 
-use std::sync::{
-    Mutex, PoisonError,
-    atomic::{AtomicU64, Ordering},
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use tokio::task::JoinSet;
 
-use super::{Arc, Duration, SHORT_TTLS, Suite, locker, pin};
+use super::{SHORT_TTLS, Suite, in_a_crowd, locker};
 use crate::{
     backend::{AsyncLock, capabilities::Fencing},
     clock::Clock,
     ending::ReleaseOutcome,
     locker::locker::Locker,
+    mutex,
     report::observer::{Observed, Observer},
     testing::{poll_times, until_quiet},
     token::Fence,
@@ -37,7 +42,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     counter.store(seen + 1, Ordering::Relaxed);
                     assert!(!strong || fence.admit(guard.fencing_token()).is_ok(), "a token went back");
                     if task % 3 != 0 {
-                        guard.release().await.expect("a release");
+                        in_a_crowd(guard.release().await);
                     }
                 }
             });
@@ -50,7 +55,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// With renewals, a lease lasts longer than its ttl.
-    pub async fn renewal_outlives_the_ttl(&self) {
+    pub async fn a_renewed_lease_outlasts_its_ttl(&self) {
         for ttl in SHORT_TTLS {
             if self.outlives(ttl).await {
                 return;
@@ -77,7 +82,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A dropped guard releases its lock.
-    pub async fn a_dropped_guard_lets_the_next_in(&self) {
+    pub async fn a_dropped_guard_releases_its_lock(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let name = self.name("dropped");
         let guard = here.acquire(&name).await.expect("a free key");
@@ -145,7 +150,7 @@ struct Renewals(Arc<(Mutex<u32>, tokio::sync::Notify)>);
 
 impl Renewals {
     async fn until(&self, count: u32) {
-        while *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) < count {
+        while *mutex::lock(&self.0.0) < count {
             self.0.1.notified().await;
         }
     }
@@ -154,7 +159,7 @@ impl Renewals {
 impl Observer for Renewals {
     fn observe(&self, event: &Observed<'_>) {
         if let Observed::Renewed { error: None, .. } = event {
-            *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) += 1;
+            *mutex::lock(&self.0.0) += 1;
             self.0.1.notify_one();
         }
     }

@@ -1,10 +1,10 @@
 //! Members of a pool that are locked by their names, if the backend has pools.
 
-use std::{collections::HashSet, fmt};
+use std::{collections::HashSet, fmt, time::Duration};
 
 use tokio::task::JoinHandle;
 
-use super::{Duration, Suite, locker};
+use super::{Suite, locker};
 use crate::{
     backend::AsyncLock,
     error::LockError,
@@ -61,7 +61,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// An earlier waiter for any member is served before a later waiter for one certain member.
-    pub async fn a_name_gives_no_precedence(&self) {
+    pub async fn a_waiter_for_one_member_has_no_precedence(&self) {
         let Some((pool, other)) = self.two_pools("precedence").await else { return };
         pool.assign(["a"]).await.expect("a change");
         let held = pool.acquire().await.expect("a free member");
@@ -76,7 +76,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A wait for a member ends with an error if the member is taken out of the pool. Its holder keeps it.
-    pub async fn a_wait_ends_if_its_member_is_taken_out(&self) {
+    pub async fn a_wait_ends_if_its_member_is_removed(&self) {
         let Some((pool, other)) = self.two_pools("taken out by name").await else { return };
         pool.assign(["a", "b"]).await.expect("a change");
         let held = pool.member("a").acquire().await.expect("a free member");

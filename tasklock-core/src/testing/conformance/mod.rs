@@ -9,6 +9,7 @@
 #![allow(clippy::future_not_send)]
 
 mod admin;
+mod exclusive;
 mod handoff;
 mod lockers;
 mod members;
@@ -17,20 +18,18 @@ mod pools;
 mod several;
 mod waiting;
 
-use std::{num::NonZeroU32, pin::pin, sync::Arc, time::Duration};
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, stream};
 
 use crate::{
-    backend::{
-        AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request, Validity, WaitReply,
-        capabilities::Fencing,
-    },
+    backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, RenewReply, Request, WaitReply},
     clock::Clock,
     holder::Owner,
     key::name::Key,
     lease_id::LeaseId,
     locker::locker::Locker,
-    mode::Mode,
-    options::{Renew, Ttl},
+    options::Ttl,
     testing::until_quiet,
     token::FencingToken,
 };
@@ -42,6 +41,8 @@ pub struct Suite<F> {
 }
 
 /// Runs all cases for a backend. Each call of `make` must return a new client of one common store.
+///
+/// Up to six cases run at once. Each has its own keys and clients.
 ///
 /// # Panics
 ///
@@ -61,76 +62,81 @@ pub struct Suite<F> {
 pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
     let suite = Suite::new(make);
     macro_rules! run {
-        ($($case:ident)*) => {$(
-            // Boxed, because the futures of all cases would make this one very large.
-            let case = tokio::time::timeout(CASE, Box::pin(suite.$case())).await;
-            assert!(case.is_ok(), "{} is not done after {CASE:?}", stringify!($case));
-        )*};
+        ($($case:ident)*) => {
+            let run = async |name| {
+                // Boxed, because the futures of all cases would make this one very large.
+                let case = async { $(if name == stringify!($case) { Box::pin(suite.$case()).await; })* };
+                assert!(tokio::time::timeout(CASE, case).await.is_ok(), "{name} is not done after {CASE:?}");
+            };
+            stream::iter([$(stringify!($case)),*]).for_each_concurrent(AT_ONCE, &run).await;
+        };
     }
     run! {
-        asking_again_gets_the_same_grant
+        a_repeated_request_gets_the_first_grant
         a_late_repeat_does_not_shorten_an_extended_lease
-        a_try_leaves_nothing
+        a_try_leaves_no_waiter
         tokens_rise
-        a_stranger_cannot_release_or_renew
+        only_the_holder_releases_or_renews
         release_is_repeatable
         a_withdrawn_waiter_is_never_granted
-        a_late_attempt_finds_nothing_after_its_withdrawal
-        wait_is_pushed_and_can_be_called_again
-        a_grant_nobody_takes_can_be_given_back
+        a_withdrawn_attempt_is_never_granted
+        a_notification_survives_a_dropped_wait
+        an_unused_grant_can_be_released
         waiters_are_served_in_order
-        silent_holders_expire
-        promises_are_kept
+        a_lease_without_renewals_expires
+        a_lease_lasts_until_its_deadline
         unknown_modes_are_refused
-        inspect_tells_the_holder
-        broken_locks_pass_on
-        hostile_keys_are_keys_like_others
+        inspect_returns_the_holder
+        the_next_waiter_gets_a_broken_lock
+        keys_with_special_characters_are_distinct
         one_at_a_time
-        renewal_outlives_the_ttl
-        a_dropped_guard_lets_the_next_in
+        a_renewed_lease_outlasts_its_ttl
+        a_dropped_guard_releases_its_lock
         dropped_acquisitions_leave_nothing
         a_minimum_hold_is_kept
         readers_share_and_writers_do_not
-        permits_are_as_many_as_the_caller_says
+        the_request_sets_the_number_of_permits
         modes_exclude_each_other
         a_writer_becomes_a_reader
-        a_waiting_writer_keeps_later_readers_behind_it
-        readers_at_the_head_enter_together
-        permits_are_given_in_order
-        silent_readers_and_permits_expire_alone
+        a_waiting_writer_blocks_later_readers
+        readers_before_the_first_writer_share_the_lock
+        permits_are_granted_in_order
+        each_reader_and_permit_expires_separately
         readers_and_writers_take_turns
         permits_are_never_exceeded
         dropped_readers_and_permits_leave_nothing
-        several_are_taken_all_or_none
-        those_who_want_the_same_keys_get_on
-        whichever_is_free_is_taken
+        several_keys_are_acquired_together_or_not_at_all
+        keys_in_different_orders_cause_no_deadlock
+        any_acquires_a_free_key
         dropped_sets_leave_nothing
-        an_owner_enters_again
-        only_the_silent_are_stale
-        who_holds_what_is_told
+        an_owner_acquires_a_reentrant_lock_again
+        only_leases_without_renewals_are_stale
+        inspect_all_returns_the_holders
         held_locks_are_listed
-        values_change_on_condition
-        values_end
-        only_the_holder_updates
-        members_are_held_alone
-        a_stale_give_back_frees_nothing
-        members_of_silent_holders_come_back
-        who_waits_for_a_member_is_served_in_order
-        added_members_wake_those_who_wait
-        members_taken_out_are_kept_until_given_back
-        pools_tell_their_members
-        a_name_gets_the_member_it_had
+        a_value_changes_only_if_its_condition_is_met
+        values_expire
+        only_the_holder_sets_the_value
+        a_member_has_one_holder
+        a_late_release_frees_no_member
+        a_member_without_renewals_expires
+        waiters_for_a_member_are_served_in_order
+        waiters_get_added_members
+        a_removed_member_is_held_until_its_release
+        a_pool_lists_its_members
+        affinity_prefers_the_last_member
         a_member_is_locked_by_its_name
         a_waiter_for_one_member_delays_no_other
-        a_name_gives_no_precedence
-        a_wait_ends_if_its_member_is_taken_out
-        members_are_shared_by_many
+        a_waiter_for_one_member_has_no_precedence
+        a_wait_ends_if_its_member_is_removed
+        many_tasks_share_few_members
         dropped_waits_for_members_leave_nothing
         renewals_reserve_tokens
-        a_busy_process_lets_others_in
+        a_busy_process_starves_no_other
     }
 }
 
+/// Most cases wait. More of them at once would need too many connections.
+const AT_ONCE: usize = 6;
 /// The time limit of one case.
 const CASE: Duration = Duration::from_secs(120);
 const TTL: Duration = Duration::from_secs(20);
@@ -144,255 +150,6 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Creates a suite. Its keys are unique, so that several runs can share a store.
     pub fn new(make: F) -> Self {
         Suite { make, run: LeaseId::fresh().to_string() }
-    }
-
-    /// A repeated request with one lease ID returns the first grant again.
-    pub async fn asking_again_gets_the_same_grant(&self) {
-        let (store, key) = (self.client().await, self.key("again"));
-        let request = request(&key, Intent::Try);
-        let first = granted(store.try_acquire(&request).await, "a free key");
-        let second = granted(store.try_acquire(&request).await, "the same lease ID again");
-        assert_eq!(first, second, "the same lease ID got another token");
-        self.clean(&store, &request).await;
-    }
-
-    /// A late repeat of the first request does not shorten a lease that a renewal has extended.
-    pub async fn a_late_repeat_does_not_shorten_an_extended_lease(&self) {
-        let (store, key, clock) = (self.client().await, self.key("late repeat"), Clock::current());
-        let mut request = request(&key, Intent::Try);
-        request.ttl = Ttl::For(TTL / 2);
-        granted(store.try_acquire(&request).await, "a free key");
-        let extended = clock.now();
-        let renewed = renew(&store, &[Claim { ttl: Ttl::For(TTL), ..Claim::of(&request) }]).await;
-        assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "the holder could not renew: {renewed:?}");
-        granted(store.try_acquire(&request).await, "the same lease ID again");
-        let holder = store.inspect(&key).await.expect("an answer").holder.expect("a holder");
-        // Not every store reports the remaining time.
-        if let Some(left) = holder.remaining {
-            let expected = TTL.saturating_sub(clock.now().since(extended) + CLOCKS);
-            assert!(left >= expected, "a late repeat has shortened the lease: {left:?} are left, not {expected:?}");
-        }
-        self.clean(&store, &request).await;
-    }
-
-    /// After a request that does not wait, no waiter remains at the store.
-    pub async fn a_try_leaves_nothing(&self) {
-        let (store, key) = (self.client().await, self.key("try"));
-        let (holder, other, third) =
-            (request(&key, Intent::Try), request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(store.try_acquire(&holder).await, "a free key");
-        busy(store.try_acquire(&other).await, "a held key");
-        assert_eq!(released(store.release(&Claim::of(&holder)).await), ReleaseReply::Released);
-        granted(store.try_acquire(&third).await, "a key whose other candidate only tried");
-        self.clean(&store, &third).await;
-    }
-
-    /// Each grant has a higher fencing token than the grant before, also if another client gets it.
-    pub async fn tokens_rise(&self) {
-        let key = self.key("tokens");
-        let mut last = FencingToken::NONE;
-        for _ in 0..20 {
-            let store = self.client().await;
-            let request = request(&key, Intent::Try);
-            let token = granted(store.try_acquire(&request).await, "a free key");
-            match store.capabilities().fencing {
-                Fencing::None => assert_eq!(token, None, "a token where none is declared"),
-                Fencing::Weak | Fencing::Strong => {
-                    let token = token.expect("a token is declared, and none came");
-                    assert!(token > last, "{token} after {last}");
-                    last = token;
-                }
-            }
-            self.clean(&store, &request).await;
-        }
-    }
-
-    /// Only the lease ID of the holder can release or renew the lock.
-    pub async fn a_stranger_cannot_release_or_renew(&self) {
-        let (store, key) = (self.client().await, self.key("stranger"));
-        let (holder, stranger) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        let token = granted(store.try_acquire(&holder).await, "a free key");
-        assert_eq!(released(store.release(&Claim::of(&stranger)).await), ReleaseReply::NotHeld);
-        let claims = [Claim::of(&stranger), Claim::of(&holder)];
-        let renewed = renew(&store, &claims).await;
-        assert_eq!(renewed.len(), 2, "one outcome a claim");
-        assert!(matches!(renewed[0], Ok(RenewReply::NotHeld)), "a stranger renewed: {:?}", renewed[0]);
-        let Ok(RenewReply::Held { token: told, .. }) = renewed[1] else {
-            panic!("the holder did not: {:?}", renewed[1])
-        };
-        assert!(told.is_none() || told == token, "renewed under another token");
-        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key still held");
-        self.clean(&store, &holder).await;
-    }
-
-    /// A repeated release does not end the lease of the next holder.
-    pub async fn release_is_repeatable(&self) {
-        let (store, key) = (self.client().await, self.key("repeat"));
-        let (first, second) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(store.try_acquire(&first).await, "a free key");
-        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::Released);
-        granted(store.try_acquire(&second).await, "a released key");
-        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::NotHeld);
-        let renewed = store.renew(&[Claim::of(&first)]).await;
-        assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after release: {renewed:?}");
-        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key a repeated release must not free");
-        self.clean(&store, &second).await;
-    }
-
-    /// If a holder does not renew its lease, the next waiter gets the lock. The former holder notices the loss before that.
-    pub async fn silent_holders_expire(&self) {
-        let (here, there) = (self.client().await, self.client().await);
-        if here.capabilities().expiry != Expiry::Server {
-            return;
-        }
-        let name = self.name("silent");
-        let (here, there) = (locker(here), locker(there));
-        let silent = here.key(&name).ttl(Duration::from_millis(300)).renew(Renew::Off);
-        let silent = silent.acquire().await.expect("a free key");
-        let next = there.acquire(&name).await.expect("an expired key");
-        assert!(!silent.is_held(), "two holders");
-        assert!(next.is_held() && fenced_after(&next, &silent), "tokens went back over an expiry");
-        next.release().await.expect("a release");
-        drop(silent);
-        until_quiet(&here).await;
-    }
-
-    /// The store keeps a lock for as long as its replies say, after an acquisition, a repeated request and a renewal.
-    pub async fn promises_are_kept(&self) {
-        if self.client().await.capabilities().expiry != Expiry::Server {
-            return;
-        }
-        for ttl in SHORT_TTLS {
-            if self.keeps_promises(ttl).await {
-                return;
-            }
-        }
-        panic!("renewed within its ttl, and no more the owner");
-    }
-
-    /// Returns false if the lease expired before the renewal, because the machine was busy.
-    async fn keeps_promises(&self, ttl: Duration) -> bool {
-        let (store, key) = (self.client().await, self.key(&format!("promise {ttl:?}")));
-        let clock = Clock::current();
-        let mut request = request(&key, Intent::Wait);
-        request.ttl = Ttl::For(ttl);
-        granted(store.try_acquire(&request).await, "a free key");
-        clock.sleep_until(clock.now().after(ttl / 2)).await;
-        request.intent = Intent::Poll { attempt: 1 };
-        let Ok(AcquireReply::Granted(grant)) = store.try_acquire(&request).await else {
-            panic!("the holder asks again")
-        };
-        let Validity::Until(promised) = grant.validity else {
-            panic!("expiry by the store is declared, and none told")
-        };
-        clock.sleep_until(clock.now().after(ttl / 4)).await;
-        let renewed = renew(&store, &[Claim::of(&request)]).await;
-        let next = self::request(&key, Intent::Wait);
-        if matches!(renewed[..], [Ok(RenewReply::NotHeld)]) && clock.now() >= promised {
-            // A store may remove an expired lease only at the next request.
-            self.until_granted(&store, &next).await;
-            self.clean(&store, &next).await;
-            return false;
-        }
-        let [Ok(RenewReply::Held { validity: Validity::Until(renewed), .. })] = renewed[..] else {
-            panic!("the holder renews, and is told until when: {renewed:?}")
-        };
-        let promised = promised.max(renewed);
-        self.until_granted(&store, &next).await;
-        assert!(clock.now() >= promised, "given away {:?} before the end", promised.since(clock.now()));
-        self.clean(&store, &next).await;
-        true
-    }
-
-    /// A request in an undeclared mode returns an error, and no exclusive lock.
-    pub async fn unknown_modes_are_refused(&self) {
-        let (store, key) = (self.client().await, self.key("modes"));
-        let mut request = request(&key, Intent::Try);
-        let declared = store.capabilities().clone();
-        let permit = Mode::Permit { of: NonZeroU32::MIN };
-        for (mode, known) in [(Mode::Shared, declared.shared), (permit, declared.permits)] {
-            request.mode = mode;
-            let outcome = store.try_acquire(&request).await;
-            assert_eq!(outcome.is_ok(), known, "{mode:?} is declared {known}: {outcome:?}");
-            let _ = store.release(&Claim::of(&request)).await;
-        }
-        // The key names no pool. An error is correct, and so is `Busy`, but never a grant.
-        request.mode = Mode::Member;
-        let outcome = store.try_acquire(&request).await;
-        assert!(!matches!(outcome, Ok(AcquireReply::Granted(_))), "a member of nothing: {outcome:?}");
-        let _ = store.release(&Claim::of(&request)).await;
-    }
-
-    /// `inspect` returns the present holder, its token and its times.
-    pub async fn inspect_tells_the_holder(&self) {
-        let (store, key) = (self.client().await, self.key("inspect"));
-        assert!(store.inspect(&key).await.expect("an answer").is_free(), "an unknown key is free");
-        let request = request(&key, Intent::Try);
-        let token = granted(store.try_acquire(&request).await, "a free key");
-        let state = store.inspect(&key).await.expect("an answer");
-        let holder = state.holder.expect("a holder");
-        assert!(holder.token.is_none() || holder.token == token, "inspect tells another token");
-        assert_eq!(holder.owner, request.owner, "inspect tells another owner");
-        let since = Clock::current().now().since(request.first_sent) + CLOCKS;
-        assert!(holder.held.is_none_or(|held| held <= since), "held for {:?}, asked for {since:?} ago", holder.held);
-        assert!(holder.silent.is_none_or(|silent| silent <= since), "silent for {:?}", holder.silent);
-        assert!(holder.remaining.is_none_or(|left| left <= TTL + CLOCKS), "{:?} are left", holder.remaining);
-        self.clean(&store, &request).await;
-        assert!(store.inspect(&key).await.expect("an answer").is_free(), "a released key is free");
-    }
-
-    /// After an operator breaks a lock, the next waiter gets it, and the former holder notices the loss.
-    pub async fn broken_locks_pass_on(&self) {
-        let (here, there) = (self.client().await, self.client().await);
-        if here.extensions().revoke.is_none() {
-            return;
-        }
-        let request = request(&self.key("broken by mistake"), Intent::Try);
-        granted(here.try_acquire(&request).await, "a free key");
-        let stranger = Some(LeaseId::fresh());
-        let power = there.extensions().revoke.expect("a power that its twin has");
-        assert!(
-            !power.revoke(&request.key, stranger).await.expect("an answer"),
-            "broke the lock of another than the one seen"
-        );
-        self.clean(&here, &request).await;
-        let name = self.name("broken");
-        let (here, there) = (locker(here), locker(there));
-        // Frequent renewals find the loss soon. The long ttl excludes an expiry as the reason.
-        let first = here.key(&name).ttl(TTL).renew(Renew::Every(Duration::from_millis(200)));
-        let first = first.acquire().await.expect("a free key");
-        assert!(there.break_lock(&name).await.expect("an answer"), "there was a holder");
-        let next = there.acquire(&name).await.expect("a broken key");
-        let lost = first.lost().await;
-        assert_eq!(lost, crate::ending::LossReason::Revoked, "the holder was told another reason");
-        assert!(fenced_after(&next, &first), "tokens went back over a break");
-        assert_eq!(first.release().await.expect("an answer"), crate::ending::ReleaseOutcome::AlreadyLost);
-        assert!(next.is_held(), "the broken holder's release took the next one's lock");
-        next.release().await.expect("a release");
-        assert!(!there.break_lock(&name).await.expect("an answer"), "nobody held it");
-    }
-
-    /// Keys with special characters, such as `../a` or `{a}`, name separate locks like any other key.
-    pub async fn hostile_keys_are_keys_like_others(&self) {
-        let store = self.client().await;
-        let long = "x".repeat(512 - self.run.len() - 1);
-        let hostile = [
-            "a", "A", "a:b", "a/b", "../a", "a\\b", "{a}", "{a}b", "}{", "*", "a*", "a?", "[a]", "%2F", "%", "a%00",
-            " ", "a b", ".", "..", "\u{e9}", "e\u{301}", "ключ", "日本", "'", "\"", "$a", "a;b", "a=b", "a,b", "a|b",
-            "\u{feff}", &long,
-        ];
-        let ends =
-            ["", ".", "..", " ", "/", "x", "X", "xx", &long, &long[1..]].map(|end| format!("{}@{end}", self.run));
-        let mut held = Vec::new();
-        for name in hostile.map(|name| format!("{name}@{}", self.run)).into_iter().chain(ends) {
-            let key = Key::new(&name).expect("a valid name");
-            let request = request(&key, Intent::Try);
-            granted(store.try_acquire(&request).await, &name);
-            held.push(request);
-        }
-        for request in &held {
-            assert_eq!(released(store.release(&Claim::of(request)).await), ReleaseReply::Released, "{}", request.key);
-        }
     }
 
     async fn client(&self) -> B {
@@ -446,7 +203,7 @@ impl<F> std::fmt::Debug for Suite<F> {
 }
 
 fn locker(backend: impl AsyncLock) -> Locker {
-    Locker::builder(backend).prefix("").build().expect("a locker")
+    Locker::builder(backend).prefix("").patience(CASE / 2).build().expect("a locker")
 }
 
 fn request(key: &Key, intent: Intent) -> Request {
@@ -467,6 +224,13 @@ fn busy(outcome: crate::backend::StepResult<AcquireReply>, what: &str) {
 
 fn released(outcome: crate::backend::StepResult<ReleaseReply>) -> ReleaseReply {
     outcome.expect("a release is answered")
+}
+
+/// Checks a release among many. If the store confirms it too late, it continues in the background.
+fn in_a_crowd<T>(release: Result<T, crate::error::LockError>) {
+    if let Err(error) = release {
+        assert!(error.is_retryable(), "a release has failed: {error}");
+    }
 }
 
 /// Repeats a renewal after an error that a retry can repair. On a busy machine, a reply may come too late.

@@ -1,10 +1,18 @@
 //! Read-write locks and semaphores, if the backend declares them.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    num::NonZeroU32,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::task::JoinSet;
 
-use super::{Arc, Duration, NonZeroU32, Suite, busy, granted, locker, pin, released};
+use super::{Suite, busy, granted, in_a_crowd, locker, released};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
     key::name::Key,
@@ -46,7 +54,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Each request states the number of permits. Each holder has its own lease.
-    pub async fn permits_are_as_many_as_the_caller_says(&self) {
+    pub async fn the_request_sets_the_number_of_permits(&self) {
         let (here, there) = (self.client().await, self.client().await);
         if !here.capabilities().permits {
             return;
@@ -132,7 +140,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A waiting writer blocks later readers. If the writer gives up, they get the lock.
-    pub async fn a_waiting_writer_keeps_later_readers_behind_it(&self) {
+    pub async fn a_waiting_writer_blocks_later_readers(&self) {
         let store = self.client().await;
         if !(store.capabilities().shared && store.capabilities().fair) {
             return;
@@ -160,7 +168,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// All readers before the first writer in the queue get the lock together, and no others.
-    pub async fn readers_at_the_head_enter_together(&self) {
+    pub async fn readers_before_the_first_writer_share_the_lock(&self) {
         let store = self.client().await;
         if !(store.capabilities().shared && store.capabilities().fair) {
             return;
@@ -189,7 +197,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Waiters for a permit are served in order.
-    pub async fn permits_are_given_in_order(&self) {
+    pub async fn permits_are_granted_in_order(&self) {
         let store = self.client().await;
         if !(store.capabilities().permits && store.capabilities().fair) {
             return;
@@ -218,7 +226,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// If one of several holders does not renew its lease, only this lease expires.
-    pub async fn silent_readers_and_permits_expire_alone(&self) {
+    pub async fn each_reader_and_permit_expires_separately(&self) {
         let (here, there) = (self.client().await, self.client().await);
         let declared = here.capabilities().clone();
         if declared.expiry != Expiry::Server {
@@ -277,7 +285,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     assert!(if write { before == 0 } else { before < 1000 }, "{before} inside, one more: {step}");
                     tokio::task::yield_now().await;
                     inside.fetch_sub(step, Ordering::SeqCst);
-                    guard.release().await.expect("a release");
+                    in_a_crowd(guard.release().await);
                 }
             });
         }
@@ -307,7 +315,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     tokio::task::yield_now().await;
                     inside.fetch_sub(1, Ordering::SeqCst);
                     if task % 3 != 0 {
-                        guard.release().await.expect("a release");
+                        in_a_crowd(guard.release().await);
                     }
                 }
             });

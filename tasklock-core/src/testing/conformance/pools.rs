@@ -2,12 +2,14 @@
 
 use std::{
     collections::HashSet,
-    sync::{Mutex, PoisonError},
+    pin::pin,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use tokio::task::JoinSet;
 
-use super::{Arc, CLOCKS, Duration, Suite, fenced_after, locker, pin, released};
+use super::{CLOCKS, Suite, fenced_after, in_a_crowd, locker, released};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
@@ -18,6 +20,7 @@ use crate::{
     locker::locker::Locker,
     locks::Pool,
     mode::Mode,
+    mutex,
     options::{Renew, Ttl},
     testing::{poll_times, until_quiet},
     token::FencingToken,
@@ -28,7 +31,7 @@ const MANY: usize = 1_000;
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Each member has one holder at a time. A repeated request returns its first grant, and tokens rise.
-    pub async fn members_are_held_alone(&self) {
+    pub async fn a_member_has_one_holder(&self) {
         let (here, there) = (self.client().await, self.client().await);
         let Some(power) = here.extensions().pools else { return };
         let key = self.pool_key("alone");
@@ -59,7 +62,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A repeated or late release does not end the lease of the next holder.
-    pub async fn a_stale_give_back_frees_nothing(&self) {
+    pub async fn a_late_release_frees_no_member(&self) {
         let store = self.client().await;
         let Some(power) = store.extensions().pools else { return };
         let key = self.pool_key("stale");
@@ -89,7 +92,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If a holder does not renew its lease, the next waiter gets the member after the ttl. The former holder notices the loss,
     /// and its late release has no effect.
-    pub async fn members_of_silent_holders_come_back(&self) {
+    pub async fn a_member_without_renewals_expires(&self) {
         let (here, there) = (self.client().await, self.client().await);
         if here.extensions().pools.is_none() {
             return;
@@ -113,7 +116,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Waiters are notified and served in order, if the backend declares that.
-    pub async fn who_waits_for_a_member_is_served_in_order(&self) {
+    pub async fn waiters_for_a_member_are_served_in_order(&self) {
         let store = self.client().await;
         let Some(power) = store.extensions().pools else { return };
         if !store.capabilities().fair {
@@ -145,7 +148,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Tasks can wait for a member of an empty pool. New members go to the waiters.
-    pub async fn added_members_wake_those_who_wait(&self) {
+    pub async fn waiters_get_added_members(&self) {
         let store = self.client().await;
         if store.extensions().pools.is_none() {
             return;
@@ -176,7 +179,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// The holder of a removed member keeps it until the release. If the member is added again before that, it is still held.
-    pub async fn members_taken_out_are_kept_until_given_back(&self) {
+    pub async fn a_removed_member_is_held_until_its_release(&self) {
         let store = self.client().await;
         let Some(power) = store.extensions().pools else { return };
         let key = self.pool_key("taken out");
@@ -213,7 +216,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// All clients see the latest members of a pool, the number of held members, and their holders.
-    pub async fn pools_tell_their_members(&self) {
+    pub async fn a_pool_lists_its_members(&self) {
         let (here, there) = (self.client().await, self.client().await);
         if here.extensions().pools.is_none() {
             return;
@@ -257,7 +260,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// With `affinity`, a user gets its last member again if that is free. Without it, the member that has been free for the
     /// longest time is granted.
-    pub async fn a_name_gets_the_member_it_had(&self) {
+    pub async fn affinity_prefers_the_last_member(&self) {
         let store = self.client().await;
         if store.extensions().pools.is_none() {
             return;
@@ -291,7 +294,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Many tasks of two clients share a few members. No member ever has two holders, and tokens rise.
-    pub async fn members_are_shared_by_many(&self) {
+    pub async fn many_tasks_share_few_members(&self) {
         let store = self.client().await;
         if store.extensions().pools.is_none() {
             return;
@@ -310,14 +313,14 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     let guard = pool.acquire().await.expect("a member");
                     let member = guard.member().to_owned();
                     {
-                        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut seen = mutex::lock(&seen);
                         assert!(seen.0.insert(member.clone()), "{member} is held twice");
                         seen.1 = seen.1.max(guard.fencing_token());
                     }
                     tokio::task::yield_now().await;
-                    seen.lock().unwrap_or_else(PoisonError::into_inner).0.remove(&member);
+                    mutex::lock(&seen).0.remove(&member);
                     if task % 4 != 0 {
-                        guard.release().await.expect("a release");
+                        in_a_crowd(guard.release().await);
                     }
                 }
             });
@@ -325,7 +328,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         while let Some(task) = tasks.join_next().await {
             task.expect("no task fails");
         }
-        let highest = seen.lock().unwrap_or_else(PoisonError::into_inner).1;
+        let highest = mutex::lock(&seen).1;
         let last = pools[0].acquire().await.expect("a member");
         assert!(!strong || last.fencing_token() > highest, "tokens went back");
         drop(last);

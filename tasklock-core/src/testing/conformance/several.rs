@@ -1,10 +1,10 @@
 //! Locks that core builds from single locks: several keys, and reentrant locks.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use tokio::task::JoinSet;
 
-use super::{Suite, locker, pin};
+use super::{Suite, in_a_crowd, locker};
 use crate::{
     backend::AsyncLock,
     locker::locker::Locker,
@@ -17,7 +17,7 @@ const SHORT: Duration = Duration::from_secs(5);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// `Locker::all` acquires all keys or none, whether or not the store can do so in one step.
-    pub async fn several_are_taken_all_or_none(&self) {
+    pub async fn several_keys_are_acquired_together_or_not_at_all(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let names = ["c", "a", "b"].map(|name| self.name(&format!("several {name}")));
         let all = here.all(&names).ttl(SHORT);
@@ -42,7 +42,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// Tasks that need the same keys in different orders do not block each other for ever.
-    pub async fn those_who_want_the_same_keys_get_on(&self) {
+    pub async fn keys_in_different_orders_cause_no_deadlock(&self) {
         let lockers = [locker(self.client().await), locker(self.client().await)];
         let names = ["x", "y", "z"].map(|name| self.name(&format!("same {name}")));
         let mut tasks = JoinSet::new();
@@ -55,7 +55,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     let guards = all.acquire().await.expect("the keys");
                     tokio::task::yield_now().await;
                     assert!(guards.is_held(), "lost one of two");
-                    guards.release().await.expect("a release");
+                    in_a_crowd(guards.release().await);
                 }
             });
         }
@@ -66,7 +66,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// `Locker::any` acquires a free key, and leaves no waiter for the other keys.
-    pub async fn whichever_is_free_is_taken(&self) {
+    pub async fn any_acquires_a_free_key(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let names = ["p", "q"].map(|name| self.name(&format!("any {name}")));
         let held = there.acquire(&names[0]).await.expect("a free key");
@@ -117,7 +117,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// The owner of a reentrant lock can acquire it again, with one fencing token. Its last guard releases the lock.
-    pub async fn an_owner_enters_again(&self) {
+    pub async fn an_owner_acquires_a_reentrant_lock_again(&self) {
         let (here, there) = (locker(self.client().await), locker(self.client().await));
         let name = self.name("owner");
         let mine = here.reentrant(&name, "me");

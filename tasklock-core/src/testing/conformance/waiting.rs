@@ -1,6 +1,8 @@
 //! Waiters at the store: notifications, order and withdrawals.
 
-use super::{Suite, TTL, busy, granted, pin, released, request};
+use std::pin::pin;
+
+use super::{Suite, TTL, busy, granted, released, request};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, WaitReply},
     testing::poll_times,
@@ -21,7 +23,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// If a release arrives before its own attempt, the attempt gets no lock.
-    pub async fn a_late_attempt_finds_nothing_after_its_withdrawal(&self) {
+    pub async fn a_withdrawn_attempt_is_never_granted(&self) {
         let (store, key) = (self.client().await, self.key("late"));
         let (late, next) = (request(&key, Intent::Wait), request(&key, Intent::Try));
         let mut claim = Claim::of(&late);
@@ -35,7 +37,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// A notification reaches the waiter, even if an earlier call of `wait` was dropped.
-    pub async fn wait_is_pushed_and_can_be_called_again(&self) {
+    pub async fn a_notification_survives_a_dropped_wait(&self) {
         let (store, key) = (self.client().await, self.key("push"));
         if !store.capabilities().notifies {
             return;
@@ -54,7 +56,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     /// If a waiter gives up after its grant, the next waiter gets the lock.
-    pub async fn a_grant_nobody_takes_can_be_given_back(&self) {
+    pub async fn an_unused_grant_can_be_released(&self) {
         let (store, key) = (self.client().await, self.key("untaken"));
         let (holder, gone, next) =
             (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Wait));
@@ -83,6 +85,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean(&store, &holder).await;
         for (store, request) in &mut waiters {
             request.intent = Intent::Poll { attempt: 1 };
+            // The grant of a connection may still be on its way. It never expires, so a wrong order would end this wait only
+            // with the time limit of the case.
+            if store.capabilities().by_session {
+                self.until_granted(store, request).await;
+            }
             granted(store.try_acquire(request).await, "a key to the waiter that came first");
             busy(store.try_acquire(&self::request(&key, Intent::Try)).await, "a key others wait for");
             self.clean(store, request).await;

@@ -1,0 +1,268 @@
+//! Cases for one exclusive lock: grants, renewals, releases and expiry.
+
+use std::{num::NonZeroU32, time::Duration};
+
+use super::{CLOCKS, SHORT_TTLS, Suite, TTL, busy, fenced_after, granted, locker, released, renew, request};
+use crate::{
+    backend::{
+        AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Validity, capabilities::Fencing,
+    },
+    clock::Clock,
+    key::name::Key,
+    lease_id::LeaseId,
+    mode::Mode,
+    options::{Renew, Ttl},
+    testing::until_quiet,
+    token::FencingToken,
+};
+
+impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
+    /// A repeated request with one lease ID returns the first grant again.
+    pub async fn a_repeated_request_gets_the_first_grant(&self) {
+        let (store, key) = (self.client().await, self.key("again"));
+        let request = request(&key, Intent::Try);
+        let first = granted(store.try_acquire(&request).await, "a free key");
+        let second = granted(store.try_acquire(&request).await, "the same lease ID again");
+        assert_eq!(first, second, "the same lease ID got another token");
+        self.clean(&store, &request).await;
+    }
+
+    /// A late repeat of the first request does not shorten a lease that a renewal has extended.
+    pub async fn a_late_repeat_does_not_shorten_an_extended_lease(&self) {
+        let (store, key, clock) = (self.client().await, self.key("late repeat"), Clock::current());
+        let mut request = request(&key, Intent::Try);
+        request.ttl = Ttl::For(TTL / 2);
+        granted(store.try_acquire(&request).await, "a free key");
+        let extended = clock.now();
+        let renewed = renew(&store, &[Claim { ttl: Ttl::For(TTL), ..Claim::of(&request) }]).await;
+        assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "the holder could not renew: {renewed:?}");
+        granted(store.try_acquire(&request).await, "the same lease ID again");
+        let holder = store.inspect(&key).await.expect("an answer").holder.expect("a holder");
+        // Not every store reports the remaining time.
+        if let Some(left) = holder.remaining {
+            let expected = TTL.saturating_sub(clock.now().since(extended) + CLOCKS);
+            assert!(left >= expected, "a late repeat has shortened the lease: {left:?} are left, not {expected:?}");
+        }
+        self.clean(&store, &request).await;
+    }
+
+    /// After a request that does not wait, no waiter remains at the store.
+    pub async fn a_try_leaves_no_waiter(&self) {
+        let (store, key) = (self.client().await, self.key("try"));
+        let (holder, other, third) =
+            (request(&key, Intent::Try), request(&key, Intent::Try), request(&key, Intent::Try));
+        granted(store.try_acquire(&holder).await, "a free key");
+        busy(store.try_acquire(&other).await, "a held key");
+        assert_eq!(released(store.release(&Claim::of(&holder)).await), ReleaseReply::Released);
+        granted(store.try_acquire(&third).await, "a key whose other candidate only tried");
+        self.clean(&store, &third).await;
+    }
+
+    /// Each grant has a higher fencing token than the grant before, also if another client gets it.
+    pub async fn tokens_rise(&self) {
+        let key = self.key("tokens");
+        let mut last = FencingToken::NONE;
+        for _ in 0..20 {
+            let store = self.client().await;
+            let request = request(&key, Intent::Try);
+            let token = granted(store.try_acquire(&request).await, "a free key");
+            match store.capabilities().fencing {
+                Fencing::None => assert_eq!(token, None, "a token where none is declared"),
+                Fencing::Weak | Fencing::Strong => {
+                    let token = token.expect("a token is declared, and none came");
+                    assert!(token > last, "{token} after {last}");
+                    last = token;
+                }
+            }
+            self.clean(&store, &request).await;
+        }
+    }
+
+    /// Only the lease ID of the holder can release or renew the lock.
+    pub async fn only_the_holder_releases_or_renews(&self) {
+        let (store, key) = (self.client().await, self.key("stranger"));
+        let (holder, stranger) = (request(&key, Intent::Try), request(&key, Intent::Try));
+        let token = granted(store.try_acquire(&holder).await, "a free key");
+        assert_eq!(released(store.release(&Claim::of(&stranger)).await), ReleaseReply::NotHeld);
+        let claims = [Claim::of(&stranger), Claim::of(&holder)];
+        let renewed = renew(&store, &claims).await;
+        assert_eq!(renewed.len(), 2, "one outcome a claim");
+        assert!(matches!(renewed[0], Ok(RenewReply::NotHeld)), "a stranger renewed: {:?}", renewed[0]);
+        let Ok(RenewReply::Held { token: told, .. }) = renewed[1] else {
+            panic!("the holder did not: {:?}", renewed[1])
+        };
+        assert!(told.is_none() || told == token, "renewed under another token");
+        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key still held");
+        self.clean(&store, &holder).await;
+    }
+
+    /// A repeated release does not end the lease of the next holder.
+    pub async fn release_is_repeatable(&self) {
+        let (store, key) = (self.client().await, self.key("repeat"));
+        let (first, second) = (request(&key, Intent::Try), request(&key, Intent::Try));
+        granted(store.try_acquire(&first).await, "a free key");
+        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::Released);
+        granted(store.try_acquire(&second).await, "a released key");
+        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::NotHeld);
+        let renewed = store.renew(&[Claim::of(&first)]).await;
+        assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after release: {renewed:?}");
+        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key a repeated release must not free");
+        self.clean(&store, &second).await;
+    }
+
+    /// If a holder does not renew its lease, the next waiter gets the lock. The former holder notices the loss before that.
+    pub async fn a_lease_without_renewals_expires(&self) {
+        let (here, there) = (self.client().await, self.client().await);
+        if here.capabilities().expiry != Expiry::Server {
+            return;
+        }
+        let name = self.name("silent");
+        let (here, there) = (locker(here), locker(there));
+        let silent = here.key(&name).ttl(Duration::from_millis(300)).renew(Renew::Off);
+        let silent = silent.acquire().await.expect("a free key");
+        let next = there.acquire(&name).await.expect("an expired key");
+        assert!(!silent.is_held(), "two holders");
+        assert!(next.is_held() && fenced_after(&next, &silent), "tokens went back over an expiry");
+        next.release().await.expect("a release");
+        drop(silent);
+        until_quiet(&here).await;
+    }
+
+    /// The store keeps a lock for as long as its replies say, after an acquisition, a repeated request and a renewal.
+    pub async fn a_lease_lasts_until_its_deadline(&self) {
+        if self.client().await.capabilities().expiry != Expiry::Server {
+            return;
+        }
+        for ttl in SHORT_TTLS {
+            if self.keeps_promises(ttl).await {
+                return;
+            }
+        }
+        panic!("renewed within its ttl, and no more the owner");
+    }
+
+    /// Returns false if the lease expired before the renewal, because the machine was busy.
+    async fn keeps_promises(&self, ttl: Duration) -> bool {
+        let (store, key) = (self.client().await, self.key(&format!("promise {ttl:?}")));
+        let clock = Clock::current();
+        let mut request = request(&key, Intent::Wait);
+        request.ttl = Ttl::For(ttl);
+        granted(store.try_acquire(&request).await, "a free key");
+        clock.sleep_until(clock.now().after(ttl / 2)).await;
+        request.intent = Intent::Poll { attempt: 1 };
+        let Ok(AcquireReply::Granted(grant)) = store.try_acquire(&request).await else {
+            panic!("the holder asks again")
+        };
+        let Validity::Until(promised) = grant.validity else {
+            panic!("expiry by the store is declared, and none told")
+        };
+        clock.sleep_until(clock.now().after(ttl / 4)).await;
+        let renewed = renew(&store, &[Claim::of(&request)]).await;
+        let next = self::request(&key, Intent::Wait);
+        if matches!(renewed[..], [Ok(RenewReply::NotHeld)]) && clock.now() >= promised {
+            // A store may remove an expired lease only at the next request.
+            self.until_granted(&store, &next).await;
+            self.clean(&store, &next).await;
+            return false;
+        }
+        let [Ok(RenewReply::Held { validity: Validity::Until(renewed), .. })] = renewed[..] else {
+            panic!("the holder renews, and is told until when: {renewed:?}")
+        };
+        let promised = promised.max(renewed);
+        self.until_granted(&store, &next).await;
+        assert!(clock.now() >= promised, "given away {:?} before the end", promised.since(clock.now()));
+        self.clean(&store, &next).await;
+        true
+    }
+
+    /// A request in an undeclared mode returns an error, and no exclusive lock.
+    pub async fn unknown_modes_are_refused(&self) {
+        let (store, key) = (self.client().await, self.key("modes"));
+        let mut request = request(&key, Intent::Try);
+        let declared = store.capabilities().clone();
+        let permit = Mode::Permit { of: NonZeroU32::MIN };
+        for (mode, known) in [(Mode::Shared, declared.shared), (permit, declared.permits)] {
+            request.mode = mode;
+            let outcome = store.try_acquire(&request).await;
+            assert_eq!(outcome.is_ok(), known, "{mode:?} is declared {known}: {outcome:?}");
+            let _ = store.release(&Claim::of(&request)).await;
+        }
+        // The key names no pool. An error is correct, and so is `Busy`, but never a grant.
+        request.mode = Mode::Member;
+        let outcome = store.try_acquire(&request).await;
+        assert!(!matches!(outcome, Ok(AcquireReply::Granted(_))), "a member of nothing: {outcome:?}");
+        let _ = store.release(&Claim::of(&request)).await;
+    }
+
+    /// `inspect` returns the present holder, its token and its times.
+    pub async fn inspect_returns_the_holder(&self) {
+        let (store, key) = (self.client().await, self.key("inspect"));
+        assert!(store.inspect(&key).await.expect("an answer").is_free(), "an unknown key is free");
+        let request = request(&key, Intent::Try);
+        let token = granted(store.try_acquire(&request).await, "a free key");
+        let state = store.inspect(&key).await.expect("an answer");
+        let holder = state.holder.expect("a holder");
+        assert!(holder.token.is_none() || holder.token == token, "inspect tells another token");
+        assert_eq!(holder.owner, request.owner, "inspect tells another owner");
+        let since = Clock::current().now().since(request.first_sent) + CLOCKS;
+        assert!(holder.held.is_none_or(|held| held <= since), "held for {:?}, asked for {since:?} ago", holder.held);
+        assert!(holder.silent.is_none_or(|silent| silent <= since), "silent for {:?}", holder.silent);
+        assert!(holder.remaining.is_none_or(|left| left <= TTL + CLOCKS), "{:?} are left", holder.remaining);
+        self.clean(&store, &request).await;
+        assert!(store.inspect(&key).await.expect("an answer").is_free(), "a released key is free");
+    }
+
+    /// After an operator breaks a lock, the next waiter gets it, and the former holder notices the loss.
+    pub async fn the_next_waiter_gets_a_broken_lock(&self) {
+        let (here, there) = (self.client().await, self.client().await);
+        if here.extensions().revoke.is_none() {
+            return;
+        }
+        let request = request(&self.key("broken by mistake"), Intent::Try);
+        granted(here.try_acquire(&request).await, "a free key");
+        let stranger = Some(LeaseId::fresh());
+        let power = there.extensions().revoke.expect("a power that its twin has");
+        assert!(
+            !power.revoke(&request.key, stranger).await.expect("an answer"),
+            "broke the lock of another than the one seen"
+        );
+        self.clean(&here, &request).await;
+        let name = self.name("broken");
+        let (here, there) = (locker(here), locker(there));
+        // Frequent renewals find the loss soon. The long ttl excludes an expiry as the reason.
+        let first = here.key(&name).ttl(TTL).renew(Renew::Every(Duration::from_millis(200)));
+        let first = first.acquire().await.expect("a free key");
+        assert!(there.break_lock(&name).await.expect("an answer"), "there was a holder");
+        let next = there.acquire(&name).await.expect("a broken key");
+        let lost = first.lost().await;
+        assert_eq!(lost, crate::ending::LossReason::Revoked, "the holder was told another reason");
+        assert!(fenced_after(&next, &first), "tokens went back over a break");
+        assert_eq!(first.release().await.expect("an answer"), crate::ending::ReleaseOutcome::AlreadyLost);
+        assert!(next.is_held(), "the broken holder's release took the next one's lock");
+        next.release().await.expect("a release");
+        assert!(!there.break_lock(&name).await.expect("an answer"), "nobody held it");
+    }
+
+    /// Keys with special characters, such as `../a` or `{a}`, name separate locks like any other key.
+    pub async fn keys_with_special_characters_are_distinct(&self) {
+        let store = self.client().await;
+        let long = "x".repeat(512 - self.run.len() - 1);
+        let hostile = [
+            "a", "A", "a:b", "a/b", "../a", "a\\b", "{a}", "{a}b", "}{", "*", "a*", "a?", "[a]", "%2F", "%", "a%00",
+            " ", "a b", ".", "..", "\u{e9}", "e\u{301}", "ключ", "日本", "'", "\"", "$a", "a;b", "a=b", "a,b", "a|b",
+            "\u{feff}", &long,
+        ];
+        let ends =
+            ["", ".", "..", " ", "/", "x", "X", "xx", &long, &long[1..]].map(|end| format!("{}@{end}", self.run));
+        let mut held = Vec::new();
+        for name in hostile.map(|name| format!("{name}@{}", self.run)).into_iter().chain(ends) {
+            let key = Key::new(&name).expect("a valid name");
+            let request = request(&key, Intent::Try);
+            granted(store.try_acquire(&request).await, &name);
+            held.push(request);
+        }
+        for request in &held {
+            assert_eq!(released(store.release(&Claim::of(request)).await), ReleaseReply::Released, "{}", request.key);
+        }
+    }
+}
