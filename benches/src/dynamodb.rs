@@ -18,7 +18,7 @@ use tasklock::{
         },
     },
 };
-use tasklock_tests_dynamodb::{Emulator, REGION, TABLE};
+use tasklock_tests::servers::dynamodb::{Emulator, REGION, TABLE};
 use tokio::runtime::Runtime;
 
 use crate::{

@@ -4,8 +4,6 @@
 //! rotating order. So other load on the machine affects all subjects alike. Figures are medians over the rounds.
 //! Compare them within one run only. Nothing is asserted.
 
-mod apart;
-mod crew;
 #[cfg(feature = "dynamodb")]
 mod dynamodb;
 mod held;
@@ -14,21 +12,15 @@ mod local;
 mod locking;
 mod memory;
 mod ours;
-mod page;
 mod peers;
 mod pools;
 mod postgres;
 mod python;
 mod rabbitmq;
-mod record;
 #[cfg(feature = "records")]
 mod records;
 mod redis;
-mod report;
 mod shared;
-mod stats;
-mod subject;
-mod targets;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -36,6 +28,7 @@ use std::{
     time::Duration,
 };
 
+use tasklock_measuring::{apart, crew, delay, page, record, report, room, stats, subject, targets};
 use tokio::runtime::Runtime;
 
 use crate::{record::Record, report::Part, subject::Failure};
@@ -243,7 +236,7 @@ fn main() -> Result<(), Failure> {
         && first == "--child"
     {
         return match rest {
-            [delay, rest @ ..] if delay == "delay" => redis::delay::child(rest),
+            [delay, rest @ ..] if delay == "delay" => delay::child(rest),
             [held, rest @ ..] if held == "held" => held::child(&runtime, rest),
             [postgres, rest @ ..] if postgres == "postgres" => postgres::child(&runtime, rest),
             #[cfg(feature = "records")]

@@ -14,7 +14,7 @@ use tasklock::{
     Locker,
     postgres::tokio_postgres::{self, Client, NoTls},
 };
-use tasklock_tests_postgres::{Postgres, locker, own_server};
+use tasklock_tests::servers::postgres::{Postgres, locker, own_server};
 use tokio::{
     runtime::Runtime,
     task::{JoinSet, block_in_place},

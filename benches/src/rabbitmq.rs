@@ -6,7 +6,10 @@ use std::{
 };
 
 use tasklock::Locker;
-use tasklock_tests_rabbitmq::{Broker, Raw, Settings, locker, name, until};
+use tasklock_tests::{
+    eventually, name,
+    servers::rabbitmq::{Broker, Raw, Settings, locker},
+};
 use tokio::runtime::Runtime;
 
 use crate::{
@@ -191,7 +194,7 @@ fn new_names(runtime: &Runtime, plan: Plan, scene: &Arc<Scene>, broker: &Broker)
         let full = broker.memory().await;
         broker.control(&["set_policy", "soon", "^tasklock\\.1", r#"{"expires":1000}"#, "--apply-to", "queues"]).await;
         let started = Instant::now();
-        until("gone", async || broker.queues(&mark).await.is_empty()).await;
+        eventually("gone", async || broker.queues(&mark).await.is_empty()).await;
         (full, started.elapsed())
     });
     let kib = full.saturating_sub(before) as f64 * 1024.0 / names as f64;

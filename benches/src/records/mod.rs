@@ -11,7 +11,9 @@ use std::{
     thread,
 };
 
-use tasklock_tests_records::{Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio};
+use tasklock_tests::servers::{
+    Durable, Records, Remote, Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio,
+};
 use tokio::runtime::Runtime;
 
 use crate::{

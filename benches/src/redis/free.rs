@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 use tasklock_tests::servers::RedisServer;
 use tokio::{runtime::Runtime, task::JoinSet};
 
-use super::{
-    delay::{DELAY, Delay},
-    peers::{Kind, MOST_KEYS, Peer},
-};
+use super::peers::{Kind, MOST_KEYS, Peer};
 use crate::{
     Plan,
+    delay::{DELAY, Delay},
     report::{Cell, Column, Table},
     stats::{Laps, Spread, interleave, median, micros, processor_time},
     subject::{Failure, KEYS},

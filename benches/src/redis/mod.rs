@@ -1,7 +1,6 @@
 //! Benchmarks of locks in a Redis server on loopback.
 
 mod crowd;
-pub(crate) mod delay;
 mod free;
 mod peers;
 

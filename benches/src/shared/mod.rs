@@ -1,7 +1,6 @@
 //! Read-write locks and semaphores in a Redis server on loopback.
 
 mod peers;
-mod room;
 
 use std::{
     sync::Arc,
@@ -11,15 +10,13 @@ use std::{
 use tasklock_tests::servers::RedisServer;
 use tokio::runtime::Runtime;
 
-use self::{
-    peers::Peer,
-    room::{PERMITS, Room, Way},
-};
+use self::peers::Peer;
 use crate::{
     Plan,
     crew::{Crew, Turn},
     redis::{Kind, round_trip, sent},
     report::{Cell, Column, Part, Table},
+    room::{PERMITS, Room, Way},
     stats::{Laps, Spread, interleave, median, worst},
     subject::Failure,
 };

@@ -16,8 +16,11 @@ use tasklock::{
 };
 use tokio::time::sleep;
 
-use super::room::{PERMITS, Room, Way};
-use crate::{crew::Turn, subject::Failure};
+use crate::{
+    crew::Turn,
+    room::{PERMITS, Room, Way},
+    subject::Failure,
+};
 
 const KEY: &str = "catalogue";
 

@@ -18,7 +18,7 @@ use crate::{record::Record, report::Part, subject::Failure};
 const RUNS_HEAD: &str = "| [parts](#run-the-benchmarks) | date and machine |\n|---|---|";
 
 /// Renders the figures that are kept in `folder`. A place without a measurement keeps its text.
-pub(crate) fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
+pub fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
     let read = |path: &Path| fs::read_to_string(path).map_err(|e| format!("{}: {e}", path.display()));
     let readme_path = document.with_file_name("..").join("README.md");
     let (mut page, mut readme) = (read(document)?, read(&readme_path)?);
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_page_has_a_place_for_each_table_and_no_other() -> Result<(), Failure> {
-        let page = include_str!("../../../docs/benchmarks.md");
+        let page = include_str!("../../../../docs/benchmarks.md");
         let layouts = PARTS.iter().flat_map(|(_, layouts)| *layouts);
         let names: Vec<&str> = layouts.map(|layout| layout.name).chain(["runs"]).collect();
         names.iter().try_for_each(|name| place(page, name).map(drop))?;

@@ -13,25 +13,21 @@ use serde::{Deserialize, Serialize};
 use crate::{report::Part, subject::Failure};
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Record {
-    pub(crate) name: String,
-    pub(crate) date: String,
-    pub(crate) machine: String,
+pub struct Record {
+    pub name: String,
+    pub date: String,
+    pub machine: String,
     /// The number of cores that other processes used, just before or just after the run. The higher value counts.
-    pub(crate) taken: f64,
+    pub taken: f64,
     /// The length of the run.
-    pub(crate) seconds: u64,
-    pub(crate) is_quick: bool,
-    pub(crate) part: Part,
+    pub seconds: u64,
+    pub is_quick: bool,
+    pub part: Part,
 }
 
 impl Record {
     /// Runs a part.
-    pub(crate) fn make(
-        name: &str,
-        is_quick: bool,
-        run: impl FnOnce() -> Result<Part, Failure>,
-    ) -> Result<Self, Failure> {
+    pub fn make(name: &str, is_quick: bool, run: impl FnOnce() -> Result<Part, Failure>) -> Result<Self, Failure> {
         let (before, started) = (taken()?, Instant::now());
         let part = run()?;
         let seconds = started.elapsed().as_secs();
@@ -48,12 +44,12 @@ impl Record {
     }
 
     #[cfg(test)]
-    pub(crate) fn of(tables: Vec<crate::report::Table>) -> Self {
+    pub fn of(tables: Vec<crate::report::Table>) -> Self {
         let [name, date, machine] = ["redis", "2026-12-25", "2 cores"].map(str::to_owned);
         Record { name, date, machine, taken: 0.0, seconds: 60, is_quick: false, part: Part::new(tables, "") }
     }
 
-    pub(crate) fn write(&self, folder: &Path) -> Result<(), Failure> {
+    pub fn write(&self, folder: &Path) -> Result<(), Failure> {
         fs::create_dir_all(folder)?;
         let path = folder.join(format!("{}.json", self.name));
         fs::write(&path, serde_json::to_string_pretty(self)?)?;
@@ -62,7 +58,7 @@ impl Record {
     }
 
     /// Reads the stored result of a part. Returns `None` if the part was never measured.
-    pub(crate) fn read(folder: &Path, name: &str) -> Result<Option<Self>, Failure> {
+    pub fn read(folder: &Path, name: &str) -> Result<Option<Self>, Failure> {
         let path = folder.join(format!("{name}.json"));
         if !path.exists() {
             return Ok(None);
@@ -72,7 +68,7 @@ impl Record {
     }
 
     /// A reason not to trust the figures, as a sentence.
-    pub(crate) fn doubt(&self) -> Option<String> {
+    pub fn doubt(&self) -> Option<String> {
         if self.is_quick {
             return Some("A quick run: the figures mean nothing.".to_owned());
         }

@@ -10,7 +10,7 @@ use crate::subject::Failure;
 
 /// A child process. It is killed when dropped, unless it has [ended](Apart::end).
 #[derive(Debug)]
-pub(crate) struct Apart {
+pub struct Apart {
     program: String,
     talk: Mutex<Talk>,
 }
@@ -23,7 +23,7 @@ struct Talk {
 }
 
 impl Apart {
-    pub(crate) fn start(command: &mut Command) -> Result<Self, Failure> {
+    pub fn start(command: &mut Command) -> Result<Self, Failure> {
         let program = command.get_program().to_string_lossy().into_owned();
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
         let mut child = started.map_err(|e| format!("{program}: {e}"))?;
@@ -31,12 +31,12 @@ impl Apart {
         Ok(Apart { program, talk: Mutex::new(Talk { child, input, output: BufReader::new(output) }) })
     }
 
-    pub(crate) fn send(&self, line: &str) -> Result<(), Failure> {
+    pub fn send(&self, line: &str) -> Result<(), Failure> {
         let mut talk = self.talk();
         Ok(writeln!(talk.input.as_mut().ok_or("its input is piped")?, "{line}")?)
     }
 
-    pub(crate) fn receive(&self) -> Result<String, Failure> {
+    pub fn receive(&self) -> Result<String, Failure> {
         let mut line = String::new();
         if self.talk().output.read_line(&mut line)? == 0 {
             return Err(format!("{} ended in the middle", self.program).into());
@@ -45,7 +45,7 @@ impl Apart {
     }
 
     /// Sends a line, and returns the figures of the answer.
-    pub(crate) fn ask(&self, line: &str) -> Result<Vec<f64>, Failure> {
+    pub fn ask(&self, line: &str) -> Result<Vec<f64>, Failure> {
         self.send(line)?;
         let answer = self.receive()?;
         let figures = answer.split_whitespace().map(str::parse).collect::<Result<_, _>>();
@@ -53,7 +53,7 @@ impl Apart {
     }
 
     /// Closes the input, and waits for the end of the process. Returns an error if the process failed.
-    pub(crate) fn end(self) -> Result<(), Failure> {
+    pub fn end(self) -> Result<(), Failure> {
         let mut talk = self.talk();
         drop(talk.input.take());
         let status = talk.child.wait()?;

@@ -12,15 +12,15 @@ use std::{
 
 use tokio::runtime::{Builder, Runtime};
 
-pub(crate) type Failure = Box<dyn Error + Send + Sync>;
+pub type Failure = Box<dyn Error + Send + Sync>;
 
 /// The number of keys. The uncontended tables use all of them unless they say otherwise.
-pub(crate) const KEYS: usize = 1024;
+pub const KEYS: usize = 1024;
 /// The number of tasks that contend for the hot key.
-pub(crate) const TASKS: usize = 64;
+pub const TASKS: usize = 64;
 
 /// A lock by key. A slot is the index of a key, so that each subject can store its keys as the type that suits it.
-pub(crate) trait Subject: Send + Sync + 'static {
+pub trait Subject: Send + Sync + 'static {
     /// Locks the key of `slot`. Dropping the result unlocks the key.
     fn lock(&self, slot: usize) -> impl Future<Output = impl Send> + Send;
 
@@ -33,17 +33,17 @@ pub(crate) trait Subject: Send + Sync + 'static {
 
 /// The settings of a round without contention.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Walk {
-    pub(crate) threads: usize,
+pub struct Walk {
+    pub threads: usize,
     /// The keys of all threads together.
-    pub(crate) keys: usize,
+    pub keys: usize,
     /// The cycles of each thread.
-    pub(crate) cycles: usize,
+    pub cycles: usize,
 }
 
 /// A subject with its name, as a trait object. Only whole rounds are called through it, so the loops inside stay
 /// monomorphic.
-pub(crate) trait Entrant {
+pub trait Entrant {
     fn name(&self) -> &str;
 
     /// Returns the nanoseconds per lock and unlock, without waiters.
@@ -55,12 +55,12 @@ pub(crate) trait Entrant {
 
 /// The result of one round on the hot key.
 #[derive(Debug)]
-pub(crate) struct Contended {
-    pub(crate) elapsed: Duration,
+pub struct Contended {
+    pub elapsed: Duration,
     /// Nanoseconds from the call to the grant, ascending.
-    pub(crate) waits: Vec<u64>,
+    pub waits: Vec<u64>,
     /// Acquisitions per task.
-    pub(crate) per_task: Vec<usize>,
+    pub per_task: Vec<usize>,
 }
 
 struct Named<S> {
@@ -68,7 +68,7 @@ struct Named<S> {
     subject: Arc<S>,
 }
 
-pub(crate) fn entrant<S: Subject>(name: impl Into<String>, subject: S) -> Box<dyn Entrant> {
+pub fn entrant<S: Subject>(name: impl Into<String>, subject: S) -> Box<dyn Entrant> {
     Box::new(Named { name: name.into(), subject: Arc::new(subject) })
 }
 

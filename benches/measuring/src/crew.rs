@@ -11,21 +11,21 @@ use crate::{
 
 /// The times of one acquisition, in microseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Turn {
-    pub(crate) waited: f64,
-    pub(crate) held: f64,
+pub struct Turn {
+    pub waited: f64,
+    pub held: f64,
 }
 
 impl Turn {
     /// A turn whose task called `acquire` at `asked`, got the lock at `held`, and releases it now.
-    pub(crate) fn ends(requested: Instant, held: Instant) -> Self {
+    pub fn ends(requested: Instant, held: Instant) -> Self {
         Turn { waited: micros(held - requested), held: micros(held.elapsed()) }
     }
 }
 
 /// The result of one round.
 #[derive(Debug)]
-pub(crate) struct Crew {
+pub struct Crew {
     /// Microseconds from the call to the grant, ascending.
     waits: Vec<f64>,
     mean_hold: f64,
@@ -36,7 +36,7 @@ pub(crate) struct Crew {
 
 impl Crew {
     /// Runs all tasks to their end.
-    pub(crate) async fn work<T>(tasks: impl IntoIterator<Item = T>) -> Result<Self, Failure>
+    pub async fn work<T>(tasks: impl IntoIterator<Item = T>) -> Result<Self, Failure>
     where
         T: Future<Output = Result<Vec<Turn>, Failure>> + Send + 'static,
     {
@@ -49,7 +49,7 @@ impl Crew {
         Ok(Self::of(&turns, started.elapsed()))
     }
 
-    pub(crate) fn of(turns: &[Vec<Turn>], elapsed: Duration) -> Self {
+    pub fn of(turns: &[Vec<Turn>], elapsed: Duration) -> Self {
         let all = turns.iter().flatten();
         let mut waits: Vec<f64> = all.clone().map(|turn| turn.waited).collect();
         waits.sort_by(f64::total_cmp);
@@ -57,29 +57,29 @@ impl Crew {
         Crew { waits, mean_hold, per_task: turns.iter().map(Vec::len).collect(), elapsed }
     }
 
-    pub(crate) fn turns(&self) -> usize {
+    pub fn turns(&self) -> usize {
         self.waits.len()
     }
 
-    pub(crate) fn rate(&self) -> f64 {
+    pub fn rate(&self) -> f64 {
         self.turns() as f64 / self.elapsed.as_secs_f64()
     }
 
-    pub(crate) fn wait_ms(&self, share: f64) -> f64 {
+    pub fn wait_ms(&self, share: f64) -> f64 {
         quantile(&self.waits, share) / 1000.0
     }
 
     /// The time until every task has had one turn, if `room` tasks hold at a time, and each turn costs only the hold
     /// and one round trip.
-    pub(crate) fn ideal_ms(&self, room: usize, round_trip_us: f64) -> f64 {
+    pub fn ideal_ms(&self, room: usize, round_trip_us: f64) -> f64 {
         (self.per_task.len() as f64 / room as f64) * (self.mean_hold + round_trip_us) / 1000.0
     }
 
-    pub(crate) fn least(&self) -> usize {
+    pub fn least(&self) -> usize {
         self.per_task.iter().copied().min().unwrap_or_default()
     }
 
-    pub(crate) fn most(&self) -> usize {
+    pub fn most(&self) -> usize {
         self.per_task.iter().copied().max().unwrap_or_default()
     }
 }

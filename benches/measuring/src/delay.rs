@@ -17,24 +17,24 @@ use std::{
 use crate::{apart::Apart, subject::Failure};
 
 /// The delay in each direction.
-pub(super) const DELAY: Duration = Duration::from_micros(250);
+pub const DELAY: Duration = Duration::from_micros(250);
 
 /// A running proxy. It ends when dropped.
-pub(super) struct Delay {
-    pub(super) url: String,
+pub struct Delay {
+    pub url: String,
     _process: Apart,
 }
 
 impl Delay {
     /// Starts a proxy in front of the Redis server at this port.
-    pub(super) fn start(server: u16) -> Result<Self, Failure> {
+    pub fn start(server: u16) -> Result<Self, Failure> {
         let process = Apart::start(Command::new(env::current_exe()?).args(["--child", "delay", &server.to_string()]))?;
         Ok(Delay { url: format!("redis://127.0.0.1:{}", process.receive()?.trim()), _process: process })
     }
 }
 
 /// Runs the proxy until its input ends. Its argument is the port of the server. It prints its own port.
-pub(crate) fn child(arguments: &[String]) -> Result<(), Failure> {
+pub fn child(arguments: &[String]) -> Result<(), Failure> {
     let [server] = arguments else { return Err("the proxy needs the port of the server".into()) };
     let server = server.parse()?;
     // By default, Linux ends a sleep up to 50 µs late. If this fails, the measured round trip shows the difference.

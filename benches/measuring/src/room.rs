@@ -3,10 +3,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The number of permits.
-pub(super) const PERMITS: usize = 8;
+pub const PERMITS: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Way {
+pub enum Way {
     Read,
     Write,
     Permit,
@@ -25,24 +25,24 @@ impl Way {
 
 /// Counts the current holders, and the grants that should not have happened.
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub struct Room {
     taken: AtomicUsize,
     broken: AtomicUsize,
 }
 
 impl Room {
-    pub(super) fn enter(&self, way: Way) {
+    pub fn enter(&self, way: Way) {
         let (room, share) = way.room();
         if self.taken.fetch_add(share, Ordering::SeqCst) + share > room {
             self.broken.fetch_add(1, Ordering::SeqCst);
         }
     }
 
-    pub(super) fn leave(&self, way: Way) {
+    pub fn leave(&self, way: Way) {
         self.taken.fetch_sub(way.room().1, Ordering::SeqCst);
     }
 
-    pub(super) fn broken(&self) -> usize {
+    pub fn broken(&self) -> usize {
         self.broken.load(Ordering::SeqCst)
     }
 }

@@ -31,8 +31,8 @@ pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
 mod tests {
     use super::*;
 
-    const README: &str = include_str!("../../../README.md");
-    const PAGE: &str = include_str!("../../../docs/benchmarks.md");
+    const README: &str = include_str!("../../../../README.md");
+    const PAGE: &str = include_str!("../../../../docs/benchmarks.md");
 
     #[test]
     fn the_readme_has_the_figures_of_the_page() -> Result<(), Failure> {

@@ -52,7 +52,7 @@ const TARGETS: &[Target] = &[
 ];
 
 /// Returns a line for each target of this part.
-pub(crate) fn verdicts(part: &Part) -> impl Iterator<Item = String> {
+pub fn verdicts(part: &Part) -> impl Iterator<Item = String> {
     TARGETS.iter().filter_map(|target| Some(target.judge(part.table(target.table)?)))
 }
 

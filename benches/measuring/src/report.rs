@@ -6,39 +6,39 @@ use serde::{Deserialize, Serialize};
 
 /// Tables that belong together, and notes that explain them.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Part {
-    pub(crate) tables: Vec<Table>,
-    pub(crate) notes: String,
+pub struct Part {
+    pub tables: Vec<Table>,
+    pub notes: String,
 }
 
 impl Part {
-    pub(crate) fn new(tables: Vec<Table>, notes: impl Into<String>) -> Self {
+    pub fn new(tables: Vec<Table>, notes: impl Into<String>) -> Self {
         Part { tables, notes: notes.into() }
     }
 
-    pub(crate) fn table(&self, id: &str) -> Option<&Table> {
+    pub fn table(&self, id: &str) -> Option<&Table> {
         self.tables.iter().find(|table| table.id == id)
     }
 }
 
 /// The results of one workload.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Table {
-    pub(crate) id: String,
-    pub(crate) title: String,
-    pub(crate) columns: Vec<Column>,
+pub struct Table {
+    pub id: String,
+    pub title: String,
+    pub columns: Vec<Column>,
     /// The name of a subject, and a figure for each column.
-    pub(crate) rows: Vec<(String, Vec<Cell>)>,
+    pub rows: Vec<(String, Vec<Cell>)>,
 }
 
 impl Table {
-    pub(crate) fn cell(&self, subject: &str, field: &str) -> Option<&Cell> {
+    pub fn cell(&self, subject: &str, field: &str) -> Option<&Cell> {
         let (_, cells) = self.rows.iter().find(|(name, _)| name == subject)?;
         cells.get(self.columns.iter().position(|column| column.field == field)?)
     }
 
     #[cfg(test)]
-    pub(crate) fn of(id: &str, fields: &[&'static str], rows: &[(&str, &[f64])]) -> Self {
+    pub fn of(id: &str, fields: &[&'static str], rows: &[(&str, &[f64])]) -> Self {
         let row =
             |(name, values): &(&str, &[f64])| ((*name).to_owned(), values.iter().copied().map(Cell::of).collect());
         let columns = fields.iter().map(|field| Column::new(field, field)).collect();
@@ -47,22 +47,22 @@ impl Table {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Column {
-    pub(crate) head: Cow<'static, str>,
-    pub(crate) field: Cow<'static, str>,
+pub struct Column {
+    pub head: Cow<'static, str>,
+    pub field: Cow<'static, str>,
 }
 
 impl Column {
-    pub(crate) fn new(head: &'static str, field: &'static str) -> Self {
+    pub fn new(head: &'static str, field: &'static str) -> Self {
         Self { head: head.into(), field: field.into() }
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Cell {
-    pub(crate) text: String,
+pub struct Cell {
+    pub text: String,
     /// `None` if the figure compares with a subject that was not measured.
-    pub(crate) value: Option<f64>,
+    pub value: Option<f64>,
 }
 
 impl Cell {
@@ -70,7 +70,7 @@ impl Cell {
         if value.is_finite() { Self { text, value: Some(value) } } else { Self { text: "-".to_owned(), value: None } }
     }
 
-    pub(crate) fn of(value: f64) -> Self {
+    pub fn of(value: f64) -> Self {
         let text = match value {
             v if v >= 10_000.0 && v.is_finite() => large(v),
             v if v >= 100.0 => format!("{v:.0}"),
@@ -80,17 +80,17 @@ impl Cell {
     }
 
     /// A figure with two decimals.
-    pub(crate) fn ratio(value: f64) -> Self {
+    pub fn ratio(value: f64) -> Self {
         Self::new(format!("{value:.2}"), value)
     }
 
-    pub(crate) fn count(value: usize) -> Self {
+    pub fn count(value: usize) -> Self {
         Self::new(value.to_string(), value as f64)
     }
 
     /// The fewest and the most acquisitions of any task, as `least:most`. Both come from the round with the median
     /// fairness.
-    pub(crate) fn share(rounds: impl IntoIterator<Item = (usize, usize)>) -> Self {
+    pub fn share(rounds: impl IntoIterator<Item = (usize, usize)>) -> Self {
         let fairness = |(least, most): (usize, usize)| least as f64 / most.max(1) as f64;
         let mut rounds: Vec<(usize, usize)> = rounds.into_iter().collect();
         rounds.sort_by(|a, b| fairness(*a).total_cmp(&fairness(*b)));

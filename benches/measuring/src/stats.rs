@@ -10,21 +10,21 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::subject::Failure;
 
 /// The value at `share` (0 to 1) of an ascending slice, by nearest rank. Returns the default for an empty slice.
-pub(crate) fn quantile<T: Copy + Default>(ascending: &[T], share: f64) -> T {
+pub fn quantile<T: Copy + Default>(ascending: &[T], share: f64) -> T {
     let rank = (share * ascending.len() as f64).ceil() as usize;
     ascending.get(rank.saturating_sub(1)).copied().unwrap_or_default()
 }
 
 /// The distribution of one figure over all rounds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Summary {
-    pub(crate) p10: f64,
-    pub(crate) median: f64,
-    pub(crate) p90: f64,
+pub struct Summary {
+    pub p10: f64,
+    pub median: f64,
+    pub p90: f64,
 }
 
 impl Summary {
-    pub(crate) fn of(rounds: impl IntoIterator<Item = f64>) -> Self {
+    pub fn of(rounds: impl IntoIterator<Item = f64>) -> Self {
         let mut ascending: Vec<f64> = rounds.into_iter().collect();
         ascending.sort_by(f64::total_cmp);
         Self { p10: quantile(&ascending, 0.1), median: quantile(&ascending, 0.5), p90: quantile(&ascending, 0.9) }
@@ -32,21 +32,21 @@ impl Summary {
 }
 
 /// The median of one figure over all rounds.
-pub(crate) fn median<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+pub fn median<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     Summary::of(rounds.iter().map(figure)).median
 }
 
 /// The highest value of one figure in any round.
-pub(crate) fn worst<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+pub fn worst<T>(rounds: &[T], figure: impl Fn(&T) -> f64) -> f64 {
     rounds.iter().map(figure).fold(0.0, f64::max)
 }
 
 /// The times of consecutive steps, in microseconds.
 #[derive(Debug, Default)]
-pub(crate) struct Laps(Vec<f64>);
+pub struct Laps(Vec<f64>);
 
 impl Laps {
-    pub(crate) async fn time<T>(&mut self, step: impl Future<Output = T>) -> T {
+    pub async fn time<T>(&mut self, step: impl Future<Output = T>) -> T {
         let started = Instant::now();
         let value = step.await;
         self.0.push(micros(started.elapsed()));
@@ -54,12 +54,12 @@ impl Laps {
     }
 
     /// Steps per second.
-    pub(crate) fn rate(&self) -> f64 {
+    pub fn rate(&self) -> f64 {
         1e6 * self.0.len() as f64 / self.0.iter().sum::<f64>()
     }
 
     /// The times in ascending order, as [`quantile`] needs them.
-    pub(crate) fn sorted(mut self) -> Vec<f64> {
+    pub fn sorted(mut self) -> Vec<f64> {
         self.0.sort_by(f64::total_cmp);
         self.0
     }
@@ -73,9 +73,9 @@ impl From<Vec<f64>> for Laps {
 
 /// The median and the 99th percentile.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Spread {
-    pub(crate) p50: f64,
-    pub(crate) p99: f64,
+pub struct Spread {
+    pub p50: f64,
+    pub p99: f64,
 }
 
 impl From<Laps> for Spread {
@@ -85,18 +85,18 @@ impl From<Laps> for Spread {
     }
 }
 
-pub(crate) fn micros(time: Duration) -> f64 {
+pub fn micros(time: Duration) -> f64 {
     time.as_nanos() as f64 / 1000.0
 }
 
 /// The processor time of all threads of this process so far.
-pub(crate) fn processor_time() -> Duration {
+pub fn processor_time() -> Duration {
     clock_gettime(ClockId::ProcessCPUTime).try_into().unwrap_or_default()
 }
 
 /// Runs each of `count` subjects once per round, and starts each round with another subject. The results of a first
 /// round are dropped.
-pub(crate) fn interleave<T>(
+pub fn interleave<T>(
     count: usize,
     rounds: usize,
     measure: impl Fn(usize) -> Result<T, Failure>,
