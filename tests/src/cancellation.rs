@@ -23,9 +23,26 @@ pub const FAULTS: [Option<Fault>; 7] = [
     Some(Fault::Straggle(Duration::from_millis(20))),
 ];
 
+/// The cases of [`drop_everywhere`]. An [`Op`] stands for all cases with faults of that call.
+#[derive(Clone, Copy, Debug)]
+pub struct Sweep {
+    /// The call that fails.
+    pub on: Op,
+    /// Its faults.
+    pub faults: [Option<Fault>; 7],
+    /// Each series tries only every so many numbers of polls, and begins with another one than the series before.
+    pub stride: usize,
+}
+
+impl From<Op> for Sweep {
+    fn from(on: Op) -> Self {
+        Sweep { on, faults: FAULTS, stride: 1 }
+    }
+}
+
 /// Two lockers on one store, and a key that no other test uses.
 #[derive(Debug)]
-pub struct Scene {
+pub struct Lockers {
     /// The locker whose acquisitions are dropped. Its calls can fail.
     pub lock: Locker,
     /// The faults of `lock`.
@@ -34,13 +51,21 @@ pub struct Scene {
     pub other: Locker,
     /// The key of the lock.
     pub key: String,
+    /// The calls of earlier cases that have not reached the store, because they were refused.
+    missing: isize,
 }
 
-impl Scene {
+impl Lockers {
     /// Uses the key "job".
     #[must_use]
     pub fn new((lock, faults): (Locker, Faults), other: Locker) -> Self {
-        Scene { lock, faults, other, key: "job".to_owned() }
+        Lockers { missing: missing(&faults), lock, faults, other, key: "job".to_owned() }
+    }
+
+    /// Uses another key.
+    #[must_use]
+    pub fn with_key(self, key: impl ToString) -> Self {
+        Lockers { key: key.to_string(), ..self }
     }
 
     /// Waits until all requests that this fault delayed have reached the store.
@@ -49,11 +74,10 @@ impl Scene {
     ///
     /// If they do not arrive within a minute.
     pub async fn settled(&self, fault: Option<Fault>) {
-        let sent = |calls: &[Call]| calls.iter().filter(|call| call.op != Op::Wait).count();
-        if matches!(fault, Some(Fault::Straggle(_))) {
-            let all = async || sent(&self.faults.reached()) >= sent(&self.faults.calls());
-            eventually("all delayed calls have reached the store", all).await;
+        if !matches!(fault, Some(Fault::Straggle(_))) {
+            return;
         }
+        eventually("all delayed calls have reached the store", async || missing(&self.faults) <= self.missing).await;
         // The late requests were sent before these pings, on the same connection.
         for _ in 0..3 {
             self.lock.ping().await.expect("an answer");
@@ -61,8 +85,7 @@ impl Scene {
     }
 }
 
-/// Drops an acquisition after each possible number of polls. The key is free, held, or released in the meantime. Faults
-/// apply to `on`.
+/// Drops an acquisition after each possible number of polls. The key is free, held, or released in the meantime.
 ///
 /// `is_empty` waits for the requests that the fault delayed, and returns whether the store is empty.
 ///
@@ -70,11 +93,11 @@ impl Scene {
 ///
 /// If the store or the locker still has a lease or a waiter.
 pub async fn drop_everywhere(
-    make: impl AsyncFn() -> Scene,
-    is_empty: impl AsyncFn(&Scene, Option<Fault>) -> bool,
-    on: Op,
+    make: impl AsyncFn() -> Lockers,
+    is_empty: impl AsyncFn(&Lockers, Option<Fault>) -> bool,
+    sweep: impl Into<Sweep>,
 ) {
-    drop_everywhere_wanting(make, is_empty, on, |lock, key| lock.key(key)).await;
+    drop_everywhere_wanting(make, is_empty, sweep, |lock, key| lock.key(key)).await;
 }
 
 /// Like [`drop_everywhere`], with the options that `wanted` sets.
@@ -83,14 +106,14 @@ pub async fn drop_everywhere(
 ///
 /// If the store or the locker still has a lease or a waiter.
 pub async fn drop_everywhere_wanting(
-    make: impl AsyncFn() -> Scene,
-    is_empty: impl AsyncFn(&Scene, Option<Fault>) -> bool,
-    on: Op,
+    make: impl AsyncFn() -> Lockers,
+    is_empty: impl AsyncFn(&Lockers, Option<Fault>) -> bool,
+    sweep: impl Into<Sweep>,
     wanted: impl Fn(&Locker, &str) -> KeyLock,
 ) {
-    let hold = async |scene: &Scene| scene.other.acquire(&scene.key).await;
-    let acquire = async |scene: &Scene| wanted(&scene.lock, &scene.key).acquire().await;
-    drop_everything_everywhere(make, is_empty, on, hold, acquire).await;
+    let hold = async |lockers: &Lockers| lockers.other.acquire(&lockers.key).await;
+    let acquire = async |lockers: &Lockers| wanted(&lockers.lock, &lockers.key).acquire().await;
+    drop_everything_everywhere(make, is_empty, sweep, hold, acquire).await;
 }
 
 /// Like [`drop_everywhere`], for any kind of lock. `acquire` is dropped, and `hold` acquires the lock for the other
@@ -100,28 +123,30 @@ pub async fn drop_everywhere_wanting(
 ///
 /// If the store or the locker still has a lease or a waiter.
 pub async fn drop_everything_everywhere<H, G>(
-    make: impl AsyncFn() -> Scene,
-    is_empty: impl AsyncFn(&Scene, Option<Fault>) -> bool,
-    on: Op,
-    hold: impl AsyncFn(&Scene) -> Result<H, LockError>,
-    acquire: impl AsyncFn(&Scene) -> Result<G, LockError>,
+    make: impl AsyncFn() -> Lockers,
+    is_empty: impl AsyncFn(&Lockers, Option<Fault>) -> bool,
+    sweep: impl Into<Sweep>,
+    hold: impl AsyncFn(&Lockers) -> Result<H, LockError>,
+    acquire: impl AsyncFn(&Lockers) -> Result<G, LockError>,
 ) {
-    for fault in FAULTS {
+    let (Sweep { on, faults, stride }, mut series) = (sweep.into(), 0);
+    for fault in faults {
         for released_after in [0, 1, 2, 5, usize::MAX] {
-            for polls in 0.. {
-                let scene = make().await;
+            series += 1;
+            for polls in (series % stride..).step_by(stride) {
+                let lockers = make().await;
                 let mut held = None;
                 if released_after > 0 {
-                    held = Some(hold(&scene).await.expect("a free lock"));
+                    held = Some(hold(&lockers).await.expect("a free lock"));
                 }
-                plan(&scene.faults, on, fault);
-                let done = dropped_after(acquire(&scene), polls, released_after, || held = None).await;
+                plan(&lockers.faults, on, fault);
+                let done = dropped_after(acquire(&lockers), polls, released_after, || held = None).await;
                 drop(held);
-                until_quiet(&scene.lock).await;
-                until_quiet(&scene.other).await;
+                until_quiet(&lockers.lock).await;
+                until_quiet(&lockers.other).await;
                 let at = format!("{fault:?} on {on:?}, released after {released_after}, dropped after {polls}");
-                assert!(is_empty(&scene, fault).await, "{at}: {:?}", scene.other.inspect(&scene.key).await);
-                assert_eq!(scene.lock.stats(), Stats::default(), "{at}");
+                assert!(is_empty(&lockers, fault).await, "{at}: {:?}", lockers.other.inspect(&lockers.key).await);
+                assert_eq!(lockers.lock.stats(), Stats::default(), "{at}");
                 if done || (released_after == usize::MAX && polls > 12) {
                     break;
                 }
@@ -164,6 +189,11 @@ pub async fn drop_everywhere_in_memory<G>(
             assert!(polls < 100, "{at}: never done");
         }
     }
+}
+
+fn missing(faults: &Faults) -> isize {
+    let sent = |calls: Vec<Call>| calls.iter().filter(|call| call.op != Op::Wait).count().cast_signed();
+    sent(faults.calls()) - sent(faults.reached())
 }
 
 /// Makes the first and the third call of `on` fail.

@@ -1,18 +1,19 @@
-//! Helpers for the integration tests.
+//! The harness of the integration tests: [`servers`], [`processes`], and the scenarios that all stores run ([`shared`]).
 
 pub mod cancellation;
 pub mod child;
-pub mod conformance;
-pub mod holding;
-pub mod keeping;
 pub mod load;
 pub mod local;
-pub mod matrix;
+#[cfg(doctest)]
+mod pages;
 pub mod pools;
 pub mod processes;
+mod scene;
 pub mod script;
 pub mod secrets;
 pub mod servers;
+pub mod shared;
+mod shell;
 pub mod wait_queue;
 
 use std::{
@@ -35,23 +36,16 @@ use tasklock::{
 };
 use tracing_subscriber::layer::SubscriberExt as _;
 
-/// Runs the Rust examples of the page as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/schedules.md")]
-pub mod schedules_page {}
+pub use crate::{
+    scene::{Scene, until_waiting},
+    shell::{Shell, status, text},
+};
 
-/// Runs the Rust examples of the page as tests.
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/redis.md")]
-pub mod redis_page {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/redis-quorum.md")]
-pub mod redis_quorum_page {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/redis-topologies.md")]
-pub mod redis_topologies_page {}
+/// A name that no other test uses.
+#[must_use]
+pub fn name(what: &str) -> String {
+    format!("{what}@{}", tasklock::backend::LeaseId::fresh())
+}
 
 /// Waits until a condition is true, for at most a minute.
 ///
@@ -59,9 +53,12 @@ pub mod redis_topologies_page {}
 ///
 /// If the condition is still false after a minute.
 pub async fn eventually(what: &str, is_so: impl AsyncFn() -> bool) {
+    let start = std::time::Instant::now();
     let so = async {
         while !is_so().await {
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            // A check may cost a request, so a long wait has long pauses.
+            let pause = (start.elapsed() / 20).clamp(Duration::from_millis(2), Duration::from_millis(100));
+            tokio::time::sleep(pause).await;
         }
     };
     assert!(tokio::time::timeout(servers::PATIENCE, so).await.is_ok(), "still not true after a minute: {what}");

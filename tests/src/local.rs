@@ -1,4 +1,4 @@
-//! Locks on files and sockets, and the files in their directory.
+//! The stores without a server, and the files in their directory.
 
 use std::{
     fs::{self, File},
@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::LocalBoxFuture;
 use rustix::fs::{FlockOperation, flock};
 use tasklock::{
-    FileLock, LocalConfig, Locker, SocketLock, Ttl,
+    FileLock, LocalConfig, Locker, MemoryLock, SocketLock, Ttl,
     backend::{AsyncLock, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
@@ -16,9 +17,46 @@ use tasklock::{
 };
 
 use crate::{
-    cancellation::{Scene, drop_everywhere},
-    servers::Folder,
+    cancellation::{Lockers, drop_everywhere},
+    servers::{Folder, Server},
 };
+
+/// The store `memory:`, with a name of its own.
+#[derive(Debug)]
+pub struct Memory(String, MemoryLock);
+
+impl Server for Memory {
+    async fn start() -> Self {
+        let name = LeaseId::fresh().to_string();
+        Memory(name.clone(), MemoryLock::named(&name))
+    }
+
+    fn url(&self) -> String {
+        format!("memory:{}", self.0)
+    }
+
+    fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async { assert!(self.1.is_empty(), "{:?}", self.1) })
+    }
+}
+
+/// The store `file:`, or with `SOCKETS` the store `socket:`.
+#[derive(Debug)]
+pub struct Local<const SOCKETS: bool>(Folder);
+
+impl<const SOCKETS: bool> Server for Local<SOCKETS> {
+    async fn start() -> Self {
+        Local(Folder::new())
+    }
+
+    fn url(&self) -> String {
+        format!("{}://{}", if SOCKETS { "socket" } else { "file" }, self.0.path().display())
+    }
+
+    fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async { assert!(is_free(self.0.path()), "{:?}", names_in(self.0.path())) })
+    }
+}
 
 /// Opens a `FileLock` in this folder.
 ///
@@ -51,9 +89,9 @@ pub async fn drop_everywhere_in_a_folder<B: AsyncLock + Clone>(open: impl AsyncF
         let make = async || {
             let (backend, faults) = Faulty::new(store.clone());
             let locker = Locker::new(backend).expect("a locker");
-            Scene::new((locker, faults), Locker::new(store.clone()).expect("a locker"))
+            Lockers::new((locker, faults), Locker::new(store.clone()).expect("a locker"))
         };
-        let is_empty = async |_: &Scene, _| {
+        let is_empty = async |_: &Lockers, _| {
             // Delayed requests have arrived by then. Time is paused, so the test does not really wait.
             tokio::time::sleep(Duration::from_millis(100)).await;
             is_free(folder.path())

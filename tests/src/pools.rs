@@ -6,7 +6,7 @@ use tasklock::{
 };
 
 use crate::{
-    cancellation::{Scene, drop_everything_everywhere},
+    cancellation::{Lockers, drop_everything_everywhere},
     eventually,
 };
 
@@ -24,11 +24,11 @@ pub async fn drop_everywhere(make: impl AsyncFn() -> ((Locker, Faults), Locker),
     let make = async || {
         let (here, other) = make().await;
         other.pool(POOL).assign(["member"]).await.expect("a change");
-        Scene { key: POOL.to_owned(), ..Scene::new(here, other) }
+        Lockers::new(here, other).with_key(POOL)
     };
-    let is_empty = async |scene: &Scene, fault| {
-        scene.settled(fault).await;
-        let pool = scene.other.pool(POOL);
+    let is_empty = async |lockers: &Lockers, fault| {
+        lockers.settled(fault).await;
+        let pool = lockers.other.pool(POOL);
         eventually(&format!("the pool has no lease or waiter left, {fault:?} on {on:?}"), async || {
             let health = pool.health().await.expect("an answer");
             (health.locked, health.free, health.waiters) == (0, 1, 0)
@@ -38,6 +38,6 @@ pub async fn drop_everywhere(make: impl AsyncFn() -> ((Locker, Faults), Locker),
     };
     let take = async |lock: &Locker| lock.pool(POOL).acquire().await;
     let (hold, acquire) =
-        (async |scene: &Scene| take(&scene.other).await, async |scene: &Scene| take(&scene.lock).await);
+        (async |lockers: &Lockers| take(&lockers.other).await, async |lockers: &Lockers| take(&lockers.lock).await);
     drop_everything_everywhere(make, is_empty, on, hold, acquire).await;
 }

@@ -90,16 +90,7 @@ fn the_architecture_is_up_to_date() {
 /// The blocks of Rust in the documents are compiled, each with the tests of what it is about, and run where they can be.
 #[test]
 fn every_page_with_code_is_a_test() {
-    let members = [
-        "examples",
-        "examples/service",
-        "tests",
-        "tests/dynamodb",
-        "tests/postgres",
-        "tests/rabbitmq",
-        "tests/records",
-    ];
-    let sources = members.map(|member| read(&format!("{member}/src/lib.rs")));
+    let sources = ["examples/src/lib.rs", "examples/service/src/lib.rs", "tests/src/pages.rs"].map(read);
     for page in pages() {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
         let least = usize::from(read(&page).contains("```rust"));
@@ -267,11 +258,14 @@ fn exists(file: &str, test: &str) -> bool {
     sources(file).iter().any(|code| test == "*" || has_test(file, code, test))
 }
 
-/// Whether this code has the function, as a test; a case of the suite is one if the suite runs it.
+/// Whether this code has the function, as a test. A case of the suite or a shared scenario is one if its list has it.
 fn has_test(file: &str, code: &str, test: &str) -> bool {
     if file == "suite" {
         let listed = |line: &str| line.trim() == test;
         return code.split_once("run! {").is_some_and(|(_, cases)| cases.lines().any(listed));
+    }
+    if let Some(module) = file.strip_prefix("shared/") {
+        return read("tests/src/shared.rs").split_whitespace().any(|word| word == format!("{module}::{test}"));
     }
     let Some((before, _)) = code.split_once(&format!("fn {test}(")) else { return false };
     let Some((before, _)) = before.rsplit_once('\n') else { return false };
@@ -287,14 +281,11 @@ fn tests_named(text: &str) -> impl Iterator<Item = (&str, &str)> {
 
 /// The text of `file`: of the conformance suite, of the tests of any package, or of a crate's source.
 fn sources(file: &str) -> Vec<String> {
-    let programs = [
+    let folders = [
         "tests/tests/behaviour",
         "tests/tests/stores",
-        "tests/dynamodb/tests/suite",
+        "tests/src",
         "tests/macros/tests/suite",
-        "tests/postgres/tests/suite",
-        "tests/rabbitmq/tests/suite",
-        "tests/records/tests/suite",
         "examples/tests/suite",
     ];
     let paths: Vec<PathBuf> = match file {
@@ -303,8 +294,10 @@ fn sources(file: &str) -> Vec<String> {
                 fs::read_dir(root().join("tasklock-core/src/testing/conformance")).expect("the suite's folder");
             folder.map(|entry| entry.expect("an entry").path()).collect()
         }
-        _ if file.contains('/') => vec![root().join(file.replacen('/', "/src/", 1)).with_extension("rs")],
-        _ => programs.map(|program| root().join(format!("{program}/{file}.rs"))).into(),
+        _ if file.starts_with("tasklock") && file.contains('/') => {
+            vec![root().join(file.replacen('/', "/src/", 1)).with_extension("rs")]
+        }
+        _ => folders.map(|folder| root().join(format!("{folder}/{file}.rs"))).into(),
     };
     paths.iter().filter_map(|path| fs::read_to_string(path).ok()).collect()
 }

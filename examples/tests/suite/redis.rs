@@ -8,11 +8,6 @@ use tasklock_tests::servers::RedisServer;
 use crate::run;
 
 #[test]
-fn quickstart_shows_on_redis_what_it_shows_in_memory() {
-    run::quickstart_shows_the_same(&RedisServer::start().url(), "redis");
-}
-
-#[test]
 fn licences_on_redis() {
     run::licences_are_shared(&RedisServer::start().url());
 }

@@ -5,11 +5,11 @@ use tasklock_tests::{
     servers::{RedisServer, RedisSettings},
 };
 
-use crate::{Scene, status, text};
+use crate::{Shell, status, text};
 
 /// Runs the command with these variables alone. Returns its status and all its output.
-async fn with(scene: &Scene, variables: &[(&str, &str)], words: &str) -> (i32, String) {
-    let mut command = scene.command(words, None);
+async fn with(shell: &Shell, variables: &[(&str, &str)], words: &str) -> (i32, String) {
+    let mut command = shell.command(words);
     command.env_clear().env("PATH", "/usr/bin:/bin").envs(variables.iter().copied());
     let output = command.output().await.unwrap();
     (status(&output), text(&output.stdout) + &text(&output.stderr))
@@ -22,43 +22,43 @@ fn server_with(arguments: &[&str]) -> RedisServer {
 
 #[tokio::test]
 async fn local_files_are_not_selected_in_silence() {
-    let scene = Scene::of_files();
-    let session = ("XDG_RUNTIME_DIR", scene.folder.path().to_str().unwrap());
-    let (status, said) = with(&scene, &[session, ("REDIS_URL", "redis://:hunter2@cache")], "run job -- true").await;
+    let shell = Shell::of_files();
+    let session = ("XDG_RUNTIME_DIR", shell.folder.path().to_str().unwrap());
+    let (status, said) = with(&shell, &[session, ("REDIS_URL", "redis://:hunter2@cache")], "run job -- true").await;
     assert_eq!((status, said.lines().count()), (0, 1), "{said}");
     assert!(said.starts_with("tasklock: warning: ") && said.contains("TASKLOCK_URL=\"$REDIS_URL\""), "{said}");
-    assert!(!has_mark(&said) && scene.folder.file("tasklock").is_dir(), "{said}");
+    assert!(!has_mark(&said) && shell.folder.file("tasklock").is_dir(), "{said}");
 
     // `doctor` connects twice.
-    let (_, said) = with(&scene, &[session], "doctor").await;
+    let (_, said) = with(&shell, &[session], "doctor").await;
     assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), 1, "{said}");
 
-    let variables = [session, ("REDIS_URL", "redis://cache"), ("TASKLOCK_URL", &scene.url)];
-    assert_eq!(with(&scene, &variables, "run job -- true").await, (0, String::new()));
+    let variables = [session, ("REDIS_URL", "redis://cache"), ("TASKLOCK_URL", &shell.url)];
+    assert_eq!(with(&shell, &variables, "run job -- true").await, (0, String::new()));
 }
 
 #[tokio::test]
 async fn redis_variables_are_used_as_they_are() {
     let server = server_with(&["--requirepass", "other", "--user", "app", "on", ">hunter2%41", "~*", "&*", "+@all"]);
-    let (scene, host) = (Scene::new(server.url()), format!("127.0.0.1:{}", server.port()));
+    let (shell, host) = (Shell::new(server.url()), format!("127.0.0.1:{}", server.port()));
     let variables = [("REDIS_HOST", host.as_str()), ("REDIS_USERNAME", "app"), ("REDIS_PASSWORD", "hunter2%41")];
-    let (status, said) = with(&scene, &variables, "-v run job -- true").await;
+    let (status, said) = with(&shell, &variables, "-v run job -- true").await;
     assert!(status == 0 && said.contains(&host) && !has_mark(&said), "{said}");
 
     // The password may belong to another server.
-    let (status, said) = with(&scene, &[("TASKLOCK_URL", &scene.url), ("REDIS_PASSWORD", "other")], "ls").await;
+    let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url), ("REDIS_PASSWORD", "other")], "ls").await;
     assert!(status == 69 && said.contains("REDIS_PASSWORD is not used beside TASKLOCK_URL"), "{said}");
 }
 
 #[tokio::test]
 async fn doctor_shows_no_password() {
     let server = server_with(&["--requirepass", "hunter2"]);
-    let (scene, port) = (Scene::new(server.url()), server.port());
+    let (shell, port) = (Shell::new(server.url()), server.port());
     let whole = format!("redis://default:hunter2@127.0.0.1:{port}/0?prefix=a");
     let mut all = addresses(&[whole.replace("hunter2", "PASSWORD")]);
     all.retain(|address| leads_to(address, port));
     for address in all.iter().step_by(all.len() / 40).chain([&whole]) {
-        let (_, said) = with(&scene, &[("TASKLOCK_URL", address)], "-v doctor").await;
+        let (_, said) = with(&shell, &[("TASKLOCK_URL", address)], "-v doctor").await;
         assert!(!said.is_empty() && !has_mark(&said), "{address}: {said}");
     }
 }
@@ -66,36 +66,36 @@ async fn doctor_shows_no_password() {
 #[tokio::test]
 async fn variables_set_defaults_as_for_a_service() {
     let server = RedisServer::start();
-    let (scene, url) = (Scene::new(server.url()), server.url());
+    let (shell, url) = (Shell::new(server.url()), server.url());
     let tasklock = env!("CARGO_BIN_EXE_tasklock");
     for (parameters, flags, ttl) in
         [("", "", 600_000), ("?ttl=5min", "", 300_000), ("?ttl=5min", " --ttl 2min", 120_000)]
     {
         let variables = [("TASKLOCK_URL", &*format!("{url}{parameters}")), ("DEFAULT_LOCK_DURATION_SEC", "600")];
-        let (_, shown) = with(&scene, &variables, &format!("run job{flags} {tasklock} who job --json")).await;
+        let (_, shown) = with(&shell, &variables, &format!("run job{flags} {tasklock} who job --json")).await;
         let state: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert!((ttl - 60_000..=ttl).contains(&state["holders"][0]["expires_in_ms"].as_u64().unwrap()), "{shown}");
     }
-    let _holder = scene.start("run job", "echo in > in; exec sleep 1000");
-    let _in = scene.written("in").await;
+    let _holder = shell.start("run job", "echo in > in; exec sleep 1000");
+    let _in = shell.written("in").await;
     for (wait, words) in [("0.05", "run job true"), ("0", "once job --every 1d true")] {
-        assert_eq!(with(&scene, &[("TASKLOCK_URL", &url), ("DEFAULT_TIMEOUT_SEC", wait)], words).await.0, 75);
+        assert_eq!(with(&shell, &[("TASKLOCK_URL", &url), ("DEFAULT_TIMEOUT_SEC", wait)], words).await.0, 75);
     }
-    let (status, said) = with(&scene, &[("TASKLOCK_URL", &url), ("IS_DEBUG", "verbose")], "run other true").await;
+    let (status, said) = with(&shell, &[("TASKLOCK_URL", &url), ("IS_DEBUG", "verbose")], "run other true").await;
     assert_eq!((status, said.lines().count()), (0, 1), "{said}");
     assert!(said.starts_with("tasklock: warning: IS_DEBUG = \"verbose\""), "{said}");
 }
 
 #[tokio::test]
 async fn wrong_arguments_are_explained_without_a_password() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     for (words, says) in [
         ("doctor redis://:hunter2@cache", "belongs after --url"),
         ("redis://:hunter2@cache ls", "belongs after --url"),
         ("run job --wait=redis://:hunter2@cache -- true", "belongs after --url"),
         ("run job --max-hold 15M -- true", "write `m` for minutes"),
     ] {
-        let (status, said) = with(&scene, &[("TASKLOCK_URL", &scene.url)], words).await;
+        let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url)], words).await;
         assert!(status == 64 && said.contains(says) && !has_mark(&said), "{words}: {said}");
     }
 }

@@ -11,11 +11,11 @@ use tokio::{
     process::Command,
 };
 
-use super::{Scene, gone, status, text};
+use super::{Shell, gone, status, text};
 
 /// The command with these words and `--cron`.
-fn with_cron(scene: &Scene, words: &str, expression: &str, script: &str) -> Command {
-    let mut command = scene.command(words, None);
+fn with_cron(shell: &Shell, words: &str, expression: &str, script: &str) -> Command {
+    let mut command = shell.command(words);
     command.args(["--cron", expression, "--", "sh", "-c", script]);
     command
 }
@@ -24,8 +24,8 @@ fn second(tick: &str) -> i64 {
     tick.trim().parse::<Timestamp>().unwrap().as_second()
 }
 
-async fn json(scene: &Scene, words: &str) -> Value {
-    serde_json::from_slice(&scene.show(words).await.stdout).unwrap()
+async fn json(shell: &Shell, words: &str) -> Value {
+    serde_json::from_slice(&shell.show(words).await.stdout).unwrap()
 }
 
 /// An expression whose latest tick was nine hours ago in Kolkata, and that tick.
@@ -37,10 +37,10 @@ fn nine_hours_ago() -> (String, i64) {
 
 #[tokio::test]
 async fn a_late_start_belongs_to_its_tick() {
-    let (scene, (expression, tick)) = (Scene::of_files(), nine_hours_ago());
-    let mut by_flag = with_cron(&scene, "once job --zone Asia/Kolkata", &expression, "echo $TASKLOCK_TICK");
+    let (shell, (expression, tick)) = (Shell::of_files(), nine_hours_ago());
+    let mut by_flag = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "echo $TASKLOCK_TICK");
     assert_eq!(second(&text(&by_flag.env("TZ", "UTC").output().await.unwrap().stdout)), tick);
-    let mut by_machine = with_cron(&scene, "once job", &expression, "echo again");
+    let mut by_machine = with_cron(&shell, "once job", &expression, "echo again");
     let done = by_machine.env("TZ", "Asia/Kolkata").output().await.unwrap();
     assert_eq!((status(&done), text(&done.stdout), text(&done.stderr)), (0, String::new(), String::new()));
 }
@@ -48,20 +48,20 @@ async fn a_late_start_belongs_to_its_tick() {
 /// The store is down, and no command waits for it.
 #[tokio::test]
 async fn wrong_times_fail_at_once() {
-    let scene = Scene::new("redis://127.0.0.1:1".to_owned());
+    let shell = Shell::new("redis://127.0.0.1:1".to_owned());
     for task in ["once", "schedule"] {
         for (flags, expression, zone, message) in [
             ("", "0 25 * * *", "UTC", "--cron \"0 25 * * *\": the hour \"25\" is wrong"),
             (" --zone Mars/Olympus", "@daily", "UTC", "--zone \"Mars/Olympus\": no time zone has this name"),
             ("", "@daily", "Mars/Olympus", "TZ = \"Mars/Olympus\": no time zone has this name"),
         ] {
-            let mut command = with_cron(&scene, &format!("{task} job{flags}"), expression, "");
+            let mut command = with_cron(&shell, &format!("{task} job{flags}"), expression, "");
             let refused = command.env("TZ", zone).output().await.unwrap();
             assert!(status(&refused) == 64 && text(&refused.stderr).contains(message), "{refused:?}");
         }
     }
     for words in ["once job", "once job --every 1d --cron @daily", "schedule job"] {
-        assert_eq!(status(&scene.run(words, "").await), 64);
+        assert_eq!(status(&shell.run(words, "").await), 64);
     }
 }
 
@@ -69,139 +69,139 @@ async fn wrong_times_fail_at_once() {
 async fn the_tick_is_that_of_the_start_if_the_store_is_late() {
     let server = RedisServer::start();
     server.stop();
-    let scene = Scene::new(server.url());
+    let shell = Shell::new(server.url());
     let mut commands = [
-        scene.start("once a --every 1s", "echo $TASKLOCK_TICK > a"),
-        with_cron(&scene, "schedule b", "* * * * * *", "test -e b || echo $TASKLOCK_TICK > b").spawn().unwrap(),
+        shell.start("once a --every 1s", "echo $TASKLOCK_TICK > a"),
+        with_cron(&shell, "schedule b", "* * * * * *", "test -e b || echo $TASKLOCK_TICK > b").spawn().unwrap(),
     ];
     for command in &mut commands {
         BufReader::new(command.stderr.as_mut().unwrap()).lines().next_line().await.unwrap().expect("an error");
     }
     let started_by = Timestamp::now().as_second();
     server.restart();
-    assert!(second(&scene.written("a").await) <= started_by);
-    assert!(second(&scene.written("b").await) <= started_by + 1);
+    assert!(second(&shell.written("a").await) <= started_by);
+    assert!(second(&shell.written("b").await) <= started_by + 1);
 }
 
 #[tokio::test]
 async fn a_period_that_no_crontab_has_gives_a_warning() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     for (period, warns) in [("45min", true), ("1month", true), ("15M", true), ("15min", false), ("1d", false)] {
-        let mut command = scene.command(&format!("once {period} --every {period}"), Some("echo ran"));
+        let mut command = shell.guarding(&format!("once {period} --every {period}"), "echo ran");
         let ran = command.env("TZ", "Mars/Olympus").output().await.unwrap();
         assert_eq!((status(&ran), text(&ran.stdout)), (0, "ran\n".to_owned()));
         assert_eq!(text(&ran.stderr).contains("use --cron"), warns, "{ran:?}");
     }
 }
 
-async fn history_is_shown_and_forgotten(scene: Scene) {
+async fn history_is_shown_and_forgotten(shell: Shell) {
     let (expression, tick) = nine_hours_ago();
     let runs = async |job: &str| {
         let words = format!("once {job} --zone Asia/Kolkata --name web-3");
-        !with_cron(&scene, &words, &expression, "sleep 0.05; echo ran").output().await.unwrap().stdout.is_empty()
+        !with_cron(&shell, &words, &expression, "sleep 0.05; echo ran").output().await.unwrap().stdout.is_empty()
     };
-    assert_eq!(json(&scene, "who report --json").await["last_run"], Value::Null);
+    assert_eq!(json(&shell, "who report --json").await["last_run"], Value::Null);
     assert!(runs("report").await && runs("backup").await && !runs("report").await);
-    let last = json(&scene, "who report --json").await["last_run"].clone();
+    let last = json(&shell, "who report --json").await["last_run"].clone();
     assert_eq!((second(last["tick"].as_str().unwrap()), last["owner"].as_str()), (tick, Some("web-3")), "{last}");
     assert!(last["took_ms"].as_u64().unwrap() >= 50 && second(last["ended"].as_str().unwrap()) > tick, "{last}");
-    assert_eq!(json(&scene, "jobs rep --json").await["last_run"], last);
+    assert_eq!(json(&shell, "jobs rep --json").await["last_run"], last);
 
     let tick = last["tick"].as_str().unwrap();
-    let (who, jobs) = (text(&scene.show("who report").await.stdout), text(&scene.show("jobs").await.stdout));
+    let (who, jobs) = (text(&shell.show("who report").await.stdout), text(&shell.show("jobs").await.stdout));
     let is_row = |line: &str, job| line.starts_with(job) && line.contains(tick) && line.ends_with("  web-3");
     assert!(is_row(who.lines().last().unwrap(), "report "), "{who}");
     let rows: Vec<_> = jobs.lines().skip(1).collect();
     assert!(rows.len() == 2 && is_row(rows[0], "backup ") && is_row(rows[1], "report "), "{jobs}");
 
-    assert_eq!(status(&scene.show("forget report --tick 2020-01-01T01:00+01:00").await), 1);
-    assert_eq!(status(&scene.show("forget report --tick yesterday").await), 64);
+    assert_eq!(status(&shell.show("forget report --tick 2020-01-01T01:00+01:00").await), 1);
+    assert_eq!(status(&shell.show("forget report --tick yesterday").await), 64);
     for words in ["forget report".to_owned(), format!("forget report --tick {tick}")] {
-        let forgotten = scene.show(&words).await;
+        let forgotten = shell.show(&words).await;
         assert_eq!(text(&forgotten.stdout), format!("report can run again for the tick {tick}\n"));
         assert!(status(&forgotten) == 0 && runs("report").await && !runs("backup").await);
     }
-    assert_eq!(json(&scene, "forget report --all --json").await["forgotten"], true);
-    assert_eq!(status(&scene.show("forget report").await), 1);
-    assert_eq!(json(&scene, "jobs --json").await["key"], "backup");
+    assert_eq!(json(&shell, "forget report --all --json").await["forgotten"], true);
+    assert_eq!(status(&shell.show("forget report").await), 1);
+    assert_eq!(json(&shell, "jobs --json").await["key"], "backup");
 }
 
 #[tokio::test]
 async fn the_history_on_files() {
-    history_is_shown_and_forgotten(Scene::of_files()).await;
+    history_is_shown_and_forgotten(Shell::of_files()).await;
 }
 
 #[tokio::test]
 async fn the_history_on_redis() {
     let server = RedisServer::start();
-    history_is_shown_and_forgotten(Scene::new(server.url())).await;
+    history_is_shown_and_forgotten(Shell::new(server.url())).await;
 }
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn the_history_on_postgres() {
-    let server = tasklock_tests_postgres::own_server().await;
-    history_is_shown_and_forgotten(Scene::new(server.url())).await;
+    let server = tasklock_tests::servers::postgres::own_server().await;
+    history_is_shown_and_forgotten(Shell::new(server.url())).await;
 }
 
 #[tokio::test]
 async fn a_command_that_hangs_is_ended() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     for words in ["run job", "run job --on-lost keep", "leader job", "once job --every 1w"] {
-        let ended = scene.run(&format!("{words} --max-hold 0.2 --grace 0.1"), "trap '' TERM; exec sleep 1000").await;
+        let ended = shell.run(&format!("{words} --max-hold 0.2 --grace 0.1"), "trap '' TERM; exec sleep 1000").await;
         assert!(status(&ended) == 124 && text(&ended.stderr).contains("--max-hold"), "{ended:?}");
     }
-    assert_eq!(text(&scene.run("once job --every 1w --max-hold 1h", "echo ran").await.stdout), "ran\n");
+    assert_eq!(text(&shell.run("once job --every 1w --max-hold 1h", "echo ran").await.stdout), "ran\n");
 }
 
 #[tokio::test]
 async fn a_schedule_continues_after_a_failure_and_ends_by_a_signal() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     let script = "echo $TASKLOCK_TICK >> ticks; test $(wc -l < ticks) = 1 && exit 3; \
                   trap 'echo term > term; exit' TERM; echo in > in; while :; do sleep 0.01; done";
-    let schedule = with_cron(&scene, "schedule job", "* * * * * *", script).spawn().unwrap();
-    let _in = scene.written("in").await;
+    let schedule = with_cron(&shell, "schedule job", "* * * * * *", script).spawn().unwrap();
+    let _in = shell.written("in").await;
     signal(schedule.id().unwrap(), Signal::TERM);
     let ended = schedule.wait_with_output().await.unwrap();
     assert!(status(&ended) == 128 + 15 && text(&ended.stderr).contains("failed: exit status 3"), "{ended:?}");
-    let ticks: Vec<_> = scene.read("ticks").lines().map(second).collect();
-    assert_eq!((scene.read("term").as_str(), &ticks[..]), ("term\n", &[ticks[0], ticks[0] + 1][..]));
+    let ticks: Vec<_> = shell.read("ticks").lines().map(second).collect();
+    assert_eq!((shell.read("term").as_str(), &ticks[..]), ("term\n", &[ticks[0], ticks[0] + 1][..]));
 }
 
 #[tokio::test]
 async fn a_schedule_catches_up_and_repeats_a_command_that_has_lost_its_lock() {
     let server = RedisServer::start();
-    let (scene, (expression, tick)) = (Scene::new(server.url()), nine_hours_ago());
+    let (shell, (expression, tick)) = (Shell::new(server.url()), nine_hours_ago());
     let script = "echo $TASKLOCK_TICK >> ticks; test -e in && exit; echo in > in; exec sleep 1000";
     let schedule =
-        with_cron(&scene, "schedule job --catch-up --zone Asia/Kolkata", &expression, script).spawn().unwrap();
-    let _in = scene.written("in").await;
-    assert_eq!(status(&scene.show("break job").await), 0);
-    eventually("it is done", async || !json(&scene, "who job --json").await["last_run"].is_null()).await;
-    assert_eq!(scene.read("ticks").lines().map(second).collect::<Vec<_>>(), [tick, tick]);
+        with_cron(&shell, "schedule job --catch-up --zone Asia/Kolkata", &expression, script).spawn().unwrap();
+    let _in = shell.written("in").await;
+    assert_eq!(status(&shell.show("break job").await), 0);
+    eventually("it is done", async || !json(&shell, "who job --json").await["last_run"].is_null()).await;
+    assert_eq!(shell.read("ticks").lines().map(second).collect::<Vec<_>>(), [tick, tick]);
     signal(schedule.id().unwrap(), Signal::TERM);
     assert_eq!(status(&schedule.wait_with_output().await.unwrap()), 128 + 15);
 }
 
 /// One run hangs, and its process is killed. The others do that tick, and all that became due meanwhile.
-async fn three_processes_share_a_schedule(scene: Scene) {
+async fn three_processes_share_a_schedule(shell: Shell) {
     let script = "if test -e ready && ! test -e victim; then echo $PPID $$ $TASKLOCK_TICK > victim; exec sleep 1000; fi; \
                   test -e 'all started' && touch ready; \
                   echo $TASKLOCK_TICK $PPID >> done";
     let words = "schedule job --verbose --ttl 6s --grace 0.1";
-    let mut processes = [(); 3].map(|()| with_cron(&scene, words, "* * * * * *", script).spawn().unwrap());
+    let mut processes = [(); 3].map(|()| with_cron(&shell, words, "* * * * * *", script).spawn().unwrap());
     for process in &mut processes {
         BufReader::new(process.stderr.as_mut().unwrap()).lines().next_line().await.unwrap().expect("its store");
     }
-    std::fs::write(scene.folder.file("all started"), "").unwrap();
-    let victim = scene.written("victim").await;
+    std::fs::write(shell.folder.file("all started"), "").unwrap();
+    let victim = shell.written("victim").await;
     let [process, command, tick] = victim.split(' ').collect::<Vec<_>>()[..] else { panic!("{victim}") };
     signal(process.parse().unwrap(), Signal::KILL);
     gone(command).await;
 
     let runs = || {
         let mut runs = BTreeMap::<_, Vec<_>>::new();
-        for (tick, process) in scene.read("done").lines().filter_map(|line| line.split_once(' ')) {
+        for (tick, process) in shell.read("done").lines().filter_map(|line| line.split_once(' ')) {
             runs.entry(second(tick)).or_default().push(process.to_owned());
         }
         runs
@@ -221,12 +221,12 @@ async fn three_processes_share_a_schedule(scene: Scene) {
 #[tokio::test]
 async fn three_processes_share_a_schedule_on_redis() {
     let server = RedisServer::start();
-    three_processes_share_a_schedule(Scene::new(server.url())).await;
+    three_processes_share_a_schedule(Shell::new(server.url())).await;
 }
 
 #[cfg(feature = "postgres")]
 #[tokio::test]
 async fn three_processes_share_a_schedule_on_postgres() {
-    let server = tasklock_tests_postgres::own_server().await;
-    three_processes_share_a_schedule(Scene::new(server.url())).await;
+    let server = tasklock_tests::servers::postgres::own_server().await;
+    three_processes_share_a_schedule(Shell::new(server.url())).await;
 }

@@ -12,13 +12,13 @@ use tokio::{
     time::timeout,
 };
 
-use super::{MOMENT, Scene, status, text};
+use super::{MOMENT, Shell, status, text};
 
 #[tokio::test]
 async fn a_store_that_is_down_is_awaited_no_longer_than_the_lock() {
     for (address, words) in [("redis://127.0.0.1:1", "run job --wait 1s"), ("redis://127.0.0.1:1?wait=1s", "run job")] {
-        let scene = Scene::new(address.to_owned());
-        let ended = timeout(Duration::from_secs(4), scene.run(words, "")).await.unwrap();
+        let shell = Shell::new(address.to_owned());
+        let ended = timeout(Duration::from_secs(4), shell.run(words, "")).await.unwrap();
         assert_eq!(status(&ended), 69);
     }
 }
@@ -28,8 +28,8 @@ async fn a_store_that_is_down_is_awaited_no_longer_than_the_lock() {
 async fn a_command_that_waits_for_the_store_says_so() {
     let full = RedisSettings { arguments: vec!["--maxmemory".to_owned(), "1".to_owned()], ..RedisSettings::default() };
     let server = RedisServer::with(full);
-    let scene = Scene::new(server.url());
-    let mut waiters = ["run a", "once b --every 1d", "leader c"].map(|words| scene.start(words, "exit 0"));
+    let shell = Shell::new(server.url());
+    let mut waiters = ["run a", "once b --every 1d", "leader c"].map(|words| shell.start(words, "exit 0"));
     for waiter in &mut waiters {
         let mut said = BufReader::new(waiter.stderr.take().unwrap()).lines();
         while !said.next_line().await.unwrap().expect("it waits").contains("OOM") {}
@@ -39,19 +39,19 @@ async fn a_command_that_waits_for_the_store_says_so() {
         assert_eq!(waiter.wait().await.unwrap().code(), Some(0));
     }
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    assert_eq!(status(&scene.run("run a --wait 1s", "").await), 69);
+    assert_eq!(status(&shell.run("run a --wait 1s", "").await), 69);
 }
 
 #[tokio::test]
 async fn a_command_keeps_its_exit_status_if_the_store_is_dead() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
+    let shell = Shell::new(server.url());
     let command =
-        scene.start("run job", "echo in > in; while ! test -e go; do sleep 0.01; done; echo out > out; exit 3");
-    let _in = scene.written("in").await;
+        shell.start("run job", "echo in > in; while ! test -e go; do sleep 0.01; done; echo out > out; exit 3");
+    let _in = shell.written("in").await;
     server.pause();
-    std::fs::write(scene.folder.file("go"), "").unwrap();
-    let _out = scene.written("out").await;
+    std::fs::write(shell.folder.file("go"), "").unwrap();
+    let _out = shell.written("out").await;
     let start = Instant::now();
     tokio::time::sleep(MOMENT * 10).await;
     signal(command.id().unwrap(), Signal::INT);

@@ -1,19 +1,19 @@
 //! `tasklock schema`, and the revision in `doctor`.
 
 use tasklock::postgres::{SCHEMA, SCHEMA_REVISION};
-use tasklock_tests_postgres::{FIRST_REVISION, Postgres, Settings};
+use tasklock_tests::servers::postgres::{FIRST_REVISION, Postgres, Settings};
 
-use crate::{Scene, status, text};
+use crate::{Shell, status, text};
 
 #[tokio::test]
 async fn the_script_is_printed_without_a_server() {
-    let printed = Scene::new("postgres://127.0.0.1:1/shop".to_owned()).show("schema").await;
+    let printed = Shell::new("postgres://127.0.0.1:1/shop".to_owned()).show("schema").await;
     assert_eq!((status(&printed), text(&printed.stdout).as_str()), (0, SCHEMA));
 }
 
 #[tokio::test]
 async fn other_stores_have_no_schema() {
-    let refused = Scene::of_files().show("schema --apply").await;
+    let refused = Shell::of_files().show("schema --apply").await;
     assert_eq!(status(&refused), 64);
     assert!(text(&refused.stderr).contains("only PostgreSQL has a schema"), "{refused:?}");
 }
@@ -21,8 +21,8 @@ async fn other_stores_have_no_schema() {
 #[tokio::test]
 async fn the_script_is_applied_and_the_doctor_shows_the_revision() {
     let server = Postgres::start(Settings::default());
-    let admin = Scene::new(format!("{}?prefix=billing&timeout=30s&ttl=10s", server.admin_url()));
-    let service = Scene::new(server.url());
+    let admin = Shell::new(format!("{}?prefix=billing&timeout=30s&ttl=10s", server.admin_url()));
+    let service = Shell::new(server.url());
     let apply = async || {
         let applied = admin.show("schema --apply").await;
         assert_eq!(status(&applied), 0, "{applied:?}");

@@ -4,36 +4,36 @@ use std::process::Stdio;
 
 use tasklock_tests::servers::{RedisQuorum, RedisServer};
 
-use super::{Scene, status, text};
+use super::{Shell, status, text};
 
 #[tokio::test]
 async fn holders_are_shown() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
-    let mut holder = scene.start("run team/7", "echo in > in; exec sleep 1000");
-    let _in = scene.written("in").await;
-    let table = text(&scene.show("who team/7 team/8").await.stdout);
+    let shell = Shell::new(server.url());
+    let mut holder = shell.start("run team/7", "echo in > in; exec sleep 1000");
+    let _in = shell.written("in").await;
+    let table = text(&shell.show("who team/7 team/8").await.stdout);
     let lines: Vec<_> = table.lines().collect();
     assert!(lines[1].starts_with("team/7 ") && lines[1].contains(" tasklock@"), "{table}");
     assert!(lines[2].ends_with("free") && lines.iter().all(|line| line.len() <= 80), "{table}");
-    let json = text(&scene.show("who team/7 --json").await.stdout);
+    let json = text(&shell.show("who team/7 --json").await.stdout);
     assert!(json.contains(r#""key":"team/7""#) && json.contains(r#""application":"tasklock""#), "{json}");
-    assert_eq!(status(&scene.show("who team/8").await), 1);
+    assert_eq!(status(&shell.show("who team/8").await), 1);
     holder.kill().await.unwrap();
 }
 
 #[tokio::test]
 async fn locks_are_listed() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
+    let shell = Shell::new(server.url());
     let script = "tasklock=$0; test -e in || echo in > in; exec sleep 1000";
-    let mut holders = ["run b", "run a1", "run a2"].map(|words| scene.start(words, script));
-    tasklock_tests::eventually("all are held", async || text(&scene.show("ls").await.stdout).lines().count() == 4)
+    let mut holders = ["run b", "run a1", "run a2"].map(|words| shell.start(words, script));
+    tasklock_tests::eventually("all are held", async || text(&shell.show("ls").await.stdout).lines().count() == 4)
         .await;
-    let listed = text(&scene.show("ls a").await.stdout);
+    let listed = text(&shell.show("ls a").await.stdout);
     let keys: Vec<_> = listed.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(keys, ["a1", "a2"]);
-    let some = text(&scene.show("ls --limit 1").await.stdout);
+    let some = text(&shell.show("ls --limit 1").await.stdout);
     assert!(some.lines().count() == 3 && some.contains("more locks"), "{some}");
     for holder in &mut holders {
         holder.kill().await.unwrap();
@@ -43,18 +43,18 @@ async fn locks_are_listed() {
 #[tokio::test]
 async fn locks_of_a_quorum_are_listed() {
     let quorum = RedisQuorum::start("").await;
-    let scene = Scene::new(quorum.url());
-    let mut holder = scene.start("run job", "echo in > in; exec sleep 1000");
-    let _in = scene.written("in").await;
-    let listed = text(&scene.show("ls").await.stdout);
+    let shell = Shell::new(quorum.url());
+    let mut holder = shell.start("run job", "echo in > in; exec sleep 1000");
+    let _in = shell.written("in").await;
+    let listed = text(&shell.show("ls").await.stdout);
     assert!(listed.lines().count() == 2 && listed.contains("\njob "), "{listed}");
     holder.kill().await.unwrap();
 }
 
 #[tokio::test]
 async fn a_closed_pipe_is_no_error() {
-    let scene = Scene::of_files();
-    let mut command = scene.command("who job", None);
+    let shell = Shell::of_files();
+    let mut command = shell.command("who job");
     let mut shown = command.stdout(Stdio::piped()).spawn().unwrap();
     drop(shown.stdout.take());
     let ended = shown.wait_with_output().await.unwrap();
@@ -64,21 +64,21 @@ async fn a_closed_pipe_is_no_error() {
 #[tokio::test]
 async fn a_store_is_checked() {
     let server = RedisServer::durable();
-    let scene = Scene::new(server.url());
-    let healthy = scene.show("doctor").await;
+    let shell = Shell::new(server.url());
+    let healthy = shell.show("doctor").await;
     let report = text(&healthy.stdout);
     for check in ["store", "reply", "lock", "clock"] {
         assert!(report.contains(&format!("ok  {check}")), "{report}");
     }
     assert_eq!(status(&healthy), 0);
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).await;
-    let sick = scene.show("doctor").await;
+    let sick = shell.show("doctor").await;
     assert_eq!(status(&sick), 1);
     assert!(text(&sick.stdout).contains("noeviction"), "{sick:?}");
-    let json = text(&scene.show("doctor --json").await.stdout);
+    let json = text(&shell.show("doctor --json").await.stdout);
     assert!(json.lines().all(|line| line.starts_with('{')), "{json}");
     let forgetful = RedisServer::start();
-    let sick = Scene::new(forgetful.url()).show("doctor").await;
+    let sick = Shell::new(forgetful.url()).show("doctor").await;
     assert_eq!(status(&sick), 1);
     assert!(text(&sick.stdout).contains("a restart forgets locks"), "{sick:?}");
 }
@@ -90,8 +90,8 @@ async fn a_failed_check_comes_with_advice() {
     for (right, check) in [("publish", "waiters"), ("scan", "list"), ("subscribe", "settings"), ("evalsha", "lock")] {
         let user = ["ACL", "SETUSER", right, "on", ">secret", "~*", "&*", "+@all", &format!("-{right}")];
         let _: String = server.ask(&user).await;
-        let scene = Scene::new(server.url().replace("//", &format!("//{right}:secret@")));
-        let sick = scene.show("doctor --json").await;
+        let shell = Shell::new(server.url().replace("//", &format!("//{right}:secret@")));
+        let sick = shell.show("doctor --json").await;
         assert_eq!(status(&sick), 1);
         let report = text(&sick.stdout);
         let lines = report.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
@@ -99,25 +99,25 @@ async fn a_failed_check_comes_with_advice() {
         assert_eq!(wrong, [check], "{report}");
     }
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    let full = text(&Scene::new(server.url()).show("doctor").await.stdout);
+    let full = text(&Shell::new(server.url()).show("doctor").await.stdout);
     assert!(full.contains("!!  lock      redis: OOM") && full.contains("ok  list"), "{full}");
 }
 
 #[tokio::test]
 async fn the_store_is_named() {
-    let scene = Scene::of_files();
-    let report = text(&scene.show("doctor").await.stdout);
-    let folder = scene.folder.file("locks").display().to_string();
+    let shell = Shell::of_files();
+    let report = text(&shell.show("doctor").await.stdout);
+    let folder = shell.folder.file("locks").display().to_string();
     assert!(report.contains(&folder) && report.contains("other machines do not see these locks"), "{report}");
     let server = RedisServer::start();
-    let scene = Scene::new(format!("{}?prefix=billing", server.url().replace("//", "//default:secret@")));
-    let said = text(&scene.show("who job --verbose").await.stderr);
+    let shell = Shell::new(format!("{}?prefix=billing", server.url().replace("//", "//default:secret@")));
+    let said = text(&shell.show("who job --verbose").await.stderr);
     let name = format!("uses {}, prefix billing, from TASKLOCK_URL", server.url());
     assert!(said.contains(&name), "{said}");
 }
 
 #[tokio::test]
 async fn completions_are_printed() {
-    let script = text(&Scene::of_files().show("completions bash").await.stdout);
+    let script = text(&Shell::of_files().show("completions bash").await.stdout);
     assert!(script.contains("_tasklock()"), "{script}");
 }

@@ -5,22 +5,22 @@ use std::process::Stdio;
 use tasklock_tests::{eventually, servers::RedisServer, soon};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
-use super::{Scene, gone, status, text};
+use super::{Shell, gone, status, text};
 
 /// Types each text when the command has written the file of this name.
-async fn typed(scene: &Scene, words: &str, keys: [(&str, &str); 2]) -> i32 {
-    typed_to(scene, &format!("{} {words}", env!("CARGO_BIN_EXE_tasklock")), &keys).await
+async fn typed(shell: &Shell, words: &str, keys: [(&str, &str); 2]) -> i32 {
+    typed_to(shell, &format!("{} {words}", env!("CARGO_BIN_EXE_tasklock")), &keys).await
 }
 
-async fn typed_to(scene: &Scene, command: &str, keys: &[(&str, &str)]) -> i32 {
+async fn typed_to(shell: &Shell, command: &str, keys: &[(&str, &str)]) -> i32 {
     // The tests may have been started with ignored signals, as by `nohup`.
     let mut terminal = Command::new("env");
     terminal.args(["--default-signal", "script", "--quiet", "--flush", "--return", "--command", command, "typescript"]);
-    terminal.env("TASKLOCK_URL", &scene.url).current_dir(scene.folder.path());
+    terminal.env("TASKLOCK_URL", &shell.url).current_dir(shell.folder.path());
     let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
     let mut keyboard = terminal.stdin.take().unwrap();
     for (file, text) in keys {
-        let _written = scene.written(file).await;
+        let _written = shell.written(file).await;
         keyboard.write_all(text.as_bytes()).await.unwrap();
     }
     soon("the end of the terminal", terminal.wait()).await.unwrap().code().unwrap()
@@ -28,92 +28,92 @@ async fn typed_to(scene: &Scene, command: &str, keys: &[(&str, &str)]) -> i32 {
 
 #[tokio::test]
 async fn the_command_reads_from_the_terminal() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     let script = "run job -- sh -c 'echo x > one; read a; echo $a > two; read b; test $a$b = helloworld'";
-    assert_eq!(typed(&scene, script, [("one", "hello\n"), ("two", "world\n")]).await, 0);
-    assert_eq!(scene.read("two"), "hello\n");
+    assert_eq!(typed(&shell, script, [("one", "hello\n"), ("two", "world\n")]).await, 0);
+    assert_eq!(shell.read("two"), "hello\n");
 }
 
 /// Other programs of the same shell still have the terminal.
 #[tokio::test]
 async fn a_command_in_the_background_leaves_the_terminal_alone() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     let script = format!(
         "{} run job -- sh -c 'echo x > one; exec sleep 1000' & read a; echo x > two; read b; kill $!; test $a$b = yesno",
         env!("CARGO_BIN_EXE_tasklock")
     );
-    std::fs::write(scene.folder.file("script"), script).unwrap();
-    assert_eq!(typed(&scene, "run other -- sh script", [("one", "yes\n"), ("two", "no\n")]).await, 0);
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    assert_eq!(typed(&shell, "run other -- sh script", [("one", "yes\n"), ("two", "no\n")]).await, 0);
 }
 
 #[tokio::test]
 async fn an_interrupt_ends_a_script() {
-    let scene = Scene::of_files();
+    let shell = Shell::of_files();
     let tasklock = env!("CARGO_BIN_EXE_tasklock");
     let script = format!("for i in 1 2; do {tasklock} run job -- sh -c 'read a; echo x >> one; exec sleep 1000'; done");
-    std::fs::write(scene.folder.file("script"), script).unwrap();
-    std::fs::write(scene.folder.file("start"), "\n").unwrap();
-    assert_ne!(typed_to(&scene, "bash script", &[("start", "input\n"), ("one", "\x03")]).await, 0);
-    assert_eq!(scene.read("one"), "x\n");
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    std::fs::write(shell.folder.file("start"), "\n").unwrap();
+    assert_ne!(typed_to(&shell, "bash script", &[("start", "input\n"), ("one", "\x03")]).await, 0);
+    assert_eq!(shell.read("one"), "x\n");
 }
 
 /// There, the command has no process group of its own.
 #[tokio::test]
 async fn a_lost_lock_ends_the_command_and_its_children() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
+    let shell = Shell::new(server.url());
     let script = format!(
         "{} run job --grace 1s -- sh -c 'trap \"exit\" TERM; (trap \"\" TERM; while :; do sleep 0.01; done) & echo $! > one; wait'",
         env!("CARGO_BIN_EXE_tasklock")
     );
-    std::fs::write(scene.folder.file("script"), script).unwrap();
+    std::fs::write(shell.folder.file("script"), script).unwrap();
     let broken = async {
-        let child = scene.written("one").await;
-        assert_eq!(status(&scene.show("break job").await), 0);
+        let child = shell.written("one").await;
+        assert_eq!(status(&shell.show("break job").await), 0);
         gone(&child).await;
     };
-    assert_eq!(tokio::join!(typed_to(&scene, "sh script", &[]), broken).0, 79);
+    assert_eq!(tokio::join!(typed_to(&shell, "sh script", &[]), broken).0, 79);
 }
 
 /// An editor needs a terminal without echo, and has no time to restore it.
 #[tokio::test]
 async fn a_killed_command_leaves_the_terminal_as_it_was() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
+    let shell = Shell::new(server.url());
     let tasklock = env!("CARGO_BIN_EXE_tasklock");
     let editor = "stty -echo; echo x > one; exec sleep 1000";
     let script = format!(
         "{tasklock} run job -- sh -c 'stty -echo'; stty -a > kept; stty echo\n\
          {tasklock} run job --on-lost kill -- sh -c '{editor}'; stty -a > after"
     );
-    std::fs::write(scene.folder.file("script"), script).unwrap();
+    std::fs::write(shell.folder.file("script"), script).unwrap();
     let broken = async {
-        let _editing = scene.written("one").await;
-        assert_eq!(status(&scene.show("break job").await), 0);
+        let _editing = shell.written("one").await;
+        assert_eq!(status(&shell.show("break job").await), 0);
     };
-    assert_eq!(tokio::join!(typed_to(&scene, "sh script", &[]), broken).0, 0);
-    assert!(scene.read("kept").contains(" -echo "), "a command may change the terminal");
-    assert!(scene.read("after").contains(" echo "), "{}", scene.read("after"));
+    assert_eq!(tokio::join!(typed_to(&shell, "sh script", &[]), broken).0, 0);
+    assert!(shell.read("kept").contains(" -echo "), "a command may change the terminal");
+    assert!(shell.read("after").contains(" echo "), "{}", shell.read("after"));
 }
 
 #[tokio::test]
 async fn a_watched_list_fits_on_the_terminal_and_survives_an_outage() {
     let server = RedisServer::start();
-    let scene = Scene::new(server.url());
-    let mut holders = ["a", "b", "c", "d"].map(|key| scene.start(&format!("run {key}"), "exec sleep 1000"));
-    eventually("all are held", async || text(&scene.show("ls").await.stdout).lines().count() == 5).await;
+    let shell = Shell::new(server.url());
+    let mut holders = ["a", "b", "c", "d"].map(|key| shell.start(&format!("run {key}"), "exec sleep 1000"));
+    eventually("all are held", async || text(&shell.show("ls").await.stdout).lines().count() == 5).await;
     let watched = format!("stty rows 5; {} ls --watch", env!("CARGO_BIN_EXE_tasklock"));
     let outage = async {
-        eventually("a list", async || scene.read("typescript").contains("…")).await;
+        eventually("a list", async || shell.read("typescript").contains("…")).await;
         server.kill();
-        eventually("an error", async || scene.read("typescript").contains("cannot be reached")).await;
+        eventually("an error", async || shell.read("typescript").contains("cannot be reached")).await;
         server.restart();
         let last = "cannot be reached";
-        eventually("a list", async || scene.read("typescript").rsplit(last).next().unwrap().contains("KEY")).await;
-        std::fs::write(scene.folder.file("end"), "\n").unwrap();
+        eventually("a list", async || shell.read("typescript").rsplit(last).next().unwrap().contains("KEY")).await;
+        std::fs::write(shell.folder.file("end"), "\n").unwrap();
     };
-    tokio::join!(typed_to(&scene, &watched, &[("end", "\x03")]), outage);
-    let shown = scene.read("typescript");
+    tokio::join!(typed_to(&shell, &watched, &[("end", "\x03")]), outage);
+    let shown = shell.read("typescript");
     let first = shown.split('…').next().unwrap();
     assert!(first.contains("KEY ") && first.contains("\nb ") && !first.contains("\nc "), "{shown}");
     for holder in &mut holders {

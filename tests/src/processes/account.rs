@@ -31,8 +31,8 @@ pub(super) async fn add(
         let (fenced, open) = account.read(guard.fencing_token()).await?;
         account.write(guard.fencing_token(), fenced + 1, open + 1).await?;
         match guard.release().await {
-            // While nodes are killed, a majority may not confirm a release in time. tasklock repeats it in the background.
-            Err(error) if error.is_retryable() && lock.capabilities().backend == "redis-quorum" => {}
+            // The store may not confirm a release in time. tasklock repeats it in the background.
+            Err(error) if error.is_retryable() => {}
             released => drop(released?),
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{
     future::pending,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, UNIX_EPOCH},
 };
 
 use tasklock::{FencingToken, Locker, locks::Once};
@@ -10,47 +10,32 @@ use tokio::{sync::watch, time::sleep};
 
 use super::{Journal, account::Account, program::Failure};
 
-/// A periodic job that records each run in a journal.
+/// A job that records each run in a journal.
 pub(super) struct Job<'a> {
     pub(super) key: &'a str,
     pub(super) journal: Journal,
-    pub(super) period: Duration,
-    /// How far the clock of this process is behind.
-    pub(super) late: Duration,
     pub(super) at_most_once: bool,
+    /// Whether a run never ends.
+    pub(super) hangs: bool,
 }
 
 impl Job<'_> {
-    /// Runs the job for this many ticks, each when it is due by the clock of this process. Returns the last tick.
-    pub(super) async fn run(&self, lock: &Locker, ticks: u32) -> Result<u64, Failure> {
-        let now = || SystemTime::now() - self.late;
-        let period = self.period.as_millis() as u64;
-        let mut due = UNIX_EPOCH + Duration::from_millis(number(now()) / period * period);
-        for _ in 0..ticks {
-            due += self.period;
-            while let Ok(left) = due.duration_since(now()) {
-                sleep(left + Duration::from_millis(1)).await;
-            }
-            let mut job = lock.once(self.key, due);
-            if self.at_most_once {
-                job = job.at_most_once();
-            }
-            let token = FencingToken::new(number(due));
-            let work = async {
-                self.journal.enter(token)?;
-                sleep(Duration::from_millis(5)).await;
-                self.journal.leave(token)
-            };
-            if let Once::Ran(noted) = job.run(work).await? {
-                noted?;
-            }
+    /// Runs the job for the tick that was due at this second.
+    pub(super) async fn run(&self, lock: &Locker, tick: u64) -> Result<(), Failure> {
+        let mut job = lock.once(self.key, UNIX_EPOCH + Duration::from_secs(tick));
+        if self.at_most_once {
+            job = job.at_most_once();
         }
-        Ok(number(due))
+        let work = async {
+            self.journal.enter(FencingToken::new(tick))?;
+            sleep(if self.hangs { Duration::MAX } else { Duration::from_millis(5) }).await;
+            self.journal.leave(FencingToken::new(tick))
+        };
+        if let Once::Ran(noted) = job.run(work).await? {
+            noted?;
+        }
+        Ok(())
     }
-}
-
-fn number(due: SystemTime) -> u64 {
-    due.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 /// Adds to the test's database while this process is the leader, until `ending` is set.
@@ -65,6 +50,7 @@ pub(super) async fn lead(
         loop {
             let (fenced, open) = account.read(token).await?;
             account.write(token, fenced + 1, open + 1).await?;
+            sleep(Duration::from_millis(1)).await;
         }
     };
     let until = async { _ = ending.wait_for(|ends| *ends).await };

@@ -18,8 +18,8 @@
 //! | `work KEY JOURNAL TIMES` | records an entry and an exit under the lock, `TIMES` times | `worked` |
 //! | `count KEY TIMES` | adds one to the value of the key, `TIMES` times | `counted` |
 //! | `add STORE KEY TASKS` | starts tasks that add to the database at `STORE` until the input ends | `adding` |
-//! | `once KEY JOURNAL PERIOD LATE TICKS` | runs a job every `PERIOD` ms, with a clock `LATE` ms behind | `done TICK` |
-//! | `at_most_once …` | like `once`, but never repeats a run that was started | `done TICK` |
+//! | `once KEY JOURNAL END TICK…` | runs a job for each tick; `END` is `finish` or `hang` | `done` |
+//! | `at_most_once …` | like `once`, but never repeats a run that was started | `done` |
 //! | `lead STORE KEY` | adds to the database at `STORE` while it is the leader, until the input ends | `candidate` |
 //! | `spawn` | starts another program, which sleeps | `spawned PID` |
 //! | `fork KEY drop` | forks a child that drops its copy of the guard, and sleeps | `forked PID` |
@@ -184,11 +184,13 @@ impl Process {
                 }
                 "adding".to_owned()
             }
-            [how @ ("once" | "at_most_once"), key, journal, period, late, ticks] => {
-                let [period, late] = [period.parse()?, late.parse()?].map(Duration::from_millis);
-                let (journal, at_most_once) = (Journal::at(journal), *how == "at_most_once");
-                let job = Job { key, journal, period, late, at_most_once };
-                format!("done {}", job.run(&self.lock, ticks.parse()?).await?)
+            [how @ ("once" | "at_most_once"), key, journal, end, ticks @ ..] => {
+                let (at_most_once, hangs) = (*how == "at_most_once", *end == "hang");
+                let job = Job { key, journal: Journal::at(journal), at_most_once, hangs };
+                for tick in ticks {
+                    job.run(&self.lock, tick.parse()?).await?;
+                }
+                "done".to_owned()
             }
             ["lead", store, key] => {
                 let (key, store) = ((*key).to_owned(), (*store).to_owned());

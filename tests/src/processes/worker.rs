@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::Store;
-use crate::servers::PATIENCE;
+use crate::servers::{PATIENCE, built};
 
 /// A process that runs [`program`](super::program). Killed when dropped.
 #[derive(Debug)]
@@ -22,26 +22,25 @@ pub struct Worker {
 }
 
 impl Worker {
-    /// Starts `program`, which uses the store at `url` for its locks.
+    /// Starts a worker that uses the store at `url` for its locks.
     ///
     /// # Panics
     ///
     /// If the program does not start.
-    pub async fn start(program: &str, url: &str) -> Self {
-        let mut command = Command::new(program);
+    pub async fn start(url: &str) -> Self {
+        let mut command = Command::new(built("worker"));
         command.env("TASKLOCK_URL", url);
         Self::ready(command).await
     }
 
-    /// Starts `program` with this many tasks, which add to `store` under the lock `key`.
+    /// Starts this many tasks in the worker, which add to `store` under the lock `key`.
     ///
     /// # Panics
     ///
-    /// If the program does not start.
-    pub async fn adding(program: &str, url: &str, store: &Store, key: &str, tasks: usize) -> Self {
-        let mut worker = Self::start(program, url).await;
-        assert_eq!(worker.ask(&format!("add {} {key} {tasks}", store.address())).await, "adding");
-        worker
+    /// If the tasks do not start.
+    pub async fn adding(mut self, store: &Store, key: &str, tasks: usize) -> Self {
+        assert_eq!(self.ask(&format!("add {} {key} {tasks}", store.address())).await, "adding");
+        self
     }
 
     /// Starts a command, and waits until it is ready.
@@ -124,15 +123,6 @@ impl Worker {
     /// If the answer has another form.
     pub async fn number(&mut self, order: &str, word: &str) -> u64 {
         number(&self.ask(order).await, word)
-    }
-
-    /// Waits until the worker has finished all ticks of its job. Returns the last tick.
-    ///
-    /// # Panics
-    ///
-    /// If the job fails.
-    pub async fn done(&mut self) -> u64 {
-        number(&self.answer().await, "done")
     }
 
     /// The process ID.

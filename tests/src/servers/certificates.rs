@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{Folder, run};
+use super::{Folder, program, run};
 
 const NEW_KEY: &str = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes";
 
@@ -44,7 +44,5 @@ pub fn make_signed(folder: &Folder, file: &str, common_name: &str, extension: Op
 }
 
 fn openssl(folder: &Folder, arguments: &str) {
-    run("openssl", "openssl", |command| {
-        command.current_dir(folder.path()).args(arguments.split(' '));
-    });
+    run(program("openssl").current_dir(folder.path()).args(arguments.split(' ')));
 }

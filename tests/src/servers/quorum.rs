@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use tasklock::{QuorumConfig, QuorumLock};
 
-use super::{RedisServer, RedisSettings};
+use super::{PATIENT, RedisServer, RedisSettings, Server};
+use crate::eventually;
 
 /// Five independent servers.
 #[derive(Debug)]
@@ -12,6 +14,38 @@ pub struct RedisQuorum {
     /// The servers.
     pub nodes: Vec<RedisServer>,
     parameters: String,
+}
+
+impl Server for RedisQuorum {
+    async fn start() -> Self {
+        RedisQuorum::start("max_ttl=24h").await
+    }
+
+    fn url(&self) -> String {
+        self.url()
+    }
+
+    fn parameters(&self) -> &'static str {
+        PATIENT
+    }
+
+    /// Each node has only its boot mark, which never expires, and keys that expire: ballot counters, waiters, and the next waiter.
+    fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {
+            for node in self.nodes.iter().filter(|node| node.is_up()) {
+                // Some nodes may not have received the last release when it returns.
+                let votes_released = async || !node.keys().await.keys().any(|key| key.ends_with(":1:vote"));
+                eventually("every vote is released", votes_released).await;
+                for (key, ttl) in node.keys().await.into_iter().filter(|(key, _)| key != "tasklock:1:boot") {
+                    assert!(ttl != -1, "{key} never ends");
+                    assert!(
+                        [":1:ballots", ":1:waiters", ":1:next"].iter().any(|end| key.ends_with(end)),
+                        "{key} is left"
+                    );
+                }
+            }
+        })
+    }
 }
 
 impl RedisQuorum {

@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::LocalBoxFuture;
 use tasklock::{
     Locker, RedisConfig, RedisLock, connector,
     redis::{FromRedisValue as _, Value},
 };
 
-use super::{PATIENCE, RedisServer, RedisSettings, free_port};
+use super::{PATIENCE, PATIENT, RedisServer, RedisSettings, Server, free_port};
 use crate::eventually;
 
 /// How long a node may be silent before a replica replaces it, in milliseconds.
@@ -19,6 +20,29 @@ const MASTERS: usize = 3;
 #[derive(Debug)]
 pub struct RedisCluster {
     nodes: Vec<RedisServer>,
+}
+
+impl Server for RedisCluster {
+    async fn start() -> Self {
+        // No shared scenario needs a failover, and a busy machine must not cause one.
+        Self::with(&["--cluster-node-timeout", "60000"]).await
+    }
+
+    fn url(&self) -> String {
+        self.url()
+    }
+
+    fn parameters(&self) -> &'static str {
+        PATIENT
+    }
+
+    fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async {
+            for master in &self.nodes[..MASTERS] {
+                master.assert_clean().await;
+            }
+        })
+    }
 }
 
 impl RedisCluster {
@@ -285,6 +309,6 @@ impl RedisCluster {
     }
 
     fn all_up(&self) -> bool {
-        self.nodes.iter().all(RedisServer::is_up)
+        self.nodes.iter().all(|node| node.is_up())
     }
 }

@@ -9,7 +9,7 @@ use tasklock::{
 };
 use tasklock_tests::{
     Polled,
-    cancellation::{FAULTS, Scene, drop_everywhere},
+    cancellation::{FAULTS, Lockers, drop_everywhere},
     other,
 };
 
@@ -19,9 +19,9 @@ async fn drop_everywhere_in_memory(locker: impl Fn(MemoryLock) -> (Locker, Fault
     let make = async || {
         let store = MemoryLock::new();
         last.replace(store.clone());
-        Scene::new(locker(store.clone()), other(&store))
+        Lockers::new(locker(store.clone()), other(&store))
     };
-    let is_empty = async |_: &Scene, _| {
+    let is_empty = async |_: &Lockers, _| {
         // By now, late requests have reached the store.
         tokio::time::sleep(Duration::from_millis(100)).await;
         last.borrow().is_empty()

@@ -1,23 +1,32 @@
-//! The conformance suite on stores in memory, also with calls that are delayed or sent twice.
+//! The shared scenarios in memory, and the conformance suite on paused time.
 
 use tasklock::{
     MemoryLock,
-    testing::{Fault, Faulty, conformance},
+    testing::{Fault, Faulty},
 };
-use tasklock_tests::conformance::{run_late, run_twice};
+use tasklock_tests::{
+    local::Memory,
+    shared::suites::{run_all, run_late, run_twice},
+    shared_tests,
+};
+
+shared_tests!(Memory {
+    server: own,
+    column: "memory",
+    processes: false,
+    ttl: true,
+    permanent: true,
+    queue: true,
+    readers: true,
+    jobs: true,
+    remote: false,
+    durable: false,
+});
 
 #[tokio::test(start_paused = true)]
 async fn memory() {
     let store = MemoryLock::new();
-    tasklock_tests::matrix::assert_documented("memory", &store);
-    conformance::run_all(async || store.clone()).await;
-    assert!(store.is_empty(), "the suite left {store:?}");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn memory_in_real_time() {
-    let store = MemoryLock::new();
-    conformance::run_all(async || store.clone()).await;
+    run_all(async || store.clone()).await;
     assert!(store.is_empty(), "the suite left {store:?}");
 }
 
@@ -25,7 +34,7 @@ async fn memory_in_real_time() {
 #[tokio::test(start_paused = true)]
 async fn memory_without_a_fast_path() {
     let store = MemoryLock::new();
-    conformance::run_all(async || Faulty::new(store.clone()).0).await;
+    run_all(async || Faulty::new(store.clone()).0).await;
     assert!(store.is_empty(), "the suite left {store:?}");
 }
 
@@ -41,6 +50,6 @@ async fn memory_behind_delays() {
 #[tokio::test(start_paused = true)]
 async fn memory_with_every_acquisition_sent_twice() {
     let store = MemoryLock::new();
-    run_twice(async || store.clone()).await;
+    run_twice(Fault::Duplicate, async || store.clone()).await;
     assert!(store.is_empty(), "the suite left {store:?}");
 }

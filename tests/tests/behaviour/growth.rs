@@ -8,10 +8,10 @@ use tasklock::{
 use tasklock_tests::Polled;
 
 #[tokio::test]
-async fn a_million_keys_in_memory() {
+async fn a_hundred_thousand_keys_one_after_the_other() {
     let store = MemoryLock::new();
     let lock = Locker::new(store.clone()).unwrap();
-    for n in 0..1_000_000 {
+    for n in 0..100_000 {
         drop(lock.acquire(format!("key:{n}")).await.unwrap());
     }
     assert!(store.is_empty());

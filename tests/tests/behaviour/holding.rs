@@ -1,14 +1,9 @@
-//! In memory, a task that gets a lock keeps it.
+//! What a holder learns after it has blocked its thread.
 
 use std::time::Duration;
 
 use tasklock::{Locker, LossReason, MemoryLock, Renew};
-use tasklock_tests::{holding_tests, is_lost, logged};
-
-holding_tests!({
-    let store = MemoryLock::new();
-    async move || store.clone()
-});
+use tasklock_tests::{is_lost, logged};
 
 /// Blocks the only thread for longer than the ttl. On a busy machine, the watchdog may need a longer ttl to see that.
 #[tokio::test]

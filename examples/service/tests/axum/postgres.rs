@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use tasklock_tests_postgres::own_server;
+use tasklock_tests::servers::postgres::own_server;
 
 use super::service::{Answer, Service};
 

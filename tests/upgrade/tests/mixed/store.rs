@@ -5,12 +5,18 @@ use std::sync::OnceLock;
 use tasklock::backend::LeaseId;
 use tasklock_tests::{
     processes::Worker,
-    servers::{Folder, RedisServer},
+    servers::{
+        Durable, Folder, Records, RedisServer, Remote, Server,
+        dynamodb::{Emulator, REGION, TABLE},
+        etcd::Etcd,
+        kubernetes::Kubernetes,
+        mysql::MySql,
+        postgres::{Postgres, Settings},
+        rabbitmq::Broker,
+        s3::Minio,
+        with_parameters,
+    },
 };
-use tasklock_tests_dynamodb::{Emulator, REGION, TABLE};
-use tasklock_tests_postgres::{Postgres, Settings};
-use tasklock_tests_rabbitmq::Broker;
-use tasklock_tests_records::{Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio, with_parameters};
 
 use crate::peer::Version;
 
@@ -72,7 +78,7 @@ impl Store {
                 format!("dynamodb://{TABLE}?region={REGION}&endpoint={endpoint}")
             }
             // A broker takes long to start, so all tests share one.
-            Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().url(), LeaseId::fresh()),
+            Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().await.url(), LeaseId::fresh()),
             Kind::Kubernetes => on_shared::<Kubernetes>().await,
             Kind::S3 => on_shared::<Minio>().await,
             Kind::MySql => on_shared::<MySql>().await,

@@ -1,0 +1,40 @@
+//! Where the programs of the tests are. xtask includes this file, so that it installs only what the tests would miss.
+
+use std::{
+    cmp::Reverse,
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+/// The folders in the target folder for packages of conda-forge, and for unpacked packages of Debian.
+pub(crate) const CONDA_FOLDER: &str = "servers";
+pub(crate) const DEBIAN_FOLDER: &str = "debian";
+
+/// The file of a program.
+pub(crate) fn find(name: &str) -> Option<PathBuf> {
+    folders().into_iter().map(|folder| folder.join(name)).find(|file| file.is_file())
+}
+
+/// All folders with programs, in the order of the search.
+pub(crate) fn folders() -> Vec<PathBuf> {
+    let list = |variable| env::var_os(variable).iter().flat_map(env::split_paths).collect::<Vec<_>>();
+    let mut folders = list("TASKLOCK_TEST_PROGRAMS");
+    // For these two servers, Debian's `PATH` has only scripts that select a system service, or change the user.
+    folders.extend(postgres_versions());
+    folders.push("/usr/lib/rabbitmq/bin".into());
+    folders.extend(list("PATH"));
+    folders.extend(["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from));
+    for folder in env::current_exe().unwrap_or_default().ancestors().skip(2).take(2) {
+        folders.extend([folder.join(CONDA_FOLDER).join("bin"), folder.join(DEBIAN_FOLDER).join("usr/bin")]);
+    }
+    folders
+}
+
+/// The newest version comes first.
+fn postgres_versions() -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let mut versions: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    let number = |version: &Path| version.file_name()?.to_str()?.parse::<u32>().ok();
+    versions.sort_by_key(|version| Reverse(number(version)));
+    versions.into_iter().map(|version| version.join("bin"))
+}

@@ -1,0 +1,113 @@
+//! The scenarios that every store runs, as far as its capabilities allow. A scenario panics if the store fails.
+
+#![allow(clippy::missing_panics_doc)]
+
+pub mod command;
+pub mod faults;
+pub mod holding;
+pub mod jobs;
+pub mod keeping;
+pub mod processes;
+pub mod suites;
+
+use std::time::Duration;
+
+/// No test waits for so long, so a lease with this ttl does not expire.
+const LONG: Duration = Duration::from_secs(600);
+/// The same for a worker.
+const LONG_TTL: &str = "10min";
+/// The ttl of a worker whose lease is to expire. A busy machine can still grant and renew such a lease.
+const SHORT_TTL: &str = "2s";
+
+/// Defines a module with all shared scenarios for a [`Server`](crate::servers::Server).
+///
+/// | argument | meaning |
+/// |---|---|
+/// | `server` | `own` starts a server for each test; `shared` is for servers that start slowly |
+/// | `column` | the store's column in `docs/stores.md` |
+/// | `processes` to `jobs` | the fields of [`Has`](crate::shared::suites::Has); a test compares them with the backend's capabilities |
+/// | `remote`, `durable` | whether the type implements [`Remote`](crate::servers::Remote) and [`Durable`](crate::servers::Durable) |
+#[macro_export]
+macro_rules! shared_tests {
+    ($type:ty {
+        server: $server:ident, column: $column:literal,
+        processes: $processes:tt, ttl: $ttl:tt, permanent: $permanent:tt, queue: $queue:tt, readers: $readers:tt, jobs: $jobs:tt,
+        remote: $remote:tt, durable: $durable:tt $(,)?
+    }) => {
+        mod shared {
+            #[allow(unused_imports)]
+            use super::*;
+
+            #[tokio::test]
+            async fn the_capabilities_are_documented_and_tested() {
+                let has = $crate::shared::suites::Has {
+                    processes: $processes, ttl: $ttl, permanent: $permanent, queue: $queue, readers: $readers, jobs: $jobs,
+                };
+                let server = $crate::shared_tests!(@$server $type);
+                $crate::shared::suites::the_capabilities_are_documented_and_tested(server, $column, has).await;
+            }
+
+            $crate::shared_tests! { @if [] $server $type:
+                suites::the_suite_passes
+                suites::the_suite_passes_with_late_requests
+                suites::the_suite_passes_with_late_replies
+                suites::the_suite_passes_with_repeated_requests
+                faults::dropped_acquisitions_leave_nothing
+                faults::failed_withdrawals_leave_nothing
+                holding::a_dropped_guard_is_released_while_its_task_blocks
+            }
+            $crate::shared_tests! { @if [$ttl] $server $type:
+                holding::a_blocked_worker_starves_no_renewal
+                holding::a_woken_task_may_block_its_worker
+            }
+            $crate::shared_tests! { @if [$permanent] $server $type: holding::a_lock_without_expiry_has_none_at_once }
+            $crate::shared_tests! { @if [$readers] $server $type: holding::tokens_of_readers_lie_between_those_of_writers }
+            $crate::shared_tests! { @if [$queue] $server $type:
+                holding::a_task_that_has_waited_may_block
+                holding::a_slow_call_after_the_wait_loses_no_lock
+                holding::slow_confirmations_starve_no_waiter
+            }
+            $crate::shared_tests! { @if [$queue $readers] $server $type: holding::a_reader_inside_a_reader_does_not_wait }
+            $crate::shared_tests! { @if [$processes] $server $type:
+                processes::the_next_waiter_gets_the_lock_of_a_killed_holder
+                processes::processes_take_turns
+                jobs::there_is_one_leader_at_a_time
+                command::quickstart_shows_all_steps
+                command::run_excludes_other_commands
+                command::run_try_replaces_a_crashed_command
+                command::leader_passes_to_the_standby
+                command::doctor_finds_that_locks_work
+            }
+            $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
+            $crate::shared_tests! { @if [$processes $queue] $server $type:
+                processes::a_killed_first_waiter_causes_no_long_delay
+                processes::a_stopped_first_waiter_causes_no_long_delay
+                processes::a_killed_holder_and_first_waiter_cause_no_long_delay
+            }
+            $crate::shared_tests! { @if [$processes $queue $readers] $server $type:
+                processes::dead_readers_do_not_block_a_writer
+            }
+            $crate::shared_tests! { @if [$processes $jobs] $server $type:
+                jobs::every_tick_is_done
+                jobs::no_tick_begins_twice_with_at_most_once
+                command::schedule_runs_each_tick_once
+            }
+            $crate::shared_tests! { @if [$remote $ttl] $server $type:
+                faults::lost_replies_leave_no_lease_behind
+                keeping::a_holder_outlasts_a_bad_network
+            }
+            // These would disturb other tests on their server.
+            $crate::shared_tests! { @if [$processes $ttl] own $type: keeping::a_peak_costs_no_held_lock }
+            $crate::shared_tests! { @if [$durable $queue] own $type: faults::a_restart_keeps_leases_and_tokens }
+        }
+    };
+    (@if [$(true)*] $server:ident $type:ty: $($module:ident::$test:ident)+) => {$(
+        #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+        async fn $test() {
+            $crate::shared::$module::$test($crate::shared_tests!(@$server $type)).await;
+        }
+    )+};
+    (@if [$(true)* false $($rest:tt)*] $($tests:tt)+) => {};
+    (@own $type:ty) => { &<$type as $crate::servers::Server>::start().await };
+    (@shared $type:ty) => { <$type as $crate::servers::Server>::shared().await };
+}

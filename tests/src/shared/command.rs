@@ -1,0 +1,145 @@
+//! The example `quickstart` and the command `tasklock`, with only the address changed.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use serde_json::Value;
+use tasklock::backend::AsyncLock as _;
+use tokio::{process::Child, time::sleep};
+
+use super::suites::Has;
+use crate::{
+    Scene,
+    processes::signal,
+    servers::{Server, built},
+    soon, status, text, until_waiting,
+};
+
+/// The exit status of a command that finds the lock held.
+const HELD: i32 = 75;
+/// Appends the fencing token to the file `tokens`, and keeps running.
+const HOLD: &str = "echo $TASKLOCK_TOKEN >> tokens; exec sleep 1000";
+
+/// The example prints what it prints with `memory:`.
+pub async fn quickstart_shows_all_steps(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let output = soon("quickstart ends", scene.program(built("examples/quickstart")).output()).await.unwrap();
+    let (shown, backend) = (text(&output.stdout), scene.backend().await);
+    assert!(output.status.success() && !shown.contains("unexpected"), "{shown}\n{}", text(&output.stderr));
+    let (name, fencing) = (backend.capabilities().backend, backend.capabilities().fencing);
+    let store = format!("Store of the locks: {name}. Fencing tokens: {fencing:?}.");
+    let breaking: &[&str] = match backend.extensions().revoke {
+        None => &["Steps 3 and 4 need"],
+        Some(_) => &[
+            "held by quickstart@",
+            "operator has broken the lock for acme",
+            "import stops",
+            "database accepts the write of task 5",
+            "database rejects the late write of the import",
+        ],
+    };
+    for line in [&store, "task 1 is done with acme", "Done. Locks still held: 0."].iter().chain(breaking) {
+        assert!(shown.contains(line), "{line:?} is not in\n{shown}");
+    }
+    drop(backend);
+    server.assert_clean().await;
+}
+
+/// While one command runs, a second fails with `--try`, and a third waits. `who` and `ls` show the holder.
+pub async fn run_excludes_other_commands(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let first = scene.start("run backup --name first", HOLD);
+    scene.lines("tokens", 1).await;
+    let refused = scene.run("run backup --try", "echo ran").await;
+    assert_eq!((status(&refused), text(&refused.stdout).as_str()), (HELD, ""), "{refused:?}");
+    if scene.backend().await.extensions().list.is_some() {
+        for words in ["who backup", "ls"] {
+            let shown = scene.show(words).await;
+            assert!(status(&shown) == 0 && text(&shown.stdout).contains("first"), "{shown:?}");
+        }
+    }
+    let mut third = scene.start("run backup", "echo $TASKLOCK_TOKEN >> tokens; exit 3");
+    until_one_waits(&scene, "backup").await;
+    terminate(first).await;
+    assert_eq!(soon("the third command ends", third.wait()).await.unwrap().code(), Some(3));
+    assert_rising(&scene.lines("tokens", 2).await);
+}
+
+/// Each `run --try` is a new process, which has never seen the dead holder.
+pub async fn run_try_replaces_a_crashed_command(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let mut crashed = scene.start("run backup --ttl 3", HOLD);
+    scene.lines("tokens", 1).await;
+    crashed.kill().await.unwrap();
+    let replaced = async {
+        loop {
+            sleep(Duration::from_millis(500)).await;
+            let tried = scene.run("run backup --try", "echo $TASKLOCK_TOKEN >> tokens").await;
+            if status(&tried) != HELD {
+                break tried;
+            }
+        }
+    };
+    let tried = soon("`run --try` gets the lock", replaced).await;
+    assert_eq!(status(&tried), 0, "{tried:?}");
+    assert_rising(&scene.lines("tokens", 2).await);
+}
+
+/// Two processes share a job that is due each second.
+pub async fn schedule_runs_each_tick_once(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let processes = [(); 2].map(|()| {
+        let mut command = scene.command("schedule report");
+        command.args(["--cron", "* * * * * *", "--", "sh", "-c", "echo $TASKLOCK_TICK >> ticks"]).spawn().unwrap()
+    });
+    let mut ticks = scene.lines("ticks", 4).await;
+    for process in processes {
+        terminate(process).await;
+    }
+    ticks.sort();
+    assert!(ticks.is_sorted_by(|a, b| a < b), "a tick ran twice: {ticks:?}");
+    let jobs = scene.show("jobs").await;
+    assert!(text(&jobs.stdout).contains("report"), "{jobs:?}");
+}
+
+/// The standby starts its command only after the leader has ended.
+pub async fn leader_passes_to_the_standby(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let leader = scene.start("leader scheduler", HOLD);
+    scene.lines("tokens", 1).await;
+    let standby = scene.start("leader scheduler", HOLD);
+    until_one_waits(&scene, "scheduler").await;
+    assert_eq!(scene.lines("tokens", 1).await.len(), 1, "two leaders");
+    terminate(leader).await;
+    assert_rising(&scene.lines("tokens", 2).await);
+    terminate(standby).await;
+}
+
+/// The other checks measure times, or depend on the settings of the server.
+pub async fn doctor_finds_that_locks_work(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let output = scene.show("doctor --json").await;
+    let findings: Vec<Value> = text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let list = scene.backend().await.extensions().list.map(|_| "list");
+    for check in ["store", "lock"].into_iter().chain(list) {
+        let is_good = |finding: &Value| finding["check"] == check && finding["advice"].is_null();
+        assert!(findings.iter().any(is_good), "{check}: {output:?}");
+    }
+}
+
+/// Without a queue, the store does not know of the waiter. The test then continues at once.
+async fn until_one_waits(scene: &Scene<'_>, key: &str) {
+    if Has::of(&scene.backend().await).queue {
+        until_waiting(&scene.locker().await, key, 1).await;
+    }
+}
+
+async fn terminate(mut command: Child) {
+    signal(command.id().expect("a running command"), Signal::TERM);
+    soon("the command ends", command.wait()).await.unwrap();
+}
+
+fn assert_rising(lines: &[String]) {
+    let tokens: Vec<u64> = lines.iter().map(|line| line.parse().expect("a token")).collect();
+    assert!(tokens.is_sorted_by(|a, b| a < b), "the fencing tokens do not rise: {tokens:?}");
+}

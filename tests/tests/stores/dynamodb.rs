@@ -1,0 +1,30 @@
+//! DynamoDB, through the real SDK, on an emulator.
+
+mod cancellation;
+mod checkup;
+mod conformance;
+mod connecting;
+mod faults;
+mod input;
+mod keeping;
+mod many;
+mod processes;
+mod requests;
+mod stale;
+mod take_over;
+mod values;
+
+use tasklock_tests::{servers::dynamodb::Emulator, shared_tests};
+
+shared_tests!(Emulator {
+    server: own,
+    column: "DynamoDB",
+    processes: true,
+    ttl: true,
+    permanent: true,
+    queue: false,
+    readers: false,
+    jobs: true,
+    remote: true,
+    durable: false,
+});

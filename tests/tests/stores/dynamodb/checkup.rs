@@ -1,0 +1,62 @@
+//! The advice that `doctor` prints.
+
+use aws_smithy_http_client::test_util::infallible_client_fn;
+use serde_json::{Value, json};
+use tasklock::{
+    Locker,
+    dynamodb::{DynamoLock, aws_sdk_dynamodb::Client},
+};
+use tasklock_tests::servers::dynamodb::{Emulator, Fault, Kind, TABLE};
+
+async fn advice(store: DynamoLock) -> Vec<String> {
+    let advice = Locker::new(store).unwrap().advice().await.unwrap();
+    advice.into_iter().map(|advice| format!("{} -> {}", advice.found, advice.change)).collect()
+}
+
+fn set_time_to_live(emulator: &Emulator, enabled: bool, attribute: &str) {
+    let request =
+        json!({"TableName": TABLE, "TimeToLiveSpecification": {"Enabled": enabled, "AttributeName": attribute}});
+    emulator.database().update_time_to_live(serde_json::from_value(request).unwrap()).unwrap();
+}
+
+#[tokio::test]
+async fn a_table_without_time_to_live_is_named() {
+    let emulator = Emulator::start().await;
+    assert_eq!(advice(emulator.store()).await, [""; 0]);
+    assert!(emulator.item("\u{1}check").is_none(), "the check has written");
+    set_time_to_live(&emulator, false, "purge_at");
+    let found = advice(emulator.store()).await.join("\n");
+    assert!(found.contains("no time to live") && found.contains("Enabled=true,AttributeName=purge_at"), "{found}");
+    set_time_to_live(&emulator, true, "expires");
+    let found = advice(emulator.store()).await.join("\n");
+    assert!(found.contains("Enabled=false,AttributeName=expires"), "{found}");
+}
+
+#[tokio::test]
+async fn a_missing_right_to_write_is_named_and_other_rights_are_optional() {
+    let emulator = Emulator::start().await;
+    for kind in [Kind::Describe, Kind::Other, Kind::CheckWrite] {
+        emulator.proxy().always(kind, "", Fault::Answer(400, "AccessDeniedException"));
+    }
+    let found = advice(emulator.store()).await;
+    assert!(matches!(&found[..], [only] if only.contains("allow dynamodb:UpdateItem")), "{found:?}");
+}
+
+/// The emulator has no global tables, so this test makes up the replies.
+#[tokio::test]
+async fn a_global_table_is_named() {
+    let emulator = Emulator::empty();
+    let of_table = |table: Value| {
+        let http = infallible_client_fn(move |_| {
+            let expiry = json!({"TimeToLiveStatus": "ENABLED", "AttributeName": "purge_at"});
+            http::Response::new(json!({"Table": table, "TimeToLiveDescription": expiry}).to_string())
+        });
+        let config = emulator.direct().client().config().to_builder().http_client(http).build();
+        advice(DynamoLock::new(Client::from_conf(config), TABLE).unwrap())
+    };
+    let mut table = json!({"GlobalTableVersion": "2019.11.21", "Replicas": [{"RegionName": "eu-west-1"}]});
+    let found = of_table(table.clone()).await.join("\n");
+    assert!(found.contains("replicas in eu-west-1") && found.contains("Delete={RegionName=eu-west-1}"), "{found}");
+    table["MultiRegionConsistency"] = json!("STRONG");
+    assert!(of_table(table).await.join("\n").contains("has no transactions"));
+}

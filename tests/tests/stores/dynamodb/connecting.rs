@@ -1,0 +1,161 @@
+//! Reaching the table: temporary errors, credentials that expire, ARNs and proxies.
+
+use std::{fs, process::Stdio, time::Duration};
+
+use tasklock::Locker;
+use tasklock_tests::{
+    eventually,
+    processes::Worker,
+    servers::{
+        Folder,
+        dynamodb::{ARN, Emulator, Fault, Kind, REGION, TABLE},
+    },
+    soon,
+};
+use tokio::{io::AsyncReadExt as _, net::TcpListener, process::Command};
+
+use super::processes::{program, url, with_credentials, without_credentials};
+
+const TEMPORARY: [Fault; 3] =
+    [Fault::Answer(500, "InternalServerError"), Fault::Answer(400, "ThrottlingException"), Fault::Reset];
+
+fn worker(url: &str) -> Command {
+    let mut command = program();
+    with_credentials(&mut command).env("TASKLOCK_URL", url);
+    command
+}
+
+/// A worker whose credentials come from a program, which first runs `script`. `$n` counts its calls. Unless it sets
+/// `$year`, the credentials have expired, so the SDK loads new ones for each request.
+fn with_credentials_from(folder: &Folder, script: &str, url: &str) -> Command {
+    let (calls, source, config) = (folder.file("calls"), folder.file("source"), folder.file("config"));
+    let json = r#"{"Version":1,"AccessKeyId":"test","SecretAccessKey":"hunter2","Expiration":"%s"}"#;
+    let count = format!("year=2000; echo >>{0}; n=$(wc -l <{0})", calls.display());
+    fs::write(&source, format!("{count}\n{script}\nprintf '{json}' $year-01-01T00:00:00Z\n")).unwrap();
+    fs::write(&config, format!("[default]\ncredential_process = sh {}\n", source.display())).unwrap();
+    let mut command = program();
+    without_credentials(&mut command).env("AWS_CONFIG_FILE", config).env("PATH", "/usr/bin:/bin");
+    command.env("TASKLOCK_URL", url);
+    command
+}
+
+#[tokio::test]
+async fn connect_repeats_temporary_errors() {
+    let emulator = Emulator::start().await;
+    TEMPORARY.into_iter().for_each(|fault| emulator.proxy().next(Kind::Check, fault));
+    Worker::ready(worker(&url(&emulator, "30s"))).await.finish().await;
+}
+
+#[tokio::test]
+async fn a_permanent_error_ends_connect_at_once() {
+    for code in ["AccessDeniedException", "UnrecognizedClientException"] {
+        let emulator = Emulator::start().await;
+        emulator.proxy().always(Kind::Check, "", Fault::Answer(400, code));
+        emulator.proxy().always(Kind::CheckWrite, "", Fault::Answer(400, code));
+        let said = Worker::spawn(worker(&url(&emulator, "30s"))).answer().await;
+        assert!(said.starts_with("failed false") && said.contains(code), "{said}");
+        assert_eq!(emulator.proxy().count(Kind::Check), 1);
+    }
+}
+
+#[tokio::test]
+async fn every_other_call_repeats_temporary_errors() {
+    let emulator = Emulator::empty();
+    let (store, fail) =
+        (emulator.store(), |kind| TEMPORARY.into_iter().for_each(|fault| emulator.proxy().next(kind, fault)));
+    [Kind::Other, Kind::Describe].into_iter().for_each(fail);
+    store.create_table([("", ""); 0]).await.unwrap();
+    let lock = Locker::new(store).unwrap();
+    let _guard = lock.acquire("job").await.unwrap();
+    [Kind::Scan, Kind::Read, Kind::Check].into_iter().for_each(fail);
+    assert_eq!(lock.list("").next().await.unwrap().unwrap().len(), 1);
+    lock.ping().await.unwrap();
+    fail(Kind::Read);
+    for kind in [Kind::Value, Kind::Release] {
+        emulator.proxy().next(kind, Fault::Answer(400, "ThrottlingException"));
+    }
+    lock.value("job").set("text", Duration::from_secs(60)).await.unwrap();
+    assert!(lock.break_lock("job").await.unwrap());
+}
+
+/// Not every server of AWS knows new credentials at once.
+#[tokio::test]
+async fn credentials_that_are_refused_later_are_tried_again() {
+    let emulator = Emulator::start().await;
+    let lock = Locker::new(emulator.store()).unwrap();
+    lock.ping().await.unwrap();
+    emulator.proxy().next(Kind::Acquire, Fault::Answer(400, "UnrecognizedClientException"));
+    lock.acquire("job").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_waiter_survives_failed_refreshes_of_credentials() {
+    let (emulator, folder) = (Emulator::start().await, Folder::new());
+    let lock = Locker::new(emulator.store()).unwrap();
+    let guard = lock.acquire("job").await.unwrap();
+    let broken = folder.file("broken");
+    let script = format!("[ $n != 1 ] && [ ! -e {} ] || exit 1", broken.display());
+    let mut waiter = Worker::ready(with_credentials_from(&folder, &script, &url(&emulator, "30s"))).await;
+    let calls = || fs::read(folder.file("calls")).unwrap().len();
+    waiter.order("take job").await;
+    fs::write(&broken, "").unwrap();
+    let before = calls();
+    // More calls than one load makes.
+    eventually("the request", async || calls() > before + 5).await;
+    fs::remove_file(&broken).unwrap();
+    guard.release().await.unwrap();
+    waiter.taken().await;
+}
+
+/// A request has 3 s.
+#[tokio::test]
+async fn credentials_may_take_longer_than_a_request() {
+    let (emulator, folder) = (Emulator::start().await, Folder::new());
+    let command = with_credentials_from(&folder, "sleep 3.5; year=2200", &url(&emulator, "30s"));
+    Worker::ready(command).await.take("job").await;
+}
+
+#[tokio::test]
+async fn a_source_of_credentials_that_never_worked_is_a_permanent_error() {
+    let (emulator, folder) = (Emulator::start().await, Folder::new());
+    let command = with_credentials_from(&folder, "echo unknown profile >&2; exit 1", &url(&emulator, "30s"));
+    let said = Worker::spawn(command).answer().await;
+    assert!(said.starts_with("failed false no credentials") && said.contains("unknown profile"), "{said}");
+}
+
+/// The ARN gives the region, and reaches DynamoDB whole, because the table may belong to another account.
+#[tokio::test]
+async fn the_address_can_have_an_arn() {
+    let emulator = Emulator::start().await;
+    for part in [ARN, "/eu-north-1/dynamodb/aws4_request"] {
+        let mut worker =
+            Worker::ready(worker(&format!("dynamodb://{ARN}?endpoint=http://{}", emulator.address()))).await;
+        worker.take("job").await;
+        emulator.proxy().always(Kind::Acquire, part, Fault::Answer(400, "Seen"));
+        assert!(worker.ask("take other").await.contains("Seen"), "{part}");
+        emulator.proxy().clear();
+        worker.finish().await;
+    }
+}
+
+/// Nothing listens at these endpoints.
+#[tokio::test]
+async fn requests_use_the_proxy_of_the_environment() {
+    let emulator = Emulator::start().await;
+    let through = |scheme: &str, variable: &str, proxy: String| {
+        let mut command = worker(&format!("dynamodb://{TABLE}?region={REGION}&endpoint={scheme}://127.0.0.1:1"));
+        command.env(variable, format!("http://{proxy}")).stderr(Stdio::null());
+        command
+    };
+    Worker::ready(through("http", "HTTP_PROXY", emulator.address().to_string())).await.take("job").await;
+
+    let mut exempt = through("http", "HTTP_PROXY", emulator.address().to_string());
+    exempt.env("NO_PROXY", "127.0.0.1");
+    assert!(Worker::spawn(exempt).answer().await.contains("was not sent"));
+
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let _worker = Worker::spawn(through("https", "HTTPS_PROXY", proxy.local_addr().unwrap().to_string()));
+    let mut first = [0; 19];
+    soon("the next step", proxy.accept()).await.unwrap().0.read_exact(&mut first).await.unwrap();
+    assert_eq!(&first, b"CONNECT 127.0.0.1:1");
+}

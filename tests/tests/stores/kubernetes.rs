@@ -1,0 +1,32 @@
+//! The Leases of Kubernetes.
+
+mod client_go;
+mod connecting;
+mod leases;
+mod replies;
+mod rights;
+mod webhooks;
+
+use tasklock_tests::{
+    servers::{Server as _, kubernetes::Kubernetes},
+    shared::suites,
+    shared_tests,
+};
+
+shared_tests!(Kubernetes {
+    server: shared,
+    column: "Kubernetes, etcd",
+    processes: true,
+    ttl: true,
+    permanent: true,
+    queue: true,
+    readers: true,
+    jobs: true,
+    remote: true,
+    durable: true,
+});
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_adapter_passes_its_suite() {
+    suites::the_adapter_passes_its_suite(Kubernetes::shared().await).await;
+}

@@ -1,0 +1,121 @@
+//! Passwords, sockets and TLS on MySQL.
+
+use std::{
+    fs, io,
+    sync::{Arc, Mutex},
+};
+
+use tasklock::{
+    auth::{Credentials, CredentialsProvider},
+    mysql::MySqlConfig,
+    record::RecordStore as _,
+};
+use tasklock_tests::{
+    logged, secrets,
+    servers::{Folder, Proxy, Records as _, Remote as _, Server as _, make_own_authority, make_signed, mysql::MySql},
+};
+
+use super::{assert_says, refusal};
+
+#[tokio::test]
+async fn no_output_shows_a_password() {
+    let server = MySql::shared().await;
+    let place = format!("127.0.0.1:{}/shop", server.port());
+    let templates =
+        [format!("mysql://service:PASSWORD@{place}?table=locks"), format!("mariadb://app:PASSWORD@{place}")];
+    secrets::are_never_shown(&templates, server.port(), MySqlConfig::from_url).await;
+    // The server repeats the user.
+    let message = refusal(&format!("mysql://{}@{place}", secrets::MARK)).await;
+    assert!(message.contains("access denied") && !secrets::has_mark(&message), "{message}");
+}
+
+#[tokio::test]
+async fn each_new_connection_gets_the_present_password() {
+    let (server, folder) = (MySql::shared().await, Folder::new());
+    server.user("rotating", "ALL ON shop.tasklock");
+    let (proxy, file) = (Proxy::to(server.port()).await, folder.file("password"));
+    let url = format!("mysql://rotating@127.0.0.1:{}/shop", proxy.port());
+    let with_file = format!("{url}?password_file={}", file.display());
+    assert_says(&refusal(&with_file).await, "cannot read");
+    fs::write(&file, "wrong\n").unwrap();
+    assert_says(&refusal(&with_file).await, "access denied");
+
+    fs::write(&file, "secret\n").unwrap();
+    let password = Arc::new(Mutex::new("secret"));
+    let provider = CredentialsProvider::new({
+        let password = password.clone();
+        move || std::future::ready(io::Result::Ok(Credentials::new("", *password.lock().unwrap())))
+    });
+    let provided = MySqlConfig::from_url(&url).unwrap().credentials_from(provider).connect().await.unwrap();
+    let clients = [server.connect(&with_file).await, provided];
+
+    server.admin("ALTER USER rotating IDENTIFIED BY 'n@w/#'");
+    proxy.cut();
+    for client in &clients {
+        let error = client.store().read("key").await.unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains("access denied"), "{error}");
+    }
+    fs::write(&file, "n@w/#").unwrap();
+    *password.lock().unwrap() = "n@w/#";
+    for client in &clients {
+        client.store().read("key").await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_socket_replaces_the_host() {
+    let socket = MySql::shared().await.folder().file("socket");
+    let lock = tasklock::connect(format!("mysql://service:secret@/shop?socket={}", socket.display())).await.unwrap();
+    lock.ping().await.unwrap();
+}
+
+#[tokio::test]
+async fn each_mode_of_tls_checks_what_the_client_mysql_checks() {
+    let (server, folder) = (MySql::shared().await, Folder::new());
+    let by_number = server.user("encrypted", "ALL ON shop.tasklock");
+    server.admin("ALTER USER encrypted REQUIRE SSL");
+    let by_name = by_number.replace("127.0.0.1", "localhost");
+    make_own_authority(&folder, "other", "other");
+    let [ca, other] = [server.folder().file("ca.pem"), folder.file("other.pem")].map(|file| file.display().to_string());
+    for url in [
+        by_number.clone(),
+        format!("{by_number}?ssl-mode=required"),
+        format!("{by_number}?ssl-mode=REQUIRED&ssl-ca={other}"),
+        format!("{by_number}?ssl-ca={ca}"),
+        format!("{by_name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={ca}"),
+    ] {
+        server.connect(&url).await;
+    }
+    for (url, says) in [
+        (format!("{by_number}?ssl-mode=DISABLED"), "may also need `ssl-mode`"),
+        (format!("{by_number}?ssl-ca={other}"), "no trusted authority"),
+        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={other}"), "no trusted authority"),
+        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY"), "TLS: "),
+        (format!("{by_number}?ssl-mode=VERIFY_IDENTITY&ssl-ca={ca}"), "not valid for name"),
+        (format!("{by_number}?ssl-ca={ca}.missing"), "cannot read"),
+        (format!("{by_number}?ssl-ca=/dev/zero"), "larger than the limit"),
+    ] {
+        assert_says(&refusal(&url).await, says);
+    }
+}
+
+#[tokio::test]
+async fn a_client_presents_its_last_valid_certificate() {
+    let server = MySql::shared().await;
+    let (proxy, folder) = (Proxy::to(server.port()).await, server.folder());
+    server.user("certified", "ALL ON shop.tasklock");
+    server.admin("ALTER USER certified REQUIRE SUBJECT '/CN=client'");
+    make_signed(folder, "client", "client", Some("extendedKeyUsage=clientAuth"));
+    let url = server.url_at(proxy.port()).replacen("service", "certified", 1);
+    assert_says(&refusal(&url).await, "`ssl-cert`");
+    let with_key =
+        |key| format!("{url}?ssl-cert={}&ssl-key={}", folder.file("client.pem").display(), folder.file(key).display());
+    assert_says(&refusal(&with_key("server.key")).await, "do not belong together");
+    let client = server.connect(&with_key("client.key")).await;
+
+    let (log, _gathering) = logged();
+    fs::write(folder.file("client.key"), "").unwrap();
+    proxy.cut();
+    client.store().read("key").await.unwrap();
+    assert_eq!(log.count("the last valid certificates are used"), 1, "{log:?}");
+}

@@ -1,0 +1,38 @@
+//! PostgreSQL.
+
+mod batches;
+mod check;
+mod conformance;
+mod connections;
+mod deadlocks;
+mod doctor;
+mod failover;
+mod faults;
+mod growth;
+mod keeping;
+#[cfg(feature = "postgres-pools")]
+mod late_writes;
+mod migration;
+mod notifications;
+mod passwords;
+#[cfg(feature = "postgres-pools")]
+mod pools;
+mod processes;
+mod psql;
+mod server;
+mod setup;
+
+use tasklock_tests::{servers::postgres::Postgres, shared_tests};
+
+shared_tests!(Postgres {
+    server: shared,
+    column: "PostgreSQL",
+    processes: true,
+    ttl: true,
+    permanent: true,
+    queue: true,
+    readers: true,
+    jobs: true,
+    remote: true,
+    durable: true,
+});

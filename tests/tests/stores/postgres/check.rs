@@ -1,0 +1,120 @@
+//! The database rejects the late writes of a former holder.
+
+use std::time::Duration;
+
+use tasklock::{Guard, LockError, Locker, LossReason, Renew, postgres::CheckIn as _};
+use tasklock_tests::{
+    eventually, name,
+    processes::Worker,
+    servers::postgres::{builder, locker, shared},
+};
+use tokio::time::timeout;
+
+const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
+
+/// Acquires a lock whose lease expires soon.
+async fn short(lock: &Locker, key: &str) -> Guard {
+    lock.key(key).ttl(Duration::from_millis(200)).renew(Renew::Off).acquire().await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_paused_holder_cannot_write() {
+    let server = shared().await;
+    let url = format!("{}?ttl=1s&prefix=", server.url());
+    for level in LEVELS {
+        let (key, mut client) = (name("paused"), server.client().await);
+        let mut paused = Worker::start(&url).await;
+        let old = paused.take(&key).await;
+        paused.stop();
+        let next = locker(&server.url()).await.acquire(&key).await.unwrap();
+        paused.resume();
+        let begin = format!("SET default_transaction_isolation = '{level}'");
+        client.batch_execute(&begin).await.unwrap();
+        let late = client.transaction().await.unwrap();
+        let refused = late.simple_query(&format!("SELECT tasklock.check('{key}', {old})")).await.unwrap_err();
+        assert_eq!(refused.code().unwrap().code(), "TL001", "{level}: {refused:?}");
+        drop(late);
+        let transaction = client.transaction().await.unwrap();
+        next.check_in(&transaction).await.unwrap();
+        transaction.commit().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_holder_waits_for_the_transaction() {
+    let server = shared().await;
+    let (here, there) = (locker(&server.url()).await, locker(&server.url()).await);
+    for level in LEVELS {
+        let (key, mut client) = (name("open"), server.client().await);
+        let guard = short(&here, &key).await;
+        client.batch_execute(&format!("SET default_transaction_isolation = '{level}'")).await.unwrap();
+        let transaction = client.transaction().await.unwrap();
+        guard.check_in(&transaction).await.unwrap();
+        eventually("the lease expires", async || !guard.is_held()).await;
+        let mut next = Box::pin(there.acquire(&key));
+        assert!(timeout(Duration::from_millis(500), &mut next).await.is_err(), "{level}: two holders can write");
+        transaction.commit().await.unwrap();
+        let next = next.await.unwrap();
+        let late = client.transaction().await.unwrap();
+        assert!(matches!(guard.check_in(&late).await, Err(LockError::Lost { .. })), "{level}");
+        drop(late);
+        next.release().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_that_began_before_the_lock_is_refused() {
+    let server = shared().await;
+    let (lock, key) = (locker(&server.url()).await, name("early"));
+    let mut client = server.client().await;
+    client.batch_execute("SET default_transaction_isolation = 'repeatable read'").await.unwrap();
+    let early = client.transaction().await.unwrap();
+    early.simple_query("SELECT 1 FROM pg_class LIMIT 1").await.unwrap();
+    let guard = lock.acquire(&key).await.unwrap();
+    assert!(matches!(guard.check_in(&early).await, Err(LockError::Lost { .. })));
+}
+
+#[tokio::test]
+async fn the_error_has_the_reason_of_the_loss() {
+    let server = shared().await;
+    let (lock, key, mut client) = (locker(&server.url()).await, name("broken"), server.client().await);
+    let guard = lock.acquire(&key).await.unwrap();
+    lock.break_lock(&key).await.unwrap();
+    assert_eq!(guard.lost().await, LossReason::Revoked);
+    let transaction = client.transaction().await.unwrap();
+    let refused = guard.check_in(&transaction).await.unwrap_err();
+    assert!(matches!(refused, LockError::Lost { reason: LossReason::Revoked, .. }), "{refused}");
+}
+
+/// A job queue in which two workers must never finish one job.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_job_is_done_once() {
+    let server = shared().await;
+    server.admin("CREATE TABLE done_job (id integer PRIMARY KEY, runs integer NOT NULL DEFAULT 0)").await;
+    server.admin("INSERT INTO done_job SELECT generate_series(1, 20)").await;
+    let mut workers = tokio::task::JoinSet::new();
+    for _ in 0..4 {
+        // Leases that expire in the middle of the work.
+        let lock = builder(&server.url()).await.ttl(Duration::from_millis(60)).renew(Renew::Off).build().unwrap();
+        let mut client = server.client().await;
+        workers.spawn(async move {
+            for job in 1..=20 {
+                loop {
+                    let guard = lock.acquire(format!("job:{job}")).await.unwrap();
+                    tokio::time::sleep(Duration::from_millis(job % 5 * 15)).await;
+                    let transaction = client.transaction().await.unwrap();
+                    if guard.check_in(&transaction).await.is_err() {
+                        continue;
+                    }
+                    let update = format!("UPDATE done_job SET runs = runs + 1 WHERE id = {job} AND runs = 0");
+                    transaction.simple_query(&update).await.unwrap();
+                    transaction.commit().await.unwrap();
+                    break;
+                }
+            }
+        });
+    }
+    workers.join_all().await;
+    let wrong = server.client().await.query("SELECT id FROM done_job WHERE runs <> 1", &[]).await.unwrap();
+    assert!(wrong.is_empty(), "{wrong:?}");
+}

@@ -1,0 +1,70 @@
+//! The recipe of `docs/late-writes.md` for sqlx.
+
+use std::time::Duration;
+
+use sqlx::{AssertSqlSafe, PgPool, postgres::PgConnectOptions};
+use tasklock::{LockError, LossReason, Renew};
+use tasklock_tests::{
+    name,
+    servers::postgres::{
+        late_writes::{begin, pay},
+        locker,
+        pools::{Sqlx, connect},
+        shared,
+    },
+};
+
+/// A pool of the user that owns the tables, with these settings.
+async fn database(settings: &[(&str, &str)]) -> PgPool {
+    let options: PgConnectOptions = shared().await.admin_url().parse().unwrap();
+    PgPool::connect_with(options.options(settings.iter().copied())).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_holder_writes_and_shares_its_pool_with_tasklock() {
+    let (server, database) = (shared().await, database(&[]).await);
+    let table = "CREATE TABLE account AS SELECT 7 AS id, 100 AS balance";
+    sqlx::raw_sql(table).execute(&database).await.unwrap();
+    let lock = connect(&server.url(), Sqlx(database.clone())).await.unwrap();
+    pay(&lock, &database).await.unwrap();
+    let balance: i32 = sqlx::query_scalar("SELECT balance FROM account").fetch_one(&database).await.unwrap();
+    assert_eq!(balance, 90);
+}
+
+#[tokio::test]
+async fn a_former_holder_gets_lost_whatever_its_key_is() {
+    let lock = locker(&shared().await.url()).await;
+    for (level, conforming) in [("read committed", "on"), ("repeatable read", "off"), ("serializable", "on")] {
+        let settings = [("default_transaction_isolation", level), ("standard_conforming_strings", conforming)];
+        let (database, key) = (database(&settings).await, name(r"o'neil\'); -- $1 ü"));
+        let former = lock.key(&key).ttl(Duration::from_millis(200)).renew(Renew::Off).acquire().await.unwrap();
+        let next = locker(&shared().await.url()).await.acquire(&key).await.unwrap();
+        let refused = begin(&database, &former).await.unwrap_err();
+        let is_lost = matches!(refused.downcast_ref(), Some(LockError::Lost { reason: LossReason::Expired, .. }));
+        assert!(is_lost, "{level}: {refused}");
+        begin(&database, &next).await.unwrap().commit().await.unwrap();
+    }
+}
+
+/// The snapshot still has the lease, so the server answers with a serialization failure.
+#[tokio::test]
+async fn a_lock_that_ends_after_the_snapshot_is_lost() {
+    let (lock, key) = (locker(&shared().await.url()).await, name("snapshot"));
+    let database = database(&[("default_transaction_isolation", "repeatable read")]).await;
+    let guard = lock.acquire(&key).await.unwrap();
+    let (lease, mut transaction) = (guard.lease().clone(), database.begin().await.unwrap());
+    sqlx::raw_sql("SELECT 1 FROM pg_class LIMIT 1").execute(&mut *transaction).await.unwrap();
+    guard.release().await.unwrap();
+    let error = sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut *transaction).await.unwrap_err();
+    let sqlstate = error.as_database_error().and_then(|error| error.code()).unwrap();
+    assert_eq!(sqlstate, "40001");
+    assert!(matches!(lease.check_error(&sqlstate), Some(LockError::Lost { .. })));
+}
+
+#[tokio::test]
+async fn another_error_of_the_database_is_no_loss() {
+    let guard = locker(&shared().await.url()).await.acquire(name("read-only")).await.unwrap();
+    let database = database(&[("default_transaction_read_only", "on")]).await;
+    let error = begin(&database, &guard).await.unwrap_err();
+    assert!(error.is::<sqlx::Error>(), "{error}");
+}

@@ -1,0 +1,23 @@
+//! A quorum of independent Redis servers.
+
+mod conformance;
+mod faults;
+mod input;
+mod processes;
+mod scripts;
+mod votes;
+
+use tasklock_tests::{servers::RedisQuorum, shared_tests};
+
+shared_tests!(RedisQuorum {
+    server: own,
+    column: "Redis quorum",
+    processes: true,
+    ttl: true,
+    permanent: false,
+    queue: false,
+    readers: false,
+    jobs: false,
+    remote: false,
+    durable: false,
+});

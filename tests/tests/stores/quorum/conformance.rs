@@ -1,0 +1,40 @@
+//! The conformance suite with two of five servers down, with duplicates of requests, and with the rights that the documentation lists.
+
+use tasklock::{QuorumConfig, redis::Value, testing::Fault};
+use tasklock_tests::{
+    servers::{PATIENT, RedisQuorum, Server as _},
+    shared::suites::{run_all, run_twice},
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn quorum_with_threads_and_two_of_five_down() {
+    let quorum = RedisQuorum::start(PATIENT).await;
+    quorum.nodes[1].kill();
+    quorum.nodes[4].kill();
+    run_all(async || quorum.client().await).await;
+    quorum.assert_clean().await;
+}
+
+#[tokio::test]
+async fn quorum_with_every_acquisition_sent_twice() {
+    let quorum = RedisQuorum::start(PATIENT).await;
+    run_twice(Fault::Duplicate, async || quorum.client().await).await;
+    quorum.assert_clean().await;
+}
+
+/// Uses the ACL rule of docs/redis-quorum.md.
+#[tokio::test]
+async fn quorum_with_no_more_rights_than_it_needs() {
+    let quorum = RedisQuorum::start(PATIENT).await;
+    let page = include_str!("../../../../docs/redis-quorum.md");
+    let rule = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
+    // The suite uses its own key prefixes.
+    let rule = rule.replace("~{tasklock:*}:1:*", "~{*}:1:*");
+    let words: Vec<_> = rule.split(' ').collect();
+    for node in &quorum.nodes {
+        let _: Value = node.ask(&words).await;
+    }
+    let url = quorum.url().replace("://", "://locks:secret@");
+    run_all(async || QuorumConfig::from_url(&url).unwrap().connect().await.unwrap()).await;
+    quorum.assert_clean().await;
+}

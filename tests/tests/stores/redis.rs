@@ -1,0 +1,40 @@
+//! Redis: one server, or a master with sentinels.
+
+mod admin;
+mod calls;
+mod cancellation;
+mod conformance;
+mod crowds;
+mod faults;
+mod format;
+mod handoff;
+mod input;
+mod load;
+mod logins;
+mod modes;
+mod outage;
+mod pools;
+mod releases;
+mod restricted;
+mod revocation;
+mod script_batches;
+mod scripts;
+mod sentinel;
+mod sets;
+mod tls;
+mod waiting;
+
+use tasklock_tests::{servers::RedisServer, shared_tests};
+
+shared_tests!(RedisServer {
+    server: own,
+    column: "Redis",
+    processes: true,
+    ttl: true,
+    permanent: true,
+    queue: true,
+    readers: true,
+    jobs: true,
+    remote: true,
+    durable: false,
+});
