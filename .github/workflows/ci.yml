@@ -16,21 +16,50 @@ env:
   CARGO_TERM_COLOR: always
 
 jobs:
-  # Format, clippy, documentation, the site, each crate alone, the releases, the examples and every test.
+  # `checks` is format, clippy, documentation, the site, each crate alone and the releases. The others are the parts of the tests.
   run:
     runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - checks
+          - core
+          - macros
+          - local
+          - redis
+          - postgres
+          - dynamodb
+          - rabbitmq
+          - record
+          - kubernetes
+          - s3
+          - mysql
+          - etcd
+          - cli
+          - examples
+          - docs
+          - tools
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the commits in releases.txt
-      # The script installs these servers only as root.
+      # xtask installs these servers only as root.
       - run: |
           sudo apt-get update
           sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
       # For kube-apiserver, MinIO, and the programs that build the site.
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
-      - run: .ci/run
+      # Each part builds its dependencies with other features, so each has its own cache.
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: ${{ matrix.part }}
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      - if: matrix.part == 'checks'
+        run: .ci/run --checks
+      - if: matrix.part != 'checks'
+        run: cargo xtask test ${{ matrix.part }}
 
   # Against the latest release, whatever the version numbers say. The feature `testing` may change in any version.
   semver:

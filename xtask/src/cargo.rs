@@ -2,8 +2,11 @@
 
 use std::{
     env,
+    path::PathBuf,
     process::{Command, Stdio},
 };
+
+use serde_json::Value;
 
 use crate::{Failure, workspace};
 
@@ -38,6 +41,39 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// A program that cargo has built.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Artifact {
+    pub(crate) name: String,
+    pub(crate) executable: PathBuf,
+    pub(crate) manifest: PathBuf,
+    pub(crate) package: String,
+    pub(crate) is_test: bool,
+    pub(crate) is_example: bool,
+}
+
+/// Runs a task that builds, and returns its programs in the order of their packages.
+pub(crate) fn artifacts(build: &mut Command) -> Result<Vec<Artifact>, Failure> {
+    let messages = output(build.arg("--message-format=json-render-diagnostics"))?;
+    let mut programs: Vec<Artifact> = messages.lines().filter_map(artifact).collect();
+    programs.sort_by(|a, b| (&a.package, &a.name).cmp(&(&b.package, &b.name)));
+    Ok(programs)
+}
+
+fn artifact(message: &str) -> Option<Artifact> {
+    let message: Value = serde_json::from_str(message).ok()?;
+    // An ID is `path#name@version`, or `path#version` if the folder has the name of the package.
+    let (path, rest) = message["package_id"].as_str()?.rsplit_once('#')?;
+    Some(Artifact {
+        name: message["target"]["name"].as_str()?.to_owned(),
+        executable: message["executable"].as_str()?.into(),
+        manifest: message["manifest_path"].as_str()?.into(),
+        package: rest.split_once('@').map(|(name, _)| name).or(path.rsplit('/').next())?.to_owned(),
+        is_test: message["profile"]["test"] == true,
+        is_example: message["target"]["kind"][0] == "example",
+    })
+}
+
 /// The command as one would type it.
 pub(crate) fn line(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
@@ -52,6 +88,19 @@ mod tests {
     fn a_failure_names_the_command() {
         let failure = run(Command::new("false").arg("x")).unwrap_err().to_string();
         assert!(failure.starts_with("false x: "), "{failure}");
+    }
+
+    #[test]
+    fn programs_are_read_from_messages() {
+        let message = |id: &str, executable: Value| {
+            let target = serde_json::json!({ "kind": ["example"], "name": "quickstart" });
+            let all = serde_json::json!({ "package_id": id, "manifest_path": "m", "target": target, "executable": executable });
+            artifact(&all.to_string())
+        };
+        let example = message("path+file:///t/examples#ours@0.1.0", "/t/quickstart".into()).unwrap();
+        assert!(example.is_example && !example.is_test && example.package == "ours", "{example:?}");
+        assert_eq!(message("path+file:///t/xtask#0.1.0", "/t/x".into()).unwrap().package, "xtask");
+        assert_eq!(message("path+file:///t/xtask#0.1.0", Value::Null), None);
     }
 
     #[test]

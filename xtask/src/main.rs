@@ -23,12 +23,13 @@ type Failure = Box<dyn Error>;
 const USAGE: &str = "\
 usage: cargo xtask <task>
 
-  test           installs the programs the tests need, runs the examples that end
-                 by themselves and the simulator, then the tests of all parts;
-                 further arguments go to cargo test
+  test           installs the programs the tests need, and runs the tests of all
+                 parts, the examples that end by themselves and the simulator;
+                 further arguments go to each test program
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, record,
-                 kubernetes, s3, mysql, etcd, cli, examples
+                 kubernetes, s3, mysql, etcd, cli, examples, docs, tools
+  test --no-run  only builds the tests of all parts
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
@@ -48,14 +49,15 @@ usage: cargo xtask <task>
                  keeps the figures of each part in target/bench; further arguments
                  go to the harness (--quick, --rounds N, --part NAME, --only TEXT,
                  --names N)
-  bench --render writes the figures that are kept into docs/benchmarks.md, and
-                 draws docs/waits.svg";
+  bench --render writes the figures that are kept into docs/benchmarks.md and
+                 README.md, and draws docs/waits.svg";
 
 fn main() -> ExitCode {
     let mut arguments = env::args().skip(1);
     let task = arguments.next();
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
+        Some("test") if rest == ["--no-run"] => test::build(),
         Some("test") => test::run(&rest),
         Some("servers") if rest.is_empty() => programs::ensure(&programs::all()),
         Some("upgrade") => upgrade::run(&rest),
@@ -138,39 +140,26 @@ mod tests {
 
     use super::*;
 
-    /// A file that its `main.rs` does not name is never compiled, and its tests never run.
+    /// A file that its parent does not name is never compiled, and its tests never run.
     #[test]
     fn every_test_file_belongs_to_a_program() {
-        let packages = [
-            "tests",
-            "tests/dynamodb",
-            "tests/macros",
-            "tests/postgres",
-            "tests/rabbitmq",
-            "tests/records",
-            "tests/upgrade",
-            "examples",
-            "examples/jobs",
-            "tasklock-cli",
-            "examples/service",
-        ];
+        let packages =
+            ["tests", "tests/macros", "tests/upgrade", "examples", "examples/jobs", "examples/service", "tasklock-cli"];
         for package in packages {
-            let programs = files(&workspace().join(package).join("tests"));
-            let programs = programs
-                .iter()
-                .filter_map(|program| Some((program, fs::read_to_string(program.join("main.rs")).ok()?)));
-            assert!(programs.clone().count() > 0, "{package} has no test program");
-            for (program, main) in programs {
-                for file in files(program) {
-                    let Some(name) = file.file_name().and_then(|name| name.to_str()?.strip_suffix(".rs")) else {
-                        continue;
-                    };
-                    assert!(
-                        name == "main" || main.contains(&format!("mod {name};\n")),
-                        "{} is in no program",
-                        file.display()
-                    );
-                }
+            let mut programs = files(&workspace().join(package).join("tests"));
+            programs.retain(|program| program.join("main.rs").exists());
+            assert!(!programs.is_empty(), "{package} has no test program");
+            programs.iter().for_each(|program| assert_named(program, &program.join("main.rs")));
+        }
+    }
+
+    fn assert_named(folder: &Path, parent: &Path) {
+        let text = fs::read_to_string(parent).unwrap();
+        for file in files(folder).into_iter().filter(|file| file != parent) {
+            let name = file.file_stem().unwrap().to_string_lossy();
+            assert!(text.contains(&format!("mod {name};\n")), "{} is in no program", file.display());
+            if file.is_dir() {
+                assert_named(&file, &file.with_extension("rs"));
             }
         }
     }

@@ -1,12 +1,18 @@
 //! Programs that the tests start, and where they come from.
 
+#[path = "../../tests/src/servers/search.rs"]
+mod search;
+
 use std::{
-    env, fs,
-    path::{Path, PathBuf},
+    fs,
+    path::Path,
     process::{Command, Stdio},
 };
 
-use self::Source::{CondaForge, Debian, DebianUnpacked};
+use self::{
+    Source::{CondaForge, Debian, DebianUnpacked},
+    search::{CONDA_FOLDER, DEBIAN_FOLDER},
+};
 use crate::{Failure, cargo, target};
 
 const NEEDED: &[Program] = &[
@@ -25,9 +31,6 @@ const NEEDED: &[Program] = &[
     Program::new("redis-server", Debian, "redis-server"),
 ];
 
-/// The folders in the target folder for packages of conda-forge, and for unpacked packages of Debian. The tests search there.
-const CONDA_FOLDER: &str = "servers";
-const DEBIAN_FOLDER: &str = "debian";
 const APT: &str = "/usr/bin/apt-get";
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -93,15 +96,7 @@ pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
 }
 
 fn is_there(name: &str) -> bool {
-    let lists = ["TASKLOCK_TEST_PROGRAMS", "PATH"].map(env::var_os);
-    // Debian keeps servers where a plain user's PATH does not look.
-    let system = ["/usr/sbin", "/usr/local/sbin", "/sbin"].map(PathBuf::from);
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let postgres = versions.map(|version| version.path().join("bin"));
-    let own =
-        target().map(|target| [target.join(CONDA_FOLDER).join("bin"), target.join(DEBIAN_FOLDER).join("usr/bin")]);
-    let folders = lists.iter().flatten().flat_map(env::split_paths).chain(system).chain(postgres);
-    folders.chain(own.into_iter().flatten()).any(|folder| folder.join(name).is_file())
+    search::find(name).is_some()
 }
 
 fn is_root() -> bool {

@@ -1,5 +1,7 @@
 //! `cargo xtask simulate`: runs the engine in random worlds.
 
+use std::process::Command;
+
 use crate::{Failure, bugs, cargo};
 
 /// About 50 million steps.
@@ -9,17 +11,19 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     match arguments {
         [first] if first == "--mutants" => bugs::find(""),
         [first, name] if first == "--mutants" => bugs::find(name),
-        _ => simulate(arguments.iter().map(String::as_str)),
+        _ => cargo::run(simulator().args(arguments)),
     }
 }
 
 /// The same worlds for every change.
-pub(crate) fn test() -> Result<(), Failure> {
-    simulate(["--worlds", WORLDS_OF_A_TEST])
+pub(crate) fn test() -> Command {
+    let mut run = simulator();
+    run.args(["--worlds", WORLDS_OF_A_TEST]);
+    run
 }
 
-fn simulate<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Result<(), Failure> {
+fn simulator() -> Command {
     let mut run = cargo::command("run");
     run.args(["--quiet", "--profile", "simulation", "--package", "tasklock-simulator", "--"]);
-    cargo::run(run.args(arguments))
+    run
 }

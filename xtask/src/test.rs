@@ -1,116 +1,99 @@
 //! `cargo xtask test`: the tests of all parts, or of one.
 
-use std::{env, fs, process::Command, thread::available_parallelism};
+mod parts;
+mod runner;
 
-use crate::{Failure, cargo, examples, programs, simulate, workspace};
+use std::{env, path::Path, process::Command, thread};
 
-/// Tests that run without the servers of other parts.
-#[derive(Debug)]
-struct Part {
-    name: &'static str,
-    /// Arguments of `cargo test`.
-    selection: &'static str,
-    programs: &'static [&'static str],
-    /// Files, sockets and Redis share the test program `stores`. Its modules that begin with these texts are skipped.
-    skipped: &'static [&'static str],
-}
+use self::{
+    parts::{ALL, PARTS, Part},
+    runner::Job,
+};
+use crate::{
+    Failure,
+    cargo::{self, Artifact},
+    examples, programs, simulate,
+};
 
-/// The folders of the two test programs that several parts share.
-const STORES: &str = "tests/tests/stores";
-const RECORDS: &str = "tests/records/tests/suite";
-
-const PARTS: &[Part] = &[
-    Part {
-        name: "core",
-        selection: "-p tasklock-core -p tasklock -p tasklock-tests --features tasklock/axum --lib --test behaviour",
-        programs: &[],
-        skipped: &[],
-    },
-    Part { name: "macros", selection: "-p tasklock-macros -p tasklock-tests-macros", programs: &[], skipped: &[] },
-    Part {
-        name: "local",
-        selection: "-p tasklock-local -p tasklock-tests --lib --test stores",
-        programs: &[],
-        skipped: &["redis_", "quorum_", "tls_certificates"],
-    },
-    Part {
-        name: "redis",
-        selection: "-p tasklock-redis -p tasklock-tests --lib --test stores",
-        programs: &["redis-server", "openssl", "luacheck"],
-        skipped: &["file_", "local_", "socket_"],
-    },
-    Part {
-        name: "postgres",
-        selection: "-p tasklock-postgres -p tasklock-tests-postgres",
-        programs: &["postgres", "pgbouncer", "openssl"],
-        skipped: &[],
-    },
-    Part { name: "dynamodb", selection: "-p tasklock-dynamo -p tasklock-tests-dynamodb", programs: &[], skipped: &[] },
-    Part {
-        name: "rabbitmq",
-        selection: "-p tasklock-rabbitmq -p tasklock-tests-rabbitmq",
-        programs: &["rabbitmq-server", "openssl"],
-        skipped: &[],
-    },
-    Part { name: "record", selection: "-p tasklock-record --all-features", programs: &[], skipped: &[] },
-    Part {
-        name: "kubernetes",
-        selection: "-p tasklock-kubernetes -p tasklock-tests-records --features tasklock-tests-records/kubernetes",
-        programs: &["kube-apiserver", "kube-scheduler", "etcd", "openssl"],
-        skipped: &[],
-    },
-    Part {
-        name: "s3",
-        selection: "-p tasklock-s3 -p tasklock-tests-records --features tasklock-tests-records/s3",
-        programs: &["minio", "openssl"],
-        skipped: &[],
-    },
-    Part {
-        name: "mysql",
-        selection: "-p tasklock-mysql -p tasklock-tests-records --features tasklock-tests-records/mysql",
-        programs: &["mariadbd", "mariadb", "openssl"],
-        skipped: &[],
-    },
-    Part {
-        name: "etcd",
-        selection: "-p tasklock-etcd -p tasklock-tests-records --features tasklock-tests-records/etcd",
-        programs: &["etcd", "etcdctl", "openssl"],
-        skipped: &[],
-    },
-    Part { name: "cli", selection: "-p tasklock-cli", programs: &["redis-server", "postgres"], skipped: &[] },
-    Part {
-        name: "examples",
-        selection: "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service \
-                    --features redis-tests,postgres-tests,cron",
-        programs: &["redis-server", "postgres"],
-        skipped: &[],
-    },
-];
+/// The test program with the servers. It takes longer than all others together.
+const STORES: &str = "stores";
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
-    match PARTS.iter().find(|part| arguments.first().is_some_and(|first| first == part.name)) {
-        Some(part) => {
-            programs::ensure(part.programs)?;
-            cargo::run(command()?.args(part.arguments(&arguments[1..])?))
-        }
-        None => all(arguments),
+    if let Some(part) = PARTS.iter().find(|part| arguments.first().is_some_and(|first| first == part.name)) {
+        return test(part, part.programs, &[], &arguments[1..]);
     }
-}
-
-/// The tests come last, so that what a reader sees at the end is their result.
-fn all(arguments: &[String]) -> Result<(), Failure> {
     let missing = programs::out_of_reach();
     let needed: Vec<&str> = programs::all().into_iter().filter(|name| !missing.contains(name)).collect();
-    programs::ensure(&needed)?;
-    examples::run()?;
-    simulate::test()?;
     let left_out = parts_that_need(&missing);
-    let arguments = skipping(arguments, RECORDS, &left_out)?;
-    let tested = cargo::run(command()?.args(cargo::EVERYTHING).args(arguments));
+    let tested = test(&ALL, &needed, &left_out, arguments);
     if !left_out.is_empty() {
         eprintln!("\n{}", not_run(&left_out, &missing));
     }
     tested
+}
+
+/// Builds what the tests of all parts need.
+pub(crate) fn build() -> Result<(), Failure> {
+    ALL.build().map(drop)
+}
+
+fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String]) -> Result<(), Failure> {
+    let (built, installed) = thread::scope(|scope| {
+        let installing = scope.spawn(|| programs::ensure(programs).map_err(|failure| failure.to_string()));
+        (part.build(), installing.join())
+    });
+    installed.map_err(|_| "the installation has panicked")??;
+    let (built, arguments): (_, Vec<_>) = (built?, arguments.iter().filter(|word| *word != "--").collect());
+
+    let mut jobs = Vec::new();
+    if part.doctests {
+        let mut doctests = part.cargo("test");
+        doctests.args(["--doc", "--no-fail-fast", "--"]).args(&arguments);
+        jobs.push(Job::new("examples in the documentation", doctests));
+    }
+    for program in built.iter().filter(|program| program.is_test) {
+        let mut tests = command(program);
+        tests.args(&arguments);
+        if program.name == STORES {
+            let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
+            tests.args(skips(program, |module| is_wanted(module) && !left_out.contains(&module))?);
+        }
+        let job = Job::new(format!("{} of {}", program.name, program.package), tests);
+        jobs.insert(if program.name == STORES { 0 } else { jobs.len() }, job);
+    }
+    if part.examples && arguments.is_empty() {
+        jobs.extend(examples::commands(&built)?.into_iter().map(|(name, example)| Job::new(name, example)));
+    }
+    if part.simulator && arguments.is_empty() {
+        jobs.push(Job::new("the simulator", simulate::test()));
+    }
+    runner::run(jobs)
+}
+
+/// A test program, as `cargo test` would start it.
+fn command(program: &Artifact) -> Command {
+    let folder = program.manifest.parent().unwrap_or(Path::new("."));
+    let mut tests = Command::new(&program.executable);
+    tests.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("CARGO_PKG_NAME", &program.package);
+    with_threads(&mut tests, if program.name == STORES { 5 } else { 2 });
+    tests
+}
+
+/// Most tests wait, so several run for each processor.
+pub(crate) fn with_threads(tests: &mut Command, for_each_processor: usize) {
+    let processors = thread::available_parallelism().map_or(1, usize::from);
+    if env::var_os("RUST_TEST_THREADS").is_none() {
+        // The servers that tests share limit their connections.
+        tests.env("RUST_TEST_THREADS", (for_each_processor * processors).min(16).to_string());
+    }
+}
+
+/// `--skip` for each test of the other top modules. A filter would instead add tests to those that the user selects.
+fn skips(program: &Artifact, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
+    let list = cargo::output(Command::new(&program.executable).args(["--list", "--format=terse"]))?;
+    let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
+    let others = tests.filter(|test| !test.split("::").next().is_some_and(&is_wanted));
+    Ok(others.map(|test| format!("--skip={test}")).collect())
 }
 
 fn parts_that_need(programs: &[&str]) -> Vec<&'static str> {
@@ -129,72 +112,24 @@ fn not_run(parts: &[&str], missing: &[&str]) -> String {
     )
 }
 
-/// Adds `--skip` for each module in this folder whose name has one of these beginnings. A second filter would add tests to those
-/// that the user selects.
-fn skipping(of_the_user: &[String], folder: &str, beginnings: &[&str]) -> Result<Vec<String>, Failure> {
-    let mut arguments = of_the_user.to_vec();
-    if !arguments.iter().any(|word| word == "--") {
-        arguments.push("--".into());
-    }
-    for file in fs::read_dir(workspace().join(folder))? {
-        let file = file?.file_name().to_string_lossy().into_owned();
-        let Some(module) = file.strip_suffix(".rs") else { continue };
-        if beginnings.iter().any(|beginning| module.starts_with(beginning)) {
-            arguments.extend(["--skip".into(), format!("{module}::")]);
-        }
-    }
-    Ok(arguments)
-}
-
-/// `cargo test`, without a selection of packages.
-pub(crate) fn command() -> Result<Command, Failure> {
-    let mut tests = cargo::command("test");
-    // Most of the long ones wait for servers that fail over.
-    if env::var_os("RUST_TEST_THREADS").is_none() {
-        tests.env("RUST_TEST_THREADS", (2 * available_parallelism()?.get()).to_string());
-    }
-    tests.arg("--no-fail-fast");
-    Ok(tests)
-}
-
-impl Part {
-    fn arguments(&self, of_the_user: &[String]) -> Result<Vec<String>, Failure> {
-        let selection = self.selection.split(' ').map(Into::into);
-        Ok(selection.chain(skipping(of_the_user, STORES, self.skipped)?).collect())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::USAGE;
-
-    #[test]
-    fn a_part_keeps_the_arguments_of_the_user() {
-        let redis = PARTS.iter().find(|part| part.name == "redis").unwrap();
-        let line =
-            |words: &[&str]| redis.arguments(&words.iter().map(|&w| w.into()).collect::<Vec<_>>()).unwrap().join(" ");
-        assert!(line(&["pools"]).contains("--test stores pools -- --skip "));
-        assert!(line(&["--", "--nocapture"]).contains("--test stores -- --nocapture --skip "));
-        assert!(line(&[]).contains("--skip file_loss::") && !line(&[]).contains("--skip redis_"));
-    }
 
     #[test]
     fn without_conda_forge_two_parts_are_left_out_and_named() {
         let missing = ["kube-apiserver", "minio"];
         let parts = parts_that_need(&missing);
-        let line = skipping(&[], RECORDS, &parts).unwrap().join(" ");
-        assert!(line.contains("--skip kubernetes::") && line.contains("--skip s3::"), "{line}");
-        assert!(!line.contains("etcd") && !line.contains("mysql"), "{line}");
+        assert_eq!(parts, ["kubernetes", "s3"]);
         assert!(not_run(&parts, &missing).ends_with("run `cargo xtask test kubernetes` and `cargo xtask test s3`."));
     }
 
     #[test]
-    fn each_part_is_documented_and_needs_known_programs() {
-        let guide = fs::read_to_string(workspace().join("CONTRIBUTING.md")).unwrap();
-        for part in PARTS {
-            assert!(USAGE.contains(part.name) && guide.contains(&format!("| `{}` |", part.name)), "{part:?}");
-            assert!(part.programs.iter().all(|name| programs::all().contains(name)), "{part:?}");
-        }
+    fn the_tests_of_other_modules_are_skipped() {
+        let executable = env::current_exe().unwrap();
+        let this = Artifact { executable, ..Artifact::default() };
+        let skips = skips(&this, |module| module == "test").unwrap();
+        assert!(skips.iter().any(|skip| skip.starts_with("--skip=cargo::tests::")), "{skips:?}");
+        assert!(!skips.iter().any(|skip| skip.starts_with("--skip=test::")), "{skips:?}");
     }
 }

@@ -31,7 +31,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         println!("release {}: a client with its crates", release.name());
         peers.push(shadow.build_peer()?);
     }
-    let mut mixed = test::command()?;
+    let mut mixed = cargo::command("test");
+    test::with_threads(&mut mixed, 4);
     mixed.env("TASKLOCK_RELEASED_PEERS", env::join_paths(peers)?);
     cargo::run(mixed.args(cargo::EVERYTHING).args(["--test", "mixed"]).args(arguments))
 }

@@ -94,7 +94,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// Only the names of the packages change. Returns their folders.
+    /// The sources stay unchanged. Returns the folders of the packages.
     fn add_examples(&self, release: &Release) -> Result<Vec<String>, Failure> {
         fs::rename(self.root.join(self.name("release")).join("examples"), self.root.join(self.name("examples")))?;
         let files = cargo::output(git().args(["ls-tree", "-r", "--name-only", &release.commit, "examples"]))?;
@@ -102,7 +102,9 @@ impl Shadow {
         for folder in files.lines().filter_map(|file| file.strip_suffix("/Cargo.toml")) {
             let member = folder.replacen("examples", &self.name("examples"), 1);
             let renamed = format!("\nname = \"{}-", self.name("release"));
-            edit(&self.root.join(&member).join("Cargo.toml"), "\nname = \"", &renamed)?;
+            let manifest = self.root.join(&member).join("Cargo.toml");
+            edit(&manifest, "\nname = \"", &renamed)?;
+            fs::write(&manifest, without_harness(&fs::read_to_string(&manifest)?))?;
             members.push(member);
         }
         if members.is_empty() { Err(format!("the release {} has no examples", self.hash).into()) } else { Ok(members) }
@@ -147,6 +149,11 @@ fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(format!("the peer must have only the crates of {release}, but it has {crates:#?}").into())
+}
+
+/// Removes the dependencies on the test harness of a release, and the features that name them. No example uses them.
+fn without_harness(manifest: &str) -> String {
+    manifest.split_inclusive('\n').filter(|line| !line.contains("tasklock-tests")).collect()
 }
 
 /// Sets the version of the workspace, and the version that its crates require of each other.

@@ -1,0 +1,142 @@
+//! The parts of the tests. A part builds less than the whole workspace, and needs only its own servers.
+
+use std::process::Command;
+
+use crate::{
+    Failure,
+    cargo::{self, Artifact},
+};
+
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) name: &'static str,
+    /// Packages and features, as arguments of cargo.
+    selection: &'static str,
+    /// The test programs, as arguments of cargo. Empty for all of them.
+    targets: &'static str,
+    /// The top modules of the test program `stores`, or `None` for all. Their shared scenarios run the command and `quickstart`.
+    pub(super) modules: Option<&'static [&'static str]>,
+    pub(super) programs: &'static [&'static str],
+    pub(super) doctests: bool,
+    /// Whether the examples run.
+    pub(super) examples: bool,
+    pub(super) simulator: bool,
+}
+
+pub(super) const ALL: Part = Part { doctests: true, examples: true, simulator: true, ..Part::new("", EVERYTHING) };
+const EVERYTHING: &str = "--workspace --all-features";
+
+pub(super) const PARTS: &[Part] = &[
+    Part {
+        targets: "--lib --test behaviour",
+        ..Part::new("core", "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics")
+    },
+    Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros"),
+    Part { modules: Some(&["file", "socket"]), ..Part::store("local", "-p tasklock-local", &[]) },
+    Part {
+        modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
+        ..Part::store("redis", "-p tasklock-redis", &["redis-server", "openssl", "luacheck"])
+    },
+    Part {
+        modules: Some(&["postgres"]),
+        ..Part::store("postgres", "-p tasklock-postgres -F postgres-pools", &["postgres", "pgbouncer", "openssl"])
+    },
+    Part { modules: Some(&["dynamodb"]), ..Part::store("dynamodb", "-p tasklock-dynamo -F dynamodb", &[]) },
+    Part {
+        modules: Some(&["rabbitmq"]),
+        ..Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"])
+    },
+    Part::new("record", "-p tasklock-record --all-features"),
+    Part {
+        modules: Some(&["kubernetes"]),
+        ..Part::store(
+            "kubernetes",
+            "-p tasklock-kubernetes -F kubernetes",
+            &["kube-apiserver", "kube-scheduler", "etcd", "openssl"],
+        )
+    },
+    Part { modules: Some(&["s3"]), ..Part::store("s3", "-p tasklock-s3 -F s3", &["minio", "openssl"]) },
+    Part {
+        modules: Some(&["mysql"]),
+        ..Part::store("mysql", "-p tasklock-mysql -F mysql", &["mariadbd", "mariadb", "openssl"])
+    },
+    Part {
+        modules: Some(&["etcd"]),
+        ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl"])
+    },
+    Part { programs: &["redis-server", "postgres"], ..Part::new("cli", "-p tasklock-cli") },
+    Part {
+        programs: &["redis-server", "postgres"],
+        examples: true,
+        ..Part::new(
+            "examples",
+            "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service -F redis-tests,postgres-tests,cron",
+        )
+    },
+    Part { doctests: true, ..Part::new("docs", EVERYTHING) },
+    Part { simulator: true, ..Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p xtask") },
+];
+
+impl Part {
+    const fn new(name: &'static str, selection: &'static str) -> Self {
+        let (doctests, examples, simulator) = (false, false, false);
+        Part { name, selection, targets: "", modules: None, programs: &[], doctests, examples, simulator }
+    }
+
+    const fn store(name: &'static str, selection: &'static str, programs: &'static [&'static str]) -> Self {
+        Part { targets: "--lib --test stores", programs, ..Part::new(name, selection) }
+    }
+
+    /// Each task has the same selection, so that cargo compiles each dependency once.
+    pub(super) fn cargo(&self, task: &str) -> Command {
+        let mut command = cargo::command(task);
+        command.args(self.selection.split(' '));
+        if self.modules.is_some() {
+            command.args(["-p", "tasklock-tests", "-p", "tasklock-cli", "-p", "tasklock-examples"]);
+        }
+        command
+    }
+
+    /// Returns the test programs and the examples.
+    pub(super) fn build(&self) -> Result<Vec<Artifact>, Failure> {
+        if self.name == "docs" {
+            return Ok(Vec::new());
+        }
+        let built = cargo::artifacts(self.cargo("test").arg("--no-run").args(self.targets.split_whitespace()))?;
+        if self.modules.is_some() || self.selection == EVERYTHING {
+            // This also lists the sources of each program, by which the tests notice an old one.
+            cargo::run(self.cargo("build").args(["--bin", "tasklock", "--bin", "worker", "--example", "quickstart"]))?;
+        }
+        Ok(built)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::{USAGE, programs, workspace};
+
+    fn read(file: &str) -> String {
+        fs::read_to_string(workspace().join(file)).unwrap()
+    }
+
+    #[test]
+    fn each_part_is_documented_and_hosted_and_needs_known_programs() {
+        let (guide, workflow) = (read("CONTRIBUTING.md"), read(".github/workflows/ci.yml"));
+        for part in PARTS {
+            assert!(USAGE.contains(part.name) && guide.contains(&format!("| `{}` |", part.name)), "{part:?}");
+            assert!(workflow.contains(&format!("- {}\n", part.name)), "{part:?}");
+            assert!(part.programs.iter().all(|name| programs::all().contains(name)), "{part:?}");
+        }
+    }
+
+    #[test]
+    fn each_store_is_in_a_part() {
+        let main = read("tests/tests/stores/main.rs");
+        for module in main.lines().filter_map(|line| line.strip_prefix("mod ")?.strip_suffix(';')) {
+            assert!(PARTS.iter().any(|part| part.modules.is_some_and(|own| own.contains(&module))), "{module}");
+        }
+    }
+}
