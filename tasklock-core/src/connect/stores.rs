@@ -159,7 +159,7 @@ stores! {
     }
     S3 {
         schemes: &["s3"],
-        example: "//bucket/prefix",
+        example: "//bucket/folder",
         tls_advice: "for TLS write `endpoint=https://…`",
         feature: "s3",
         keeps_every_key: true,
