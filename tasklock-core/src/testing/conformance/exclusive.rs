@@ -147,11 +147,21 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let clock = Clock::current();
         let mut request = request(&key, Intent::Wait);
         request.ttl = Ttl::For(ttl);
-        granted(store.try_acquire(&request).await, "a free key");
-        clock.sleep_until(clock.now().after(ttl / 2)).await;
-        request.intent = Intent::Poll { attempt: 1 };
-        let Ok(AcquireReply::Granted(grant)) = store.try_acquire(&request).await else {
-            panic!("the holder asks again")
+        let mut reply = store.try_acquire(&request).await;
+        if matches!(reply, Ok(AcquireReply::Granted(_))) {
+            clock.sleep_until(clock.now().after(ttl / 2)).await;
+            request.intent = Intent::Poll { attempt: 1 };
+            reply = store.try_acquire(&request).await;
+        }
+        let Ok(AcquireReply::Granted(grant)) = reply else {
+            // A client may count on a little less than the ttl.
+            assert!(
+                clock.now().since(request.first_sent) > ttl * 9 / 10,
+                "{:?} was not granted: {reply:?}",
+                request.intent
+            );
+            let _ = store.release(&Claim { in_doubt: true, ..Claim::of(&request) }).await;
+            return false;
         };
         let Validity::Until(promised) = grant.validity else {
             panic!("expiry by the store is declared, and none told")

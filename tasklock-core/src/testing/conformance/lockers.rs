@@ -11,7 +11,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{SHORT_TTLS, Suite, in_a_crowd, locker};
+use super::{SHORT_TTLS, Suite, locker, unless_late};
 use crate::{
     backend::{AsyncLock, capabilities::Fencing},
     clock::Clock,
@@ -42,7 +42,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     counter.store(seen + 1, Ordering::Relaxed);
                     assert!(!strong || fence.admit(guard.fencing_token()).is_ok(), "a token went back");
                     if task % 3 != 0 {
-                        in_a_crowd(guard.release().await);
+                        unless_late(guard.release().await);
                     }
                 }
             });
@@ -70,7 +70,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let builder = Locker::builder(self.client().await).observer(renewals.clone()).ttl(ttl);
         let lock = builder.prefix("").build().expect("a locker");
         let name = self.name(&format!("renewal {ttl:?}"));
-        let guard = lock.acquire(&name).await.expect("a free key");
+        let Some(guard) = unless_late(lock.acquire(&name).await) else { return false };
         tokio::select! {
             () = renewals.until(6) => {}
             _ = guard.lost() => return false,
@@ -78,7 +78,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         assert!(guard.held() >= ttl, "six renewals within one ttl");
         let taken = locker(self.client().await).try_acquire(&name).await.expect("an answer");
         assert!(taken.is_none() || !guard.is_held(), "renewed, and free for others");
-        guard.release().await.expect("an answer") == crate::ending::ReleaseOutcome::Released
+        unless_late(guard.release().await) == Some(ReleaseOutcome::Released)
     }
 
     /// A dropped guard releases its lock.

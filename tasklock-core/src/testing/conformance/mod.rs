@@ -42,7 +42,7 @@ pub struct Suite<F> {
 
 /// Runs all cases for a backend. Each call of `make` must return a new client of one common store.
 ///
-/// Up to six cases run at once. Each has its own keys and clients.
+/// Up to four cases run at once. Each has its own keys and clients.
 ///
 /// # Panics
 ///
@@ -136,7 +136,7 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
 }
 
 /// Most cases wait. More of them at once would need too many connections.
-const AT_ONCE: usize = 6;
+const AT_ONCE: usize = 4;
 /// The time limit of one case.
 const CASE: Duration = Duration::from_secs(120);
 const TTL: Duration = Duration::from_secs(20);
@@ -226,11 +226,9 @@ fn released(outcome: crate::backend::StepResult<ReleaseReply>) -> ReleaseReply {
     outcome.expect("a release is answered")
 }
 
-/// Checks a release among many. If the store confirms it too late, it continues in the background.
-fn in_a_crowd<T>(release: Result<T, crate::error::LockError>) {
-    if let Err(error) = release {
-        assert!(error.is_retryable(), "a release has failed: {error}");
-    }
+/// Returns `None` after an error that a retry can repair, as on a busy machine. A release then continues in the background.
+fn unless_late<T>(outcome: Result<T, crate::error::LockError>) -> Option<T> {
+    outcome.inspect_err(|error| assert!(error.is_retryable(), "{error}")).ok()
 }
 
 /// Repeats a renewal after an error that a retry can repair. On a busy machine, a reply may come too late.

@@ -12,7 +12,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{Suite, busy, granted, in_a_crowd, locker, released};
+use super::{Suite, busy, granted, locker, released, unless_late};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
     key::name::Key,
@@ -285,7 +285,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     assert!(if write { before == 0 } else { before < 1000 }, "{before} inside, one more: {step}");
                     tokio::task::yield_now().await;
                     inside.fetch_sub(step, Ordering::SeqCst);
-                    in_a_crowd(guard.release().await);
+                    unless_late(guard.release().await);
                 }
             });
         }
@@ -315,7 +315,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     tokio::task::yield_now().await;
                     inside.fetch_sub(1, Ordering::SeqCst);
                     if task % 3 != 0 {
-                        in_a_crowd(guard.release().await);
+                        unless_late(guard.release().await);
                     }
                 }
             });

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{CLOCKS, Suite, fenced_after, in_a_crowd, locker, released};
+use super::{CLOCKS, Suite, fenced_after, locker, released, unless_late};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
@@ -320,7 +320,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     tokio::task::yield_now().await;
                     mutex::lock(&seen).0.remove(&member);
                     if task % 4 != 0 {
-                        in_a_crowd(guard.release().await);
+                        unless_late(guard.release().await);
                     }
                 }
             });

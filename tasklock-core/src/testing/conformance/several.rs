@@ -4,7 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use tokio::task::JoinSet;
 
-use super::{Suite, in_a_crowd, locker};
+use super::{Suite, locker, unless_late};
 use crate::{
     backend::AsyncLock,
     locker::locker::Locker,
@@ -55,7 +55,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     let guards = all.acquire().await.expect("the keys");
                     tokio::task::yield_now().await;
                     assert!(guards.is_held(), "lost one of two");
-                    in_a_crowd(guards.release().await);
+                    unless_late(guards.release().await);
                 }
             });
         }
