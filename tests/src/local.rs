@@ -13,7 +13,7 @@ use tasklock::{
     backend::{AsyncLock, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
-    testing::{Faulty, Op},
+    testing::{Fault, Faulty, Op},
 };
 
 use crate::{
@@ -51,6 +51,10 @@ impl<const SOCKETS: bool> Server for Local<SOCKETS> {
 
     fn url(&self) -> String {
         format!("{}://{}", if SOCKETS { "socket" } else { "file" }, self.0.path().display())
+    }
+
+    fn twice(&self) -> Fault {
+        Fault::Repeat
     }
 
     fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {

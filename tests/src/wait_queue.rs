@@ -1,7 +1,9 @@
-//! Helpers for tests of the wait queue of the key `job`.
+//! Helpers for tests of the wait queue. Without an argument for it, the key is `job`.
 
 use tasklock::{Guard, LockError, Locker, MemoryLock, inspect::Stats, locks::KeyLock, testing::until_quiet};
 use tokio::task::{JoinHandle, yield_now};
+
+use crate::{soon, until_waiting};
 
 /// Spawns a task that acquires `key`, and returns when the task is in the wait queue.
 ///
@@ -18,13 +20,21 @@ pub async fn spawn_waiter(lock: &Locker, key: KeyLock) -> JoinHandle<Result<Guar
     task
 }
 
+/// Starts an acquisition in a new task, and returns when `watch` sees it in the store's queue behind this many others.
+pub async fn waiting(lock: &Locker, key: &str, watch: &Locker, ahead: u64) -> JoinHandle<Result<Guard, LockError>> {
+    let wanted = lock.key(key);
+    let task = tokio::spawn(async move { wanted.acquire().await });
+    until_waiting(watch, key, ahead + 1).await;
+    task
+}
+
 /// Returns the guard that a waiting task has acquired.
 ///
 /// # Panics
 ///
 /// If the acquisition failed.
 pub async fn got(task: JoinHandle<Result<Guard, LockError>>) -> Guard {
-    task.await.unwrap().unwrap()
+    soon("the waiter gets the lock", task).await.unwrap().unwrap()
 }
 
 /// Checks that neither the locker nor the store has a lease or a waiter.

@@ -11,9 +11,7 @@ use std::{
     thread,
 };
 
-use tasklock_tests::servers::{
-    Durable, Records, Remote, Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio,
-};
+use tasklock_tests::servers::{Server, etcd::Etcd, kubernetes::Kubernetes, mysql::MySql, s3::Minio};
 use tokio::runtime::Runtime;
 
 use crate::{

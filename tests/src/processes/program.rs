@@ -38,6 +38,7 @@ use std::{
 };
 
 use fork::Fork;
+use rustix::process::{Signal, set_parent_process_death_signal};
 use tasklock::{Guard, LockError, Locker, Ttl, When, locks::PoolGuard, testing::poll_times};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
@@ -57,6 +58,8 @@ pub(super) type Failure = Box<dyn Error + Send + Sync>;
 /// The `main` function of the worker. It uses a single thread, because it forks.
 #[must_use]
 pub fn main() -> ExitCode {
+    // A paused worker would not notice that its input has ended.
+    let _ = set_parent_process_death_signal(Some(Signal::KILL));
     let served = Builder::new_current_thread().enable_all().build().map_err(Failure::from);
     match served.and_then(|runtime| runtime.block_on(serve())) {
         Ok(code) => code,

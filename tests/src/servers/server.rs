@@ -13,7 +13,7 @@ use std::{
 use futures_util::future::LocalBoxFuture;
 use tasklock::{
     record::{RecordLock, RecordStore},
-    testing::AnyLock,
+    testing::{AnyLock, Fault},
 };
 use tokio::sync::OnceCell;
 
@@ -37,6 +37,14 @@ pub trait Server: Any + Debug + Send + Sync {
     /// Whether a request takes milliseconds of processor time. Scenarios with thousands of rounds then run a quarter of them.
     fn is_slow(&self) -> bool {
         false
+    }
+
+    /// The fault that sends a request twice, in real time.
+    ///
+    /// Some backends send no release after a refusal. If the store grants the second copy, that lease would stay. They need
+    /// [`Fault::Repeat`].
+    fn twice(&self) -> Fault {
+        Fault::Duplicate
     }
 
     /// The variables that another process needs beside the address.

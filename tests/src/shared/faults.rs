@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{LONG, suites::twice};
+use super::LONG;
 use crate::{
     Scene,
     cancellation::{FAULTS, Lockers, Sweep, drop_everywhere},
@@ -59,7 +59,7 @@ async fn drop_with_faults(server: &dyn Server, on: Op) {
         eventually(&format!("no lease or waiter is left after {fault:?}"), is_unused).await;
         true
     };
-    let twice = Some(twice(lock.capabilities()));
+    let twice = Some(server.twice());
     let faults = FAULTS.map(|fault| if fault == Some(Fault::Duplicate) { twice } else { fault });
     drop_everywhere(make, is_empty, Sweep { on, faults, stride: if server.is_slow() { 4 } else { 1 } }).await;
 }

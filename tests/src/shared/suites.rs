@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tasklock::{
     Fencing, Reach,
-    backend::{AsyncLock, Capabilities, Expiry},
+    backend::{AsyncLock, Expiry},
     record,
     testing::{AnyLock, Fault, Faulty, Op, conformance},
 };
@@ -89,8 +89,7 @@ pub async fn the_suite_passes_with_late_replies(server: &dyn Server) {
 /// See [`run_twice`].
 pub async fn the_suite_passes_with_repeated_requests(server: &dyn Server) {
     let scene = Scene::on(server);
-    let twice = twice(scene.backend().await.capabilities());
-    run_twice(twice, async || scene.backend().await).await;
+    run_twice(server.twice(), async || scene.backend().await).await;
     server.assert_clean().await;
 }
 
@@ -127,12 +126,6 @@ pub async fn run_twice<B: AsyncLock>(twice: Fault, make: impl AsyncFn() -> B) {
         backend
     };
     run_all(make).await;
-}
-
-/// The fault that sends a request twice, in real time. If a store without a queue refuses the first copy and grants the second, no
-/// release follows, and the lease stays for its ttl. So the client of such a store must get the second reply.
-pub(super) fn twice(capabilities: &Capabilities) -> Fault {
-    if capabilities.fair { Fault::Duplicate } else { Fault::Repeat }
 }
 
 fn declared(backend: &impl AsyncLock) -> [(&'static str, &'static str); 12] {

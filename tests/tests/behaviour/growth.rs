@@ -1,5 +1,7 @@
 //! The memory for a key is freed when no task holds it or waits for it.
 
+use std::time::Duration;
+
 use tasklock::{
     Locker, MemoryLock,
     inspect::Stats,
@@ -23,7 +25,8 @@ async fn a_hundred_thousand_keys_one_after_the_other() {
 #[tokio::test]
 async fn a_hundred_thousand_keys_at_once() {
     let store = MemoryLock::new();
-    let lock = Locker::new(store.clone()).unwrap();
+    // The loop leaves no time for renewals, and takes long on a busy machine.
+    let lock = Locker::builder(store.clone()).ttl(Duration::from_secs(3_600)).build().unwrap();
     let mut guards = Vec::new();
     for n in 0..100_000 {
         guards.push(lock.acquire(format!("key:{n}")).await.unwrap());

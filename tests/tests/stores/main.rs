@@ -10,7 +10,7 @@ mod file;
 mod kubernetes;
 #[cfg(feature = "mysql")]
 mod mysql;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-pools")]
 mod postgres;
 mod quorum;
 #[cfg(feature = "rabbitmq")]

@@ -10,12 +10,10 @@ mod failover;
 mod faults;
 mod growth;
 mod keeping;
-#[cfg(feature = "postgres-pools")]
 mod late_writes;
 mod migration;
 mod notifications;
 mod passwords;
-#[cfg(feature = "postgres-pools")]
 mod pools;
 mod processes;
 mod psql;

@@ -12,7 +12,7 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 use tasklock::__private::connect::{Tls, Verify, tls_failure};
-use tasklock_tests::servers::{Folder, make_certificates, make_own_authority, make_signed};
+use tasklock_tests::servers::{Folder, make_certificates, make_own_authority, make_signed, program};
 
 const UNKNOWN: &str = "no trusted authority";
 const DAY: i64 = 86_400;
@@ -41,7 +41,7 @@ fn make_old(folder: &Folder, file: &str, common_name: &str) {
         // OpenSSL 3.2 and later make version 1 only on demand.
         let sign =
             format!("req -x509v1 -config /dev/null -in {file}.csr -CA ca.pem -CAkey ca.key -days 2 -out {file}.pem");
-        let output = Command::new("openssl").current_dir(folder.path()).args(sign.split(' ')).output().unwrap();
+        let output = program("openssl").current_dir(folder.path()).args(sign.split(' ')).output().unwrap();
         assert!(is_old(), "{output:?}");
     }
 }
@@ -199,7 +199,7 @@ fn version_1_needs_the_right_signature_issuer_date_and_name() {
     }
     // Only the name of this authority differs: it has the key that has signed.
     let rename = "req -x509 -key ca.key -out renamed.pem -days 2 -subj /CN=renamed".split(' ');
-    assert!(Command::new("openssl").current_dir(folder.path()).args(rename).status().unwrap().success());
+    assert!(program("openssl").current_dir(folder.path()).args(rename).status().unwrap().success());
     assert_says(&old().refusal(&trusting(&folder, "renamed", Verify::Name), "localhost"), UNKNOWN, "renamed");
 
     for (later, says) in [(3 * DAY, "Expired"), (-DAY, "NotValidYet")] {

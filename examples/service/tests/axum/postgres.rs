@@ -5,7 +5,7 @@ use std::{
     thread,
 };
 
-use tasklock_tests::servers::postgres::own_server;
+use tasklock_tests::servers::{PATIENCE, postgres::own_server};
 
 use super::service::{Answer, Service};
 
@@ -19,6 +19,8 @@ async fn a_long_request_keeps_its_lock_through_a_flood() {
     server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
     let service = Service::on(Some(&format!("{}?ttl=6s&connections=2", server.url())));
     let mut long = service.open("POST", "/teamspaces/acme/index/800");
+    // Each of its pages waits behind the flood.
+    long.set_read_timeout(Some(5 * PATIENCE)).expect("a timeout");
     service.until_status("/teamspaces/acme", "held");
     let (is_over, next, served) = (AtomicBool::new(false), AtomicUsize::new(0), AtomicUsize::new(0));
     let flood = || {

@@ -21,7 +21,7 @@ use tasklock::{
     },
     inspect::Owner,
     keys::Key,
-    testing::AnyLock,
+    testing::{AnyLock, Fault},
 };
 use tokio::{net::TcpListener, sync::oneshot};
 
@@ -50,6 +50,10 @@ impl Server for Emulator {
 
     fn is_slow(&self) -> bool {
         true
+    }
+
+    fn twice(&self) -> Fault {
+        Fault::Repeat
     }
 
     /// Dummy keys, and none of the machine's settings.

@@ -12,9 +12,10 @@ use tasklock_tests::{
     load::{BusyLocks, Load},
     servers::RedisCluster,
     soon,
+    wait_queue::{got, waiting},
 };
 
-use super::slots::{LONG, MASTERS, got, request, waiting};
+use super::slots::{LONG, MASTERS, request};
 
 /// The master is killed while the lock is held and has a waiter. Its replica has all writes, and takes over.
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tasklock::{
-    Guard, LockError, Locker, RedisConfig, Ttl,
+    LockError, Locker, RedisConfig, Ttl,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, ReleaseReply, RenewReply, Request, WaitReply},
     connect,
     inspect::Owner,
@@ -16,8 +16,8 @@ use tasklock_tests::{
     load::Load,
     servers::{RedisCluster, RedisServer},
     soon,
+    wait_queue::{got, waiting},
 };
-use tokio::task::JoinHandle;
 
 pub(crate) const LONG: Duration = Duration::from_secs(600);
 
@@ -28,28 +28,6 @@ pub(crate) fn request(key: &str, intent: Intent) -> Request {
     // The key as a locker with the default prefix sends it.
     let key = Key::new(format!("tasklock:{key}")).unwrap();
     Request::new(key, LeaseId::fresh(), Ttl::For(LONG), intent, owner, now)
-}
-
-/// Starts an acquisition in a new task, and returns when it is in the wait queue.
-pub(crate) async fn waiting(
-    lock: &Locker,
-    key: &str,
-    watch: &Locker,
-    ahead: u64,
-) -> JoinHandle<Result<Guard, LockError>> {
-    let task = tokio::spawn({
-        let (lock, key) = (lock.clone(), key.to_owned());
-        async move { lock.acquire(key).await }
-    });
-    eventually("the waiter is in the wait queue", async || {
-        watch.inspect(key).await.is_ok_and(|state| state.waiters == Some(ahead + 1))
-    })
-    .await;
-    task
-}
-
-pub(crate) async fn got(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
-    soon("the waiter gets the lock", waiter).await.unwrap().unwrap()
 }
 
 /// Passing a lock to a waiter takes one call and one notification, both at the lock's node.

@@ -1,9 +1,9 @@
-//! The conformance suite with two of five servers down, with duplicates of requests, and with the rights that the documentation lists.
+//! The conformance suite with two of five servers down, and with the rights that the documentation lists.
 
-use tasklock::{QuorumConfig, redis::Value, testing::Fault};
+use tasklock::{QuorumConfig, redis::Value};
 use tasklock_tests::{
     servers::{PATIENT, RedisQuorum, Server as _},
-    shared::suites::{run_all, run_twice},
+    shared::suites::run_all,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -12,13 +12,6 @@ async fn quorum_with_threads_and_two_of_five_down() {
     quorum.nodes[1].kill();
     quorum.nodes[4].kill();
     run_all(async || quorum.client().await).await;
-    quorum.assert_clean().await;
-}
-
-#[tokio::test]
-async fn quorum_with_every_acquisition_sent_twice() {
-    let quorum = RedisQuorum::start(PATIENT).await;
-    run_twice(Fault::Duplicate, async || quorum.client().await).await;
     quorum.assert_clean().await;
 }
 

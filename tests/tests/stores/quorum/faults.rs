@@ -24,6 +24,8 @@ use tasklock_tests::{
     eventually,
     script::QUORUM_SCRIPT,
     servers::{Proxy, RedisQuorum},
+    soon,
+    wait_queue::got,
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -31,18 +33,9 @@ use tokio::{
     task::{JoinHandle, JoinSet},
 };
 
-/// Longer than any step takes, but shorter than a wait for a paused node.
-const PATIENCE: Duration = Duration::from_secs(50);
-
 pub(super) const LONG: Duration = Duration::from_secs(7200);
 
 pub(super) const ALL: [usize; 5] = [0, 1, 2, 3, 4];
-
-pub(super) async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .unwrap_or_else(|_| panic!("did not happen within {PATIENCE:?}: {what}"))
-}
 
 pub(super) async fn locker(quorum: &RedisQuorum) -> Locker {
     connect(quorum.url()).await.unwrap()
@@ -51,10 +44,6 @@ pub(super) async fn locker(quorum: &RedisQuorum) -> Locker {
 pub(super) fn waiting(lock: &Locker) -> JoinHandle<Result<Guard, LockError>> {
     let lock = lock.clone();
     tokio::spawn(async move { lock.acquire("job").await })
-}
-
-pub(super) async fn got(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
-    soon("the waiter gets the lock", waiter).await.unwrap().unwrap()
 }
 
 pub(super) fn request(ttl: Duration) -> Request {

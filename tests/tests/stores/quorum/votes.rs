@@ -14,9 +14,11 @@ use tasklock_tests::{
     eventually,
     script::QUORUM_SCRIPT,
     servers::{RedisQuorum, RedisServer},
+    soon,
+    wait_queue::got,
 };
 
-use super::faults::{ALL, LONG, got, granted, locker, most, request, soon, vote_of_unknown_client, waiting};
+use super::faults::{ALL, LONG, granted, locker, most, request, vote_of_unknown_client, waiting};
 
 /// Votes that arrive after the attempt has failed are withdrawn, long before they expire.
 #[tokio::test]

@@ -16,10 +16,6 @@ async fn url() -> String {
     format!("{}?heartbeat=1s&ttl=2s&prefix=", Broker::shared().await.url())
 }
 
-async fn start(url: &str) -> Worker {
-    Worker::start(url).await
-}
-
 /// Waits until the lock has this number of holders and waiters.
 async fn until_queued(key: &str, count: usize) {
     eventually("holders and waiters are subscribed", async || Broker::shared().await.consumers(key).await == count)
@@ -31,7 +27,7 @@ async fn until_queued(key: &str, count: usize) {
 async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
     // Neither a missed heartbeat nor the ttl can end this lease during the test.
     let (url, key) = (format!("{}?heartbeat=60s&ttl=1h&prefix=", Broker::shared().await.url()), name("killed"));
-    let (mut holder, mut next) = (start(&url).await, start(&url).await);
+    let (mut holder, mut next) = (Worker::start(&url).await, Worker::start(&url).await);
     let first = holder.take(&key).await;
     next.order(&format!("take {key}")).await;
     until_queued(&key, 2).await;
@@ -48,7 +44,7 @@ async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_holder_knows_that_its_lease_is_lost() {
     let (fence, key) = (Fence::new(), name("stopped"));
-    let mut holder = start(&url().await).await;
+    let mut holder = Worker::start(&url().await).await;
     let old = FencingToken::new(holder.take(&key).await);
     fence.admit(old).unwrap();
     holder.stop();
@@ -72,7 +68,7 @@ async fn a_resumed_holder_knows_that_its_lease_is_lost() {
 async fn a_killed_waiter_leaves_the_wait_queue() {
     let (lock, key) = (locker(&Broker::shared().await.url()).await, name("waiter"));
     let held = lock.acquire(&key).await.unwrap();
-    let (mut killed, mut next) = (start(&url().await).await, start(&url().await).await);
+    let (mut killed, mut next) = (Worker::start(&url().await).await, Worker::start(&url().await).await);
     killed.order(&format!("take {key}")).await;
     until_queued(&key, 2).await;
     next.order(&format!("take {key}")).await;

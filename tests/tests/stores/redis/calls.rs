@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use tasklock::{
-    Locker, RedisConfig, RedisLock, Ttl,
+    Locker, Ttl,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, RenewReply, Request},
     connect,
     inspect::Owner,
@@ -12,10 +12,6 @@ use tasklock::{
 };
 use tasklock_tests::servers::RedisServer;
 use tokio::task::JoinSet;
-
-pub(super) async fn client(server: &RedisServer) -> RedisLock {
-    RedisConfig::from_url(&server.url()).unwrap().connect().await.unwrap()
-}
 
 pub(super) fn request(key: &str, intent: Intent) -> Request {
     let (owner, now) = (Owner::named("test"), Clock::current().now());
@@ -136,7 +132,7 @@ async fn a_contended_lock_takes_three_calls() {
 #[tokio::test]
 async fn many_renewals_share_few_calls() {
     let server = RedisServer::start();
-    let client = client(&server).await;
+    let client = server.client().await;
     let mut claims = Vec::new();
     for i in 0..300 {
         let request = request(&format!("job {i}"), Intent::Try);

@@ -4,7 +4,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use tasklock::{
-    Guard, LockError, Locker, LossReason, RedisConfig, RedisLock, Renew, Ttl,
+    Locker, LossReason, Renew, Ttl,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Event, Intent, LeaseId, ReleaseReply, RenewReply, Request},
     connect,
     inspect::Owner,
@@ -16,17 +16,13 @@ use tasklock::{
 use tasklock_tests::{
     eventually, is_lost,
     servers::{RedisServer, RedisSettings},
+    soon,
+    wait_queue::{got, waiting},
 };
-use tokio::task::JoinHandle;
 
-/// Longer than any step takes, but much shorter than `LONG`: the test fails if a fault costs a whole ttl.
-const PATIENCE: Duration = Duration::from_secs(40);
+/// Much longer than a test waits: it fails if a fault costs a whole ttl.
 const LONG: Duration = Duration::from_secs(600);
 const OFTEN: Renew = Renew::Every(Duration::from_millis(100));
-
-async fn client(server: &RedisServer) -> RedisLock {
-    RedisConfig::from_url(&server.url()).unwrap().connect().await.unwrap()
-}
 
 async fn locker(server: &RedisServer) -> Locker {
     connect(server.url()).await.unwrap()
@@ -39,34 +35,13 @@ fn request(key: &str) -> Request {
     Request::new(key, LeaseId::fresh(), Ttl::For(LONG), Intent::Wait, owner, now)
 }
 
-/// Starts an acquisition in a new task, and returns when it is in the wait queue.
-async fn waiting(lock: &Locker, watch: &Locker, ahead: u64) -> JoinHandle<Result<Guard, LockError>> {
-    let lock = lock.clone();
-    let task = tokio::spawn(async move { lock.acquire("job").await });
-    eventually("the waiter is in the wait queue", async || {
-        watch.inspect("job").await.is_ok_and(|state| state.waiters == Some(ahead + 1))
-    })
-    .await;
-    task
-}
-
-async fn soon<T>(what: &str, future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(PATIENCE, future)
-        .await
-        .unwrap_or_else(|_| panic!("did not happen within {PATIENCE:?}: {what}"))
-}
-
-async fn got(waiter: JoinHandle<Result<Guard, LockError>>) -> Guard {
-    soon("the waiter gets the lock", waiter).await.unwrap().unwrap()
-}
-
 /// The server is killed and restarts with its data. The holder keeps the lock, and the waiter keeps its position.
 #[tokio::test]
 async fn a_restart_with_its_data_changes_nothing() {
     let server = RedisServer::durable();
     let (here, there) = (locker(&server).await, locker(&server).await);
     let held = here.acquire("job").await.unwrap();
-    let waiter = waiting(&there, &here, 0).await;
+    let waiter = waiting(&there, "job", &here, 0).await;
     server.kill();
     assert!(held.is_held(), "the lease has not expired");
     server.restart();
@@ -86,7 +61,7 @@ async fn a_release_outlives_a_restart() {
     let server = RedisServer::durable();
     let (here, there) = (locker(&server).await, locker(&server).await);
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
-    let waiter = waiting(&there, &here, 0).await;
+    let waiter = waiting(&there, "job", &here, 0).await;
     server.kill();
     drop(held);
     server.restart();
@@ -135,7 +110,7 @@ async fn a_restart_without_its_data_ends_the_lease() {
     let server = RedisServer::start();
     let (here, there) = (locker(&server).await, locker(&server).await);
     let held = here.key("job").ttl(Duration::from_secs(3)).acquire().await.unwrap();
-    let waiter = waiting(&there, &here, 0).await;
+    let waiter = waiting(&there, "job", &here, 0).await;
     server.kill();
     server.restart_empty();
     let next = got(waiter).await;
@@ -209,10 +184,10 @@ async fn calls_to_a_hung_server_time_out() {
 #[tokio::test]
 async fn a_waiter_gets_the_lock_after_a_lost_notification() {
     let server = RedisServer::start();
-    let (here, there) = (locker(&server).await, client(&server).await);
+    let (here, there) = (locker(&server).await, server.client().await);
     let held = request("job");
     assert!(matches!(there.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
-    let waiter = waiting(&here, &here, 0).await;
+    let waiter = waiting(&here, "job", &here, 0).await;
     // Closes the inbox of the waiter, which is the older of the two.
     let clients: String = server.ask(&["CLIENT", "LIST", "TYPE", "pubsub"]).await;
     let id = clients.split_whitespace().find_map(|field| field.strip_prefix("id=")).unwrap();
@@ -236,7 +211,7 @@ async fn a_waiter_gets_the_lock_after_a_lost_notification() {
 #[tokio::test]
 async fn a_reconnect_makes_all_waiters_poll() {
     let server = RedisServer::start();
-    let client = client(&server).await;
+    let client = server.client().await;
     let _: i64 = server.ask(&["CLIENT", "KILL", "TYPE", "pubsub"]).await;
     assert!(matches!(soon("an event", client.event()).await, Event::Recheck));
     // If one connection is lost, the client replaces both.
@@ -291,7 +266,7 @@ async fn two_connections_are_enough() {
     let held = lock.acquire("job").await.unwrap();
     let mut waiters = Vec::new();
     for ahead in 0..8 {
-        waiters.push(waiting(&lock, &lock, ahead).await);
+        waiters.push(waiting(&lock, "job", &lock, ahead).await);
     }
     assert_eq!(clients(&server).await.len(), 2);
     drop((held, waiters));
@@ -310,11 +285,11 @@ async fn dead_waiters_are_skipped() {
     let server = RedisServer::start();
     let (here, there) = (locker(&server).await, locker(&server).await);
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
-    let dead = client(&server).await;
+    let dead = server.client().await;
     for _ in 0..50 {
         assert!(matches!(dead.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_))));
     }
-    let waiter = waiting(&there, &here, 50).await;
+    let waiter = waiting(&there, "job", &here, 50).await;
     drop(dead);
     eventually("the closed client has no subscription left", async || {
         server.ask::<Vec<String>>(&["PUBSUB", "CHANNELS"]).await.len() == 2
@@ -330,11 +305,11 @@ async fn a_hung_waiter_delays_the_next_by_a_provisional_grant() {
     let server = RedisServer::start();
     let (here, there) = (locker(&server).await, locker(&server).await);
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
-    let hung = client(&server).await;
+    let hung = server.client().await;
     for _ in 0..3 {
         assert!(matches!(hung.try_acquire(&request("job")).await, Ok(AcquireReply::Busy(_))));
     }
-    let waiter = waiting(&there, &here, 3).await;
+    let waiter = waiting(&there, "job", &here, 3).await;
     let token = held.fencing_token();
     held.release().await.unwrap();
     let next = got(waiter).await;
@@ -346,7 +321,7 @@ async fn a_hung_waiter_delays_the_next_by_a_provisional_grant() {
 #[tokio::test]
 async fn an_unconfirmed_provisional_grant_is_no_lease() {
     let server = RedisServer::start();
-    let (here, slow) = (client(&server).await, client(&server).await);
+    let (here, slow) = (server.client().await, server.client().await);
     let (held, late, next) = (request("job"), request("job"), request("job"));
     assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
     assert!(matches!(slow.try_acquire(&late).await, Ok(AcquireReply::Busy(_))));
@@ -364,7 +339,7 @@ async fn an_unconfirmed_provisional_grant_is_no_lease() {
 #[tokio::test]
 async fn a_lock_without_expiry_begins_with_a_short_lease() {
     let server = RedisServer::start();
-    let (backend, faults) = Faulty::new(client(&server).await);
+    let (backend, faults) = Faulty::new(server.client().await);
     let lock = Locker::builder(backend).ttl(Ttl::Never).build().unwrap();
     let ttl = async |name: &str| server.ask::<i64>(&["PTTL", &format!("{{tasklock:{name}}}:1:owner")]).await;
     let (names, both, reader) = (["alone", "one", "two", "shared"], lock.all(["one", "two"]), lock.rw("shared"));
@@ -388,7 +363,7 @@ async fn a_lock_without_expiry_begins_with_a_short_lease() {
 #[tokio::test]
 async fn a_grant_to_a_waiter_that_gave_up_is_released() {
     let server = RedisServer::start();
-    let (here, there) = (client(&server).await, client(&server).await);
+    let (here, there) = (server.client().await, server.client().await);
     let (held, stray, next) = (request("job"), request("job"), request("job"));
     assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
     // The request of a waiter that has given up arrives late.

@@ -17,10 +17,10 @@ use tasklock_tests::{
     eventually, logged,
     servers::{Folder, PATIENCE, RedisQuorum, RedisServer, RedisSettings, connection_to, free_port},
     soon,
+    wait_queue::{got, waiting},
 };
 
 use super::restricted::{one_shard, settings};
-use crate::cluster::slots::{got, waiting};
 
 const LONG: Duration = Duration::from_secs(600);
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use tasklock::{
-    Locker, RedisConfig, RedisLock, Renew, Ttl,
+    Locker, Renew, Ttl,
     backend::LeaseId,
     locks::Pool,
     redis::{self, Value, aio::MultiplexedConnection},
@@ -29,12 +29,8 @@ use tasklock_tests::{
 
 const MANY: usize = 20_000;
 
-async fn backend(server: &RedisServer) -> RedisLock {
-    RedisConfig::from_url(&server.url()).unwrap().connect().await.unwrap()
-}
-
 async fn pool(server: &RedisServer) -> (Locker, Pool) {
-    let lock = Locker::new(backend(server).await).unwrap();
+    let lock = Locker::new(server.client().await).unwrap();
     let pool = lock.pool("licences");
     (lock, pool)
 }
@@ -50,8 +46,8 @@ fn numbered(count: usize) -> impl Iterator<Item = String> {
 async fn drop_everywhere_in_redis(on: Op) {
     let server = RedisServer::start();
     let make = async || {
-        let (backend_here, faults) = Faulty::new(backend(&server).await);
-        ((Locker::new(backend_here).unwrap(), faults), Locker::new(backend(&server).await).unwrap())
+        let (backend_here, faults) = Faulty::new(server.client().await);
+        ((Locker::new(backend_here).unwrap(), faults), Locker::new(server.client().await).unwrap())
     };
     drop_everywhere(make, on).await;
     for (key, ttl) in server.keys().await {

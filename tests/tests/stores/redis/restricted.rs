@@ -7,10 +7,9 @@ use tasklock_tests::{
     eventually, logged,
     servers::{Proxy, RedisCluster, RedisQuorum, RedisServer, RedisSettings, free_port},
     soon,
+    wait_queue::{got, waiting},
 };
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
-
-use crate::cluster::slots::{got, waiting};
 
 const POLLS: &str = "waiters poll";
 

@@ -1,11 +1,9 @@
 //! Several steps in one call of the script for locks, and the text of all scripts.
 
-use std::process::Command;
-
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
     script::{Lock, POOL_SCRIPT, Peer, QUORUM_SCRIPT, SCRIPT, Said, TTL, said},
-    servers::Folder,
+    servers::{Folder, program},
 };
 
 /// Sends steps as `(lock, step, peer)`.
@@ -82,7 +80,7 @@ async fn free_locks_of_one_call_share_the_check_and_the_fence() {
 /// The parts of a script share their local variables, so the linter reads the joined text.
 #[test]
 fn the_scripts_pass_luacheck() {
-    let (folder, mut luacheck) = (Folder::new(), Command::new("luacheck"));
+    let (folder, mut luacheck) = (Folder::new(), program("luacheck"));
     luacheck.args("--no-color --std lua51 --max-line-length 132 --read-globals redis KEYS ARGV --".split(' '));
     for (name, script) in [("lock.lua", SCRIPT), ("pool.lua", POOL_SCRIPT), ("quorum.lua", QUORUM_SCRIPT)] {
         std::fs::write(folder.file(name), script).unwrap();

@@ -17,13 +17,13 @@ use tasklock::{
 use tasklock_tests::{eventually, servers::RedisServer};
 use tokio::task::JoinSet;
 
-use super::calls::{client, request, work};
+use super::calls::{request, work};
 
 /// The backend keeps no state of waiters that have given up, or of released locks.
 #[tokio::test]
 async fn finished_waiters_and_released_locks_are_forgotten() {
     let server = RedisServer::start();
-    let (here, there) = (client(&server).await, client(&server).await);
+    let (here, there) = (server.client().await, server.client().await);
     let held = request("job", Intent::Try);
     assert!(matches!(here.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
     let waiters: Vec<Request> = (0..10).map(|_| request("job", Intent::Wait)).collect();
@@ -154,7 +154,7 @@ async fn strict_order_holds_among_processes() {
 /// Waiters cause no load while they wait. Passing the lock to the next waiter takes one call and one notification.
 async fn waiters_cause_no_load(waiting: usize) {
     let server = RedisServer::start();
-    let (holder, waiter) = (client(&server).await, Arc::new(client(&server).await));
+    let (holder, waiter) = (server.client().await, Arc::new(server.client().await));
     let held = request("job", Intent::Try);
     assert!(matches!(holder.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
     let mut requests = Vec::new();
@@ -229,7 +229,7 @@ async fn a_thousand_waiters_cause_no_load() {
 #[tokio::test]
 async fn waiters_poll_one_after_the_other() {
     let server = RedisServer::start();
-    let client = client(&server).await;
+    let client = server.client().await;
     let mut held = request("job", Intent::Try);
     held.ttl = Ttl::For(Duration::from_secs(2));
     assert!(matches!(client.try_acquire(&held).await, Ok(AcquireReply::Granted(_))));
