@@ -24,12 +24,11 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   test           installs the programs the tests need, and runs the tests of all
-                 parts, the examples that end by themselves and the simulator;
-                 further arguments go to each test program
+                 parts, the examples that end by themselves and the simulator
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, record,
-                 kubernetes, s3, mysql, etcd, cli, examples, docs, tools
-  test --no-run  only builds the tests of all parts
+                 kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
+                 further arguments go to each test program, and --no-run only builds
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
@@ -57,7 +56,6 @@ fn main() -> ExitCode {
     let task = arguments.next();
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
-        Some("test") if rest == ["--no-run"] => test::build(),
         Some("test") => test::run(&rest),
         Some("servers") if rest.is_empty() => programs::ensure(&programs::all()),
         Some("upgrade") => upgrade::run(&rest),

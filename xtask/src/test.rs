@@ -19,8 +19,16 @@ use crate::{
 const STORES: &str = "stores";
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
-    if let Some(part) = PARTS.iter().find(|part| arguments.first().is_some_and(|first| first == part.name)) {
-        return test(part, part.programs, &[], &arguments[1..]);
+    let (name, arguments) = match arguments {
+        [name, rest @ ..] if !name.starts_with('-') => (name.as_str(), rest),
+        _ => (ALL.name, arguments),
+    };
+    let part = find(name)?;
+    if arguments == ["--no-run"] {
+        return part.build().map(drop);
+    }
+    if name != ALL.name {
+        return test(part, part.programs, &[], arguments);
     }
     let missing = programs::out_of_reach();
     let needed: Vec<&str> = programs::all().into_iter().filter(|name| !missing.contains(name)).collect();
@@ -32,9 +40,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     tested
 }
 
-/// Builds what the tests of all parts need.
-pub(crate) fn build() -> Result<(), Failure> {
-    ALL.build().map(drop)
+fn find(name: &str) -> Result<&'static Part, Failure> {
+    let parts = || PARTS.iter().chain([&ALL]);
+    let names = parts().map(|part| part.name).collect::<Vec<_>>().join(", ");
+    Ok(parts().find(|part| part.name == name).ok_or(format!("there is no part {name}: choose one of {names}"))?)
 }
 
 fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String]) -> Result<(), Failure> {
@@ -51,15 +60,24 @@ fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String])
         doctests.args(["--doc", "--no-fail-fast", "--"]).args(&arguments);
         jobs.push(Job::new("examples in the documentation", doctests));
     }
+    let mut selected = 0;
     for program in built.iter().filter(|program| program.is_test) {
-        let mut tests = command(program);
-        tests.args(&arguments);
+        let mut words: Vec<String> = arguments.iter().map(|&word| word.clone()).collect();
         if program.name == STORES {
             let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
-            tests.args(skips(program, |module| is_wanted(module) && !left_out.contains(&module))?);
+            words.extend(skips(program, |module| is_wanted(module) && !left_out.contains(&module))?);
         }
-        let job = Job::new(format!("{} of {}", program.name, program.package), tests);
-        jobs.insert(if program.name == STORES { 0 } else { jobs.len() }, job);
+        let count = list(program, &words)?.len();
+        selected += count;
+        if count > 0 {
+            let mut tests = command(program);
+            tests.args(words);
+            let job = Job::new(format!("{} of {}: {count} tests", program.name, program.package), tests);
+            jobs.insert(if program.name == STORES { 0 } else { jobs.len() }, job);
+        }
+    }
+    if selected == 0 && !built.is_empty() {
+        return Err(format!("no test of the part {} matches {arguments:?}", part.name).into());
     }
     if part.examples && arguments.is_empty() {
         jobs.extend(examples::commands(&built)?.into_iter().map(|(name, example)| Job::new(name, example)));
@@ -75,11 +93,11 @@ fn command(program: &Artifact) -> Command {
     let folder = program.manifest.parent().unwrap_or(Path::new("."));
     let mut tests = Command::new(&program.executable);
     tests.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("CARGO_PKG_NAME", &program.package);
-    with_threads(&mut tests, if program.name == STORES { 5 } else { 2 });
+    with_threads(&mut tests, if program.name == STORES { 3 } else { 1 });
     tests
 }
 
-/// Most tests wait, so several run for each processor.
+/// Tests with servers often wait, so several run for each processor. More of them only make each other late.
 pub(crate) fn with_threads(tests: &mut Command, for_each_processor: usize) {
     let processors = thread::available_parallelism().map_or(1, usize::from);
     if env::var_os("RUST_TEST_THREADS").is_none() {
@@ -90,10 +108,14 @@ pub(crate) fn with_threads(tests: &mut Command, for_each_processor: usize) {
 
 /// `--skip` for each test of the other top modules. A filter would instead add tests to those that the user selects.
 fn skips(program: &Artifact, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<String>, Failure> {
-    let list = cargo::output(Command::new(&program.executable).args(["--list", "--format=terse"]))?;
-    let tests = list.lines().filter_map(|line| line.strip_suffix(": test"));
-    let others = tests.filter(|test| !test.split("::").next().is_some_and(&is_wanted));
+    let others = list(program, &[])?.into_iter().filter(|test| !test.split("::").next().is_some_and(&is_wanted));
     Ok(others.map(|test| format!("--skip={test}")).collect())
+}
+
+/// The tests that these arguments select.
+fn list(program: &Artifact, arguments: &[String]) -> Result<Vec<String>, Failure> {
+    let list = cargo::output(Command::new(&program.executable).args(arguments).arg("--list"))?;
+    Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
 fn parts_that_need(programs: &[&str]) -> Vec<&'static str> {
@@ -122,6 +144,12 @@ mod tests {
         let parts = parts_that_need(&missing);
         assert_eq!(parts, ["kubernetes", "s3"]);
         assert!(not_run(&parts, &missing).ends_with("run `cargo xtask test kubernetes` and `cargo xtask test s3`."));
+    }
+
+    #[test]
+    fn a_misspelt_part_is_no_filter() {
+        let failure = run(&["reddis".to_owned()]).unwrap_err().to_string();
+        assert!(failure.starts_with("there is no part reddis: choose one of core, "), "{failure}");
     }
 
     #[test]

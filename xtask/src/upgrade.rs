@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         peers.push(shadow.build_peer()?);
     }
     let mut mixed = cargo::command("test");
-    test::with_threads(&mut mixed, 4);
+    test::with_threads(&mut mixed, 3);
     mixed.env("TASKLOCK_RELEASED_PEERS", env::join_paths(peers)?);
     cargo::run(mixed.args(cargo::EVERYTHING).args(["--test", "mixed"]).args(arguments))
 }

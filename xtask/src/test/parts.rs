@@ -23,7 +23,7 @@ pub(super) struct Part {
     pub(super) simulator: bool,
 }
 
-pub(super) const ALL: Part = Part { doctests: true, examples: true, simulator: true, ..Part::new("", EVERYTHING) };
+pub(super) const ALL: Part = Part { doctests: true, examples: true, simulator: true, ..Part::new("all", EVERYTHING) };
 const EVERYTHING: &str = "--workspace --all-features";
 
 pub(super) const PARTS: &[Part] = &[
