@@ -12,18 +12,24 @@ use apalis::prelude::{BoxDynError, Data, WorkerBuilder};
 use apalis_cron::{CronScheduler, Tick};
 use cron::Schedule;
 use tasklock::{Locker, locks::Once};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxDynError> {
     let lock = tasklock::from_env().await?;
-    let schedule = CronScheduler::new(Schedule::from_str("* * * * * *")?);
-    let worker = WorkerBuilder::new("report").backend(schedule).data(lock.clone()).build(report);
-    let some_seconds = async {
-        sleep(Duration::from_secs(5)).await;
-        Ok::<_, io::Error>(())
-    };
-    worker.run_until(some_seconds).await?;
+    let end = Instant::now() + Duration::from_secs(5);
+    // `apalis_cron` ends its worker with an error if the process is late for a tick.
+    while Instant::now() < end {
+        let schedule = CronScheduler::new(Schedule::from_str("* * * * * *")?);
+        let worker = WorkerBuilder::new("report").backend(schedule).data(lock.clone()).build(report);
+        let some_seconds = async move {
+            sleep_until(end).await;
+            Ok::<_, io::Error>(())
+        };
+        if let Err(error) = worker.run_until(some_seconds).await {
+            eprintln!("the worker starts again: {error}");
+        }
+    }
     lock.shutdown().await;
     Ok(())
 }

@@ -82,8 +82,8 @@ async fn a_list_of_a_cluster_is_complete_after_a_failover() {
 /// Two of five nodes are down, and one of the others does not know some locks.
 #[tokio::test]
 async fn the_locks_of_a_quorum_are_listed() {
-    let quorum = RedisQuorum::start("").await;
-    let lock = Locker::new(quorum.client().await).unwrap();
+    let quorum = RedisQuorum::start("timeout=5s&max_ttl=1h").await;
+    let lock = Locker::builder(quorum.client().await).ttl(std::time::Duration::from_secs(3_600)).build().unwrap();
     let mut guards = Vec::new();
     for number in 0..60 {
         guards.push(lock.acquire(format!("job:{number}")).await.unwrap());
@@ -95,6 +95,8 @@ async fn the_locks_of_a_quorum_are_listed() {
     assert_eq!(rest_of(lock.list("job:")).await.len(), guards.len());
     quorum.nodes[3].kill();
     quorum.nodes[4].pause();
+    // All three other nodes must answer in time now, which a busy machine may prevent.
+    tasklock_tests::eventually("a majority answers", async || lock.list("job:").next().await.is_ok()).await;
     assert_eq!(rest_of(lock.list("job:")).await.len(), guards.len());
     quorum.nodes[2].kill();
     assert!(lock.list("job:").next().await.is_err(), "no majority");
