@@ -1,6 +1,6 @@
 //! Writes the kept figures into `docs/benchmarks.md` and the README, and draws the chart beside that page.
 //!
-//! The page has [`marks`] for each table of [`layout`], and for the table of dates and machines. Other text is never changed.
+//! The page has marks for each table of `layout.rs`, and for the table of dates and machines. Other text is never changed.
 
 mod chart;
 mod layout;
