@@ -2,7 +2,9 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
-use super::{CLOCKS, SHORT_TTLS, Suite, TTL, busy, fenced_after, granted, locker, released, renew, request};
+use super::{
+    CLOCKS, SHORT_TTLS, Suite, TTL, assert_release, attempt, busy, fenced_after, granted, locker, renew, request,
+};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Validity, capabilities::Fencing,
@@ -21,8 +23,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn a_repeated_request_gets_the_first_grant(&self) {
         let (store, key) = (self.client().await, self.key("again"));
         let request = request(&key, Intent::Try);
-        let first = granted(store.try_acquire(&request).await, "a free key");
-        let second = granted(store.try_acquire(&request).await, "the same lease ID again");
+        let first = granted(attempt(&store, &request).await, "a free key");
+        let second = granted(attempt(&store, &request).await, "the same lease ID again");
         assert_eq!(first, second, "the same lease ID got another token");
         self.clean(&store, &request).await;
     }
@@ -32,11 +34,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key, clock) = (self.client().await, self.key("late repeat"), Clock::current());
         let mut request = request(&key, Intent::Try);
         request.ttl = Ttl::For(TTL / 2);
-        granted(store.try_acquire(&request).await, "a free key");
+        granted(attempt(&store, &request).await, "a free key");
         let extended = clock.now();
         let renewed = renew(&store, &[Claim { ttl: Ttl::For(TTL), ..Claim::of(&request) }]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "the holder could not renew: {renewed:?}");
-        granted(store.try_acquire(&request).await, "the same lease ID again");
+        granted(attempt(&store, &request).await, "the same lease ID again");
         let holder = store.inspect(&key).await.expect("an answer").holder.expect("a holder");
         // Not every store reports the remaining time.
         if let Some(left) = holder.remaining {
@@ -51,10 +53,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("try"));
         let (holder, other, third) =
             (request(&key, Intent::Try), request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(store.try_acquire(&holder).await, "a free key");
-        busy(store.try_acquire(&other).await, "a held key");
-        assert_eq!(released(store.release(&Claim::of(&holder)).await), ReleaseReply::Released);
-        granted(store.try_acquire(&third).await, "a key whose other candidate only tried");
+        granted(attempt(&store, &holder).await, "a free key");
+        busy(attempt(&store, &other).await, "a held key");
+        assert_release(&store, &Claim::of(&holder), ReleaseReply::Released).await;
+        granted(attempt(&store, &third).await, "a key whose other candidate only tried");
         self.clean(&store, &third).await;
     }
 
@@ -65,7 +67,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for _ in 0..20 {
             let store = self.client().await;
             let request = request(&key, Intent::Try);
-            let token = granted(store.try_acquire(&request).await, "a free key");
+            let token = granted(attempt(&store, &request).await, "a free key");
             match store.capabilities().fencing {
                 Fencing::None => assert_eq!(token, None, "a token where none is declared"),
                 Fencing::Weak | Fencing::Strong => {
@@ -82,8 +84,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn only_the_holder_releases_or_renews(&self) {
         let (store, key) = (self.client().await, self.key("stranger"));
         let (holder, stranger) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        let token = granted(store.try_acquire(&holder).await, "a free key");
-        assert_eq!(released(store.release(&Claim::of(&stranger)).await), ReleaseReply::NotHeld);
+        let token = granted(attempt(&store, &holder).await, "a free key");
+        assert_release(&store, &Claim::of(&stranger), ReleaseReply::NotHeld).await;
         let claims = [Claim::of(&stranger), Claim::of(&holder)];
         let renewed = renew(&store, &claims).await;
         assert_eq!(renewed.len(), 2, "one outcome a claim");
@@ -92,7 +94,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             panic!("the holder did not: {:?}", renewed[1])
         };
         assert!(told.is_none() || told == token, "renewed under another token");
-        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key still held");
+        busy(attempt(&store, &request(&key, Intent::Try)).await, "a key still held");
         self.clean(&store, &holder).await;
     }
 
@@ -100,13 +102,13 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn release_is_repeatable(&self) {
         let (store, key) = (self.client().await, self.key("repeat"));
         let (first, second) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(store.try_acquire(&first).await, "a free key");
-        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::Released);
-        granted(store.try_acquire(&second).await, "a released key");
-        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::NotHeld);
-        let renewed = store.renew(&[Claim::of(&first)]).await;
+        granted(attempt(&store, &first).await, "a free key");
+        assert_release(&store, &Claim::of(&first), ReleaseReply::Released).await;
+        granted(attempt(&store, &second).await, "a released key");
+        assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
+        let renewed = renew(&store, &[Claim::of(&first)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after release: {renewed:?}");
-        busy(store.try_acquire(&request(&key, Intent::Try)).await, "a key a repeated release must not free");
+        busy(attempt(&store, &request(&key, Intent::Try)).await, "a key a repeated release must not free");
         self.clean(&store, &second).await;
     }
 
@@ -154,12 +156,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             reply = store.try_acquire(&request).await;
         }
         let Ok(AcquireReply::Granted(grant)) = reply else {
-            // A client may count on a little less than the ttl.
-            assert!(
-                clock.now().since(request.first_sent) > ttl * 9 / 10,
-                "{:?} was not granted: {reply:?}",
-                request.intent
-            );
+            // A client may count on a little less than the ttl, and wait for a reply for only a part of it.
+            let is_late = clock.now().since(request.first_sent) > ttl * 9 / 10;
+            let is_slow = reply.as_ref().is_err_and(crate::error::BackendError::is_retryable);
+            assert!(is_late || is_slow, "{:?} was not granted: {reply:?}", request.intent);
             let _ = store.release(&Claim { in_doubt: true, ..Claim::of(&request) }).await;
             return false;
         };
@@ -209,7 +209,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("inspect"));
         assert!(store.inspect(&key).await.expect("an answer").is_free(), "an unknown key is free");
         let request = request(&key, Intent::Try);
-        let token = granted(store.try_acquire(&request).await, "a free key");
+        let token = granted(attempt(&store, &request).await, "a free key");
         let state = store.inspect(&key).await.expect("an answer");
         let holder = state.holder.expect("a holder");
         assert!(holder.token.is_none() || holder.token == token, "inspect tells another token");
@@ -229,7 +229,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let request = request(&self.key("broken by mistake"), Intent::Try);
-        granted(here.try_acquire(&request).await, "a free key");
+        granted(attempt(&here, &request).await, "a free key");
         let stranger = Some(LeaseId::fresh());
         let power = there.extensions().revoke.expect("a power that its twin has");
         assert!(
@@ -268,11 +268,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for name in hostile.map(|name| format!("{name}@{}", self.run)).into_iter().chain(ends) {
             let key = Key::new(&name).expect("a valid name");
             let request = request(&key, Intent::Try);
-            granted(store.try_acquire(&request).await, &name);
+            granted(attempt(&store, &request).await, &name);
             held.push(request);
         }
         for request in &held {
-            assert_eq!(released(store.release(&Claim::of(request)).await), ReleaseReply::Released, "{}", request.key);
+            assert_release(&store, &Claim::of(request), ReleaseReply::Released).await;
         }
     }
 }

@@ -139,6 +139,8 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
 const AT_ONCE: usize = 4;
 /// The time limit of one case.
 const CASE: Duration = Duration::from_secs(120);
+/// Before a call is repeated.
+const PAUSE: Duration = Duration::from_millis(20);
 const TTL: Duration = Duration::from_secs(20);
 /// The tolerance for stores that round times up to milliseconds or seconds.
 const CLOCKS: Duration = Duration::from_secs(2);
@@ -165,7 +167,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     async fn clean(&self, store: &B, request: &Request) {
-        assert_eq!(released(store.release(&Claim::of(request)).await), ReleaseReply::Released, "{}", request.key);
+        assert_release(store, &Claim::of(request), ReleaseReply::Released).await;
     }
 
     async fn clean_after(&self, lockers: &[Locker]) {
@@ -177,8 +179,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Waits for a lock like core: with `wait`, and with repeated requests.
     async fn until_granted(&self, store: &B, request: &Request) {
         let mut request = request.clone();
-        for attempt in 0.. {
-            match store.try_acquire(&request).await.expect("an answer") {
+        for attempts in 0.. {
+            match attempt(store, &request).await.expect("an answer") {
                 AcquireReply::Granted(_) => return,
                 AcquireReply::Busy(busy) => {
                     let hint = busy.retry_in.unwrap_or(Duration::from_secs(1)).min(Duration::from_secs(1));
@@ -190,8 +192,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                 }
                 AcquireReply::NoMember => panic!("no member was named"),
             }
-            assert!(attempt < 100, "{} is never granted", request.key);
-            request.intent = Intent::Poll { attempt: attempt + 1 };
+            assert!(attempts < 100, "{} is never granted", request.key);
+            request.intent = Intent::Poll { attempt: attempts + 1 };
         }
     }
 }
@@ -222,8 +224,31 @@ fn busy(outcome: crate::backend::StepResult<AcquireReply>, what: &str) {
     assert!(matches!(outcome, Ok(AcquireReply::Busy(_))), "{what} was not busy: {outcome:?}");
 }
 
-fn released(outcome: crate::backend::StepResult<ReleaseReply>) -> ReleaseReply {
-    outcome.expect("a release is answered")
+/// Repeats an attempt after an error that a retry can repair, as core does. On a busy machine, a reply may come too late.
+async fn attempt(store: &impl AsyncLock, request: &Request) -> crate::backend::StepResult<AcquireReply> {
+    loop {
+        match store.try_acquire(request).await {
+            Err(error) if error.is_retryable() => tokio::time::sleep(PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Repeats a release like [`attempt`]. Returns `None` after a repetition, whose reply may differ from the first one.
+async fn release(store: &impl AsyncLock, claim: &Claim) -> Option<ReleaseReply> {
+    let mut is_first = true;
+    loop {
+        match store.release(claim).await {
+            Err(error) if error.is_retryable() => tokio::time::sleep(PAUSE).await,
+            outcome => return Some(outcome.expect("a release is answered")).filter(|_| is_first),
+        }
+        is_first = false;
+    }
+}
+
+async fn assert_release(store: &impl AsyncLock, claim: &Claim, expected: ReleaseReply) {
+    let reply = release(store, claim).await;
+    assert!(reply.is_none_or(|reply| reply == expected), "the release of {} has the reply {reply:?}", claim.key);
 }
 
 /// Returns `None` after an error that a retry can repair, as on a busy machine. A release then continues in the background.
@@ -231,7 +256,7 @@ fn unless_late<T>(outcome: Result<T, crate::error::LockError>) -> Option<T> {
     outcome.inspect_err(|error| assert!(error.is_retryable(), "{error}")).ok()
 }
 
-/// Repeats a renewal after an error that a retry can repair. On a busy machine, a reply may come too late.
+/// Repeats a renewal like [`attempt`].
 async fn renew(store: &impl AsyncLock, claims: &[Claim]) -> Vec<crate::backend::StepResult<RenewReply>> {
     loop {
         let outcomes = store.renew(claims).await;

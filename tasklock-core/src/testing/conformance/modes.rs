@@ -12,7 +12,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{Suite, busy, granted, locker, released, unless_late};
+use super::{Suite, assert_release, attempt, busy, granted, locker, renew, unless_late};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
     key::name::Key,
@@ -32,24 +32,24 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let key = self.key("readers");
         let [one, two, late] = [(); 3].map(|()| request(&key, Mode::Shared, Intent::Try));
         let writer = request(&key, Mode::Exclusive, Intent::Try);
-        let first = granted(here.try_acquire(&one).await, "a free key");
-        let second = granted(there.try_acquire(&two).await, "a shared key");
+        let first = granted(attempt(&here, &one).await, "a free key");
+        let second = granted(attempt(&there, &two).await, "a shared key");
         assert_rising(first, second);
-        assert_eq!(granted(here.try_acquire(&one).await, "the same reader again"), first, "another token");
-        busy(there.try_acquire(&writer).await, "a key with two readers");
+        assert_eq!(granted(attempt(&here, &one).await, "the same reader again"), first, "another token");
+        busy(attempt(&there, &writer).await, "a key with two readers");
         for (store, request) in [(&here, &one), (&there, &two)] {
-            let renewed = store.renew(&[Claim::of(request)]).await;
+            let renewed = renew(store, &[Claim::of(request)]).await;
             assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "a reader cannot renew: {renewed:?}");
         }
         self.clean(&there, &two).await;
-        assert_eq!(released(there.release(&Claim::of(&two)).await), ReleaseReply::NotHeld, "released twice");
-        busy(there.try_acquire(&writer).await, "a key with one reader");
+        assert_release(&there, &Claim::of(&two), ReleaseReply::NotHeld).await;
+        busy(attempt(&there, &writer).await, "a key with one reader");
         assert!(!there.inspect(&key).await.expect("an answer").is_free(), "one reader is left");
         self.clean(&here, &one).await;
         assert!(there.inspect(&key).await.expect("an answer").is_free(), "the last reader has left");
-        let third = granted(there.try_acquire(&writer).await, "a free key");
+        let third = granted(attempt(&there, &writer).await, "a free key");
         assert_rising(second, third);
-        busy(here.try_acquire(&late).await, "a key with a writer");
+        busy(attempt(&here, &late).await, "a key with a writer");
         self.clean(&there, &writer).await;
     }
 
@@ -61,19 +61,19 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("permits");
         let [one, two, three] = [(); 3].map(|()| request(&key, permit(2), Intent::Try));
-        let first = granted(here.try_acquire(&one).await, "a free key");
-        let second = granted(there.try_acquire(&two).await, "one permit of two");
+        let first = granted(attempt(&here, &one).await, "a free key");
+        let second = granted(attempt(&there, &two).await, "one permit of two");
         assert_rising(first, second);
-        assert_eq!(granted(there.try_acquire(&two).await, "the same permit again"), second, "another token");
-        busy(here.try_acquire(&three).await, "no permit of two");
+        assert_eq!(granted(attempt(&there, &two).await, "the same permit again"), second, "another token");
+        busy(attempt(&here, &three).await, "no permit of two");
         let more = request(&key, permit(3), Intent::Try);
-        granted(there.try_acquire(&more).await, "the third for one who says that there are three");
-        let renewed = here.renew(&[Claim::of(&one)]).await;
+        granted(attempt(&there, &more).await, "the third for one who says that there are three");
+        let renewed = renew(&here, &[Claim::of(&one)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "a permit cannot be renewed: {renewed:?}");
         self.clean(&here, &one).await;
-        busy(here.try_acquire(&three).await, "still two of two");
+        busy(attempt(&here, &three).await, "still two of two");
         self.clean(&there, &two).await;
-        let third = granted(here.try_acquire(&three).await, "one permit of two");
+        let third = granted(attempt(&here, &three).await, "one permit of two");
         assert_rising(second, third);
         self.clean(&here, &three).await;
         self.clean(&there, &more).await;
@@ -94,10 +94,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for (number, held) in modes.iter().enumerate() {
             let key = self.key(&format!("modes {number}"));
             let holder = request(&key, *held, Intent::Try);
-            granted(store.try_acquire(&holder).await, "a free key");
+            granted(attempt(&store, &holder).await, "a free key");
             for asked in modes.iter().filter(|asked| *asked != held || *held == Mode::Exclusive) {
                 let other = request(&key, *asked, Intent::Try);
-                busy(store.try_acquire(&other).await, &format!("{asked:?} beside {held:?}"));
+                busy(attempt(&store, &other).await, &format!("{asked:?} beside {held:?}"));
             }
             self.clean(&store, &holder).await;
         }
@@ -112,30 +112,30 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("downgrade");
         let mut holder = request(&key, Mode::Exclusive, Intent::Try);
-        let token = granted(here.try_acquire(&holder).await, "a free key");
+        let token = granted(attempt(&here, &holder).await, "a free key");
         let mut reader = request(&key, Mode::Shared, Intent::Wait);
-        busy(there.try_acquire(&reader).await, "a key with a writer");
+        busy(attempt(&there, &reader).await, "a key with a writer");
         holder.mode = Mode::Shared;
         // The reply to the first renewal may be lost.
         for _ in 0..2 {
-            match &here.renew(&[Claim::of(&holder)]).await[..] {
+            match &renew(&here, &[Claim::of(&holder)]).await[..] {
                 [Ok(RenewReply::Held { token: renewed, .. })] => assert!(renewed.is_none() || *renewed == token),
                 other => panic!("a writer cannot become a reader: {other:?}"),
             }
         }
         assert_rising(token, granted(again(&there, &mut reader).await, "a key whose writer has become a reader"));
         let writer = request(&key, Mode::Exclusive, Intent::Try);
-        busy(there.try_acquire(&writer).await, "a key with two readers");
+        busy(attempt(&there, &writer).await, "a key with two readers");
         // A copy of an earlier renewal may arrive late.
         holder.mode = Mode::Exclusive;
-        here.renew(&[Claim::of(&holder)]).await;
+        renew(&here, &[Claim::of(&holder)]).await;
         let second = request(&key, Mode::Shared, Intent::Try);
-        granted(there.try_acquire(&second).await, "a key with two readers");
+        granted(attempt(&there, &second).await, "a key with two readers");
         for (store, request) in [(&here, &holder), (&there, &second), (&there, &reader)] {
-            busy(there.try_acquire(&writer).await, "a key with a reader");
+            busy(attempt(&there, &writer).await, "a key with a reader");
             self.clean(store, request).await;
         }
-        granted(here.try_acquire(&writer).await, "a free key");
+        granted(attempt(&here, &writer).await, "a free key");
         self.clean(&here, &writer).await;
     }
 
@@ -147,22 +147,22 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("writer waits");
         let reader = request(&key, Mode::Shared, Intent::Try);
-        granted(store.try_acquire(&reader).await, "a free key");
+        granted(attempt(&store, &reader).await, "a free key");
         let [mut writer, leaver] = [(); 2].map(|()| request(&key, Mode::Exclusive, Intent::Wait));
         let mut late = request(&key, Mode::Shared, Intent::Wait);
         for waiter in [&writer, &late, &leaver] {
-            busy(store.try_acquire(waiter).await, "a key with a reader and a waiting writer");
+            busy(attempt(&store, waiter).await, "a key with a reader and a waiting writer");
         }
         let trying = request(&key, Mode::Shared, Intent::Try);
-        busy(store.try_acquire(&trying).await, "a key that a writer waits for");
+        busy(attempt(&store, &trying).await, "a key that a writer waits for");
         self.clean(&store, &reader).await;
         polled(&store, &mut writer).await;
         busy(again(&store, &mut late).await, "a key with a writer");
         self.clean(&store, &writer).await;
         polled(&store, &mut late).await;
-        busy(store.try_acquire(&trying).await, "a key that another writer waits for");
-        assert_eq!(released(store.release(&Claim::of(&leaver)).await), ReleaseReply::NotHeld);
-        granted(store.try_acquire(&trying).await, "a key whose waiting writer has left");
+        busy(attempt(&store, &trying).await, "a key that another writer waits for");
+        assert_release(&store, &Claim::of(&leaver), ReleaseReply::NotHeld).await;
+        granted(attempt(&store, &trying).await, "a key whose waiting writer has left");
         self.clean(&store, &late).await;
         self.clean(&store, &trying).await;
     }
@@ -175,11 +175,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("readers enter");
         let holder = request(&key, Mode::Exclusive, Intent::Try);
-        granted(store.try_acquire(&holder).await, "a free key");
+        granted(attempt(&store, &holder).await, "a free key");
         let [mut one, mut two, mut three] = [(); 3].map(|()| request(&key, Mode::Shared, Intent::Wait));
         let mut writer = request(&key, Mode::Exclusive, Intent::Wait);
         for waiter in [&one, &two, &writer, &three] {
-            busy(store.try_acquire(waiter).await, "a held key");
+            busy(attempt(&store, waiter).await, "a held key");
         }
         self.clean(&store, &holder).await;
         // The second reader need not wait until the first one polls.
@@ -205,15 +205,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let key = self.key("permits in order");
         let holders = [(); 2].map(|()| request(&key, permit(2), Intent::Try));
         for holder in &holders {
-            granted(store.try_acquire(holder).await, "a permit of two");
+            granted(attempt(&store, holder).await, "a permit of two");
         }
         let mut waiters = [(); 3].map(|()| request(&key, permit(2), Intent::Wait));
         for waiter in &waiters {
-            busy(store.try_acquire(waiter).await, "no permit of two");
+            busy(attempt(&store, waiter).await, "no permit of two");
         }
         let [one, two, three] = &mut waiters;
         self.clean(&store, &holders[1]).await;
-        busy(store.try_acquire(&request(&key, permit(2), Intent::Try)).await, "a permit others wait for");
+        busy(attempt(&store, &request(&key, permit(2), Intent::Try)).await, "a permit others wait for");
         busy(again(&store, two).await, "a permit for the one before");
         polled(&store, one).await;
         self.clean(&store, &holders[0]).await;

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{CLOCKS, Suite, fenced_after, locker, released, unless_late};
+use super::{CLOCKS, Suite, assert_release, fenced_after, locker, unless_late};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
@@ -71,16 +71,16 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         granted(store.try_acquire(&first).await, "a free member");
         self.clean(&store, &first).await;
         granted(store.try_acquire(&second).await, "a member that was given back");
-        assert_eq!(released(store.release(&Claim::of(&first)).await), ReleaseReply::NotHeld);
+        assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
         let renewed = store.renew(&[Claim::of(&first)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after it was given back: {renewed:?}");
         busy(store.try_acquire(&third).await, "a member that a stale give-back must not free");
         // The same applies to a release without a grant, and to a withdrawal that arrives before its attempt.
-        assert_eq!(released(store.release(&Claim::of(&third)).await), ReleaseReply::NotHeld);
+        assert_release(&store, &Claim::of(&third), ReleaseReply::NotHeld).await;
         let withdrawn = request(&key, Intent::Wait);
         let mut claim = Claim::of(&withdrawn);
         claim.in_doubt = true;
-        assert_eq!(released(store.release(&claim).await), ReleaseReply::NotHeld);
+        assert_release(&store, &claim, ReleaseReply::NotHeld).await;
         self.clean(&store, &second).await;
         if let Ok(AcquireReply::Granted(_)) = store.try_acquire(&withdrawn).await {
             panic!("a withdrawn lease ID was granted a member");
