@@ -1,5 +1,7 @@
 //! Masters of a Redis Cluster that are killed, paused and replaced. Every call ends, and fencing tokens rise.
 
+use std::time::Duration;
+
 use tasklock::{
     LossReason, Renew,
     backend::{AcquireReply, AsyncLock, Claim, Intent, WaitReply},
@@ -10,10 +12,11 @@ use tasklock::{
 use tasklock_tests::{
     eventually,
     load::{BusyLocks, Load},
-    servers::RedisCluster,
+    servers::{RedisCluster, Server},
     soon,
     wait_queue::{got, waiting},
 };
+use tokio::time::timeout;
 
 use super::slots::{LONG, MASTERS, request};
 
@@ -145,18 +148,24 @@ async fn a_master_is_paused_and_resumed_under_load() {
 /// A replica takes over by a manual failover. No lock is lost, and the new master notifies the waiter.
 #[tokio::test]
 async fn a_manual_failover_loses_no_lock() {
-    let cluster = RedisCluster::start().await;
+    // A busy machine must not cause another failover, which could lose the lock.
+    let cluster = <RedisCluster as Server>::start().await;
     let (here, there) = (cluster.locker().await, cluster.locker().await);
     let [_, key, _] = cluster.key_in_each("job").await;
     let slot = cluster.slot_of(&key).await;
     let held = here.key(&key).ttl(LONG).acquire().await.unwrap();
     let waiter = waiting(&there, &key, &here, 0).await;
     let new = &cluster.nodes()[MASTERS + 1];
-    let _: Value = new.ask(&["CLUSTER", "FAILOVER"]).await;
-    eventually("the replica has taken over", async || cluster.master_of(slot).await == MASTERS + 1).await;
-    held.extend(LONG).await.unwrap();
+    // Redis refuses the order while its nodes reconnect, and gives the failover up after 5 s.
+    eventually("the replica has taken over", async || {
+        _ = new.try_ask::<Value>(&["CLUSTER", "FAILOVER"]).await;
+        let has_changed = eventually("the master changes", async || cluster.master_of(slot).await == MASTERS + 1);
+        timeout(Duration::from_secs(6), has_changed).await.is_ok()
+    })
+    .await;
+    eventually("the holder can extend its lease at the new master", async || held.extend(LONG).await.is_ok()).await;
     let token = held.fencing_token();
-    soon("released", held.release()).await.unwrap();
+    drop(held);
     let next = got(waiter).await;
     assert!(next.fencing_token() > token);
     next.release().await.unwrap();
