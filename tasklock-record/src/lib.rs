@@ -10,6 +10,7 @@
 //! | `format` | 1 |
 //! | `key` | prefix and key |
 //! | `write`, `written` | 128 random bits, and the time of the last write |
+//! | `earlier` | the random bits of up to 8 earlier writes; optional |
 //! | `token` | the highest fencing token that was granted or reserved |
 //! | `holders` | for each: lease ID, owner, mode, kind, token, number of renewals, ttl, times of grant and expiry |
 //! | `waiters` | for each, in order: lease ID, owner, mode, time of its last write |
@@ -33,6 +34,8 @@
 //! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can defeat a renewal. The first
 //!    waiter gets a provisional grant, and loses its position if it does not confirm the grant within 3 s.
 //! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other steps pause.
+//! 11. *A conflict may be the reply to a second copy of a write.* If the record then has the ID of that write, the steps keep their
+//!     replies, and are not applied again.
 //!
 //! # Cost
 //!
@@ -50,6 +53,8 @@
 //!   higher token.
 //! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the
 //!   content or the write ID, an equally late write can then succeed, with an old token.
+//! - *A proxy repeats a write after more than 8 later writes, or after a write of a released client*: the step is applied again. A
+//!   release may then report a lost lock, and a break or a change of a value may deny its effect.
 //! - *The store loses writes, or somebody deletes a record by hand*: two processes can hold the lock until the next renewal.
 
 mod backend;

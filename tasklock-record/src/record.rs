@@ -9,18 +9,23 @@ use tasklock_core::{
 };
 
 const FORMAT: u32 = 1;
+/// Other processes may write between the two copies of a repeated write.
+const EARLIER_WRITES: usize = 8;
 /// The key of the record that checks a store. No user can write a key with a line break.
 pub(crate) const PROBE: &str = "tasklock\nprobe";
 
 /// The holders, the wait queue, the last fencing token and the value of one key. An adapter stores [`encode`](Record::encode).
 ///
-/// The text is one line of JSON, and usually has some hundred bytes. With the most holders and waiters, it has about 200 kB.
+/// The text is one line of JSON, and usually has less than 1 kB. With the most holders and waiters, it has about 200 kB.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     format: u32,
     key: String,
     /// Random, and new with each write.
     pub(crate) write: Id,
+    /// The writes before it, latest first. Released clients ignore them, and drop them with their next write.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    earlier: Vec<Id>,
     /// The time of the last write. Like all times here, it counts microseconds since 1970.
     pub(crate) written: u64,
     /// The highest token that was granted or reserved.
@@ -101,7 +106,17 @@ impl Record {
     #[must_use]
     pub fn new(key: impl Into<String>) -> Self {
         let (holders, waiters, write) = (Vec::new(), Vec::new(), Id(LeaseId::fresh()));
-        Record { format: FORMAT, key: key.into(), write, written: 0, token: 0, holders, waiters, value: None }
+        Record {
+            format: FORMAT,
+            key: key.into(),
+            write,
+            earlier: Vec::new(),
+            written: 0,
+            token: 0,
+            holders,
+            waiters,
+            value: None,
+        }
     }
 
     /// Returns the whole key, with its prefix.
@@ -177,6 +192,17 @@ impl Record {
             expires: Some(micros(renewed.saturating_add(ttl))),
             dated: false,
         }];
+    }
+
+    /// Moves the ID of the last write to the earlier ones, before the record gets a new one.
+    pub(crate) fn remember_write(&mut self) {
+        self.earlier.insert(0, self.write);
+        self.earlier.truncate(EARLIER_WRITES);
+    }
+
+    /// Returns whether this write is known to have taken effect.
+    pub(crate) fn includes(&self, write: Id) -> bool {
+        self.write == write || self.earlier.contains(&write)
     }
 
     pub(crate) fn is_unused(&self) -> bool {

@@ -87,14 +87,23 @@ impl<S: RecordStore> Writer<S> {
         let knows_time = self.client.update_time().await?;
         let mut next = slot.known.borrow().cached.clone().filter(|_| knows_time);
         let (mut is_fresh, mut conflicts) = (false, 0);
+        // The writes whose conflict has returned no record. A proxy may have sent them twice.
+        let mut doubtful = Vec::new();
         loop {
             let base = match next.take() {
                 Some(base) => Some(base),
                 None => {
                     is_fresh = true;
-                    self.read(slot).await?
+                    let in_doubt = |error: BackendError| BackendError::unknown(error.to_string());
+                    self.read(slot).await.map_err(|error| if doubtful.is_empty() { error } else { in_doubt(error) })?
                 }
             };
+            match doubtful.iter().rev().position(|write| base.as_ref().is_some_and(|it| it.record.includes(*write))) {
+                Some(0) => return Ok(()),
+                // The steps have lost their replies to that write.
+                Some(_) => return Err(BackendError::unknown("the store has applied a write that it had refused")),
+                None => {}
+            }
             let Some(change) = self.apply(slot, base.as_ref(), steps) else {
                 // Only a write proves that a cached record is current.
                 if is_fresh {
@@ -113,6 +122,7 @@ impl<S: RecordStore> Writer<S> {
                     continue;
                 }
             };
+            doubtful.extend(present.is_none().then_some(change.record.write));
             if mem::replace(&mut is_fresh, true) && !change.has_renewal {
                 // Another process writes at this moment, and may be a holder that renews.
                 conflicts = (conflicts + 1).min(8);
@@ -161,22 +171,24 @@ impl<S: RecordStore> Writer<S> {
         version: &S::Version,
     ) -> StepResult<Write<S::Version>> {
         let (write, jump) = self.client.send(self.client.store.replace(&change.record, version)).await?;
-        let stored = match write {
-            Write::Written(version) => Stored::new(change.record.clone(), version),
-            // A proxy has sent the write twice.
-            Write::Conflict(Some(present)) if present.record.write == change.record.write => present,
+        let (stored, is_written) = match write {
+            Write::Written(version) => (Some(Stored::new(change.record.clone(), version)), true),
+            // A proxy may have sent the write twice.
             Write::Conflict(present) => {
-                if present.is_some() {
-                    slot.note(present.as_ref(), self.client.mono());
-                }
-                return Ok(Write::Conflict(present));
+                let is_written = present.as_ref().is_some_and(|present| present.record.includes(change.record.write));
+                (present, is_written)
             }
         };
-        slot.note(Some(&stored), self.client.mono());
-        if change.has_promise && jump > self.options.clock_margin {
+        if stored.is_some() {
+            slot.note(stored.as_ref(), self.client.mono());
+        }
+        if change.has_promise && jump > self.options.clock_margin && (is_written || stored.is_none()) {
             // The stored expiry is too early. Core repeats the step, which then knows the right time.
             return Err(BackendError::unknown(format!("the store's clock has jumped ahead by {jump:.1?}")));
         }
-        Ok(Write::Written(stored.version))
+        Ok(match stored {
+            Some(stored) if is_written => Write::Written(stored.version),
+            present => Write::Conflict(present),
+        })
     }
 }

@@ -40,6 +40,7 @@ impl<'a> Draft<'a> {
     /// Returns the record to write. It differs from all earlier ones, so that no old version is ever valid again.
     pub(crate) fn finish(mut self) -> Record {
         self.remove_expired_value();
+        self.record.remember_write();
         (self.record.write, self.record.written) = (Id(LeaseId::fresh()), self.now.latest);
         self.record
     }
