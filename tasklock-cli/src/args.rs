@@ -49,14 +49,10 @@ pub(crate) enum Task {
         #[command(flatten)]
         output: Output,
     },
-    /// List the jobs, each with its last run
-    Jobs {
-        /// Only jobs whose name begins with this text
-        #[arg(default_value = "")]
-        prefix: String,
-        #[command(flatten)]
-        output: Output,
-    },
+    /// List the jobs, each with its last run, its last failure and a run in progress
+    Jobs(Jobs),
+    /// Print the next ticks of a cron expression. Needs no store
+    Next(Next),
     /// Forget that a job is done, so that it can run again
     Forget(Forget),
     /// Break a lock: the next waiter gets it, even if the present holder still runs
@@ -156,6 +152,41 @@ pub(crate) struct Job {
     /// Do not repeat a command that fails, or whose machine fails
     #[arg(long)]
     pub(crate) at_most_once: bool,
+    /// Run a command that fails again on this machine, up to N times. The pauses double from 1s to 1min
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "at_most_once")]
+    pub(crate) retries: u32,
+    /// Delay the command by up to this time. The delay comes from the name of the job, so it is equal on all machines
+    #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
+    pub(crate) jitter: Option<Duration>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Jobs {
+    /// Only jobs whose name begins with this text
+    #[arg(default_value = "")]
+    pub(crate) prefix: String,
+    /// For monitoring: print one line, and end with status 1 if the last run of a job has failed, or if it has missed a tick
+    #[arg(long)]
+    pub(crate) check: bool,
+    /// How long after its time a tick that has not begun counts as missed
+    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1h")]
+    pub(crate) max_delay: Duration,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Next {
+    /// The times of a job, as in a crontab, such as '0 3 * * *'
+    pub(crate) expression: String,
+    /// Time zone of the job, such as Europe/London or UTC. `local` is the zone of this machine
+    #[arg(long, default_value = "local")]
+    pub(crate) zone: String,
+    /// Number of ticks
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) count: u32,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 #[derive(Args, Debug)]
@@ -276,14 +307,27 @@ impl Task {
 /// Reads a time with a unit, or a number of seconds as `flock` and `timeout` do.
 fn parse_time(text: &str) -> Result<Duration, DurationError> {
     let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    seconds.map_or_else(|| humantime::parse_duration(text), Ok)
+    seconds.map_or_else(|| parse_with_unit(text), Ok)
 }
 
-fn parse_limit(text: &str) -> Result<Duration, String> {
-    let limit = parse_time(text).map_err(|error| error.to_string())?;
+fn parse_with_unit(text: &str) -> Result<Duration, DurationError> {
+    let time = humantime::parse_duration(text)?;
+    if text.contains('M') {
+        say!("warning: in {text:?}, `M` means months: for minutes, write {}", text.replace('M', "min"));
+    }
+    Ok(time)
+}
+
+/// Newer flags refuse what older ones only warn of.
+fn parse_without_months(text: &str) -> Result<Duration, String> {
     if text.contains('M') {
         return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
     }
+    parse_time(text).map_err(|error| error.to_string())
+}
+
+fn parse_limit(text: &str) -> Result<Duration, String> {
+    let limit = parse_without_months(text)?;
     if limit.is_zero() { Err("a limit is more than 0; without this flag, there is none".to_owned()) } else { Ok(limit) }
 }
 
@@ -298,7 +342,7 @@ fn parse_moment(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    let period = parse_with_unit(text).map_err(|error| error.to_string())?;
     if period < Duration::from_secs(1) { Err("the shortest period is 1s".to_owned()) } else { Ok(period) }
 }
 

@@ -14,10 +14,9 @@ pub(crate) const LOST: u8 = 79;
 pub(crate) const TOO_LONG: u8 = 124;
 
 /// Parts of the library's messages, and what they mean on the command line.
-const OWN_WORDS: [(&str, &str); 4] = [
+const OWN_WORDS: [(&str, &str); 3] = [
     ("`Ttl::Never`", "`--ttl never`"),
     ("`Wait::Forever`", "`--wait forever`"),
-    ("call `forget`", "run `tasklock forget --all` with the name of the job"),
     ("call `QuorumConfig::found` once", "wait for that time once"),
 ];
 
@@ -62,7 +61,7 @@ impl From<LockError> for Failure {
             _ => USAGE,
         };
         let message = match &error {
-            LockError::InvalidOption(wrong) if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone") => {
+            LockError::InvalidOption(wrong) if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone" | "jitter") => {
                 format!("--{} {}: {}", wrong.option, wrong.value, wrong.limit)
             }
             _ => error.to_string(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use nix::sys::signal::Signal;
-use tasklock::{Lease, LockError, Locker, LossReason, Ttl, Wait};
+use tasklock::{__private::jobs::Persistence, Lease, LockError, Locker, LossReason, Ttl, Wait};
 use tokio::{select, time::sleep};
 
 use crate::{
@@ -40,7 +40,9 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, verbose: bool) -> Result
         true => run.wait.conflict(error),
         false => error.into(),
     };
-    let acquire = async || key.acquire().await.map_err(failure);
+    let warn = |text| say!("warning: {:?}: {text}", run.key);
+    let mut persistence = Persistence::new(false, &warn);
+    let acquire = async || persistence.acquire(&key).await.map_err(failure);
     let guard = retry(run.wait.patience(), acquire).await?;
     if verbose {
         say!("has {:?} with token {}", run.key, guard.fencing_token());
@@ -53,8 +55,10 @@ pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, verbose: bool) ->
     let ttl = leader.guarded.checked_ttl()?;
     check_parents(lock, &leader.key, Wait::Forever).await?;
     let key = lock.key(&leader.key).ttl(ttl).wait(Wait::Forever).warn_after(Duration::MAX);
+    let warn = |text| say!("warning: {:?}: {text}", leader.key);
+    let mut persistence = Persistence::new(false, &warn);
     let run = async || {
-        let guard = key.acquire().await?;
+        let guard = persistence.acquire(&key).await?;
         if verbose {
             say!("leads {:?} with token {}", leader.key, guard.fencing_token());
         }

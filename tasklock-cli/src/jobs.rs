@@ -1,16 +1,24 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
-use std::time::SystemTime;
+use std::{
+    convert::Infallible,
+    future::pending,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::SystemTime,
+};
 
 use nix::sys::signal::Signal;
 use tasklock::{
+    __private::jobs::{Failed, period_from, run_once, run_schedule, times_of},
     LockError, Locker, OnLost, ReleaseMode, Wait,
-    locks::{Once, ScheduleEvent},
+    locks::{Cron, FailureCause, Once, ScheduleEvent},
 };
+use tokio::select;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
-    args,
-    exit::{Failure, LOST},
+    args::{self, Guarded},
+    exit::{Failure, LOST, TOO_LONG},
     nesting::check_parents,
     signals::Signals,
     store::retry,
@@ -21,35 +29,43 @@ use crate::{
 pub(crate) async fn once(lock: &Locker, once: &args::Once, tick: SystemTime, verbose: bool) -> Result<u8, Failure> {
     let ttl = once.guarded.checked_ttl()?;
     check_parents(lock, &once.key, once.wait.limit()).await?;
+    let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
+    let times = cron.transpose().map_err(LockError::from)?.as_ref().map(times_of);
     let mut job = lock
-        .once(&once.key, tick)
+        .once(&once.key, if times.is_some() { tick.into() } else { period_from(tick) })
         .ttl(ttl)
         .wait(once.wait.limit())
+        .jitter(once.job.jitter.unwrap_or_default())
         .take_over(true)
         .on_lost(OnLost::Finish) // `Guarded::run` ends the command
         .release_mode(ReleaseMode::Background);
     if once.job.at_most_once {
         job = job.at_most_once();
     }
-    let mut status = None;
-    let run = async || {
-        let command = async {
-            let lease = tasklock::current().ok_or(LockError::NoLocker)?;
-            // If the store has failed after the end of the command, the tick only has to be marked as done.
-            if status != Some(0) {
-                status = once.guarded.run(&lease, Some(tick)).await?;
+    let (job, has_succeeded) = (job.retries(once.job.retries), AtomicBool::new(false));
+    let command = || async {
+        // If the store has failed after the end of the command, the tick only has to be marked as done.
+        if has_succeeded.load(Relaxed) {
+            return Ok(());
+        }
+        // After an error, the tick is not done: another machine, or the next call, runs the command again.
+        match run_command(&once.guarded, tick).await {
+            Err(failed) if once.job.at_most_once && failed.cause == FailureCause::Interrupted => {
+                Err(Failed { error: Failure::silent(LOST), ..failed })
             }
-            // After an error, the tick is not done: another machine, or the next call, runs the command again.
-            match status {
-                Some(0) => Ok(()),
-                Some(status) => Err(Failure::silent(status)),
-                None if once.job.at_most_once => Err(Failure::silent(LOST)),
-                None => Err(Failure::lost()),
-            }
-        };
-        job.run_result(command).await
+            ended => ended.inspect(|()| has_succeeded.store(true, Relaxed)),
+        }
     };
-    match retry(once.wait.patience(), run).await? {
+    let (stop, mut signals) = (CancellationToken::new(), Signals::listen()?);
+    let warn = |text| say!("warning: {:?}: {text}", once.key);
+    let run = async || run_once(job.clone(), times.clone(), stop.clone(), &warn, command).await;
+    let end_retries = async {
+        end_signal(&mut signals).await;
+        stop.cancel();
+        pending::<Infallible>().await
+    };
+    match select! { biased; never = end_retries => match never {}, ended = retry(once.wait.patience(), run) => ended? }
+    {
         Once::Done if verbose => say!("{:?} is done for this period, whose tick is {}", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
         Once::RunningAt(holder) => {
@@ -68,15 +84,17 @@ pub(crate) async fn schedule(
     verbose: bool,
 ) -> Result<u8, Failure> {
     let key = wanted.key.clone();
-    let say = move |event: &ScheduleEvent| {
-        if verbose || event.is_problem() {
-            say!("{key:?}: {event}");
-        }
+    let say = move |event: &ScheduleEvent| match event {
+        ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } => say!("warning: {key:?}: {event}"),
+        _ if verbose || event.is_problem() => say!("{key:?}: {event}"),
+        _ => {}
     };
     let mut schedule = lock
         .schedule(&wanted.key, &wanted.cron, &wanted.job.zone)?
         .since(start)
         .max_delay(wanted.max_delay)
+        .retries(wanted.job.retries)
+        .jitter(wanted.job.jitter.unwrap_or_default())
         .ttl(wanted.guarded.checked_ttl()?)
         .on_lost(OnLost::Finish) // `Guarded::run` ends the command
         .release_mode(ReleaseMode::Background)
@@ -90,28 +108,42 @@ pub(crate) async fn schedule(
     check_parents(lock, &wanted.key, Wait::Forever).await?;
     // A command that runs receives the signal, too. The schedule ends after that command.
     let (mut signals, mut status) = (Signals::listen()?, 0);
-    let stop = async {
-        while status == 0 {
-            if let signal @ (Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM) = signals.next().await {
-                status = 128 + signal as u8;
-            }
-        }
-    };
-    schedule.until(stop).run_result(async |tick| run_for(wanted, tick).await).await?;
+    let stop = async { status = 128 + end_signal(&mut signals).await as u8 };
+    run_schedule(schedule.until(stop), |tick| run_for(wanted, tick)).await?;
     Ok(status)
 }
 
-async fn run_for(wanted: &args::Schedule, tick: SystemTime) -> Result<(), String> {
-    let lease = tasklock::current().ok_or("it has no lock")?;
+async fn run_for(wanted: &args::Schedule, tick: SystemTime) -> Result<(), Failed<()>> {
     loop {
-        match wanted.guarded.run(&lease, Some(tick)).await.map_err(|failure| failure.message.unwrap_or_default())? {
-            Some(0) => return Ok(()),
-            Some(status) => return Err(format!("exit status {status}")),
-            // After a loss, the schedule acquires the lock again.
-            None if wanted.job.at_most_once || !wanted.guarded.recovers(&lease).await => {
-                return Err("the lock could not be kept".to_owned());
-            }
-            None => {}
+        let Err(Failed { cause, text, .. }) = run_command(&wanted.guarded, tick).await else { return Ok(()) };
+        // After a loss, the schedule acquires the lock again.
+        match tasklock::current().filter(|_| cause == FailureCause::Interrupted && !wanted.job.at_most_once) {
+            Some(lease) if wanted.guarded.recovers(&lease).await => {}
+            _ => return Err(Failed { error: (), cause, text }),
+        }
+    }
+}
+
+/// Runs the command under the lock of its job.
+async fn run_command(guarded: &Guarded, tick: SystemTime) -> Result<(), Failed<Failure>> {
+    let not_started =
+        |error: Failure| Failed { text: error.message.clone().unwrap_or_default(), cause: FailureCause::Error, error };
+    let lease = tasklock::current().ok_or_else(|| not_started(LockError::NoLocker.into()))?;
+    Err(match guarded.run(&lease, Some(tick)).await.map_err(not_started)? {
+        Some(0) => return Ok(()),
+        Some(TOO_LONG) if guarded.max_hold.is_some() => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
+        Some(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
+        None => {
+            let text = "the lock could not be kept".to_owned();
+            Failed { error: Failure::lost(), cause: FailureCause::Interrupted, text }
+        }
+    })
+}
+
+async fn end_signal(signals: &mut Signals) -> Signal {
+    loop {
+        if let signal @ (Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM) = signals.next().await {
+            return signal;
         }
     }
 }

@@ -5,7 +5,7 @@
 //! | `args` | the arguments |
 //! | `guarded` | runs a command under a lock: `run` and `leader` |
 //! | `jobs` | runs a command once for each tick: `once` and `schedule` |
-//! | `tick` | the tick of `once` |
+//! | `tick` | the tick of `once`, and the coming ticks: `next` |
 //! | `nesting` | commands that would wait for the command that has started them |
 //! | `holders` | the name of this holder, and the holder that it waits for |
 //! | `store` | finds the store, and connects to it |
@@ -110,6 +110,9 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
     if let Task::Schema { apply } = cli.task {
         return schema::perform(&cli, apply).await;
     }
+    if let Task::Next(next) = &cli.task {
+        return tick::print_next(next);
+    }
     store::complete(&mut cli);
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();
@@ -148,10 +151,10 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime) -> Result<u8, Fail
         Task::Leader(leader) => guarded::lead(lock, leader, cli.verbose).await,
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
-        Task::Jobs { prefix, output } => history::list(lock, prefix, output.json).await,
+        Task::Jobs(jobs) => history::list(lock, jobs).await,
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
-        Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } => Ok(0),
+        Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } | Task::Next(_) => Ok(0),
     }
 }
 

@@ -11,7 +11,7 @@ use tasklock::{
     LockError, Locker,
     inspect::{Holder, LockState},
     keys::Key,
-    locks::JobRun,
+    locks::JobStatus,
 };
 use tokio::time::sleep;
 
@@ -73,16 +73,16 @@ fn first(text: &str, rows: usize) -> String {
 /// `tasklock who`. The exit status is 1 if all locks are free.
 pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
     let locks = lock.inspect_all(keys).await?;
-    let jobs = last_runs(lock, &locks).await;
+    let jobs = statuses(lock, &locks).await;
     let line = |(key, state): &(Key, LockState)| {
         let mut object = object(key, state);
-        object["last_run"] = jobs.iter().find(|(job, _)| job == key).map(|(_, run)| history::object(run)).into();
+        history::describe(&mut object, jobs.iter().find(|(job, _)| job == key).map(|(_, status)| status));
         format!("{object}\n")
     };
     print(&match (json, jobs.is_empty()) {
         (true, _) => locks.iter().map(line).collect(),
         (false, true) => table(&locks),
-        (false, false) => format!("{}\n{}", table(&locks), history::table(&jobs)),
+        (false, false) => format!("{}\n{}", table(&locks), history::table(&jobs, history::MAX_DELAY)),
     })?;
     for (key, state) in &locks {
         let permits: BTreeSet<_> = state.holders().filter_map(|holder| name_and_permits(&holder.owner).1).collect();
@@ -96,12 +96,12 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool) -> Resul
     Ok(if locks.iter().all(|(_, state)| state.is_free()) { 1 } else { 0 })
 }
 
-/// Returns the last runs of the locks that are jobs. The holders are shown even if this fails.
-async fn last_runs(lock: &Locker, locks: &[(Key, LockState)]) -> Vec<(Key, JobRun)> {
+/// Returns the status of the locks that are jobs. The holders are shown even if this fails.
+async fn statuses(lock: &Locker, locks: &[(Key, LockState)]) -> Vec<(Key, JobStatus)> {
     let mut jobs = Vec::new();
     for (key, _) in locks {
-        match lock.job(key).last_run().await {
-            Ok(run) => jobs.extend(run.map(|run| (key.clone(), run))),
+        match lock.job(key).status().await {
+            Ok(status) => jobs.extend(status.map(|status| (key.clone(), status))),
             Err(LockError::Unsupported { .. }) => break,
             Err(error) => {
                 say!("warning: cannot read the last run of {:?}: {error}", key.name());

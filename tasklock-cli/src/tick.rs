@@ -1,13 +1,18 @@
-//! Finds the tick of `tasklock once`: the moment at which the job was due.
+//! Finds the tick of `tasklock once`: the moment at which the job was due. Prints the coming ticks: `next`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    iter::successors,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use jiff::{Timestamp, tz::TimeZone};
-use tasklock::{__private::time_zone, LockError, locks::Cron};
+use serde_json::json;
+use tasklock::{__private::jobs::time_zone, LockError, locks::Cron};
 
 use crate::{
-    args::Once,
+    args::{Next, Once},
     exit::{Failure, USAGE},
+    output::{print, short},
 };
 
 const MINUTE: u64 = 60;
@@ -18,7 +23,18 @@ const DAY: u64 = 24 * HOUR;
 pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> {
     if let Some(expression) = &once.cron {
         let cron = Cron::new(expression, &once.job.zone).map_err(LockError::from)?;
-        return cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "the clock of this machine is wrong: set it"));
+        let tick =
+            cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "the clock of this machine is wrong: set it"))?;
+        if let Some(late) = start.duration_since(tick).ok().filter(|late| can_share_a_tick(&cron, tick, *late)) {
+            let zone = time_zone(&once.job.zone).map_err(LockError::from)?;
+            say!(
+                "warning: this start is {} after the last time of {expression:?} in the zone {}, so runs can be skipped: if your \
+                 scheduler has another zone, name it with --zone",
+                short(late),
+                zone.iana_name().unwrap_or("of this machine"),
+            );
+        }
+        return Ok(tick);
     }
     let every = once.every.unwrap_or_default();
     if !fits_a_crontab(every) {
@@ -34,6 +50,31 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
     };
     let now = start.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     Ok(UNIX_EPOCH + Duration::from_secs(of_period(every, now, &zone)))
+}
+
+/// Whether two starts at the distance of two ticks can both belong to `tick`, if the second one is this late. A start that a
+/// scheduler catches up on the next morning is not so late.
+fn can_share_a_tick(cron: &Cron, tick: SystemTime, late: Duration) -> bool {
+    let ticks: Vec<_> = successors(Some(tick), |tick| cron.next_after(*tick)).take(64).collect();
+    ticks.windows(2).any(|pair| pair[0] + late >= pair[1])
+}
+
+/// `tasklock next`.
+pub(crate) fn print_next(next: &Next) -> Result<u8, Failure> {
+    let cron = Cron::new(&next.expression, &next.zone).map_err(|wrong| match wrong.option {
+        "cron" => Failure::new(USAGE, format!("{}: {}", wrong.value, wrong.limit)),
+        _ => LockError::from(wrong).into(),
+    })?;
+    let zone = time_zone(&next.zone).map_err(LockError::from)?;
+    let line = |tick: SystemTime| {
+        let local = Timestamp::try_from(tick).unwrap_or(Timestamp::MAX).to_zoned_datetime(zone.clone());
+        match next.output.json {
+            true => format!("{}\n", json!({ "tick": utc(tick), "local": local.strftime("%FT%T%:z").to_string() })),
+            false => format!("{}  {}\n", utc(tick), local.strftime("%a %F %T %Z")),
+        }
+    };
+    let ticks = successors(cron.next_after(SystemTime::now()), |tick| cron.next_after(*tick));
+    print(&ticks.take(next.count as usize).map(line).collect::<String>())
 }
 
 /// Writes a tick in UTC, such as `2027-03-28T03:00:00Z`.

@@ -140,6 +140,14 @@ impl LockError {
         self.holder().and_then(|h| h.remaining)
     }
 
+    /// For an error of a later step, when an earlier step of the call has taken effect.
+    pub(crate) fn in_doubt(mut self, what: &str) -> Self {
+        if let LockError::Backend(BackendError(details)) = &mut self {
+            (details.message, details.applied) = (format!("{what}: {}", details.message), Applied::Unknown);
+        }
+        self
+    }
+
     pub(crate) fn has_overdue_holder(&self) -> bool {
         self.holder().is_some_and(|holder| holder.overdue)
     }
@@ -180,6 +188,8 @@ struct Details {
     retryable: bool,
     applied: Applied,
     is_overload: bool,
+    /// The store has answered this acquisition before.
+    ends_a_wait: bool,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
 
@@ -212,13 +222,34 @@ impl BackendError {
     }
 
     fn new(message: String, retryable: bool, applied: Applied) -> Self {
-        BackendError(Box::new(Details { message, retryable, applied, is_overload: false, source: None }))
+        BackendError(Box::new(Details {
+            message,
+            retryable,
+            applied,
+            is_overload: false,
+            ends_a_wait: false,
+            source: None,
+        }))
     }
 
     pub(crate) fn overloaded(message: String) -> Self {
         let mut error = Self::transient(message);
         error.0.is_overload = true;
         error
+    }
+
+    /// Something may have taken effect, and a retry would hide it.
+    pub(crate) fn abandoned(message: String) -> Self {
+        Self::new(message, false, Applied::Unknown)
+    }
+
+    pub(crate) fn after_a_wait(mut self, has_waited: bool) -> Self {
+        self.0.ends_a_wait = has_waited;
+        self
+    }
+
+    pub(crate) fn ends_a_wait(&self) -> bool {
+        self.0.ends_a_wait
     }
 
     pub(crate) fn is_overload(&self) -> bool {

@@ -15,11 +15,21 @@ use crate::{
     locks::{AllKeys, KeyLock, ReentrantKey},
 };
 
-#[cfg(feature = "cron")]
-pub use crate::jobs::cron::time_zone;
 pub use crate::{
     escape::Escaped, key::encode::KeyBuilder, locker::current::lend, mutex::lock, workers::let_others_run,
 };
+
+/// What the command needs of jobs and standbys.
+pub mod jobs {
+    pub use crate::jobs::{
+        attempts::Failed, once::run_once, persistence::Persistence, status::Times, tick::period_from,
+    };
+    #[cfg(feature = "cron")]
+    pub use crate::jobs::{
+        cron::{time_zone, times_of},
+        schedule::run_schedule,
+    };
+}
 
 /// What all backends share to reach a store.
 pub mod connect {

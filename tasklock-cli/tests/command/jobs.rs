@@ -145,6 +145,106 @@ async fn the_history_on_postgres() {
 }
 
 #[tokio::test]
+async fn a_failure_and_a_run_in_progress_are_shown() {
+    let (shell, (expression, _)) = (Shell::of_files(), nine_hours_ago());
+    let once = |script| with_cron(&shell, "once job --zone Asia/Kolkata --name web-3", &expression, script);
+    let check = async || {
+        let checked = shell.show("jobs --check").await;
+        (status(&checked), text(&checked.stdout))
+    };
+    assert_eq!(check().await, (0, "OK: 0 of 0 jobs have a problem\n".to_owned()));
+    for _ in 0..2 {
+        assert_eq!(status(&once("echo secret >&2; exit 3").output().await.unwrap()), 3);
+    }
+    let job = json(&shell, "jobs --json").await;
+    let failure = &job["last_failure"];
+    assert!(job["last_run"].is_null() && job["failing"] == true && job["schedule"]["zone"] == "Asia/Kolkata", "{job}");
+    assert!(failure["exit_status"] == 3 && failure["in_a_row"] == 2 && failure["owner"] == "web-3", "{job}");
+    assert_eq!(&json(&shell, "who job --json").await["last_failure"], failure);
+    let (code, line) = check().await;
+    assert!(code == 1 && line.starts_with("FAILED: 1 of 1 jobs: job failed") && line.lines().count() == 1, "{line}");
+    assert!(text(&shell.show("jobs").await.stdout).contains("on web-3 (exit status 3, 2 times in a row)"));
+
+    let mut killed = once("echo $$ > in; exec sleep 1000").spawn().unwrap();
+    let command = shell.written("in").await;
+    assert_eq!(json(&shell, "jobs --json").await["running"]["pid"], killed.id().unwrap());
+    assert!(text(&shell.show("who job").await.stdout).contains("  is running for "));
+    killed.kill().await.unwrap();
+    gone(&command).await;
+    let job = json(&shell, "jobs --json").await;
+    assert!(job["running"].is_null() && job["last_failure"]["cause"] == "interrupted", "{job}");
+
+    assert_eq!(status(&once("true").output().await.unwrap()), 0);
+    assert_eq!(check().await, (0, "OK: 0 of 1 jobs have a problem\n".to_owned()));
+    assert_eq!(json(&shell, "jobs --json").await["last_failure"]["in_a_row"], 3);
+}
+
+#[tokio::test]
+async fn a_check_finds_a_missed_tick() {
+    let shell = Shell::of_files();
+    assert_eq!(status(&with_cron(&shell, "once job", "* * * * * *", "true").output().await.unwrap()), 0);
+    assert_eq!(status(&shell.run("once period --every 1s", "true").await), 0);
+    eventually("a tick is missed", async || status(&shell.show("jobs --check --max-delay 1").await) == 1).await;
+    let line = text(&shell.show("jobs --check --max-delay 1").await.stdout);
+    assert!(line.starts_with("FAILED: 1 of 2 jobs: job missed the run that was due"), "{line}");
+    assert_eq!(json(&shell, "jobs job --json --max-delay 1").await["missed"], true);
+    let in_months = shell.show("jobs --check --max-delay 15M").await;
+    assert!(status(&in_months) == 0 && text(&in_months.stderr).contains("write 15min"), "{in_months:?}");
+}
+
+#[tokio::test]
+async fn a_failed_command_is_tried_again_unless_a_signal_has_ended_it() {
+    let shell = Shell::of_files();
+    let ran = shell.run("once a --every 1w --retries 5", "echo >> a; test $(wc -l < a) = 2").await;
+    assert!(status(&ran) == 0 && text(&ran.stderr).contains("retry 1 of 5 follows"), "{ran:?}");
+    assert_eq!(status(&shell.run("once b --every 1w --retries 1", "echo >> b; exit 3").await), 3);
+    let ended = shell.start("once c --every 1w --retries 5", "echo >> c; exec sleep 1000");
+    shell.lines("c", 1).await;
+    signal(ended.id().unwrap(), Signal::TERM);
+    assert_eq!(status(&ended.wait_with_output().await.unwrap()), 128 + 15);
+    assert_eq!(["a", "b", "c"].map(|file| shell.read(file).len()), [2, 2, 1]);
+    for flags in ["--retries 1 --at-most-once", "--jitter 15M", "--jitter 2d"] {
+        assert_eq!(status(&shell.run(&format!("once d --every 1w {flags}"), "").await), 64);
+    }
+}
+
+/// The job `job` has 63 % of the longest delay.
+#[tokio::test]
+async fn jitter_delays_the_command() {
+    let (shell, start) = (Shell::of_files(), std::time::Instant::now());
+    assert_eq!(text(&shell.run("once job --every 1w --jitter 2", "echo ran").await.stdout), "ran\n");
+    assert!(start.elapsed() >= Duration::from_millis(1250));
+}
+
+/// Cron starts the command by the time of another zone, hours after the last tick.
+#[tokio::test]
+async fn a_start_in_the_wrong_zone_names_the_zone() {
+    let (shell, hour) = (Shell::of_files(), Timestamp::now().as_second() / 3600);
+    let expression = format!("0 {},{} * * *", (hour - 4) % 24, (hour - 3) % 24);
+    let mut once = with_cron(&shell, "once job --zone UTC", &expression, "true");
+    let said = text(&once.output().await.unwrap().stderr);
+    assert!(said.contains("in the zone UTC, so runs can be skipped"), "{said}");
+    let mut elsewhere = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "true");
+    let said = text(&elsewhere.output().await.unwrap().stderr);
+    assert!(said.contains("in the zone Asia/Kolkata, but the store has"), "{said}");
+}
+
+#[tokio::test]
+async fn the_next_ticks_need_no_store() {
+    let shell = Shell::new("redis://127.0.0.1:1".to_owned());
+    let next = async |flags: &str, expression| shell.command(flags).arg(expression).output().await.unwrap();
+    let printed = next("next --zone Asia/Kolkata --count 3", "0 4 */1 * MON").await;
+    let ticks: Vec<_> =
+        text(&printed.stdout).lines().map(|line| (second(&line[..20]), line[37..].to_owned())).collect();
+    assert_eq!(ticks, [0, 1, 2].map(|day| (ticks[0].0 + day * 86_400, "04:00:00 IST".to_owned())));
+    assert!(ticks[0].0 > Timestamp::now().as_second() - 60 && text(&printed.stderr).contains("write `*`"));
+    let as_json = next("next --zone UTC --count 1 --json", "@yearly").await.stdout;
+    assert!(serde_json::from_slice::<Value>(&as_json).unwrap()["tick"].as_str().unwrap().ends_with("01-01T00:00:00Z"));
+    let refused = next("next", "0 22-2 * * *").await;
+    assert!(status(&refused) == 64 && text(&refused.stderr).contains("`22-23,0-2`"), "{refused:?}");
+}
+
+#[tokio::test]
 async fn a_command_that_hangs_is_ended() {
     let shell = Shell::of_files();
     for words in ["run job", "run job --on-lost keep", "leader job", "once job --every 1w"] {

@@ -179,7 +179,10 @@ impl Performer<'_> {
             AcquireError::Held => LockError::Held { key, holder },
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
-            AcquireError::Store(failure) if !self.services.closing.has_stopped() => self.store_error(failure).into(),
+            AcquireError::Store(failure) if !self.services.closing.has_stopped() => {
+                let has_waited = matches!(task.stage, Stage::Waiting { observed: true, .. });
+                self.store_error(failure).after_a_wait(has_waited).into()
+            }
             AcquireError::NotAdmitted => {
                 let error = self.services.not_admitted(self.now, self.now.since(task.since));
                 self.after.report(&key, Report::NotAdmitted { error: error.clone() });

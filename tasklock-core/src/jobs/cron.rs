@@ -5,28 +5,19 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use croner::{
-    JobType,
-    parser::{CronParser, FixedTimeRule},
-};
+use croner::JobType;
 use jiff::{
     Timestamp,
+    civil::date,
     tz::{AmbiguousOffset, Offset, TimeZone},
 };
 
-use crate::error::InvalidOption;
+use super::{
+    expression::{doubts, parse},
+    status::Times,
+};
+use crate::{connect::warn, error::InvalidOption};
 
-/// The fields of an expression, with their values. The first one is optional.
-const FIELDS: [(&str, &str); 6] = [
-    ("second", "0 to 59"),
-    ("minute", "0 to 59"),
-    ("hour", "0 to 23"),
-    ("day of the month", "1 to 31"),
-    ("month", "1 to 12, or JAN to DEC"),
-    ("day of the week", "0 to 7, or SUN to SAT"),
-];
-const FORM: &str = "write five fields: minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; \
-                    or six fields with the second first; or @hourly, @daily, @weekly, @monthly or @yearly";
 /// By so many seconds at most, a start may be early for its tick.
 const EARLY: i64 = 60;
 
@@ -58,6 +49,8 @@ const EARLY: i64 = 60;
 /// ```
 #[derive(Clone)]
 pub struct Cron {
+    /// With one space between its fields.
+    expression: String,
     pattern: Box<croner::Cron>,
     zone: TimeZone,
     /// A time that comes twice is one tick.
@@ -70,15 +63,24 @@ impl Cron {
     /// Reads an expression, such as `0 3 * * *`. The `zone` is a name such as `Europe/London` or `UTC`, or `local` for the zone of this
     /// machine.
     ///
+    /// The log has a warning if other schedulers read the expression differently.
+    ///
     /// # Errors
     ///
     /// [`InvalidOption`] names the wrong field of the expression, or the unknown zone. An expression without any tick is wrong, too.
     pub fn new(expression: &str, zone: &str) -> Result<Self, InvalidOption> {
+        let cron = Cron::read(expression, zone)?;
+        doubts(expression).iter().for_each(|doubt| warn(format_args!("the expression {:?} {doubt}", cron.expression)));
+        Ok(cron)
+    }
+
+    fn read(expression: &str, zone: &str) -> Result<Self, InvalidOption> {
         let wrong = |limit: String| InvalidOption::new("cron", expression, limit);
         let pattern = parse(expression).map_err(wrong)?;
         let is_fixed = pattern.determine_job_type() == JobType::FixedTime;
         let is_hourly = !is_fixed && (0..24).all(|hour| pattern.pattern.hour_match(hour) == Ok(true));
-        let cron = Cron { pattern: Box::new(pattern), zone: time_zone(zone)?, is_fixed, is_hourly };
+        let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
+        let cron = Cron { expression, pattern: Box::new(pattern), zone: time_zone(zone)?, is_fixed, is_hourly };
         match cron.on_the_clock(0, Offset::UTC) {
             Some(_) => Ok(cron),
             None => {
@@ -109,6 +111,30 @@ impl Cron {
         let latest = self.until(now)?;
         let is_near = |next: &i64| next - now <= EARLY.min((next - latest) / 4);
         time_of(self.after(now).filter(is_near).unwrap_or(latest))
+    }
+
+    pub(super) fn times(&self) -> Times {
+        let year = Offset::UTC.to_datetime(Timestamp::now()).year();
+        let [january, july] = [1, 7].map(|month| {
+            let time = Offset::UTC.to_timestamp(date(year, month, 1).at(0, 0, 0, 0));
+            self.zone.to_offset(time.unwrap_or_default()).seconds()
+        });
+        Times {
+            expression: self.expression.clone(),
+            zone: self.zone_name().to_owned(),
+            offsets: (january, july),
+            delay: 0,
+        }
+    }
+
+    /// Returns `None` if this machine lacks the zone.
+    pub(super) fn of(times: &Times) -> Option<Self> {
+        let cron = Cron::read(&times.expression, &times.zone).ok();
+        cron.filter(|cron| times.zone != "local" || cron.times().offsets == times.offsets)
+    }
+
+    fn zone_name(&self) -> &str {
+        self.zone.iana_name().unwrap_or("local")
     }
 
     /// The first tick after this second. `croner` searches on the wall clock only. With a zone, it would drop a time that does not
@@ -159,28 +185,10 @@ impl Cron {
     }
 }
 
-fn parse(expression: &str) -> Result<croner::Cron, String> {
-    // `sloppy_ranges` accepts `5/10`, as Kubernetes and Quartz do.
-    let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
-    let fields: Vec<&str> = expression.split_whitespace().collect();
-    let skipped = match fields.len() {
-        1 => return parser.parse(expression).map_err(|_| FORM.to_owned()),
-        5 => 1,
-        6 => 0,
-        _ => return Err(FORM.to_owned()),
-    };
-    // The errors of the parser name no field, so each field is first tried alone.
-    for (field, place) in fields.into_iter().zip(skipped..) {
-        let mut alone = ["*"; FIELDS.len()];
-        alone[place] = field;
-        if field.split(',').any(str::is_empty) || parser.parse(&alone.join(" ")).is_err() {
-            let (name, values) = FIELDS[place];
-            return Err(format!(
-                "the {name} {field:?} is wrong: write {values}, or a form such as `*`, `1,3`, `1-5` or `*/2`"
-            ));
-        }
-    }
-    parser.parse(expression).map_err(|error| error.to_string())
+/// Returns what the store keeps of an expression.
+#[must_use]
+pub fn times_of(cron: &Cron) -> Times {
+    cron.times()
 }
 
 /// Finds a time zone by its name. `local` is the zone of this machine, or UTC if the machine has none.
@@ -210,7 +218,6 @@ fn time_of(second: i64) -> Option<SystemTime> {
 
 impl fmt::Debug for Cron {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let zone = self.zone.iana_name().unwrap_or("local");
-        f.debug_tuple("Cron").field(&self.pattern.as_str()).field(&zone).finish()
+        f.debug_tuple("Cron").field(&self.expression).field(&self.zone_name()).finish()
     }
 }

@@ -2,13 +2,29 @@
 
 use std::thread;
 
+use super::warning::Warning;
 use crate::{
     clock::Mono,
     driver::driver::Driver,
     key::name::Key,
     locker::lease::Lease,
-    report::{observer::Observed, outcome::JobOutcome},
+    locks::keyed::KeyLock,
+    report::{observer::Observed, outcome::JobOutcome, reporter::Report},
 };
+
+/// Passes a warning to the log, and an overdue tick to observers and metrics, too.
+pub(super) fn report(lock: &KeyLock, warning: &Warning) {
+    log(lock, warning.to_string(), true);
+    if let (Warning::Overdue { tick, .. }, Ok(locker), Ok((key, _))) = (warning, lock.locker(), lock.wanted()) {
+        locker.driver().reporter().audience.observe(&Observed::JobOverdue { key, tick: *tick });
+    }
+}
+
+pub(super) fn log(lock: &KeyLock, text: String, is_problem: bool) {
+    if let (Ok(locker), Ok((key, _))) = (lock.locker(), lock.wanted()) {
+        locker.driver().report(key, Report::Job { text, is_problem });
+    }
+}
 
 /// One call of a job.
 pub(super) struct JobCall<'a> {

@@ -1,12 +1,18 @@
 //! [`Job`]: what the store knows about a job, for operators.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    future::Future,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::future::try_join_all;
 
 use super::{
     job_index::JobIndex,
-    ticks::{Record, number_of, time_of},
+    job_status::{FailureCause, JobRun, JobSchedule, JobStatus},
+    status::{Start, Status, Times},
+    tick::{number_of, time_of},
+    ticks::{Record, Ticks},
 };
 use crate::{
     backend::value_store::When,
@@ -46,32 +52,13 @@ const MAX_NAME: usize = 256;
 #[must_use = "nothing is read or changed until something is called on it"]
 pub struct Job(pub(super) KeyLock);
 
-/// The run of a job for its latest tick that is done.
-///
-/// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is also so for
-/// an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct JobRun {
-    /// The moment at which the job was due.
-    pub tick: SystemTime,
-    /// The end of the run, by the clock of its process.
-    pub ended: Option<SystemTime>,
-    /// The time from the start of the run to its end.
-    pub took: Option<Duration>,
-    /// The process that ran the job.
-    pub owner: Option<Owner>,
-    /// Whether the job returned an error. Only with [`at_most_once`](crate::locks::OnceKey::at_most_once) is such a tick done.
-    pub failed: bool,
-}
-
 impl Locker {
     /// Returns the history of the job `key`: when it was last done, and by which process.
     pub fn job(&self, key: impl IntoKey) -> Job {
         Job(self.key(key))
     }
 
-    /// Lists the jobs whose key begins with this text, sorted, each with its last run. A job appears after its first run.
+    /// Lists the jobs whose key begins with this text, sorted, each with its last run. A job appears when its first tick is done.
     ///
     /// # Errors
     ///
@@ -81,14 +68,35 @@ impl Locker {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn jobs(&self, begins_with: &str) -> Result<Vec<(Key, JobRun)>, LockError> {
+        self.list_jobs(begins_with, |job| async move { job.last_run().await }).await
+    }
+
+    /// As [`jobs`](Locker::jobs), with the whole status of each job. A job appears when its first run begins.
+    ///
+    /// # Errors
+    ///
+    /// As [`LockValue::get`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This call only reads, and can be dropped at any time.
+    pub async fn job_statuses(&self, begins_with: &str) -> Result<Vec<(Key, JobStatus)>, LockError> {
+        self.list_jobs(begins_with, |job| async move { job.status().await }).await
+    }
+
+    async fn list_jobs<T, F: Future<Output = Result<Option<T>, LockError>>>(
+        &self,
+        begins_with: &str,
+        read: impl Fn(Job) -> F,
+    ) -> Result<Vec<(Key, T)>, LockError> {
         let names = JobIndex(self).names().await?;
         let names = names.into_iter().filter(|name| name.starts_with(begins_with));
         // Another program may have left a text that is no key.
         let keys: Vec<Key> = names.filter_map(|name| name.into_key_in(self.prefix()).ok()).collect();
         let mut found = Vec::new();
         for keys in keys.chunks(AT_A_TIME) {
-            let jobs: Vec<Job> = keys.iter().map(|key| self.job(key)).collect();
-            let runs = try_join_all(jobs.iter().map(Job::last_run)).await?;
+            let reads: Vec<F> = keys.iter().map(|key| read(self.job(key))).collect();
+            let runs = try_join_all(reads).await?;
             found.extend(keys.iter().zip(runs).filter_map(|(key, run)| Some((key.clone(), run?))));
         }
         Ok(found)
@@ -106,7 +114,42 @@ impl Job {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn last_run(&self) -> Result<Option<JobRun>, LockError> {
-        let Some(tick) = self.record()?.latest().await?.map(time_of) else { return Ok(None) };
+        self.run_of(self.ticks().await?.latest()).await
+    }
+
+    /// Returns the last run, the run in progress, the last failure and the schedule, or `None` if no run has begun.
+    ///
+    /// # Errors
+    ///
+    /// As [`LockValue::get`].
+    ///
+    /// # Cancel safety
+    ///
+    /// This call only reads, and can be dropped at any time.
+    pub async fn status(&self) -> Result<Option<JobStatus>, LockError> {
+        let (mut status, mut is_running) = (self.stored_status().await?, true);
+        if status.running.is_some() && self.0.locker()?.inspect(self.0.wanted()?.0).await?.is_free() {
+            // The run may have ended in order since the first read.
+            let before = std::mem::replace(&mut status, self.stored_status().await?);
+            is_running = before.running != status.running;
+        }
+        let ticks = self.ticks().await?;
+        let last_run = self.run_of(ticks.latest()).await?;
+        status.settle(ticks.latest(), is_running);
+        let schedule = schedule_of(&status, &ticks);
+        let Status { running, failure, .. } = status;
+        // A released version reports a failure only in the details.
+        let is_only_in_details =
+            |run: &JobRun| run.failed && failure.as_ref().is_none_or(|it| time_of(it.start.tick) < run.tick);
+        let is_failing =
+            failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_details);
+        let (running, last_failure) = (running.map(Into::into), failure.map(Into::into));
+        let is_known = last_run.is_some() || running.is_some() || last_failure.is_some();
+        Ok(is_known.then_some(JobStatus { last_run, running, last_failure, is_failing, schedule }))
+    }
+
+    async fn run_of(&self, latest: Option<u64>) -> Result<Option<JobRun>, LockError> {
+        let Some(tick) = latest.map(time_of) else { return Ok(None) };
         let details = self.details()?.get().await?;
         let run = details.as_deref().and_then(JobRun::read).filter(|run| run.tick == tick);
         Ok(Some(run.unwrap_or(JobRun { tick, ended: None, took: None, owner: None, failed: false })))
@@ -125,8 +168,10 @@ impl Job {
     pub async fn forget(&self, tick: SystemTime) -> Result<bool, LockError> {
         let was_done = self.record()?.remove(number_of(tick)?).await?;
         let details = self.details()?;
-        if let Some(text) = details.get().await?.filter(|text| JobRun::read(text).is_some_and(|run| run.tick == tick)) {
-            details.delete_if(When::Equal(text)).await?;
+        // No reader shows the details of a tick that is not done, so an error does no harm.
+        let text = details.get().await.ok().flatten();
+        if let Some(text) = text.filter(|text| JobRun::read(text).is_some_and(|run| run.tick == tick)) {
+            _ = details.delete_if(When::Equal(text)).await;
         }
         Ok(was_done)
     }
@@ -141,27 +186,101 @@ impl Job {
     ///
     /// If this future is dropped, a part of the history may remain. Repeat the call.
     pub async fn forget_all(&self) -> Result<bool, LockError> {
-        let had_ticks = self.record()?.value.delete_if(When::Always).await?;
-        // In this order, a run at the same time cannot leave details without a name in the index.
-        JobIndex(self.0.locker()?).remove(self.0.wanted()?.0.name()).await?;
-        self.details()?.delete_if(When::Always).await?;
+        // The reply to the deletion may be that to a second copy of it.
+        let had_ticks = self.ticks().await?.exist() | self.record()?.0.delete_if(When::Always).await?;
+        let history = async {
+            // In this order, a run at the same time cannot leave details without a name in the index.
+            JobIndex(self.0.locker()?).remove(self.0.wanted()?.0.name()).await?;
+            self.details()?.delete_if(When::Always).await?;
+            self.value("status")?.delete_if(When::Always).await
+        };
+        history
+            .await
+            .map_err(|error| error.in_doubt("the ticks are forgotten, but a part of the history may remain"))?;
         Ok(had_ticks)
     }
 
+    /// Stores the start of a run. Returns the times that the store had, if they differ.
+    pub(super) async fn note_start(
+        &self,
+        start: &Start,
+        ticks: &Ticks,
+        times: Option<&Times>,
+    ) -> Result<Option<Times>, LockError> {
+        // A released version may have forgotten the job, and left its status.
+        let is_new = !ticks.exist();
+        self.change_status(is_new, |status| {
+            status.begin(start, ticks.latest());
+            status.set_times(times, start.began)
+        })
+        .await
+    }
+
+    /// Without a cause, the run has succeeded.
+    pub(super) async fn note_end(
+        &self,
+        start: &Start,
+        ended: u64,
+        cause: Option<FailureCause>,
+    ) -> Result<(), LockError> {
+        let ended = Some(ended).filter(|_| cause != Some(FailureCause::Interrupted));
+        self.change_status(false, |status| status.end(start, ended, cause)).await
+    }
+
+    /// Removes the start of a run whose job does not begin.
+    pub(super) async fn withdraw(&self, start: &Start) -> Result<(), LockError> {
+        self.change_status(false, |status| _ = status.running.take_if(|running| running.run == start.run)).await
+    }
+
+    /// Replaces the times of a job that has some. Returns them if they differ.
+    #[cfg(feature = "cron")]
+    pub(super) async fn note_times(&self, times: &Times, now: u64) -> Result<Option<Times>, LockError> {
+        let replace = |status: &mut Status| status.times.is_some().then(|| status.set_times(Some(times), now));
+        self.change_status(false, replace).await.map(Option::flatten)
+    }
+
+    /// `change` must do no harm if it is applied to its own result, because a write may succeed and still report a conflict.
+    async fn change_status<T>(&self, is_new: bool, change: impl Fn(&mut Status) -> T) -> Result<T, LockError> {
+        let value = self.value("status")?;
+        loop {
+            let text = value.get().await?;
+            let before = Status::read(text.as_deref().unwrap_or_default());
+            let mut status = before.clone();
+            let result = change(&mut status);
+            if status == before {
+                return Ok(result);
+            }
+            if is_new || text.is_none() {
+                JobIndex(self.0.locker()?).add(self.0.wanted()?.0.name()).await?;
+            }
+            if value.set_if(text.map_or(When::Absent, When::Equal), status.to_string(), Ttl::Never).await? {
+                return Ok(result);
+            }
+        }
+    }
+
     /// Stores the details of a run that has just ended, unless a later tick is done.
-    pub(super) async fn describe(&self, tick: u64, took: Duration, failed: bool) -> Result<(), LockError> {
+    pub(super) async fn describe(&self, tick: u64, ended: u64, took: Duration, failed: bool) -> Result<(), LockError> {
         let ((key, options), details) = (self.0.wanted()?, self.details()?);
-        let text = write(tick, number_of(SystemTime::now())?, took, failed, &options.owner);
+        let text = write(tick, ended, took, failed, &options.owner);
         match details.get().await?.as_deref().and_then(JobRun::read) {
             None => JobIndex(self.0.locker()?).add(key.name()).await?,
-            Some(later) if later.tick > time_of(tick) && self.record()?.latest().await? != Some(tick) => return Ok(()),
+            Some(later) if later.tick > time_of(tick) && self.ticks().await?.latest() != Some(tick) => return Ok(()),
             Some(_) => {}
         }
         details.set(text, Ttl::Never).await
     }
 
+    pub(super) async fn stored_status(&self) -> Result<Status, LockError> {
+        Ok(Status::read(&self.value("status")?.get().await?.unwrap_or_default()))
+    }
+
+    pub(super) async fn ticks(&self) -> Result<Ticks, LockError> {
+        self.record()?.read().await
+    }
+
     pub(super) fn record(&self) -> Result<Record, LockError> {
-        Ok(Record { value: self.value("ticks")?, patience: self.0.wanted()?.1.patience })
+        self.value("ticks").map(Record)
     }
 
     /// The details are a value of their own, because older versions rewrite the record of ticks and drop what is no tick.
@@ -173,6 +292,27 @@ impl Job {
         let (key, options) = self.0.wanted()?;
         Ok(LockValue::at(self.0.locker()?, key.part(part)).waiting_as(options))
     }
+}
+
+fn schedule_of(status: &Status, ticks: &Ticks) -> Option<JobSchedule> {
+    let (times, since) = status.times.as_ref()?;
+    // Ticks that were done before their time must not hide a schedule that has stopped.
+    let now = number_of(SystemTime::now()).unwrap_or(0);
+    let starts = status.running.iter().chain(status.failure.iter().map(|failure| &failure.start));
+    let last =
+        starts.map(|start| start.tick).chain([*since]).filter(|time| *time <= now).max().max(ticks.latest_until(now));
+    let next_due = last.and_then(|last| next_due(times, time_of(last)));
+    Some(JobSchedule { expression: times.expression.clone(), zone: times.zone.clone(), next_due })
+}
+
+#[cfg(feature = "cron")]
+fn next_due(times: &Times, last: SystemTime) -> Option<SystemTime> {
+    super::cron::Cron::of(times)?.next_after(last)?.checked_add(Duration::from_millis(times.delay))
+}
+
+#[cfg(not(feature = "cron"))]
+fn next_due(_: &Times, _: SystemTime) -> Option<SystemTime> {
+    None
 }
 
 /// The format is frozen: one field in each line, with times in ms. Later versions may add lines.

@@ -6,6 +6,7 @@
 
 use futures_util::future::try_join_all;
 
+use super::tick::hash;
 use crate::{
     backend::value_store::{MOST, When},
     error::LockError,
@@ -104,10 +105,9 @@ impl Page {
     }
 }
 
-/// The pages that may have this name, from the top. The hash is FNV-1a. Its high bits hardly depend on the end of a name.
+/// The pages that may have this name, from the top. They begin with the low bits of the hash.
 fn paths(name: &str) -> impl Iterator<Item = String> + use<> {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    let digits = format!("{:016x}", name.bytes().fold(0xcbf2_9ce4_8422_2325, step));
+    let digits = format!("{:016x}", hash(name));
     (1..=digits.len()).map(move |length| digits.chars().rev().take(length).collect())
 }
 

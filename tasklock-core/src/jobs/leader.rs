@@ -5,7 +5,10 @@ use std::{convert::Infallible, fmt, future::Future, ops::Deref, pin::pin, sync::
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::events::Leading;
+use super::{
+    events::{Leading, log},
+    persistence::Persistence,
+};
 use crate::{
     error::LockError,
     holder::Holder,
@@ -150,9 +153,11 @@ impl Leader {
         if let (Ok(locker), Ok((key, _))) = (self.lock.locker(), self.lock.wanted()) {
             locker.driver().reporter().audience.observe(&Observed::CampaignStarted { key });
         }
-        let mut failures = 0;
+        let warn = |text| log(&self.lock, text, true);
+        let (mut persistence, mut failures) = (Persistence::new(false, &warn), 0);
         while !stop.is_cancelled() {
-            let pause = match select! { biased; () = stop.cancelled() => break, guard = self.win() => guard } {
+            let pause = match select! { biased; () = stop.cancelled() => break, guard = self.win(&mut persistence) => guard }
+            {
                 Ok(guard) => {
                     failures = 0;
                     _ = current::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
@@ -172,10 +177,10 @@ impl Leader {
     }
 
     /// Waits for the lock, and meanwhile looks up the leader.
-    async fn win(&self) -> Result<Guard, LockError> {
+    async fn win(&self, persistence: &mut Persistence<'_>) -> Result<Guard, LockError> {
         let locker = self.lock.locker()?;
         let (key, _) = self.lock.wanted()?;
-        select! { biased; guard = self.lock.acquire() => guard, never = self.follow(locker, key) => match never {} }
+        select! { biased; guard = persistence.acquire(&self.lock) => guard, never = self.follow(locker, key) => match never {} }
     }
 
     async fn follow(&self, locker: &Locker, key: &Key) -> Infallible {
@@ -215,7 +220,7 @@ impl<S: Future> Campaign<S> {
     /// - The lock is released after `work` has ended. Tasks that `work` has spawned must stop with
     ///   [`Term::cancellation_token`].
     ///
-    /// An outage of the store is no error: this process tries again.
+    /// An outage of the store is no error: this process tries again. Once the store has worked, so is a refusal of up to two minutes.
     ///
     /// # Errors
     ///

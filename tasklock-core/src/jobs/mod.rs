@@ -1,12 +1,38 @@
 //! Jobs that run once, schedules and leaders. They are built on locks and values, and users find them in `locks`.
+//!
+//! | file | content |
+//! |---|---|
+//! | `once`, `schedule`, `leader` | what users call, with its options |
+//! | `follower` | takes the ticks of a schedule in their order |
+//! | `run` | one call of a job for one tick: lock, check, run, record |
+//! | `attempts` | calls the user's job, again after a failure |
+//! | `persistence` | how long a call is repeated while the store fails or refuses |
+//! | `ticks` | the record of the ticks that are done: the only value that decides whether a job runs |
+//! | `job`, `status`, `job_index` | the history, which only informs people |
+//! | `tick`, `cron`, `expression` | when a job is due |
+//!
+//! Any call to the store may be lost, repeated or late. `tests/tests/behaviour/sweep` tries each fault at each call.
 
+pub(crate) mod attempts;
 #[cfg(feature = "cron")]
 pub(crate) mod cron;
 mod events;
+#[cfg(feature = "cron")]
+mod expression;
+#[cfg(feature = "cron")]
+mod follower;
 pub(crate) mod job;
 mod job_index;
+pub(crate) mod job_status;
 pub(crate) mod leader;
 pub(crate) mod once;
+pub(crate) mod persistence;
+pub(crate) mod run;
 #[cfg(feature = "cron")]
 pub(crate) mod schedule;
+#[cfg(feature = "cron")]
+pub(crate) mod schedule_event;
+pub(crate) mod status;
+pub(crate) mod tick;
 mod ticks;
+mod warning;

@@ -1,25 +1,30 @@
 //! [`OnceKey`]: a job that one process runs for each tick.
 
 use std::{
-    future::{Future, pending},
+    future::Future,
+    panic::resume_unwind,
     time::{Duration, SystemTime},
 };
 
-use tokio::{select, time::Instant};
+use tokio_util::sync::CancellationToken;
 
 use super::{
-    events::JobCall,
+    attempts::Failed,
+    events::report,
     job::Job,
-    ticks::{Record, number_of, time_of},
+    job_status::FailureCause,
+    persistence::{LONGEST_REFUSAL, Warn},
+    run::{Caller, Once, Rules, Run, Undone},
+    status::Times,
+    tick::{Tick, delay_of, time_of},
+    warning::Warning,
 };
 use crate::{
-    error::{Applied, InvalidOption, LockError},
-    holder::Holder,
+    error::LockError,
     key::name::IntoKey,
-    locker::{current, guard::Guard, lease::Lease, locker::Locker},
+    locker::locker::Locker,
     locks::keyed::KeyLock,
     options::{Options, Wait, setters},
-    report::{outcome::JobOutcome, reporter::Report},
 };
 
 /// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made by
@@ -29,7 +34,7 @@ use crate::{
 ///
 /// | case | default | [`at_most_once`](OnceKey::at_most_once) |
 /// |---|---|---|
-/// | another process runs the job | the call waits for the end | the call waits for the end |
+/// | another process runs the job | the call waits for the end | the call returns [`Once::Done`] at once |
 /// | that process dies | a waiting process runs the job again | the job stays undone until the next tick |
 /// | the lock is lost while the job runs | the job is cancelled, and runs again | the job is cancelled |
 ///
@@ -60,61 +65,13 @@ use crate::{
 pub struct OnceKey {
     lock: KeyLock,
     tick: Tick,
-    at_most_once: bool,
+    rules: Rules,
 }
 
-/// What happened to a tick.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[must_use = "the job may be running elsewhere"]
-pub enum Once<T> {
-    /// This call ran the job. Here is its result.
-    Ran(T),
-    /// The job was done for this tick before. With [`at_most_once`](OnceKey::at_most_once), it may also have been begun and not ended.
-    Done,
-    /// Another process runs the job, and this call does not wait for it any longer.
-    RunningAt(Option<Holder>),
-}
-
-/// The moment at which a job is due, to the millisecond. It identifies one run, so all processes must have the same tick.
-///
-/// - A [`SystemTime`] is the time in the schedule, not the time of the call.
-/// - A [`Duration`] means once in each such period. Periods count from 1970-01-01 00:00 UTC, so a day begins at midnight UTC. For a
-///   daily job at a local time, pass the time in the schedule: with daylight saving time, two runs could fall on one day in UTC.
-#[derive(Clone, Copy, Debug)]
-pub struct Tick(Due);
-
-#[derive(Clone, Copy, Debug)]
-enum Due {
-    At(SystemTime),
-    Every(Duration),
-}
-
-impl From<SystemTime> for Tick {
-    fn from(due: SystemTime) -> Self {
-        Tick(Due::At(due))
-    }
-}
-
-impl From<Duration> for Tick {
-    fn from(period: Duration) -> Self {
-        Tick(Due::Every(period))
-    }
-}
-
-impl Tick {
-    /// Returns the tick in ms since 1970. A period has another tick each time it begins.
-    fn number(self) -> Result<u64, InvalidOption> {
-        match self.0 {
-            Due::At(due) => number_of(due),
-            Due::Every(period) => {
-                let length = u64::try_from(period.as_millis()).ok().filter(|length| *length > 0);
-                let length = length.ok_or_else(|| InvalidOption::new("due", period, "a period is at least 1 ms"))?;
-                let now = number_of(SystemTime::now())?;
-                Ok(now - now % length)
-            }
-        }
-    }
-}
+/// A job that is tried again after an error. Made by [`OnceKey::retries`].
+#[derive(Clone, Debug)]
+#[must_use = "nothing runs until `run_result` is called"]
+pub struct RetriedOnce(OnceKey);
 
 impl Locker {
     /// Creates a job that one process runs for each tick, such as a nightly report. `due` is a [`Tick`]: the time in the
@@ -127,7 +84,7 @@ impl Locker {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
         };
-        OnceKey { lock, tick, at_most_once: false }
+        OnceKey { lock, tick, rules: Rules::default() }
     }
 }
 
@@ -141,8 +98,39 @@ impl OnceKey {
 
     /// Records the tick before the job runs. If the process dies or the job fails, nobody repeats the job for this tick.
     pub fn at_most_once(mut self) -> Self {
-        self.at_most_once = true;
+        self.rules.at_most_once = true;
         self
+    }
+
+    /// Delays the job by up to this time, so that many jobs do not start at one moment. The limit is 24 h.
+    ///
+    /// The delay comes from the job's name, so it is equal in all processes. It counts from the tick; with a period, from the call.
+    pub fn jitter(mut self, longest: Duration) -> Self {
+        self.rules.jitter = longest;
+        self
+    }
+
+    /// Runs the job again after an error or a panic, up to this number of times. Set all other options first.
+    ///
+    /// The pauses double from 1 s to 1 min. This process keeps the lock meanwhile, so [`max_hold`](OnceKey::max_hold) limits all
+    /// attempts together. With [`at_most_once`](OnceKey::at_most_once), the call fails.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use tasklock_core as tasklock;
+    /// # use std::time::Duration;
+    /// # use tasklock::{LockError, Locker, MemoryLock};
+    /// # async fn send_report() -> Result<(), LockError> { Ok(()) }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
+    /// # let lock = Locker::new(MemoryLock::new())?;
+    /// let outcome = lock.once("report", Duration::from_secs(3600)).retries(3).run_result(|| send_report()).await?;
+    /// # assert_eq!(outcome, tasklock::locks::Once::Ran(()));
+    /// # Ok(()) }
+    /// ```
+    pub fn retries(mut self, retries: u32) -> RetriedOnce {
+        self.rules.retries = retries;
+        RetriedOnce(self)
     }
 
     /// Runs `job`, unless it is done for this tick. The tick is done when `job` has ended, whatever its result is.
@@ -153,6 +141,9 @@ impl OnceKey {
     ///
     /// As [`Locker::synchronized`], except that contention is [`Once::RunningAt`]. [`LockError::Unsupported`] if the backend
     /// stores no values. [`LockError::InvalidOption`] for an invalid tick or option.
+    ///
+    /// The recording of the tick is repeated for two minutes. After that, the error has [`Applied::Unknown`](crate::backend::Applied),
+    /// and says whether the job has run.
     ///
     /// # Cancel safety
     ///
@@ -177,130 +168,63 @@ impl OnceKey {
         job: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<Once<T>, E>> {
         // Without the box, each async function that passes the job on would keep room for it.
-        self.run_tick(self.tick.number(), pending(), Box::pin(job))
+        let mut job = Some(Box::pin(job));
+        self.call(move || {
+            let job = job.take();
+            async move {
+                match job {
+                    Some(job) => job.await,
+                    None => std::future::pending().await, // only `retries` calls a job twice
+                }
+            }
+        })
     }
 
-    /// Runs `job` for another tick. If `stop` comes before this process has the lock, the result is [`Once::RunningAt`].
-    #[cfg(feature = "cron")]
-    pub(super) async fn run_until<T, E: From<LockError>>(
+    fn call<T, E: From<LockError>, F: Future<Output = Result<T, E>>>(
         &self,
-        tick: SystemTime,
-        stop: impl Future<Output = ()>,
-        job: impl Future<Output = Result<T, E>>,
-    ) -> Result<Once<T>, E> {
-        self.run_tick(number_of(tick), stop, Box::pin(job)).await
-    }
-
-    async fn run_tick<T, E: From<LockError>>(
-        &self,
-        tick: Result<u64, InvalidOption>,
-        stop: impl Future<Output = ()>,
-        job: impl Future<Output = Result<T, E>>,
-    ) -> Result<Once<T>, E> {
-        let record = self.job().record()?;
-        let tick = tick.map_err(LockError::from)?;
-        let call = JobCall::start(self.lock.locker()?.driver(), self.lock.wanted()?.0);
-        let turn = select! {
-            biased;
-            () = stop => return Ok(Once::RunningAt(None)),
-            turn = self.turn(&record, tick) => turn,
+        mut job: impl FnMut() -> F,
+    ) -> impl Future<Output = Result<Once<T>, E>> {
+        let job = move || {
+            let job = job();
+            async move { job.await.map_err(|error| Failed::new(error, FailureCause::Error)) }
         };
-        let ended = self.take_turn(turn, &record, tick, job).await;
-        call.end(match ended {
-            Ok(Once::Ran(_)) => JobOutcome::Ran,
-            Ok(Once::Done) => JobOutcome::Done,
-            Ok(Once::RunningAt(_)) => JobOutcome::Running,
-            Err(_) => JobOutcome::Failed,
-        });
-        ended
+        self.call_with(CancellationToken::new(), &drop, job)
     }
 
-    async fn take_turn<T, E: From<LockError>>(
+    fn call_with<T, E: From<LockError>, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
-        turn: Result<Option<Guard>, LockError>,
-        record: &Record,
-        tick: u64,
-        job: impl Future<Output = Result<T, E>>,
-    ) -> Result<Once<T>, E> {
-        let guard = match turn {
-            Ok(Some(guard)) => guard,
-            Ok(None) => return Ok(Once::Done),
-            Err(error) if error.is_contended() => return Ok(Once::RunningAt(error.holder().cloned())),
-            Err(error) => return Err(error.into()),
-        };
-        let mut outcome = None;
-        let under_lock = |lease| async {
-            let mut took = None;
-            let timed = async {
-                let start = Instant::now();
-                let result = job.await;
-                took = Some(start.elapsed());
-                result
+        stop: CancellationToken,
+        warn: Warn<'_>,
+        job: impl FnMut() -> F,
+    ) -> impl Future<Output = Result<Once<T>, E>> {
+        let tick = self.tick.number();
+        async move {
+            let (rules, delay) = self.checked()?;
+            let warn = |warning: Warning| {
+                report(&self.lock, &warning);
+                warn(warning.to_string());
             };
-            let failed = outcome.insert(self.run_under(lease, record, tick, timed).await).is_err();
-            if let Some(took) = took.filter(|_| self.at_most_once || !failed) {
-                self.describe(tick, took, failed).await;
-            }
-        };
-        let ended = current::run(guard, self.lock.ending(), under_lock).await;
-        match (outcome, ended) {
-            // The outcome is certain, even if the lock was lost afterwards.
-            (Some(outcome), _) => outcome,
-            (None, Err(error)) => Err(error.into()),
-            (None, Ok(())) => Ok(Once::Done),
+            let caller = Caller {
+                clock: &SystemTime::now,
+                warn: &warn,
+                stop: &stop,
+                has_worked: false,
+                recording: LONGEST_REFUSAL,
+            };
+            let run = Run::new(&self.lock, &rules, tick.map_err(LockError::from)?, caller);
+            Box::pin(run.perform(self.tick.rest_of(delay), job)).await.map_err(|undone| match undone {
+                Undone::Job(failure) => failure.error.unwrap_or_else(|panic| resume_unwind(panic)),
+                Undone::Lock(error) | Undone::Skipped(error) => error.into(),
+            })
         }
     }
 
-    /// Waits for the lock. Returns `None` as soon as the tick is done.
-    async fn turn(&self, record: &Record, tick: u64) -> Result<Option<Guard>, LockError> {
-        if record.has(tick).await? {
-            return Ok(None);
-        }
-        let guard = select! {
-            biased;
-            guard = self.lock.acquire() => guard,
-            () = record.filled(tick) => return Ok(None),
-        };
-        match guard {
-            Err(error) if error.is_contended() && record.has(tick).await? => Ok(None),
-            guard => guard.map(Some),
-        }
-    }
-
-    async fn run_under<T, E: From<LockError>>(
-        &self,
-        lease: Lease,
-        record: &Record,
-        tick: u64,
-        job: impl Future<Output = Result<T, E>>,
-    ) -> Result<Once<T>, E> {
-        if self.at_most_once {
-            // A paused process can be here beside the next holder. The store lets only one of them add the tick.
-            if !record.add(tick, |error| error.applied() == Applied::No).await? {
-                return Ok(Once::Done);
-            }
-            return job.await.map(Once::Ran);
-        }
-        if record.has(tick).await? {
-            return Ok(Once::Done);
-        }
-        let result = job.await?;
-        // While the lock is held, nobody else can run the job. So there is time until the store answers.
-        while let Err(error) = record.add(tick, |_| true).await {
-            if !error.is_retryable() || !lease.is_held() {
-                return Err(error.into());
-            }
-        }
-        Ok(Once::Ran(result))
-    }
-
-    /// The details only inform people, so the tick is done without them, too.
-    async fn describe(&self, tick: u64, took: Duration, failed: bool) {
-        let Err(error) = self.job().describe(tick, took, failed).await else { return };
-        if let (Ok(locker), Ok((key, _))) = (self.lock.locker(), self.lock.wanted()) {
-            let text = format!("the tick is done, but the details of its run were not stored: {error}");
-            locker.driver().report(key, Report::Job { text, is_problem: true });
-        }
+    /// Returns the rules, and the delay of `jitter`.
+    pub(super) fn checked(&self) -> Result<(Rules, Duration), LockError> {
+        let (mut rules, delay) = (self.rules.clone(), delay_of(self.lock.wanted()?.0.name(), self.rules.jitter)?);
+        rules.check()?;
+        rules.times.iter_mut().for_each(|times| times.delay = delay.as_millis() as u64);
+        Ok((rules, delay))
     }
 
     /// Returns the latest tick that is done, or `None` if there is none. [`Locker::job`] has the details of its run.
@@ -313,7 +237,7 @@ impl OnceKey {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn latest(&self) -> Result<Option<SystemTime>, LockError> {
-        Ok(self.job().record()?.latest().await?.map(time_of))
+        Ok(self.job().ticks().await?.latest().map(time_of))
     }
 
     /// Deletes the record of all ticks of this job, so that it can run again for the present tick. [`Job::forget`] removes
@@ -339,25 +263,47 @@ impl OnceKey {
         &self.lock
     }
 
+    #[cfg(feature = "cron")]
+    pub(super) fn with_rules(mut self, set: impl FnOnce(&mut Rules)) -> Self {
+        set(&mut self.rules);
+        self
+    }
+
     pub(super) fn set(self, set: impl Fn(&mut Options)) -> Self {
         OnceKey { lock: self.lock.set(set), ..self }
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use std::time::UNIX_EPOCH;
-
-    use super::*;
-
-    #[test]
-    fn a_period_is_one_tick() {
-        let year = Duration::from_secs(365 * 24 * 3600);
-        let ticks = [Tick::from(year), Tick::from(year)].map(|tick| tick.number().unwrap());
-        assert_eq!(ticks[0], ticks[1]);
-        assert_eq!(ticks[0] % u64::try_from(year.as_millis()).unwrap(), 0);
-        let error = Tick::from(Duration::ZERO).number().unwrap_err().to_string();
-        assert!(error.contains("at least 1 ms"), "{error}");
-        assert!(Tick::from(UNIX_EPOCH - year).number().is_err());
+impl RetriedOnce {
+    /// As [`OnceKey::run_result`], and calls `job` for each attempt.
+    ///
+    /// # Errors
+    ///
+    /// The error of the last attempt, or an error of [`OnceKey::run`].
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`OnceKey::run`].
+    pub fn run_result<T, E: From<LockError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        job: impl FnMut() -> F,
+    ) -> impl Future<Output = Result<Once<T>, E>> {
+        self.0.call(job)
     }
+}
+
+/// `tasklock once`, which has an expression, prints warnings, and knows the exit status. No retry begins after `stop`.
+///
+/// # Errors
+///
+/// As [`RetriedOnce::run_result`].
+pub async fn run_once<E: From<LockError>, F: Future<Output = Result<(), Failed<E>>>>(
+    RetriedOnce(mut once): RetriedOnce,
+    times: Option<Times>,
+    stop: CancellationToken,
+    warn: Warn<'_>,
+    job: impl FnMut() -> F,
+) -> Result<Once<()>, E> {
+    once.rules.times = times;
+    once.call_with(stop, warn, job).await
 }

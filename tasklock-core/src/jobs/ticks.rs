@@ -1,162 +1,170 @@
 //! [`Record`]: the ticks of a job that are done.
+//!
+//! The format is frozen: numbers with spaces between them, each a tick in ms since 1970. Readers ignore all other words, and released
+//! versions drop them with their next write. A *mark*, `TICK@RUN`, says which run has added one of the latest ticks.
 
 use std::{
     fmt,
-    future::Future,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    ops::RangeInclusive,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use tokio::time::{Instant, sleep};
-
 use crate::{
-    backend::value_store::When,
-    error::{BackendError, InvalidOption, LockError},
+    backend::value_store::{MOST, When},
+    error::{Applied, LockError},
     locks::value::LockValue,
     options::Ttl,
-    retry::ERROR_PAUSES,
 };
 
 /// The number of ticks that the store remembers for each job.
-const REMEMBERED: usize = 256;
-/// How often a waiting call looks up whether its tick is done. Later ticks can be before it in the wait queue.
-const LOOK: Duration = Duration::from_secs(5);
+pub(super) const REMEMBERED: usize = 256;
+const MARKS: usize = 8;
+/// By so many ms, correct clocks may differ.
+const CLOCKS: u64 = 60_000;
 
-/// Returns a tick as the store has it: in ms since 1970.
-pub(super) fn number_of(tick: SystemTime) -> Result<u64, InvalidOption> {
-    let since = tick.duration_since(UNIX_EPOCH).ok().and_then(|since| u64::try_from(since.as_millis()).ok());
-    since.ok_or_else(|| InvalidOption::new("due", tick, "it is later than 1970"))
+/// The ticks that are done, as a text at the store. Each method makes one attempt.
+pub(super) struct Record(pub(super) LockValue);
+
+/// The latest ticks that are done. If there are [`REMEMBERED`], all earlier ticks count as done.
+#[derive(Default)]
+pub(super) struct Ticks {
+    sorted: Vec<u64>,
+    /// Ticks with their runs, in the order of their writes. They outlast a process with a wrong clock that drops the ticks.
+    marks: Vec<(u64, u64)>,
+    /// `None`: the store has no record.
+    text: Option<String>,
 }
 
-pub(super) fn time_of(number: u64) -> SystemTime {
-    UNIX_EPOCH.checked_add(Duration::from_millis(number)).unwrap_or(UNIX_EPOCH)
-}
-
-/// The ticks that are done, as a text at the store.
-pub(super) struct Record {
-    pub(super) value: LockValue,
-    /// How long a call is repeated while the store fails.
-    pub(super) patience: Duration,
+/// What the record says about one tick.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Known {
+    Missing,
+    /// With the run that has added the tick, unless a released version has written the record since.
+    Done(Option<u64>),
+    /// The tick is earlier than all ticks of a full record.
+    Overtaken,
 }
 
 impl Record {
-    pub(super) async fn has(&self, tick: u64) -> Result<bool, LockError> {
-        let read = self.repeat(|_| true, || self.value.get()).await?;
-        Ok(Ticks::read(read.as_deref()).has(tick)?)
+    pub(super) async fn read(&self) -> Result<Ticks, LockError> {
+        self.0.get().await.map(Ticks::read)
     }
 
-    /// Waits until the tick is done.
-    pub(super) async fn filled(&self, tick: u64) {
-        loop {
-            sleep(LOOK).await;
-            if self.has(tick).await.is_ok_and(|done| done) {
-                return;
-            }
-        }
+    /// Makes sure that the store has the record, and returns it if it had one. A store may allow changes, and forbid anything new.
+    pub(super) async fn create(&self) -> Result<Ticks, LockError> {
+        if self.0.set_if(When::Absent, "-", Ttl::Never).await? { Ok(Ticks::default()) } else { self.read().await }
     }
 
-    /// Adds a tick. Returns whether it was missing. After an error, the change is repeated if `can_repeat` allows it.
-    pub(super) async fn add(&self, tick: u64, can_repeat: fn(&BackendError) -> bool) -> Result<bool, LockError> {
+    /// Adds a tick unless it is done, and returns what the record then says. `was_sent` is set while a write may have taken effect.
+    ///
+    /// The mark lets a run recognize its own write, whatever the reply to that write was.
+    pub(super) async fn add(&self, tick: u64, run: u64, now: u64, was_sent: &AtomicBool) -> Result<Known, LockError> {
         loop {
-            let seen = self.repeat(|_| true, || self.value.get()).await?;
-            let mut ticks = Ticks::read(seen.as_deref());
-            if ticks.has(tick)? {
-                return Ok(false);
+            let mut ticks = self.read().await?;
+            match ticks.know(tick, now) {
+                Known::Missing => ticks.add(tick, run, now),
+                known => return Ok(known),
             }
-            ticks.add(tick);
-            let unchanged = seen.map_or(When::Absent, When::Equal);
-            let change = || self.value.set_if(unchanged.clone(), ticks.to_string(), Ttl::Never);
-            if self.repeat(can_repeat, change).await? {
-                return Ok(true);
+            let before = was_sent.swap(true, Relaxed);
+            let replaced = self.replace(&ticks).await;
+            if matches!(&replaced, Err(LockError::Backend(error)) if error.applied() == Applied::No) {
+                was_sent.store(before, Relaxed);
+            }
+            if replaced? {
+                return Ok(Known::Done(Some(run)));
             }
         }
     }
 
     /// Removes a tick. Returns whether the record had it.
     pub(super) async fn remove(&self, tick: u64) -> Result<bool, LockError> {
-        loop {
-            let Some(seen) = self.value.get().await? else { return Ok(false) };
-            let mut ticks = Ticks::read(Some(&seen));
-            if !ticks.remove(tick) {
-                return Ok(false);
-            }
-            if self.value.set_if(When::Equal(seen), ticks.to_string(), Ttl::Never).await? {
-                return Ok(true);
-            }
+        let mut ticks = self.read().await?;
+        let was_done = ticks.remove(tick);
+        let mut is_left = was_done;
+        // The reply may be that to a second copy of the write.
+        while is_left && !self.replace(&ticks).await? {
+            ticks = self.read().await.map_err(|error| error.in_doubt("the tick may be forgotten"))?;
+            is_left = ticks.remove(tick);
         }
+        Ok(was_done)
     }
 
-    /// Returns the latest tick.
-    pub(super) async fn latest(&self) -> Result<Option<u64>, LockError> {
-        Ok(Ticks::read(self.value.get().await?.as_deref()).0.last().copied())
-    }
-
-    async fn repeat<T, F: Future<Output = Result<T, LockError>>>(
-        &self,
-        can_repeat: fn(&BackendError) -> bool,
-        call: impl Fn() -> F,
-    ) -> Result<T, LockError> {
-        let (start, mut attempts) = (Instant::now(), 0);
-        loop {
-            match call().await {
-                // The call has waited in the queue for as long as its options allow.
-                Err(error) if error.is_overloaded() => return Err(error),
-                Err(LockError::Backend(error))
-                    if error.is_retryable() && can_repeat(&error) && start.elapsed() < self.patience =>
-                {
-                    attempts += 1;
-                    sleep(ERROR_PAUSES.pause(attempts)).await;
-                }
-                outcome => return outcome,
-            }
-        }
+    /// Returns `false` if the record has changed since it was read.
+    async fn replace(&self, ticks: &Ticks) -> Result<bool, LockError> {
+        self.0.set_if(ticks.text.clone().map_or(When::Absent, When::Equal), ticks.to_string(), Ttl::Never).await
     }
 }
 
-/// The latest ticks that are done, sorted. If there are [`REMEMBERED`], all earlier ticks count as done.
-struct Ticks(Vec<u64>);
-
 impl Ticks {
-    fn read(text: Option<&str>) -> Self {
-        Ticks(text.unwrap_or_default().split(' ').filter_map(|tick| tick.parse().ok()).collect())
+    fn read(text: Option<String>) -> Self {
+        let words = || text.as_deref().unwrap_or_default().split(' ');
+        let mark = |word: &str| {
+            let (tick, run) = word.split_once('@')?;
+            Some((tick.parse().ok()?, u64::from_str_radix(run, 16).ok()?))
+        };
+        let sorted = words().filter_map(|word| word.parse().ok()).collect();
+        Ticks { sorted, marks: words().filter_map(mark).collect(), text }
     }
 
-    fn has(&self, tick: u64) -> Result<bool, InvalidOption> {
-        match self.0.first() {
-            Some(first) if self.0.len() >= REMEMBERED && tick < *first => {
-                if time_of(*first) <= SystemTime::now() {
-                    return Ok(true);
-                }
-                // Without this error, the job would silently stop until that time.
-                let limit = "later ticks are done, all of them in the future: correct the clocks, then call `forget`";
-                Err(InvalidOption::new("due", time_of(tick), limit))
-            }
-            _ => Ok(self.0.binary_search(&tick).is_ok()),
+    pub(super) fn exist(&self) -> bool {
+        self.text.is_some()
+    }
+
+    pub(super) fn latest(&self) -> Option<u64> {
+        self.sorted.last().copied()
+    }
+
+    /// Returns the latest tick that is not after this time.
+    pub(super) fn latest_until(&self, time: u64) -> Option<u64> {
+        self.sorted.iter().copied().rfind(|tick| *tick <= time)
+    }
+
+    /// Returns the span of the ticks that were done before their time.
+    pub(super) fn early(&self, now: u64) -> Option<RangeInclusive<u64>> {
+        Some(*self.sorted.iter().find(|tick| is_future(**tick, now))?..=self.latest()?)
+    }
+
+    pub(super) fn know(&self, tick: u64, now: u64) -> Known {
+        let run = self.marks.iter().find(|mark| mark.0 == tick).map(|mark| mark.1);
+        if run.is_some() || self.sorted.binary_search(&tick).is_ok() {
+            return Known::Done(run);
         }
+        // Ticks of the future come from a wrong clock, and say nothing about the present.
+        let overtakes = |first: &u64| self.sorted.len() >= REMEMBERED && tick < *first && !is_future(*first, now);
+        if self.sorted.first().is_some_and(overtakes) { Known::Overtaken } else { Known::Missing }
     }
 
-    fn add(&mut self, tick: u64) {
-        self.0.insert(self.0.partition_point(|other| *other < tick), tick);
-        if self.0.len() > REMEMBERED {
-            self.0.remove(0);
+    fn add(&mut self, tick: u64, run: u64, now: u64) {
+        self.sorted.insert(self.sorted.partition_point(|other| *other < tick), tick);
+        if self.sorted.len() > REMEMBERED {
+            self.sorted.remove(if self.early(now).is_some() { self.sorted.len() - 1 } else { 0 });
+        }
+        self.marks.push((tick, run));
+        while self.marks.len() > MARKS || (self.marks.len() > 1 && self.to_string().len() > MOST) {
+            self.marks.remove(0);
         }
     }
 
     fn remove(&mut self, tick: u64) -> bool {
-        let Ok(at) = self.0.binary_search(&tick) else { return false };
-        let before_all = self.0[0].checked_sub(1).filter(|_| self.0.len() >= REMEMBERED);
-        self.0.remove(at);
+        let was_marked = self.marks.iter().any(|mark| mark.0 == tick);
+        self.marks.retain(|mark| mark.0 != tick);
+        let Ok(at) = self.sorted.binary_search(&tick) else { return was_marked };
+        let before_all = self.sorted[0].checked_sub(1).filter(|_| self.sorted.len() >= REMEMBERED);
+        self.sorted.remove(at);
         // A full record stays full. Otherwise, no earlier tick would count as done.
-        self.0.splice(..0, before_all);
+        self.sorted.splice(..0, before_all);
         true
     }
 }
 
+fn is_future(tick: u64, now: u64) -> bool {
+    tick > now.saturating_add(CLOCKS)
+}
+
 impl fmt::Display for Ticks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, tick) in self.0.iter().enumerate() {
-            write!(f, "{}{tick}", if at == 0 { "" } else { " " })?;
-        }
-        Ok(())
+        let marks = self.marks.iter().map(|(tick, run)| format!("{tick}@{run:x}"));
+        f.write_str(&self.sorted.iter().map(u64::to_string).chain(marks).collect::<Vec<_>>().join(" "))
     }
 }
 
@@ -164,38 +172,62 @@ impl fmt::Display for Ticks {
 mod tests {
     use super::*;
 
-    fn full(first: u64) -> Ticks {
-        let mut ticks = Ticks::read(None);
-        for tick in (first..).take(REMEMBERED + 1) {
-            assert!(!ticks.has(tick).unwrap());
-            ticks.add(tick);
-            ticks = Ticks::read(Some(&ticks.to_string()));
-        }
+    const NOW: u64 = 1_797_490_926_305;
+    const HOUR: u64 = 3_600_000;
+
+    fn add(ticks: &mut Ticks, tick: u64, now: u64) {
+        assert_eq!(ticks.know(tick, now), Known::Missing);
+        ticks.add(tick, u64::MAX, now);
+        assert!(ticks.to_string().len() <= MOST);
+        *ticks = Ticks::read(Some(ticks.to_string()));
+    }
+
+    /// Written by a process whose clock shows `now`.
+    fn full(first: u64, now: u64) -> Ticks {
+        let mut ticks = Ticks::default();
+        (first..).take(REMEMBERED + 1).for_each(|tick| add(&mut ticks, tick, now));
         ticks
     }
 
     #[test]
-    fn ticks_before_a_full_record_are_done() {
-        let ticks = full(1_000);
-        assert_eq!((ticks.0.len(), ticks.0[0]), (REMEMBERED, 1_001));
-        assert!(ticks.has(7).unwrap() && ticks.has(1_000).unwrap() && !ticks.has(2_000).unwrap());
+    fn format() {
+        let mut ticks = Ticks::read(Some("- 1000 3000".to_owned()));
+        ticks.add(2000, 255, NOW);
+        assert_eq!(ticks.to_string(), "1000 2000 3000 2000@ff");
+        assert_eq!([1000, 2000].map(|tick| ticks.know(tick, NOW)), [Known::Done(None), Known::Done(Some(255))]);
+    }
+
+    #[test]
+    fn ticks_before_a_full_record_are_overtaken() {
+        let ticks = full(1_000, NOW);
+        assert_eq!((ticks.sorted.len(), ticks.sorted[0]), (REMEMBERED, 1_001));
+        let known = [7, 1_000, 2_000].map(|tick| ticks.know(tick, NOW));
+        assert_eq!(known, [Known::Overtaken, Known::Overtaken, Known::Missing]);
     }
 
     #[test]
     fn a_full_record_forgets_only_one_tick() {
         for tick in [1_001, 1_100, 1_256] {
-            let mut ticks = full(1_000);
+            let mut ticks = full(1_000, NOW);
             assert!(ticks.remove(tick) && !ticks.remove(tick) && !ticks.remove(7));
-            let missing: Vec<_> = (0..=1_256).filter(|tick| !ticks.has(*tick).unwrap()).collect();
+            let missing: Vec<_> = (0..=1_256).filter(|tick| ticks.know(*tick, NOW) == Known::Missing).collect();
             assert_eq!(missing, [tick]);
         }
     }
 
     #[test]
-    fn clocks_that_disagree_stop_no_job_silently() {
-        let ticks = full(9_999_999_999_000);
-        assert!(ticks.to_string().len() <= 4096);
-        let error = ticks.has(1_797_490_926_305).unwrap_err().to_string();
-        assert!(error.contains("correct the clocks"), "{error}");
+    fn the_farthest_future_tick_is_dropped_before_a_real_one() {
+        let mut ticks = full(NOW + HOUR, NOW + 2 * HOUR);
+        [NOW - 1, NOW].into_iter().for_each(|tick| add(&mut ticks, tick, NOW));
+        assert_eq!((ticks.sorted.len(), &ticks.sorted[..2]), (REMEMBERED, &[NOW - 1, NOW][..]));
+        assert_eq!(ticks.early(NOW), Some(NOW + HOUR + 1..=NOW + HOUR + 254));
+    }
+
+    #[test]
+    fn a_clock_that_stays_ahead_lets_no_process_repeat_the_present_tick() {
+        let mut ticks = full(NOW + HOUR, NOW + 2 * HOUR);
+        add(&mut ticks, NOW, NOW);
+        add(&mut ticks, NOW + 2 * HOUR, NOW + 2 * HOUR);
+        assert_eq!(ticks.know(NOW, NOW), Known::Done(Some(u64::MAX)));
     }
 }

@@ -222,7 +222,8 @@ impl Locker {
         for holder in state.holders() {
             let (Some(lease_id), Some(silent)) = (holder.lease_id, holder.silent) else { return Err(untold()) };
             if silent >= silent_for {
-                any |= end_leases(driver, &key, Some(lease_id)).await?;
+                let ended = end_leases(driver, &key, Some(lease_id)).await;
+                any |= ended.map_err(|error| if any { error.in_doubt("some leases are broken") } else { error })?;
             }
         }
         said_broken(driver, &key, any);

@@ -12,7 +12,7 @@
 //! | one certain member of a pool | [`Pool::member`](Pool::member) | [`PoolMember`] | [`PoolGuard`] |
 //! | a job that runs once, whichever process starts it | [`Locker::once`](crate::Locker::once) | [`OnceKey`] | none |
 //! | a job at the times of a cron expression | `Locker::schedule`, with the feature `cron` | `Schedule` | none |
-//! | the last run of a job | [`Locker::job`](crate::Locker::job) | [`Job`] | none |
+//! | the last run and the last failure of a job | [`Locker::job`](crate::Locker::job) | [`Job`] | none |
 //! | one process that leads, until it stops or dies | [`Locker::leader`](crate::Locker::leader) | [`Leader`] | [`Term`] |
 //! | a short text beside a lock | [`Locker::value`](crate::Locker::value) | [`LockValue`] | none |
 
@@ -40,16 +40,16 @@ pub use self::{
     value::LockValue,
 };
 #[cfg(feature = "cron")]
-pub use crate::jobs::{
-    cron::Cron,
-    schedule::{Schedule, ScheduleEvent},
-};
+pub use crate::jobs::{cron::Cron, schedule::Schedule, schedule_event::ScheduleEvent};
 pub use crate::{
     ending::ReleaseOutcome,
     jobs::{
-        job::{Job, JobRun},
+        job::Job,
+        job_status::{FailureCause, JobFailure, JobRun, JobSchedule, JobStart, JobStatus},
         leader::{Campaign, Leader, Leadership, Term},
-        once::{Once, OnceKey, Tick},
+        once::{OnceKey, RetriedOnce},
+        run::Once,
+        tick::Tick,
     },
     locker::guards::Guards,
 };

@@ -87,9 +87,9 @@ impl LockValue {
         driver.check_values()?;
         let options = self.options.as_ref().unwrap_or(locker.options());
         let (zero, ttl) = (Mono::from_nanos(0), options.ttl);
-        let (priority, queues_for) = match current() {
-            Some(_) => (Priority::Begun, Duration::MAX),
-            None => (Priority::New, options.end_of_queueing(zero).since(zero)),
+        let (priority, queues_for) = match options.is_begun || current().is_some() {
+            true => (Priority::Begun, Duration::MAX),
+            false => (Priority::New, options.end_of_queueing(zero).since(zero)),
         };
         let longest = slow_write_limit(ANSWER_WAIT, ttl.length());
         let limit = TimeLimit { longest, ttl, ..TimeLimit::fixed(priority, ANSWER_WAIT) };

@@ -32,6 +32,7 @@ const LEASE_LOSSES: &str = "tasklock.lease.losses";
 const STORE_ERRORS: &str = "tasklock.store.errors";
 const JOB_CALLS: &str = "tasklock.job.calls";
 const JOB_LAST_DONE: &str = "tasklock.job.last_done";
+const JOB_OVERDUE: &str = "tasklock.job.overdue";
 const LEADER_STATUS: &str = "tasklock.leader.status";
 
 // Each counter starts at 0, or `increase()` of Prometheus would miss its first step.
@@ -93,6 +94,7 @@ impl Metrics {
             Unit::Seconds,
             "Unix time at which this process last ran a job, or found it done"
         );
+        describe_counter!(JOB_OVERDUE, "Times that a tick was found waiting for the job of an earlier tick");
         describe_gauge!(LEADER_STATUS, "1 while this process leads, 0 otherwise");
         for gauge in [ACQUIRE_ACTIVE, LEASE_ACTIVE] {
             gauge!(gauge, self.grouped(&[], None)).increment(0);
@@ -170,8 +172,10 @@ impl Observer for Metrics {
                 counter!(STORE_ERRORS, self.with("operation", operation)).increment(1);
             }
             Observed::JobStarted { key } => {
-                JOB_OUTCOMES.into_iter().for_each(|outcome| self.count_job(key, outcome, 0))
+                JOB_OUTCOMES.into_iter().for_each(|outcome| self.count_job(key, outcome, 0));
+                counter!(JOB_OVERDUE, self.named(key)).increment(0);
             }
+            Observed::JobOverdue { key, .. } => counter!(JOB_OVERDUE, self.named(key)).increment(1),
             Observed::JobEnded { key, outcome, .. } => {
                 self.count_job(key, outcome, 1);
                 if let JobOutcome::Ran | JobOutcome::Done = outcome {

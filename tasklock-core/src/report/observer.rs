@@ -1,6 +1,9 @@
 //! [`Observer`], the callback for events.
 
-use std::{slice, time::Duration};
+use std::{
+    slice,
+    time::{Duration, SystemTime},
+};
 
 use super::outcome::{AcquireOutcome, JobOutcome};
 use crate::{
@@ -129,6 +132,13 @@ pub enum Observed<'a> {
         /// Whether this call ran the job, or why not.
         outcome: JobOutcome,
     },
+    /// A tick is due, but the job for an earlier tick has not ended. A schedule reports this at most once a minute.
+    JobOverdue {
+        /// The job.
+        key: &'a Key,
+        /// The tick that cannot begin.
+        tick: SystemTime,
+    },
     /// This process has become a candidate in an election.
     CampaignStarted {
         /// The election.
@@ -164,6 +174,7 @@ impl<'a> Observed<'a> {
             | Observed::NotReleased { key, .. }
             | Observed::JobStarted { key }
             | Observed::JobEnded { key, .. }
+            | Observed::JobOverdue { key, .. }
             | Observed::CampaignStarted { key }
             | Observed::TermStarted { key, .. }
             | Observed::TermEnded { key, .. } => slice::from_ref(key),

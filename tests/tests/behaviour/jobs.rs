@@ -1,10 +1,13 @@
 //! The history of jobs.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    future::pending,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use tasklock::{
     LockError, Locker,
-    locks::Once,
+    locks::{FailureCause, JobStatus, Once},
     testing::{Fault, Op},
 };
 use tasklock_tests::{faulty, faulty_with, logged, other};
@@ -16,6 +19,10 @@ fn tick(number: u64) -> SystemTime {
 
 async fn runs(lock: &Locker, job: &str, number: u64) -> bool {
     lock.once(job, tick(number)).run(async {}).await.unwrap() == Once::Ran(())
+}
+
+async fn status(lock: &Locker) -> JobStatus {
+    lock.job("report").status().await.unwrap().unwrap()
 }
 
 async fn names(lock: &Locker, begins_with: &str) -> Vec<String> {
@@ -41,17 +48,80 @@ async fn the_last_run_is_described() {
     assert!(last().await.is_some_and(|run| run.tick == tick(3) && run.failed));
 }
 
+#[tokio::test(start_paused = true)]
+async fn each_kind_of_failure_is_seen_and_counted() {
+    let (lock, _, store) = faulty_with(|builder| builder.owner_name("web-3"));
+    let (job, reader) = (lock.once("report", tick(1)), other(&store));
+    let expect = async |cause, in_a_row| {
+        let status = status(&reader).await;
+        let failure = status.last_failure.as_ref().unwrap();
+        assert_eq!((failure.cause, failure.in_a_row, failure.start.tick), (cause, in_a_row, tick(1)));
+        assert_eq!(failure.ended.is_none(), cause == FailureCause::Interrupted);
+        assert!(status.is_failing && status.running.is_none() && failure.start.owner.name() == "web-3", "{status:?}");
+    };
+    assert_eq!(lock.job("report").status().await.unwrap(), None);
+    let secret = || LockError::Unsupported { backend: "secret", what: "secret".to_owned() };
+    assert!(job.run_result(async { Err::<(), _>(secret()) }).await.is_err());
+    expect(FailureCause::Error, 1).await;
+    assert!(!format!("{:?}", status(&reader).await).contains("secret"));
+    assert_eq!((reader.job_statuses("").await.unwrap().len(), names(&reader, "").await.len()), (1, 0));
+
+    let own = job.clone();
+    assert!(tokio::spawn(async move { own.run(async { panic!("a bug") }).await }).await.unwrap_err().is_panic());
+    expect(FailureCause::Panic, 2).await;
+    assert!(job.clone().max_hold(Duration::from_secs(1)).run(pending::<()>()).await.is_err());
+    expect(FailureCause::MaxHold, 3).await;
+
+    let own = job.clone();
+    let hangs = tokio::spawn(async move { own.run(pending::<()>()).await });
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(status(&reader).await.running.unwrap().tick, tick(1));
+    hangs.abort();
+    sleep(Duration::from_secs(1)).await;
+    expect(FailureCause::Interrupted, 4).await;
+
+    assert!(runs(&lock, "report", 1).await);
+    let after = status(&reader).await;
+    assert!(!after.is_failing && after.last_failure.unwrap().in_a_row == 4);
+    assert!(lock.once("report", tick(2)).run_result(async { Err::<(), _>(secret()) }).await.is_err());
+    assert_eq!(status(&reader).await.last_failure.unwrap().in_a_row, 1);
+    assert!(lock.job("report").forget_all().await.unwrap());
+    assert_eq!(lock.job("report").status().await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tick_that_256_later_ones_have_overtaken_causes_a_warning() {
+    let ((lock, ..), (log, _gathering)) = (faulty(), logged());
+    for number in 1..=256 {
+        assert!(runs(&lock, "report", number).await);
+    }
+    assert!(!runs(&lock, "report", 1).await && log.count("WARN") == 0);
+    assert!(!runs(&lock, "report", 0).await);
+    assert_eq!(log.count("the tick 2025-01-01T00:00:00Z counts as done, although it may never have run"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_that_waits_for_an_earlier_tick_is_overdue() {
+    let ((lock, _, store), (log, _gathering)) = (faulty(), logged());
+    let earlier = other(&store).once("report", tick(1));
+    tokio::spawn(async move { earlier.run(sleep(Duration::from_secs(20))).await });
+    sleep(Duration::from_secs(1)).await;
+    assert!(runs(&lock, "report", 2).await);
+    assert_eq!(log.count("the tick 2025-01-01T00:02:00Z is overdue"), 1);
+}
+
 /// An older version leaves the store in this state, too.
 #[tokio::test]
 async fn a_tick_is_done_even_without_its_details() {
     let ((lock, faults, _), (log, _gathering)) = (faulty(), logged());
     assert!(runs(&lock, "report", 1).await);
-    faults.skip(Op::Change, 1);
-    faults.next(Op::Change, Fault::Refuse);
+    faults.skip(Op::Change, 2);
+    faults.next(Op::Change, Fault::Fatal);
     assert!(runs(&lock, "report", 2).await && !runs(&lock, "report", 2).await);
+    assert_eq!(status(&lock).await.last_failure, None);
     let run = lock.job("report").last_run().await.unwrap().unwrap();
     assert_eq!((run.tick, run.owner, run.took), (tick(2), None, None));
-    assert_eq!(log.count("details of its run were not stored"), 1);
+    assert_eq!(log.count("lacks the details of this run"), 1);
 }
 
 #[tokio::test]

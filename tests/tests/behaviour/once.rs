@@ -2,19 +2,22 @@
 
 use std::{
     pin::pin,
-    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use futures_executor::block_on;
 use tasklock::{
     LockError, Locker,
-    backend::AcquireReply,
+    backend::{AcquireReply, Applied},
     locks::{Once, OnceKey},
     testing::{Fault, Op, poll_times, until_quiet},
 };
 use tasklock_tests::{Script, faulty, other};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 
 fn due() -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(1_797_490_800)
@@ -107,21 +110,89 @@ async fn a_call_dropped_at_any_await() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_after_the_job_does_not_repeat_it() {
     let (lock, faults, _) = faulty();
-    for fault in [Fault::Refuse, Fault::LoseReply, Fault::Refuse] {
-        faults.next(Op::Change, fault);
-    }
-    assert_eq!(job(&lock).run(async { 1 }).await.unwrap(), Once::Ran(1));
+    let work = async { [Fault::Refuse, Fault::LoseReply, Fault::Refuse].map(|it| faults.next(Op::Change, it)).len() };
+    assert_eq!(job(&lock).run(work).await.unwrap(), Once::Ran(3));
     assert_eq!(job(&lock).run(async { 2 }).await.unwrap(), Once::Done);
 }
 
-/// It is unknown whether the tick was recorded, so the job must not run.
-#[tokio::test]
-async fn at_most_once_runs_no_job_in_doubt() {
+/// The store fails for good after the tick may have been recorded. A retry would find the tick done.
+#[tokio::test(start_paused = true)]
+async fn at_most_once_names_a_tick_that_it_leaves_undone() {
     let (lock, faults, _) = faulty();
+    _ = lock.once("report", due() - Duration::from_secs(60)).run(async {}).await.unwrap();
+    faults.skip(Op::Change, 1);
     faults.next(Op::Change, Fault::LoseReply);
-    let doubtful = job(&lock).at_most_once().run(async { panic!("the job must not run") }).await;
-    assert!(matches!(doubtful, Err(LockError::Backend(_))), "{doubtful:?}");
-    assert_eq!(job(&lock).at_most_once().run(async {}).await.unwrap(), Once::Done);
+    faults.skip(Op::Value, 4);
+    faults.always(Op::Value, Fault::Refuse);
+    let error = job(&lock).at_most_once().run(async { panic!("the job must not run") }).await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("the job has not run, but its tick"), "{error}");
+    faults.clear();
+    let status = lock.job("report").status().await.unwrap().unwrap();
+    assert!(status.is_failing && status.last_run.unwrap().tick == due());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_ends_the_start_at_once_and_the_recording_after_two_minutes() {
+    let ((lock, faults, _), start) = (faulty(), Instant::now());
+    faults.next(Op::TryAcquire, Fault::Fatal);
+    assert!(job(&lock).run(async {}).await.is_err() && start.elapsed() < Duration::from_secs(1));
+    let error = job(&lock).run(async { faults.always(Op::Change, Fault::Fatal) }).await.unwrap_err();
+    assert!((120..125).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+    assert!(error.to_string().starts_with("the job has run, but its tick may not be recorded"), "{error}");
+    assert!(matches!(error, LockError::Backend(error) if error.applied() == Applied::Unknown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_does_not_run_if_the_store_cannot_record_it() {
+    let (lock, faults, _) = faulty();
+    faults.always(Op::Change, Fault::Fatal);
+    for job in [job(&lock), job(&lock).at_most_once()] {
+        let error = job.run(async { panic!("the job must not run") }).await.unwrap_err();
+        assert!(matches!(error, LockError::Backend(error) if error.applied() == Applied::No));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn at_most_once_does_not_wait_for_a_job_that_runs() {
+    let (lock, _, store) = faulty();
+    let second = async { job(&other(&store)).at_most_once().run(async {}).await.unwrap() };
+    assert_eq!(job(&lock).at_most_once().run(second).await.unwrap(), Once::Ran(Once::Done));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_job_is_tried_again_under_its_lock() {
+    let ((lock, _, store), start, attempts) = (faulty(), Instant::now(), Mutex::new(Vec::new()));
+    let fails = || async {
+        attempts.lock().unwrap().push((start.elapsed().as_secs_f64(), tasklock::current().unwrap().fencing_token()));
+        Err::<(), _>(LockError::NoLocker)
+    };
+    let standby = async {
+        tokio::time::sleep(Duration::from_millis(1)).await;
+        job(&other(&store)).run(async { start.elapsed() }).await.unwrap()
+    };
+    let retried = job(&lock).retries(3);
+    let (failed, next) = tokio::join!(retried.run_result(fails), standby);
+    assert!(matches!(failed, Err(LockError::NoLocker)) && matches!(next, Once::Ran(at) if at.as_secs() >= 6));
+    let attempts = attempts.lock().unwrap().clone();
+    for (pair, pause) in attempts.windows(2).zip([1.0, 2.0, 4.0]) {
+        assert!((0.89..1.11).contains(&((pair[1].0 - pair[0].0) / pause)) && pair[0].1 == pair[1].1, "{attempts:?}");
+    }
+    assert_eq!(attempts.len(), 4);
+    let error = job(&lock).at_most_once().retries(1).run_result(fails).await.unwrap_err();
+    assert!(error.to_string().contains("retries = 1: `at_most_once`"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn jitter_counts_from_the_tick_or_from_the_call_in_a_period() {
+    let (lock, ..) = faulty();
+    let waits = async |job: OnceKey| {
+        let start = Instant::now();
+        assert_eq!(job.jitter(Duration::from_secs(600)).run(async {}).await.unwrap(), Once::Ran(()));
+        start.elapsed().as_secs()
+    };
+    assert_eq!(waits(lock.once("report", Duration::from_secs(86_400))).await, 209);
+    assert!((50..=109).contains(&waits(lock.once("report", SystemTime::now() - Duration::from_secs(100))).await));
+    assert_eq!(waits(lock.once("report", UNIX_EPOCH)).await, 0);
 }
 
 #[test]

@@ -11,8 +11,11 @@ use tasklock::{
     locks::{Cron, Schedule, ScheduleEvent},
     testing::{Fault, Op},
 };
-use tasklock_tests::{faulty, logged, other};
-use tokio::{task::JoinHandle, time::sleep};
+use tasklock_tests::{Seen, faulty, faulty_with, logged, other};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep},
+};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -55,6 +58,10 @@ impl Journal {
         self.0.lock().unwrap().0.clone()
     }
 
+    fn count(&self, part: &str) -> usize {
+        self.problems().iter().filter(|problem| problem.contains(part)).count()
+    }
+
     fn problems(&self) -> Vec<String> {
         self.0.lock().unwrap().1.clone()
     }
@@ -87,6 +94,15 @@ async fn wrong_arguments_fail_at_once() {
         ("0 3 * *", "UTC", "write five fields"),
         ("", "UTC", "write five fields"),
         ("@reboot", "UTC", "write five fields"),
+        ("CRON_TZ=Asia/Tokyo 0 4 * * *", "UTC", "write \"0 4 * * *\", and set the zone to \"Asia/Tokyo\""),
+        ("0 4, 16 * * *", "UTC", "write `0 4,16 * * *`"),
+        ("0 22-2 * * *", "UTC", "write `22-23,0-2`"),
+        ("0 0 * * FRI-MON", "UTC", "write `FRI-SAT,SUN-MON`"),
+        ("0 0 4 ? * MON *", "UTC", "write `0 0 4 ? * MON`"),
+        ("@every 1h", "UTC", "write `0 * * * *`"),
+        ("@every 15m", "UTC", "write `*/15 * * * *`"),
+        ("@every 1h30m", "UTC", "only a period that divides"),
+        ("@every 0s", "UTC", "only a period that divides"),
         ("0 3 * * *", "Europe/Londres", "zone = \"Europe/Londres\": no time zone has this name"),
         ("0 3 * * *", "", "no time zone has this name"),
     ] {
@@ -119,6 +135,35 @@ fn all_forms_of_expressions() {
     let (each_second, far) = (Cron::new("* * * * JAN *", "UTC").unwrap(), Duration::from_secs(1 << 50));
     assert_eq!(each_second.latest(minute(200 * DAY)), Some(minute(31 * DAY) - Duration::from_secs(1)));
     assert_eq!(each_second.tick_at(UNIX_EPOCH + far), None);
+}
+
+/// Minute 0 is on a Wednesday.
+#[test]
+fn an_expression_that_others_read_differently_keeps_its_ticks_and_causes_a_warning() {
+    for (expression, first_hour, advice) in [
+        ("0 4 */1 * MON", 4, Some("write `*` instead of `*/1`")),
+        ("0 4 15 * */1", 4, Some("write `*` instead of `*/1`")),
+        ("0 4 1-7 * */7", 4, Some("write `+*/7`")),
+        ("0 4 */2 * MON", 4, Some("write `+MON`")),
+        ("0 0 4 ? * 2-6", 4, Some("write names")),
+        ("0 4 * * MON/2", 4, Some("write `MON-SAT/2`")),
+        ("*/90 * * * *", 1, Some("a step of 90")),
+        ("0 4 1-7 * +*/7", 4 * 24 + 4, None),
+        ("0 4 */2 * +MON", 12 * 24 + 4, None),
+        ("0 4 * * MON-SAT/2", 4, None),
+        ("0 4 * * TUE/2", 24 + 4, None),
+        ("0 0 4 ? * MON-FRI", 4, None),
+        ("0 0 4 ? * FRI#1", 2 * 24 + 4, None),
+        ("0 4 1,15 * 1-5", 4, None),
+        ("*/60 */24 * * *", 24, None),
+        ("@daily", 24, None),
+    ] {
+        let (log, _gathering) = logged();
+        let next = Cron::new(expression, "UTC").unwrap().next_after(minute(0));
+        assert_eq!(next, Some(minute(60 * first_hour)), "{expression}");
+        let warnings = (log.count("WARN"), log.count(advice.unwrap_or("WARN")));
+        assert_eq!(warnings, if advice.is_some() { (1, 1) } else { (0, 0) }, "{expression}: {:?}", log.lines());
+    }
 }
 
 /// As systemd starts a timer with `Persistent=true`.
@@ -207,9 +252,11 @@ async fn ticks_of_an_outage_run_afterwards_unless_they_are_too_late() {
 #[tokio::test(start_paused = true)]
 async fn an_outage_after_the_job_does_not_repeat_it() {
     let ((lock, faults, _), journal) = (faulty(), Journal::default());
-    journal.start(schedule(&lock), succeeds);
-    faults.always(Op::Change, Fault::Refuse);
-    faults.always(Op::Renew, Fault::Refuse);
+    let outage = faults.clone();
+    journal.start(schedule(&lock), move |tick| {
+        [Op::Change, Op::Renew].into_iter().for_each(|op| outage.always(op, Fault::Refuse));
+        succeeds(tick)
+    });
     sleep(8 * MINUTE).await;
     faults.clear();
     sleep(MINUTE).await;
@@ -222,6 +269,117 @@ async fn an_error_that_no_retry_repairs_ends_the_schedule() {
     let (lock, faults, _) = faulty();
     faults.always(Op::Value, Fault::Fatal);
     assert!(matches!(schedule(&lock).run(async |_| {}).await, Err(LockError::Backend(_))));
+    faults.clear();
+    faults.always(Op::TryAcquire, Fault::Fatal);
+    for (schedule, minutes) in [(schedule(&lock).catch_up(), 0), (schedule(&lock), 5 + 2)] {
+        let start = Instant::now();
+        assert!(matches!(schedule.run(async |_| {}).await, Err(LockError::Backend(_))));
+        assert_eq!(start.elapsed().as_secs() / 60, minutes);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refusal_of_two_minutes_ends_no_schedule() {
+    let ((lock, faults, _), journal) = (faulty(), Journal::default());
+    journal.start(schedule(&lock), succeeds);
+    sleep(5 * MINUTE - Duration::from_millis(1)).await;
+    for _ in 0..2 {
+        faults.always(Op::Value, Fault::Fatal);
+        sleep(2 * MINUTE).await;
+        faults.clear();
+        sleep(8 * MINUTE).await;
+    }
+    assert_eq!((journal.runs(), journal.count("keeps trying for 120s")), (vec![10, 20], 2));
+}
+
+/// The clock jumps two hours ahead, and is corrected.
+#[tokio::test(start_paused = true)]
+async fn a_wrong_clock_ends_no_schedule_and_is_named() {
+    let ((lock, ..), journal, start) = (faulty(), Journal::default(), Instant::now());
+    let ahead = Arc::new(Mutex::new(Duration::ZERO));
+    let every_ten_seconds = || {
+        let ahead = ahead.clone();
+        let clock = move || minute(0) + start.elapsed() + *ahead.lock().unwrap();
+        lock.schedule("job", "*/10 * * * * *", "UTC").unwrap().with_clock(clock)
+    };
+    let first = journal.start(every_ten_seconds(), succeeds);
+    sleep(Duration::from_secs(15)).await;
+    *ahead.lock().unwrap() = 120 * MINUTE;
+    sleep(Duration::from_secs(10)).await;
+    *ahead.lock().unwrap() = Duration::ZERO;
+    let before = journal.runs().len();
+    assert!(before > 256);
+    sleep(Duration::from_secs(70)).await;
+    assert_eq!(journal.runs()[before..], [0, 0, 0, 1, 1, 1, 1]);
+    assert!(journal.count("to 2025-01-01T02:00:20Z were done before their time") > 0, "{:?}", journal.problems());
+
+    assert!(!first.is_finished());
+    first.abort();
+    journal.start(every_ten_seconds(), succeeds);
+    sleep(Duration::from_secs(20)).await;
+    assert_eq!(journal.runs().len(), before + 9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn instances_that_differ_in_zone_or_expression_are_named() {
+    for (expression, zone, differs) in
+        [("0 3 * * *", "America/New_York", true), ("0 4 * * *", "UTC", true), (" 0  3 * * *", "Etc/UTC", false)]
+    {
+        let ((lock, _, store), journal) = (faulty(), Journal::default());
+        journal.start(lock.schedule("job", "0 3 * * *", "UTC").unwrap().starting_at(minute(0)), succeeds);
+        journal.start(other(&store).schedule("job", expression, zone).unwrap().starting_at(minute(0)), succeeds);
+        sleep(24 * 60 * MINUTE).await;
+        let names_both =
+            format!("{expression:?} in the zone {zone}, but the store has the times \"0 3 * * *\" in the zone UTC");
+        assert_eq!((journal.count(&names_both), journal.problems().len()), (differs.into(), differs.into()));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_changed_expression_catches_up_no_tick_before_the_last_run() {
+    for (done, expected) in [(minute(3), &[10][..]), (minute(600), &[0, 10])] {
+        let ((lock, ..), journal) = (faulty(), Journal::default());
+        _ = lock.once("job", done).run(async {}).await.unwrap();
+        journal.start(schedule(&lock).catch_up(), succeeds);
+        sleep(6 * MINUTE).await;
+        assert_eq!(journal.runs(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_instance_reports_a_tick_that_waits_for_a_hung_job() {
+    let (seen, journal) = (Seen::default(), Journal::default());
+    let (lock, _, store) = faulty_with(|builder| builder.add_observer(seen.clone()));
+    for lock in [lock, other(&store)] {
+        let schedule = lock.schedule("job", "*/2 * * * * *", "UTC").unwrap().starting_at(minute(0));
+        journal.start(schedule, |_| pending());
+    }
+    sleep(Duration::from_secs(22)).await;
+    let overdue = "the tick 2025-01-01T00:00:04Z is overdue, because the job for 2025-01-01T00:00:02Z has not ended";
+    assert_eq!((journal.problems(), seen.count("JobOverdue")), (vec![overdue.to_owned(); 2], 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_job_is_tried_again_until_the_schedule_stops() {
+    let ((lock, ..), journal) = (faulty(), Journal::default());
+    let stop = sleep(15 * MINUTE + Duration::from_secs(2));
+    journal.start(schedule(&lock).retries(2).until(stop), async |_| Err("no orders")).await.unwrap().unwrap();
+    assert_eq!(journal.runs(), [10, 10, 10, 20, 20]);
+    assert_eq!((journal.count("retry 2 of 2 follows"), journal.count("failed: no orders")), (2, 2));
+    let both = schedule(&lock).retries(1).at_most_once().run(async |_| {}).await;
+    assert!(matches!(both, Err(LockError::InvalidOption(_))));
+}
+
+/// The job `job` has a delay of 376.8 s. The instance starts between a tick and its run.
+#[tokio::test(start_paused = true)]
+async fn jitter_delays_each_run_and_keeps_its_tick() {
+    let ((lock, ..), journal) = (faulty(), Journal::default());
+    journal.start(schedule(&lock).jitter(10 * MINUTE), succeeds);
+    for (seconds, expected) in [(76, &[][..]), (1, &[0]), (599, &[0]), (1, &[0, 10])] {
+        sleep(Duration::from_secs(seconds)).await;
+        assert_eq!(journal.runs(), expected);
+    }
+    assert_eq!(journal.problems(), [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,6 +2,7 @@
 
 mod connecting;
 mod doctor;
+mod jobs;
 mod requests;
 
 use tasklock_tests::{

@@ -11,9 +11,10 @@ use serde_json::Value;
 use super::{Entries, html::between};
 use crate::{Failure, cargo, target};
 
-/// Each subcommand that has `--json`, with arguments that make it print all fields while the lock `job` is held,
-/// after one run of that job.
-const JSON: &[&[&str]] = &[&["ls"], &["who", "job"], &["jobs"], &["forget", "job"], &["break", "other"], &["doctor"]];
+/// Each subcommand that has `--json`, with arguments that make it print all fields while the job `job` runs,
+/// after a failed and a successful run.
+const JSON: &[&[&str]] =
+    &[&["ls"], &["who", "job"], &["jobs"], &["forget", "job"], &["break", "other"], &["doctor"], &["next", "@daily"]];
 
 pub(super) fn entries() -> Result<Entries, Failure> {
     // With an example, cargo also unites the features of dev-dependencies, as it does for the tests.
@@ -63,8 +64,9 @@ fn json(program: &Path, words: &[&str]) -> Result<Vec<String>, Failure> {
     let arguments = JSON.iter().find(|arguments| arguments.starts_with(words)).ok_or(unknown)?;
     let locks = target()?.join("api-locks");
     let mut command = Command::new("/bin/sh");
-    let after_one_run = r#""$0" once job --every 1d -- /bin/sh -c : && exec "$0" run job -- "$@""#;
-    command.args(["-c", after_one_run]).arg(program).arg(program).args(*arguments).arg("--json");
+    let runs = r#"for status in 1 0; do "$0" once job --every 1w -- /bin/sh -c "exit $status"; done
+                  exec "$0" once job --cron '* * * * * *' -- "$@""#;
+    command.args(["-c", runs]).arg(program).arg(program).args(*arguments).arg("--json");
     command.env_clear().env("TASKLOCK_URL", format!("file://{}", locks.display())).stderr(Stdio::inherit());
     // The exit status may be 1, for example if no lock was broken.
     let output = String::from_utf8(command.output()?.stdout)?;

@@ -121,6 +121,26 @@ async fn a_job_counts_its_calls_and_has_the_time_when_it_was_done() {
 }
 
 #[tokio::test]
+async fn a_tick_that_waits_for_an_earlier_one_is_counted() {
+    recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
+        let overdue = || read(r#"tasklock_job_overdue_total{name="report"}"#);
+        let (earlier, later) = (lock.once("report", UNIX_EPOCH), lock.once("report", SystemTime::now()));
+        let hangs = async {
+            assert_eq!(overdue(), 0.0);
+            let waiting = tokio::spawn(async move { later.run(async {}).await });
+            let start = Instant::now();
+            while overdue() == 0.0 {
+                assert!(start.elapsed() < Duration::from_secs(60), "the tick is not overdue");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            waiting.abort();
+        };
+        _ = earlier.run(hangs).await.expect("a store");
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_status_of_a_leader_follows_its_term() {
     const STATUS: &str = r#"tasklock_leader_status{name="billing"}"#;
     recorded(Locker::builder(MemoryLock::new()), async |lock, read| {

@@ -1,0 +1,76 @@
+//! Calls the user's job, and again after a failure.
+
+use std::{
+    any::Any,
+    future::{Future, poll_fn},
+    panic::{AssertUnwindSafe, catch_unwind},
+    pin::pin,
+    task::Poll,
+    time::Duration,
+};
+
+use tokio::{select, time::sleep};
+
+use super::{job_status::FailureCause, persistence::Warn};
+use crate::retry::RetryPolicy;
+
+/// The pauses of the option `retries`.
+const PAUSES: RetryPolicy =
+    RetryPolicy::exponential(Duration::from_secs(1), Duration::from_secs(60)).factor(2.0).jitter(0.1);
+
+/// The error of a job.
+#[derive(Debug)]
+pub struct Failed<E> {
+    /// For the caller.
+    pub error: E,
+    /// For the store.
+    pub cause: FailureCause,
+    /// For the log.
+    pub text: String,
+}
+
+impl<E> Failed<E> {
+    /// Creates the error, with the text of its cause.
+    pub fn new(error: E, cause: FailureCause) -> Self {
+        Failed { error, cause, text: cause.to_string() }
+    }
+}
+
+/// The error of a job, or what it has panicked with.
+pub(super) type Failure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
+
+/// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted one.
+pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>>(
+    job: &mut impl FnMut() -> F,
+    retries: u32,
+    end: impl Future<Output = ()>,
+    warn: Warn<'_>,
+) -> Result<T, Failure<E>> {
+    let (mut end, mut failures) = (pin!(end), 0);
+    loop {
+        let failure = match caught(async { job().await }).await {
+            Ok(result) => return Ok(result),
+            Err(failure) if failures == retries || failure.cause == FailureCause::Interrupted => return Err(failure),
+            Err(failure) => failure,
+        };
+        failures += 1;
+        let pause = PAUSES.pause(failures);
+        let text =
+            format!("the job failed, and retry {failures} of {retries} follows in {pause:.1?}: {}", failure.text);
+        let pause = async {
+            warn(text);
+            sleep(pause).await;
+        };
+        select! { biased; () = &mut end => return Err(failure), () = pause => {} }
+    }
+}
+
+/// A panic is a failure that the history must show. It must not end a schedule: it would do so in one instance after the other.
+async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, Failure<E>> {
+    let mut job = pin!(job);
+    poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(cx))) {
+        Ok(polled) => polled.map_err(|Failed { error, cause, text }| Failed { error: Ok(error), cause, text }),
+        Err(panic) => Poll::Ready(Err(Failed::new(Err(panic), FailureCause::Panic))),
+    })
+    .await
+}

@@ -1,0 +1,183 @@
+//! Reads the text of a cron expression, and finds what its author may have meant otherwise.
+
+use croner::parser::{CronParser, FixedTimeRule};
+
+struct Field {
+    name: &'static str,
+    values: &'static str,
+    lowest: u32,
+    highest: u32,
+    /// The names of the values, from the lowest one.
+    names: &'static [&'static str],
+}
+
+const MONTHS: [&str; 12] = ["JAN", "FEB", "MAR", "APR", "MAY", "JUN", "JUL", "AUG", "SEP", "OCT", "NOV", "DEC"];
+const DAYS: [&str; 7] = ["SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"];
+/// The first field is optional.
+const FIELDS: [Field; 6] = [
+    Field { name: "second", values: "0 to 59", lowest: 0, highest: 59, names: &[] },
+    Field { name: "minute", values: "0 to 59", lowest: 0, highest: 59, names: &[] },
+    Field { name: "hour", values: "0 to 23", lowest: 0, highest: 23, names: &[] },
+    Field { name: "day of the month", values: "1 to 31", lowest: 1, highest: 31, names: &[] },
+    Field { name: "month", values: "1 to 12, or JAN to DEC", lowest: 1, highest: 12, names: &MONTHS },
+    Field { name: "day of the week", values: "0 to 7, or SUN to SAT", lowest: 0, highest: 6, names: &DAYS },
+];
+const FORM: &str = "write five fields: minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; \
+                    or six fields with the second first; or @hourly, @daily, @weekly, @monthly or @yearly";
+
+/// The error names the wrong field, and the right spelling if it is known.
+pub(super) fn parse(expression: &str) -> Result<croner::Cron, String> {
+    parse_fields(expression).map_err(|problem| respelling(expression).unwrap_or(problem))
+}
+
+fn parse_fields(expression: &str) -> Result<croner::Cron, String> {
+    // `sloppy_ranges` accepts `5/10`, as Kubernetes and Quartz do.
+    let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
+    let words: Vec<&str> = expression.split_whitespace().collect();
+    let skipped = match words.len() {
+        1 => return parser.parse(expression).map_err(|_| FORM.to_owned()),
+        5 => 1,
+        6 => 0,
+        _ => return Err(FORM.to_owned()),
+    };
+    // The errors of the parser name no field, so each field is first tried alone.
+    for (word, place) in words.into_iter().zip(skipped..) {
+        let is_valid = |word: &str| {
+            let mut alone = ["*"; FIELDS.len()];
+            alone[place] = word;
+            !word.split(',').any(str::is_empty) && parser.parse(&alone.join(" ")).is_ok()
+        };
+        if !is_valid(word) {
+            let Field { name, values, .. } = FIELDS[place];
+            let split = word.split(',').map(|part| FIELDS[place].split_range(part)).collect::<Vec<_>>().join(",");
+            return Err(match is_valid(&split) {
+                true => format!("the {name} {word:?} is wrong: a range runs upwards, so write `{split}`"),
+                false => format!(
+                    "the {name} {word:?} is wrong: write {values}, or a form such as `*`, `1,3`, `1-5` or `*/2`"
+                ),
+            });
+        }
+    }
+    parser.parse(expression).map_err(|error| error.to_string())
+}
+
+/// Recognizes the forms of other schedulers, and slips.
+fn respelling(expression: &str) -> Option<String> {
+    let words: Vec<&str> = expression.split_whitespace().collect();
+    let (first, rest) = words.split_first()?;
+    if let Some(zone) = first.strip_prefix("CRON_TZ=").or(first.strip_prefix("TZ=")) {
+        return Some(format!(
+            "the zone is no part of the expression: write {:?}, and set the zone to {zone:?}",
+            rest.join(" ")
+        ));
+    }
+    if *first == "@every" {
+        let Some(right) = every(&rest.concat()) else {
+            return Some(
+                "only a period that divides a minute, an hour or a day has an expression, such as `*/15 * * * *`"
+                    .to_owned(),
+            );
+        };
+        return Some(format!("an expression names times, and no period: write `{right}`"));
+    }
+    let valid = |right: String| parse_fields(&right).is_ok().then_some(right);
+    if let Some(right) = valid(words.join(" ").replace(", ", ",").replace(" ,", ",")) {
+        return Some(format!("a list has no spaces: write `{right}`"));
+    }
+    let without_year = words.split_last().filter(|(year, fields)| **year == "*" && fields.len() == 6)?.1;
+    valid(without_year.join(" ")).map(|right| format!("an expression has no field for the year: write `{right}`"))
+}
+
+/// Translates a period of Go's `@every`, such as `1h` or `1h30m`.
+fn every(period: &str) -> Option<String> {
+    let mut seconds = 0_u64;
+    for part in period.split_inclusive(['h', 'm', 's']) {
+        let (number, unit) =
+            [('h', 3600), ('m', 60), ('s', 1)].iter().find_map(|it| Some((part.strip_suffix(it.0)?, it.1)))?;
+        seconds = seconds.checked_add(u64::from(number.parse::<u32>().ok()?) * unit)?;
+    }
+    let forms = [(86_400, 1, "0 0 * * *"), (3600, 24, "0 ? * * *"), (60, 60, "? * * * *"), (1, 60, "? * * * * *")];
+    let (unit, whole, form) = forms.into_iter().find(|(unit, ..)| seconds >= *unit && seconds % unit == 0)?;
+    let step = seconds / unit;
+    (whole % step == 0).then(|| form.replace('?', &if step == 1 { "*".to_owned() } else { format!("*/{step}") }))
+}
+
+/// Returns what may surprise the author of a valid expression. Each text continues the sentence "the expression …".
+pub(super) fn doubts(expression: &str) -> Vec<String> {
+    let words: Vec<&str> = expression.split_whitespace().collect();
+    let [.., day, _, weekday] = words[..] else { return Vec::new() };
+    let fields = words.iter().zip(&FIELDS[FIELDS.len().saturating_sub(words.len())..]);
+    let long_steps = fields.filter_map(|(word, field)| field.long_step(word));
+    let quartz = quartz_days(weekday).filter(|_| words.len() == 6 && day == "?");
+    either_day(day, weekday).into_iter().chain(quartz).chain(step_to_sunday(weekday)).chain(long_steps).collect()
+}
+
+/// Vixie cron takes each day field that begins with `*` for unrestricted, and then demands both fields.
+fn either_day(day: &str, weekday: &str) -> Option<String> {
+    let is_free = |word| matches!(word, "*" | "?");
+    if is_free(day) || is_free(weekday) || weekday.starts_with('+') {
+        return None;
+    }
+    if day == "*/1" || weekday == "*/1" {
+        return Some("runs every day, because one of two day fields must match: write `*` instead of `*/1`".to_owned());
+    }
+    (day.starts_with('*') || weekday.starts_with('*')).then(|| {
+        format!(
+            "runs if either day field matches, but Vixie cron demands both: for both, write `+{weekday}` as the day of the week; \
+             for either, write a range instead of `*`"
+        )
+    })
+}
+
+/// Only Quartz and Spring have six fields and `?`. They number the days differently.
+fn quartz_days(weekday: &str) -> Option<String> {
+    let days = weekday.split(',').flat_map(|part| part.split(['/', '#', 'L']).next().unwrap_or_default().split('-'));
+    let numbers: Vec<u32> = days.filter_map(|day| day.parse().ok()).collect();
+    (!numbers.is_empty() && !numbers.contains(&0)).then(|| {
+        "counts Monday as day 1, as Spring does, but Quartz counts Sunday as day 1: write names such as `MON-FRI`"
+            .to_owned()
+    })
+}
+
+/// A step without an end runs up to 7, which is Sunday again. In Kubernetes, it ends with Saturday.
+fn step_to_sunday(weekday: &str) -> Option<String> {
+    weekday.trim_start_matches('+').split(',').find_map(|part| {
+        let (start, step) = part.split_once('/')?;
+        let (first, number) = (FIELDS[5].value(start)?, step.parse().ok()?);
+        ((1..7).contains(&first) && (7 - first).checked_rem(number) == Some(0)).then(|| {
+            format!(
+                "includes Sunday, unlike in Kubernetes: write `{start}-SAT/{step}`, and add `,SUN` if you want that day"
+            )
+        })
+    })
+}
+
+impl Field {
+    fn value(&self, word: &str) -> Option<u32> {
+        let named = self.names.iter().zip(self.lowest..).find(|(name, _)| name.eq_ignore_ascii_case(word));
+        named.map(|(_, value)| value).or(word.parse().ok())
+    }
+
+    /// Turns a range that wraps around, such as `22-2`, into two.
+    fn split_range(&self, part: &str) -> String {
+        let (last, first) = match self.names {
+            [first, .., last] => ((*last).to_owned(), (*first).to_owned()),
+            _ => (self.highest.to_string(), self.lowest.to_string()),
+        };
+        let wraps =
+            |(from, to): &(&str, &str)| self.value(from).zip(self.value(to)).is_some_and(|(from, to)| from > to);
+        part.split_once('-').filter(wraps).map_or(part.to_owned(), |(from, to)| format!("{from}-{last},{first}-{to}"))
+    }
+
+    /// A step counts within its field, and begins again with each hour, day, month or year.
+    fn long_step(&self, word: &str) -> Option<String> {
+        let (count, name) = (self.highest - self.lowest + 1, self.name);
+        let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
+        steps.find(|step| *step > count).map(|step| {
+            format!(
+                "has a step of {step}, but the {name} has only {count} values, so only the first one matches: a step cannot \
+                 reach into the next field, so list the times"
+            )
+        })
+    }
+}

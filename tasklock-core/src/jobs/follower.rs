@@ -1,0 +1,268 @@
+//! [`Follower`]: takes the ticks of a schedule in their order.
+
+use std::{
+    collections::HashMap,
+    convert::Infallible,
+    future::{Future, pending},
+    mem::{Discriminant, discriminant},
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex},
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use tokio::{
+    select,
+    time::{Instant, sleep},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    attempts::Failed,
+    cron::Cron,
+    events::{log, report},
+    job::Job,
+    job_status::FailureCause,
+    once::OnceKey,
+    run::{Caller, Once, Rules, Run, Undone},
+    schedule_event::ScheduleEvent,
+    tick::{number_of, utc},
+    ticks::Ticks,
+    warning::Warning,
+};
+use crate::{ending::LossReason, error::LockError, locker::current::current, mutex::lock, retry::ERROR_PAUSES};
+
+/// A tick is overdue when it has waited this long for the job of an earlier tick.
+const GRACE: Duration = Duration::from_secs(1);
+/// The least time between two warnings of one kind. Their causes last, and a job may run every second.
+const BETWEEN_WARNINGS: Duration = Duration::from_secs(60);
+
+/// A schedule with its options.
+pub(super) struct Plan {
+    pub(super) job: OnceKey,
+    pub(super) cron: Cron,
+    pub(super) since: SystemTime,
+    pub(super) catch_up: bool,
+    pub(super) max_delay: Duration,
+    pub(super) observer: Option<Arc<Observer>>,
+    pub(super) clock: Arc<dyn Fn() -> SystemTime + Send + Sync>,
+    pub(super) look: Duration,
+}
+
+type Observer = dyn Fn(&ScheduleEvent) + Send + Sync;
+
+pub(super) struct Follower<'a> {
+    plan: &'a Plan,
+    stop: &'a CancellationToken,
+    rules: Rules,
+    /// The delay of `jitter`.
+    delay: Duration,
+    warned: Mutex<HashMap<Discriminant<Warning>, Instant>>,
+}
+
+impl<'a> Follower<'a> {
+    pub(super) fn new(plan: &'a Plan, stop: &'a CancellationToken) -> Result<Self, LockError> {
+        let (rules, delay) = plan.job.checked()?;
+        Ok(Follower { plan, stop, rules, delay, warned: Mutex::default() })
+    }
+
+    pub(super) async fn follow<F: Future<Output = Result<(), Failed<()>>>>(
+        self,
+        mut job: impl FnMut(SystemTime) -> F,
+    ) -> Result<(), LockError> {
+        let (mut next, mut has_worked) = match self.stop.run_until_cancelled(self.first_tick()).await {
+            None | Some(Err(LockError::ShutDown)) => return Ok(()),
+            Some(first) => first?,
+        };
+        let mut failures = 0;
+        while let Some(tick) = next {
+            let tick = select! { biased; () = self.stop.cancelled() => break, tick = self.when_due(tick) => tick };
+            let ended = select! {
+                biased;
+                ended = self.run(tick, has_worked, &mut job) => ended,
+                never = self.watch_later_ticks(tick) => match never {},
+            };
+            self.report(&match ended {
+                Ok(Once::Ran(())) => ScheduleEvent::Ran(tick),
+                Ok(Once::Done) => ScheduleEvent::Done(tick),
+                Ok(Once::RunningAt(_)) => {
+                    (next, has_worked) = (Some(tick), true); // the retry policy has ended the wait, or the schedule stops
+                    self.pause(u32::MAX).await;
+                    continue;
+                }
+                Err(Undone::Job(failure)) => ScheduleEvent::Failed { tick, error: failure.text },
+                Err(Undone::Skipped(error)) => ScheduleEvent::Failed { tick, error: error.to_string() },
+                Err(Undone::Lock(LockError::ShutDown | LockError::Lost { reason: LossReason::ShutDown, .. })) => break,
+                Err(Undone::Lock(error @ LockError::Lost { reason, .. }))
+                    if reason == LossReason::MaxHold || self.rules.at_most_once =>
+                {
+                    ScheduleEvent::Failed { tick, error: error.to_string() }
+                }
+                Err(Undone::Lock(error)) if error.is_retryable() => {
+                    self.report(&ScheduleEvent::Interrupted { tick, error });
+                    (next, failures) = (Some(tick), failures + 1);
+                    self.pause(failures).await;
+                    continue;
+                }
+                Err(Undone::Lock(error)) => return Err(error),
+            });
+            (next, has_worked, failures) = (self.plan.cron.next_after(tick), true, 0);
+        }
+        Ok(())
+    }
+
+    /// Also returns whether the store has worked, so that a refusal at that tick does not come at the start.
+    async fn first_tick(&self) -> Result<(Option<SystemTime>, bool), LockError> {
+        let Plan { cron, since, catch_up, .. } = self.plan;
+        let since = self.without_delay(*since);
+        let (missed, next) = (catch_up.then(|| cron.latest(since)).flatten(), cron.next_after(since.max(UNIX_EPOCH)));
+        let mut failures = 0;
+        let ticks = loop {
+            match (self.survey().await, missed) {
+                (Ok(ticks), _) => break ticks,
+                (Err(error), _) if !error.is_retryable() => return Err(error),
+                (Err(_), None) => return Ok((next, false)),
+                (Err(error), Some(tick)) => self.report(&ScheduleEvent::Interrupted { tick, error }),
+            }
+            failures += 1;
+            self.pause(failures).await;
+        };
+        let Some(missed) = missed else { return Ok((next, true)) };
+        // After a change of the expression, its latest tick may lie before the last run.
+        if ticks.latest_until(self.stored_now()) > number_of(missed).ok() {
+            log(self.plan.job.lock(), format!("does not catch up {}: a later tick is done", utc(missed)), false);
+            return Ok((next, true));
+        }
+        Ok((Some(missed), false))
+    }
+
+    /// Warns of a wrong clock or zone before the next tick, which may be a day away.
+    async fn survey(&self) -> Result<Ticks, LockError> {
+        let job = Job(self.plan.job.lock().clone());
+        let ticks = job.ticks().await?;
+        if let Some(early) = ticks.early(self.stored_now()) {
+            self.warn(Warning::Early(early));
+        }
+        let Some(here) = &self.rules.times else { return Ok(ticks) };
+        if let Ok(Some(stored)) = job.note_times(here, self.stored_now()).await {
+            self.warn(Warning::Differs { here: here.clone(), stored });
+        }
+        Ok(ticks)
+    }
+
+    async fn run<F: Future<Output = Result<(), Failed<()>>>>(
+        &self,
+        tick: SystemTime,
+        has_worked: bool,
+        job: &mut impl FnMut(SystemTime) -> F,
+    ) -> Result<Once<()>, Undone<Option<LockError>>> {
+        let warn = |warning| self.warn(warning);
+        let caller =
+            Caller { clock: &*self.plan.clock, warn: &warn, stop: self.stop, has_worked, recording: Duration::MAX };
+        let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, caller);
+        let job = || {
+            let job = Box::pin(job(tick));
+            async move { job.await.map_err(with_loss) }
+        };
+        match run.perform(Duration::ZERO, job).await {
+            Err(Undone::Job(Failed { error: Ok(Some(lost)), .. })) => Err(lost.into()),
+            ended => ended,
+        }
+    }
+
+    /// Reports the ticks that become due while `tick` is not done.
+    async fn watch_later_ticks(&self, tick: SystemTime) -> Infallible {
+        let mut later = self.plan.cron.next_after(tick);
+        while let Some(due) = later {
+            sleep(due.duration_since(self.now()).unwrap_or_default().min(self.plan.look)).await;
+            if self.now() >= due {
+                sleep(GRACE).await;
+                self.warn(Warning::Overdue { tick: due, behind: tick });
+                later = self.plan.cron.next_after(self.now().max(due));
+            }
+        }
+        pending().await
+    }
+
+    /// Waits until `tick` is due. Returns the tick to do now, which is another one if the clock was set back or `tick` is too late.
+    async fn when_due(&self, mut tick: SystemTime) -> SystemTime {
+        if tick > self.now() {
+            self.report(&ScheduleEvent::Next(tick));
+        }
+        loop {
+            let now = self.now();
+            if now >= tick {
+                return self.in_time(tick, now);
+            }
+            // Otherwise, a clock that was a year ahead would stop the job for a year. The store knows which ticks are done.
+            match self.plan.cron.next_after(now).filter(|next| *next < tick) {
+                Some(earlier) => {
+                    tick = earlier;
+                    _ = self.survey().await;
+                }
+                None => sleep(tick.duration_since(now).unwrap_or_default().min(self.plan.look)).await,
+            }
+        }
+    }
+
+    /// Returns the first tick from `tick` on that may still begin.
+    fn in_time(&self, tick: SystemTime, now: SystemTime) -> SystemTime {
+        let Plan { cron, max_delay, .. } = self.plan;
+        let Some(limit) = now.checked_sub(*max_delay).filter(|limit| tick < *limit) else { return tick };
+        let kept = cron.next_after(limit).min(cron.latest(now)).unwrap_or(tick);
+        if let Some(last) = cron.latest(kept - Duration::from_secs(1)).filter(|last| *last >= tick) {
+            self.report(&ScheduleEvent::LeftOut { first: tick, last });
+        }
+        kept
+    }
+
+    /// The time of the expression. `jitter` delays all of it.
+    fn now(&self) -> SystemTime {
+        self.without_delay((self.plan.clock)())
+    }
+
+    fn without_delay(&self, time: SystemTime) -> SystemTime {
+        time.checked_sub(self.delay).unwrap_or(time)
+    }
+
+    fn stored_now(&self) -> u64 {
+        number_of((self.plan.clock)()).unwrap_or(0)
+    }
+
+    async fn pause(&self, failures: u32) {
+        self.stop.run_until_cancelled(sleep(ERROR_PAUSES.pause(failures))).await;
+    }
+
+    fn warn(&self, warning: Warning) {
+        if !matches!(warning, Warning::Other(_)) {
+            let (mut warned, kind) = (lock(&self.warned), discriminant(&warning));
+            if warned.get(&kind).is_some_and(|last| last.elapsed() < BETWEEN_WARNINGS) {
+                return;
+            }
+            warned.insert(kind, Instant::now());
+        }
+        report(self.plan.job.lock(), &warning);
+        self.observe(&warning.into());
+    }
+
+    fn report(&self, event: &ScheduleEvent) {
+        log(self.plan.job.lock(), event.to_string(), event.is_problem());
+        self.observe(event);
+    }
+
+    fn observe(&self, event: &ScheduleEvent) {
+        let Some(observer) = &self.plan.observer else { return };
+        if catch_unwind(AssertUnwindSafe(|| observer(event))).is_err() {
+            tracing::error!(target: "tasklock", "the observer of a schedule panicked");
+        }
+    }
+}
+
+/// Adds the loss of the lock to an error of the job, which has probably failed because of that loss.
+fn with_loss(Failed { cause, text, .. }: Failed<()>) -> Failed<Option<LockError>> {
+    match current().map(|lease| lease.check()) {
+        None | Some(Ok(()) | Err(LockError::Lost { reason: LossReason::MaxHold, .. })) => {
+            Failed { error: None, cause, text }
+        }
+        Some(Err(lost)) => Failed { error: Some(lost), cause: FailureCause::Interrupted, text },
+    }
+}

@@ -1,0 +1,125 @@
+//! [`JobStatus`] and its parts: what operators can read about a job.
+
+use std::{
+    fmt,
+    time::{Duration, SystemTime},
+};
+
+use crate::holder::Owner;
+
+/// All that the store knows about a job. Made by [`Job::status`](crate::locks::Job::status).
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobStatus {
+    /// The run for the latest tick that is done.
+    pub last_run: Option<JobRun>,
+    /// The run that is in progress. The run of a process that has died stays here until its lease expires.
+    pub running: Option<JobStart>,
+    /// The last run that has failed, even if later runs have succeeded.
+    pub last_failure: Option<JobFailure>,
+    /// Whether the last run that has ended has failed.
+    pub is_failing: bool,
+    /// The schedule of the last run, if that run had a cron expression.
+    pub schedule: Option<JobSchedule>,
+}
+
+/// The run of a job for its latest tick that is done.
+///
+/// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is also so for
+/// an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobRun {
+    /// The moment at which the job was due.
+    pub tick: SystemTime,
+    /// The end of the run, by the clock of its process.
+    pub ended: Option<SystemTime>,
+    /// The time from the start of the run to its end.
+    pub took: Option<Duration>,
+    /// The process that ran the job.
+    pub owner: Option<Owner>,
+    /// Whether the job returned an error. Only with [`at_most_once`](crate::locks::OnceKey::at_most_once) is such a tick done.
+    pub failed: bool,
+}
+
+/// The start of a run.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobStart {
+    /// The moment at which the job was due.
+    pub tick: SystemTime,
+    /// The start, by the clock of its process.
+    pub began: SystemTime,
+    /// The process that runs the job.
+    pub owner: Owner,
+}
+
+/// A run that has failed. The store has no text of its error, because that may hold secrets.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobFailure {
+    /// When the run began, and in which process.
+    pub start: JobStart,
+    /// The end of the run, by the clock of its process, unless the run was interrupted.
+    pub ended: Option<SystemTime>,
+    /// How the run has failed.
+    pub cause: FailureCause,
+    /// The number of runs that have failed one after the other, with this one. A run counts once, whatever its `retries` are.
+    pub in_a_row: u32,
+}
+
+/// How a run has failed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum FailureCause {
+    /// The job returned an error.
+    Error,
+    /// The program of the command `tasklock` ended with this status.
+    Exit(u8),
+    /// The job panicked.
+    Panic,
+    /// The job reached `max_hold`.
+    MaxHold,
+    /// The run has not reported its end: its process died, its lock was lost, or its future was dropped.
+    Interrupted,
+}
+
+/// The times of a job.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct JobSchedule {
+    /// The cron expression.
+    pub expression: String,
+    /// The name of the time zone, or `local` if the zone of the machine has no name.
+    pub zone: String,
+    /// When the first tick after the last run is due, with the delay of `jitter`. If this time is long past, the job has missed a tick.
+    ///
+    /// `None` without the feature `cron`, or if this machine does not know the zone.
+    pub next_due: Option<SystemTime>,
+}
+
+impl FailureCause {
+    /// Returns `error`, `exit`, `panic`, `max_hold` or `interrupted`.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            FailureCause::Error => "error",
+            FailureCause::Exit(_) => "exit",
+            FailureCause::Panic => "panic",
+            FailureCause::MaxHold => "max_hold",
+            FailureCause::Interrupted => "interrupted",
+        }
+    }
+}
+
+impl fmt::Display for FailureCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FailureCause::Error => f.write_str("it returned an error"),
+            FailureCause::Exit(status) => write!(f, "exit status {status}"),
+            FailureCause::Panic => f.write_str("it panicked"),
+            FailureCause::MaxHold => f.write_str("it reached its time limit"),
+            FailureCause::Interrupted => f.write_str("its process ended, or lost the lock"),
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! [`ScheduleEvent`]: what has happened to a schedule.
+
+use std::{fmt, time::SystemTime};
+
+use super::{tick::utc, warning::Warning};
+use crate::{error::LockError, escape::Escaped};
+
+/// What has happened to a schedule in this process: see [`Schedule::on_event`](crate::locks::Schedule::on_event).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum ScheduleEvent {
+    /// This process waits for the time of this tick.
+    Next(SystemTime),
+    /// This process has run the job for this tick.
+    Ran(SystemTime),
+    /// The tick is done, without this process.
+    Done(SystemTime),
+    /// The job returned an error, panicked, or reached its time limit. This process continues with the next tick.
+    #[non_exhaustive]
+    Failed {
+        /// The tick of the run.
+        tick: SystemTime,
+        /// The message of the error.
+        error: String,
+    },
+    /// The store failed, or the lock was lost. This process tries the tick again.
+    #[non_exhaustive]
+    Interrupted {
+        /// The tick that is tried again.
+        tick: SystemTime,
+        /// The cause.
+        error: LockError,
+    },
+    /// This process leaves out some ticks, because they are later than [`max_delay`](crate::locks::Schedule::max_delay) allows.
+    #[non_exhaustive]
+    LeftOut {
+        /// The first tick that is left out.
+        first: SystemTime,
+        /// The last tick that is left out.
+        last: SystemTime,
+    },
+    /// A tick is due, but the job for an earlier tick has not ended, here or in another instance. It comes at most once a minute.
+    #[non_exhaustive]
+    Overdue {
+        /// The tick that cannot begin.
+        tick: SystemTime,
+        /// The tick whose job has not ended.
+        behind: SystemTime,
+    },
+    /// The schedule continues, but something needs attention: a wrong clock, another zone, a retry, or a store that refuses.
+    #[non_exhaustive]
+    Warning {
+        /// What has happened, and what to do.
+        text: String,
+    },
+}
+
+impl ScheduleEvent {
+    /// Returns whether an operator should know of this event.
+    #[must_use]
+    pub fn is_problem(&self) -> bool {
+        !matches!(self, ScheduleEvent::Next(_) | ScheduleEvent::Ran(_) | ScheduleEvent::Done(_))
+    }
+}
+
+/// For logs. Ticks are in UTC.
+impl fmt::Display for ScheduleEvent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            ScheduleEvent::Next(tick) => write!(f, "the next tick is {}", utc(*tick)),
+            ScheduleEvent::Ran(tick) => write!(f, "ran the job for {}", utc(*tick)),
+            ScheduleEvent::Done(tick) => write!(f, "the job for {} is done already", utc(*tick)),
+            ScheduleEvent::Failed { tick, error } => write!(f, "the job for {} failed: {}", utc(*tick), Escaped(error)),
+            ScheduleEvent::Interrupted { tick, error } => {
+                write!(f, "the job for {} is tried again: {}", utc(*tick), Escaped(error))
+            }
+            ScheduleEvent::LeftOut { first, last } => {
+                write!(f, "leaves out the ticks from {} to {}, because they are too late", utc(*first), utc(*last))
+            }
+            ScheduleEvent::Overdue { tick, behind } => Warning::Overdue { tick: *tick, behind: *behind }.fmt(f),
+            ScheduleEvent::Warning { text } => Escaped(text).fmt(f),
+        }
+    }
+}
+
+impl From<Warning> for ScheduleEvent {
+    fn from(warning: Warning) -> Self {
+        match warning {
+            Warning::Overdue { tick, behind } => ScheduleEvent::Overdue { tick, behind },
+            other => ScheduleEvent::Warning { text: other.to_string() },
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! [`Status`]: the run in progress, the last failure and the schedule of a job, as one value at the store.
+//!
+//! The format is frozen. Each line has a kind and its fields, with tabs between them and times in ms. Readers ignore unknown lines, and
+//! further fields. Released versions do not know this value, so a run of theirs shows only in the record of ticks.
+
+use std::{
+    fmt,
+    str::{FromStr, Split},
+};
+
+use super::{
+    job_status::{FailureCause, JobFailure, JobStart},
+    tick::time_of,
+};
+use crate::holder::Owner;
+
+/// The bytes that remain of each name. Six names and an expression must fit into a value.
+const MAX_NAME: usize = 200;
+const MAX_EXPRESSION: usize = 2000;
+
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(super) struct Status {
+    /// A run that has not reported its end. Only the lock shows whether it still lives.
+    pub(super) running: Option<Start>,
+    pub(super) failure: Option<Failure>,
+    /// With the time since which the job has them.
+    pub(super) times: Option<(Times, u64)>,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Start {
+    /// Random. It lets a run repeat its writes.
+    pub(super) run: u64,
+    pub(super) tick: u64,
+    pub(super) began: u64,
+    /// The latest tick that is done even if this run fails. A later one proves that a run has succeeded.
+    pub(super) done: u64,
+    pub(super) owner: Owner,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub(super) struct Failure {
+    pub(super) start: Start,
+    ended: Option<u64>,
+    cause: FailureCause,
+    in_a_row: u32,
+    /// Whether no run has succeeded since.
+    pub(super) is_last: bool,
+}
+
+/// The cron expression of a job, and its zone.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Times {
+    pub(super) expression: String,
+    pub(super) zone: String,
+    /// The zone's offsets in January and July, in seconds. Zones have several names, or none.
+    pub(super) offsets: (i32, i32),
+    /// The delay of `jitter`.
+    pub(super) delay: u64,
+}
+
+impl Status {
+    /// Takes in the runs that have not reported their end. `latest` is the latest tick that is done.
+    pub(super) fn settle(&mut self, latest: Option<u64>, is_running: bool) {
+        let is_outdated = |start: &Start| latest > Some(start.done);
+        if let Some(failure) = &mut self.failure {
+            failure.is_last &= !is_outdated(&failure.start);
+        }
+        if let Some(start) = self.running.take_if(|start| !is_running || is_outdated(start)) {
+            self.end(&start, None, Some(FailureCause::Interrupted).filter(|_| !is_outdated(&start)));
+        }
+    }
+
+    /// Only the holder of the lock begins a run, so an earlier run is over.
+    pub(super) fn begin(&mut self, start: &Start, latest: Option<u64>) {
+        self.running.take_if(|running| running.run == start.run);
+        self.settle(latest, false);
+        self.running = Some(start.clone());
+    }
+
+    /// Without a cause, the run has succeeded.
+    pub(super) fn end(&mut self, start: &Start, ended: Option<u64>, cause: Option<FailureCause>) {
+        self.running.take_if(|running| running.run == start.run);
+        // The next holder may have taken this run for dead.
+        let own = self.failure.take_if(|failure| failure.start.run == start.run);
+        match (cause, own) {
+            (Some(cause), Some(own)) => self.failure = Some(Failure { ended, cause, ..own }),
+            (Some(cause), None) => {
+                let before = self.failure.take().filter(|failure| failure.is_last).map_or(0, |it| it.in_a_row);
+                let (start, in_a_row) = (start.clone(), before.saturating_add(1));
+                self.failure = Some(Failure { start, ended, cause, in_a_row, is_last: true });
+            }
+            (None, _) => self.failure.iter_mut().for_each(|failure| failure.is_last = false),
+        }
+    }
+
+    /// Returns the former times if they differ.
+    pub(super) fn set_times(&mut self, times: Option<&Times>, now: u64) -> Option<Times> {
+        let (former, times) = (self.times.take(), times.filter(|times| times.expression.len() <= MAX_EXPRESSION)?);
+        let since = former.as_ref().filter(|(former, _)| former.agree_with(times)).map(|(_, since)| *since);
+        self.times = Some((times.clone(), since.unwrap_or(now)));
+        former.filter(|_| since.is_none()).map(|(former, _)| former)
+    }
+
+    pub(super) fn read(text: &str) -> Self {
+        let line = |kind: &str| text.lines().find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
+        Status {
+            running: line("running\t").and_then(|mut fields| fields.start()),
+            failure: line("failed\t").and_then(|mut fields| fields.failure()),
+            times: line("times\t").and_then(|mut fields| fields.times()),
+        }
+    }
+}
+
+impl Times {
+    fn agree_with(&self, other: &Times) -> bool {
+        let is_same_zone = self.offsets == other.offsets || (self.zone == other.zone && self.zone != "local");
+        is_same_zone && self.expression.eq_ignore_ascii_case(&other.expression)
+    }
+}
+
+struct Fields<'a>(Split<'a, char>);
+
+impl Fields<'_> {
+    fn next<T: FromStr>(&mut self) -> Option<T> {
+        self.0.next()?.parse().ok()
+    }
+
+    fn start(&mut self) -> Option<Start> {
+        let (run, tick, began, done, pid) = (self.next()?, self.next()?, self.next()?, self.next()?, self.next()?);
+        let owner = Owner::recorded(self.0.next()?, self.0.next()?, pid, self.0.next()?);
+        Some(Start { run, tick, began, done, owner })
+    }
+
+    fn failure(&mut self) -> Option<Failure> {
+        let (ended, cause) = (Some(self.next()?).filter(|ended| *ended > 0), self.0.next()?);
+        let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
+        let cause = cause.parse().ok().map(FailureCause::Exit).or(named.into_iter().find(|it| it.as_str() == cause));
+        let (in_a_row, is_last) = (self.next()?, self.next()?);
+        Some(Failure { ended, cause: cause.unwrap_or(FailureCause::Error), in_a_row, is_last, start: self.start()? })
+    }
+
+    fn times(&mut self) -> Option<(Times, u64)> {
+        let (since, delay, offsets) = (self.next()?, self.next()?, (self.next()?, self.next()?));
+        Some((Times { delay, offsets, zone: self.next()?, expression: self.next()? }, since))
+    }
+}
+
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Some stores keep no empty text.
+        writeln!(f, "status")?;
+        if let Some(start) = &self.running {
+            writeln!(f, "running\t{start}")?;
+        }
+        if let Some(Failure { start, ended, cause, in_a_row, is_last }) = &self.failure {
+            let cause = if let FailureCause::Exit(status) = cause { &status.to_string() } else { cause.as_str() };
+            writeln!(f, "failed\t{}\t{cause}\t{in_a_row}\t{is_last}\t{start}", ended.unwrap_or(0))?;
+        }
+        if let Some((Times { expression, zone, offsets: (january, july), delay }, since)) = &self.times {
+            writeln!(f, "times\t{since}\t{delay}\t{january}\t{july}\t{}\t{expression}", field(zone))?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Display for Start {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Start { run, tick, began, done, owner } = self;
+        let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(field);
+        write!(f, "{run}\t{tick}\t{began}\t{done}\t{}\t{name}\t{host}\t{application}", owner.pid())
+    }
+}
+
+impl fmt::Display for Times {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the times {:?} in the zone {}", self.expression, self.zone)
+    }
+}
+
+fn field(name: &str) -> String {
+    let name = name.replace(char::is_control, "\u{fffd}");
+    name.char_indices().take_while(|(at, c)| at + c.len_utf8() <= MAX_NAME).map(|(_, c)| c).collect()
+}
+
+impl From<Start> for JobStart {
+    fn from(start: Start) -> Self {
+        JobStart { tick: time_of(start.tick), began: time_of(start.began), owner: start.owner }
+    }
+}
+
+impl From<Failure> for JobFailure {
+    fn from(Failure { start, ended, cause, in_a_row, .. }: Failure) -> Self {
+        JobFailure { start: start.into(), ended: ended.map(time_of), cause, in_a_row }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backend::value_store::check_value;
+
+    fn status(name: &str, expression: &str, number: u64) -> Status {
+        let owner = Owner::recorded(name, name, 7, name);
+        let start = |run| Start { run, tick: number, began: number, done: number, owner: owner.clone() };
+        let times = Times { expression: expression.to_owned(), zone: name.to_owned(), offsets: (0, 3600), delay: 5 };
+        let mut status = Status::default();
+        status.end(&start(1), Some(number), Some(FailureCause::Exit(3)));
+        status.begin(&start(2), None);
+        status.set_times(Some(&times), number);
+        status
+    }
+
+    #[test]
+    fn format() {
+        let text = "status\nrunning\t2\t9\t9\t9\t7\ta\ta\ta\nfailed\t9\t3\t1\ttrue\t1\t9\t9\t9\t7\ta\ta\ta\n\
+                    times\t9\t5\t0\t3600\ta\t0 3 * * *\n";
+        assert_eq!(status("a", "0 3 * * *", 9).to_string(), text);
+        assert_eq!(Status::read(&text.replace('\n', "\tlater\nlater\t1\n")), status("a", "0 3 * * *", 9));
+        assert_eq!(Status::read("running\t17\nfailed\t\n"), Status::default());
+    }
+
+    #[test]
+    fn any_owner_and_expression_fit() {
+        let name = format!("a\nb\t{}", "\u{10ffff}".repeat(5000));
+        for length in [MAX_EXPRESSION, 5000] {
+            let text = status(&name, &"1".repeat(length), u64::MAX).to_string();
+            check_value(&text).unwrap();
+            assert!(Status::read(&text).running.unwrap().owner.application().starts_with("a\u{fffd}b"));
+        }
+    }
+}

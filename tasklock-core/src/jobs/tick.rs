@@ -1,0 +1,123 @@
+//! [`Tick`]: the moment at which a job is due.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::error::InvalidOption;
+
+const LONGEST_JITTER: Duration = Duration::from_secs(24 * 3600);
+
+/// The moment at which a job is due, to the millisecond. It identifies one run, so all processes must have the same tick.
+///
+/// - A [`SystemTime`] is the time in the schedule, not the time of the call.
+/// - A [`Duration`] means once in each such period. Periods count from 1970-01-01 00:00 UTC, so a day begins at midnight UTC. For a
+///   daily job at a local time, pass the time in the schedule: with daylight saving time, two runs could fall on one day in UTC.
+#[derive(Clone, Copy, Debug)]
+pub struct Tick(Due);
+
+#[derive(Clone, Copy, Debug)]
+enum Due {
+    At(SystemTime),
+    Every(Duration),
+    /// A period that the caller has calculated.
+    Period(SystemTime),
+}
+
+impl From<SystemTime> for Tick {
+    fn from(due: SystemTime) -> Self {
+        Tick(Due::At(due))
+    }
+}
+
+impl From<Duration> for Tick {
+    fn from(period: Duration) -> Self {
+        Tick(Due::Every(period))
+    }
+}
+
+/// Returns the tick of the period with this beginning.
+#[must_use]
+pub fn period_from(beginning: SystemTime) -> Tick {
+    Tick(Due::Period(beginning))
+}
+
+impl Tick {
+    /// Returns the tick in ms since 1970. A period has another tick each time it begins.
+    pub(super) fn number(self) -> Result<u64, InvalidOption> {
+        match self.0 {
+            Due::At(due) | Due::Period(due) => number_of(due),
+            Due::Every(period) => {
+                let length = u64::try_from(period.as_millis()).ok().filter(|length| *length > 0);
+                let length = length.ok_or_else(|| InvalidOption::new("due", period, "a period is at least 1 ms"))?;
+                let now = number_of(SystemTime::now())?;
+                Ok(now - now % length)
+            }
+        }
+    }
+
+    /// Returns how much of a delay is still to come. Calls come at any time of a period, so there the delay counts from the call.
+    pub(super) fn rest_of(self, delay: Duration) -> Duration {
+        match self.0 {
+            Due::At(due) => delay.saturating_sub(due.elapsed().unwrap_or_default()),
+            Due::Every(_) | Due::Period(_) => delay,
+        }
+    }
+}
+
+/// Returns a tick as the store has it: in ms since 1970.
+pub(super) fn number_of(tick: SystemTime) -> Result<u64, InvalidOption> {
+    let since = tick.duration_since(UNIX_EPOCH).ok().and_then(|since| u64::try_from(since.as_millis()).ok());
+    since.ok_or_else(|| InvalidOption::new("due", tick, "it is later than 1970"))
+}
+
+pub(super) fn time_of(number: u64) -> SystemTime {
+    UNIX_EPOCH.checked_add(Duration::from_millis(number)).unwrap_or(UNIX_EPOCH)
+}
+
+/// Writes a tick in UTC, for messages. Without the feature `cron`, the core has no calendar.
+pub(super) fn utc(tick: SystemTime) -> String {
+    #[cfg(feature = "cron")]
+    return jiff::Timestamp::try_from(tick).unwrap_or(jiff::Timestamp::MAX).to_string();
+    #[cfg(not(feature = "cron"))]
+    format!("{} (Unix time)", tick.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64())
+}
+
+/// FNV-1a. Its high bits hardly depend on the end of a name.
+pub(super) fn hash(name: &str) -> u64 {
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+/// Returns the delay of a job for the option `jitter`. The values are frozen, because all versions must agree on them.
+pub(super) fn delay_of(name: &str, jitter: Duration) -> Result<Duration, InvalidOption> {
+    if jitter > LONGEST_JITTER {
+        return Err(InvalidOption::new("jitter", jitter, "it is at most 24 h"));
+    }
+    // Fibonacci hashing spreads names that differ only in a number.
+    let fraction = hash(name).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    Ok(Duration::from_millis(((u128::from(fraction) * jitter.as_millis()) >> 64) as u64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_period_is_one_tick() {
+        let year = Duration::from_secs(365 * 24 * 3600);
+        let ticks = [Tick::from(year), Tick::from(year)].map(|tick| tick.number().unwrap());
+        assert_eq!(ticks[0], ticks[1]);
+        assert_eq!(ticks[0] % u64::try_from(year.as_millis()).unwrap(), 0);
+        let error = Tick::from(Duration::ZERO).number().unwrap_err().to_string();
+        assert!(error.contains("at least 1 ms"), "{error}");
+        assert!(Tick::from(UNIX_EPOCH - year).number().is_err());
+    }
+
+    #[test]
+    fn delays_are_frozen_and_spread() {
+        let delay = |name: &str| delay_of(name, Duration::from_secs(600)).unwrap();
+        assert_eq!(delay("report").as_millis(), 209_753);
+        let mut in_minute = [0; 10];
+        (0..1000).for_each(|tenant| in_minute[delay(&format!("report:{tenant}")).as_secs() as usize / 60] += 1);
+        assert!(in_minute.iter().all(|jobs| (70..130).contains(jobs)), "{in_minute:?}");
+        assert!(delay_of("report", Duration::MAX).is_err());
+    }
+}

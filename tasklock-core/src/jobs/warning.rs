@@ -1,0 +1,54 @@
+//! [`Warning`]: what an operator should know about a job.
+
+use std::{fmt, ops::RangeInclusive, time::SystemTime};
+
+use super::{
+    status::Times,
+    tick::{time_of, utc},
+    ticks::REMEMBERED,
+};
+
+pub(super) enum Warning {
+    /// The first and the last tick that were done before their time.
+    Early(RangeInclusive<u64>),
+    Overtaken(SystemTime),
+    Differs {
+        here: Times,
+        stored: Times,
+    },
+    /// A tick cannot begin, because an earlier one has not ended.
+    Overdue {
+        tick: SystemTime,
+        behind: SystemTime,
+    },
+    Other(String),
+}
+
+impl fmt::Display for Warning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Warning::Early(ticks) => write!(
+                f,
+                "ticks from {} to {} were done before their time, and will not run then: correct the clocks, then forget these \
+                 ticks or the job",
+                utc(time_of(*ticks.start())),
+                utc(time_of(*ticks.end())),
+            ),
+            Warning::Overtaken(tick) => write!(
+                f,
+                "the tick {} counts as done, although it may never have run: {REMEMBERED} later ticks are done, so this process \
+                 is far behind, or its clock is",
+                utc(*tick),
+            ),
+            Warning::Differs { here, stored } => write!(
+                f,
+                "this process has {here}, but the store has {stored} for this job: unless you are changing it, give all instances \
+                 one expression and one zone"
+            ),
+            Warning::Overdue { tick, behind } => {
+                write!(f, "the tick {} is overdue, because the job for {} has not ended", utc(*tick), utc(*behind))
+            }
+            Warning::Other(text) => f.write_str(text),
+        }
+    }
+}
