@@ -1,4 +1,4 @@
-//! `cargo xtask simulate --mutants`: checks that a simulation, or a unit test of the engine, finds each known kind of bug.
+//! `cargo xtask simulate --mutants`: checks that a simulation, the sweep or a unit test of the engine finds each known kind of bug.
 
 use std::{
     fs,
@@ -11,6 +11,8 @@ use crate::{Failure, cargo, target, workspace};
 const WORLDS: &str = "20000";
 /// The backend with a simulation of its own.
 const RECORD: &str = "tasklock-record";
+/// The names of the bugs that the sweep of faults must find begin like this.
+const SWEEP: &str = "sweep";
 
 /// One entry of `simulator/bugs.txt`.
 #[derive(Debug, PartialEq)]
@@ -36,7 +38,13 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
         let file = copy.join(bug.path());
         let correct = fs::read_to_string(&file)?;
         fs::write(&file, bug.put_into(&correct)?)?;
-        let found = if bug.file.starts_with(RECORD) { found_in_record(&copy) } else { found_by(&copy) };
+        let found = if bug.name.starts_with(SWEEP) {
+            found_by_test(&copy, &["test", "--package", "tasklock-tests", "--test", "behaviour", SWEEP], "violation ")
+        } else if bug.file.starts_with(RECORD) {
+            found_by_test(&copy, &["test", "--package", RECORD, "--lib", "simulation"], "the world ")
+        } else {
+            found_by(&copy)
+        };
         fs::write(&file, correct)?;
         match found? {
             Some(how) => println!("found   {}: {how}", bug.name),
@@ -47,7 +55,7 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
         }
     }
     println!("{} of {} bugs found", bugs.len() - missed, bugs.len());
-    if missed == 0 { Ok(()) } else { Err("the simulations and the tests of the engine miss a bug".into()) }
+    if missed == 0 { Ok(()) } else { Err("the simulations and the tests miss a bug".into()) }
 }
 
 /// What finds the bug in this copy, if anything does.
@@ -67,10 +75,10 @@ fn found_by(copy: &Path) -> Result<Option<String>, Failure> {
     Ok((!tests.status.success()).then(|| last_line(&tests.stdout, "    engine::").unwrap_or("a test".into())))
 }
 
-/// What the simulation of the record backend finds in this copy.
-fn found_in_record(copy: &Path) -> Result<Option<String>, Failure> {
-    let tests = in_copy(copy, &["test", "--package", RECORD, "--lib", "simulation"])?;
-    match last_line(&tests.stdout, "the world ") {
+/// What these tests find in this copy. Each of their findings begins with `start`.
+fn found_by_test(copy: &Path, arguments: &[&str], start: &str) -> Result<Option<String>, Failure> {
+    let tests = in_copy(copy, arguments)?;
+    match last_line(&tests.stdout, start) {
         None if !tests.status.success() => Err(String::from_utf8_lossy(&[tests.stderr, tests.stdout].concat()).into()),
         violation => Ok(violation),
     }
@@ -92,17 +100,20 @@ fn in_copy(copy: &Path, arguments: &[&str]) -> Result<Output, Failure> {
     Ok(command.output()?)
 }
 
-/// A workspace that has only the core, the simulator and the record backend.
+/// A workspace that has only the crates, the simulator and the tests.
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members = ["tasklock-core", "simulator", RECORD];
+    let members = ["tasklock-core", "simulator", RECORD, "tests"];
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
     fs::copy(workspace().join("Cargo.lock"), copy.join("Cargo.lock"))?;
-    for member in members {
-        copy_folder(&workspace().join(member), &copy.join(member))?;
+    for entry in fs::read_dir(workspace())? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with("tasklock") || members.contains(&&*name) {
+            copy_folder(&workspace().join(&name), &copy.join(&name))?;
+        }
     }
     Ok(())
 }
@@ -141,7 +152,7 @@ fn parse(list: &str) -> Result<Vec<Bug<'_>>, Failure> {
 
 impl Bug<'_> {
     fn path(&self) -> PathBuf {
-        Path::new(if self.file.starts_with(RECORD) { "" } else { "tasklock-core/src/engine" }).join(self.file)
+        Path::new(if self.file.starts_with("tasklock-") { "" } else { "tasklock-core/src/engine" }).join(self.file)
     }
 
     fn put_into(&self, source: &str) -> Result<String, Failure> {

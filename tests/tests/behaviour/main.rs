@@ -42,6 +42,7 @@ mod shutdown;
 mod slots;
 mod slow_stores;
 mod spans;
+mod sweep;
 mod traffic;
 mod unused_guards;
 mod values;
