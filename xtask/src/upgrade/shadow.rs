@@ -6,7 +6,7 @@
 //! | folder | content | uses the crates of |
 //! |---|---|---|
 //! | `release-HASH/` | all files of the release; not a member | |
-//! | `peer-HASH/` | a member for the program `tests/upgrade/peer` | the release |
+//! | `peer-HASH/` | a member for the program `tests/upgrade/peer`, and for the command | the release |
 //! | `examples-HASH/` | the examples of the release, as members | the present code |
 //!
 //! Cargo identifies a package by its name, version and path within the workspace. The crates of a release therefore get
@@ -54,13 +54,20 @@ impl Shadow {
         cargo::run(self.cargo("check")?.args(["--examples", "--exclude", &self.name("peer")])).map_err(broken)
     }
 
-    /// Returns the path of the program.
+    /// Returns the path of the program. The command of a release after the first one lies beside it, as `command`.
     pub(super) fn build_peer(&self) -> Result<PathBuf, Failure> {
+        if !self.is_first_release() {
+            self.build("command")?;
+        }
+        self.build("peer")
+    }
+
+    fn build(&self, program: &str) -> Result<PathBuf, Failure> {
         // For an example, cargo also unites the features of dev-dependencies, as it does for the tests.
-        cargo::run(self.cargo("build")?.args(["--example", "peer"]))?;
-        let built = target()?.join("debug/examples/peer");
+        cargo::run(self.cargo("build")?.args(["--example", program]))?;
+        let built = target()?.join("debug/examples").join(program);
         check_origin(&fs::read_to_string(built.with_extension("d"))?, &self.name("release"))?;
-        let kept = self.root.join("peer");
+        let kept = self.root.join(program);
         fs::copy(built, &kept)?;
         Ok(kept)
     }
@@ -115,20 +122,28 @@ impl Shadow {
         let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
         let section =
             |name| present.split_once(&format!("\n[{name}]\n")).and_then(|(_, rest)| rest.split("\n[").next());
-        let is_first_release = !self.root.join(self.name("release")).join("tasklock-record").exists();
-        let features = section("features").filter(|_| !is_first_release).unwrap_or_default();
+        let features = section("features").filter(|_| !self.is_first_release()).unwrap_or_default();
         let released = format!("tasklock = {{ path = \"../{}/tasklock\"", self.name("release"));
         let dependencies =
             replace(section("dependencies").unwrap_or_default(), "tasklock = { workspace = true", &released)?;
         let name = self.name("peer");
-        let manifest = format!(
+        let mut manifest = format!(
             "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[lints.rust]\nunexpected_cfgs = \"allow\"\n\n\
              [features]\n{features}\n[dependencies]\n{dependencies}\n\
              [[example]]\nname = \"peer\"\npath = \"../{PEER}/peer/main.rs\"\n"
         );
+        if !self.is_first_release() {
+            let command = self.root.join(self.name("release")).join("tasklock-cli");
+            manifest =
+                with_command(&manifest, &fs::read_to_string(command.join("Cargo.toml"))?, &self.name("release"))?;
+        }
         fs::create_dir(self.root.join(&name))?;
         fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
         Ok(name)
+    }
+
+    fn is_first_release(&self) -> bool {
+        !self.root.join(self.name("release")).join("tasklock-record").exists()
     }
 
     fn name(&self, part: &str) -> String {
@@ -149,6 +164,19 @@ fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(format!("the peer must have only the crates of {release}, but it has {crates:#?}").into())
+}
+
+/// Adds the command of a release to the manifest of its peer, with the dependencies that only the command has.
+fn with_command(peer: &str, command: &str, release: &str) -> Result<String, Failure> {
+    let own =
+        command.split_once("\n[dependencies]\n").and_then(|(_, rest)| rest.split("\n[").next()).unwrap_or_default();
+    let own: String = own
+        .split_inclusive('\n')
+        .filter(|line| !line.starts_with("tasklock ") && !line.starts_with("tokio "))
+        .collect();
+    let peer = replace(peer, "\n[dependencies]\n", &format!("\n[dependencies]\n{own}"))?;
+    let peer = replace(&peer, "features = [\"dynamodb\"", "features = [\"cron\", \"dynamodb\"")?;
+    Ok(format!("{peer}\n[[example]]\nname = \"command\"\npath = \"../{release}/tasklock-cli/src/main.rs\"\n"))
 }
 
 /// Removes the dependencies on the test harness of a release, and the features that name them. No example uses them.

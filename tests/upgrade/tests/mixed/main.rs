@@ -1,6 +1,7 @@
 //! Each release of tasklock beside the present code, on one store. `cargo xtask upgrade` builds the releases, and runs
 //! these tests.
 
+mod command;
 mod migration;
 mod peer;
 mod scenarios;

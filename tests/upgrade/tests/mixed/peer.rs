@@ -47,6 +47,11 @@ impl Version {
         pairs
     }
 
+    /// The command `tasklock` of a release, unless it is the first one.
+    pub(crate) fn tasklock(&self) -> Option<PathBuf> {
+        Some(self.0.with_file_name("command")).filter(|command| command.exists())
+    }
+
     pub(crate) async fn start(&self, url: &str) -> Worker {
         let mut command = self.command();
         command.env("TASKLOCK_URL", url);
