@@ -80,6 +80,11 @@ pub(crate) fn line(command: &Command) -> String {
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
 
+/// Builds the program `tasklock`. With an example, cargo also unites the features of dev-dependencies, as it does for the tests.
+pub(crate) fn build_command() -> Result<(), Failure> {
+    run(command("build").args(EVERYTHING).args(["--bin", "tasklock", "--example", "quickstart"]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

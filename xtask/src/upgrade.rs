@@ -31,7 +31,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         println!("release {}: a client with its crates", release.name());
         peers.push(shadow.build_peer()?);
     }
-    cargo::run(cargo::command("build").args(cargo::EVERYTHING).args(["--bin", "tasklock"]))?;
+    cargo::build_command()?;
     let mut mixed = cargo::command("test");
     test::with_threads(&mut mixed, 3);
     mixed.env("TASKLOCK_RELEASED_PEERS", env::join_paths(peers)?);

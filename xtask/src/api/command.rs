@@ -17,8 +17,7 @@ const JSON: &[&[&str]] =
     &[&["ls"], &["who", "job"], &["jobs"], &["forget", "job"], &["break", "other"], &["doctor"], &["next", "@daily"]];
 
 pub(super) fn entries() -> Result<Entries, Failure> {
-    // With an example, cargo also unites the features of dev-dependencies, as it does for the tests.
-    cargo::run(cargo::command("build").args(cargo::EVERYTHING).args(["--bin", "tasklock", "--example", "quickstart"]))?;
+    cargo::build_command()?;
     let mut found = Entries::new();
     collect(&target()?.join("debug/tasklock"), &[], &mut found)?;
     Ok(found)

@@ -6,7 +6,7 @@ use tasklock::backend::LeaseId;
 use tasklock_tests::{
     processes::Worker,
     servers::{
-        Durable, Folder, Records, RedisServer, Remote, Server,
+        Folder, RedisServer, Server,
         dynamodb::{Emulator, REGION, TABLE},
         etcd::Etcd,
         kubernetes::Kubernetes,
