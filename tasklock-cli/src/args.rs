@@ -131,7 +131,7 @@ pub(crate) struct Schedule {
     /// The times of the job, as in a crontab, such as '0 3 * * *'. With six fields, the first one is the second
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: String,
-    /// At the start, run the latest tick that was due, unless it is done
+    /// At the start, run the latest tick that was due, unless it or a later tick is done
     #[arg(long)]
     pub(crate) catch_up: bool,
     /// How late a tick may begin if a later tick is due, too. Older ticks are left out

@@ -48,7 +48,7 @@ pub(crate) async fn list(lock: &Locker, wanted: &Jobs) -> Result<u8, Failure> {
 
 fn problem(key: &Key, status: &JobStatus, max_delay: Duration) -> Option<String> {
     let failure = status.is_failing.then(|| status.last_failure.as_ref().map_or("failed".to_owned(), failed));
-    let problems: Vec<_> = failure.into_iter().chain(missed(status, max_delay)).collect();
+    let problems: Vec<_> = failure.into_iter().chain(missed(status, max_delay)).chain(early(status)).collect();
     (!problems.is_empty()).then(|| format!("{} {}", key.name(), problems.join(", and ")))
 }
 
@@ -149,10 +149,12 @@ fn facts(status: &JobStatus, max_delay: Duration) -> impl Iterator<Item = String
         running.map(|it| format!("is running for {} on {}, begun {}", utc(it.tick), it.owner.name(), ago(it.began)));
     let since = if status.is_failing { "" } else { ", and has succeeded since" };
     let failure = status.last_failure.as_ref().map(|failure| failed(failure) + since);
-    let is_early = status.last_run.as_ref().and_then(|run| run.ended) > Some(SystemTime::now() + CLOCKS);
-    let early =
-        is_early.then(|| "ran with a clock that was ahead: ticks that are done will not run at their time".to_owned());
-    [running, failure, missed(status, max_delay), early].into_iter().flatten()
+    [running, failure, missed(status, max_delay), early(status)].into_iter().flatten()
+}
+
+fn early(status: &JobStatus) -> Option<String> {
+    let is_early = status.last_run.as_ref()?.ended? > SystemTime::now() + CLOCKS;
+    is_early.then(|| "ran with a clock that was ahead, so ticks that are done will not run at their time".to_owned())
 }
 
 fn ago(time: SystemTime) -> String {

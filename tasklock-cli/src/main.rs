@@ -57,6 +57,7 @@ use std::{
 use clap::{CommandFactory as _, Parser as _};
 use tasklock::{__private::with_owner, LockError, Locker, locks::Cron};
 use tokio::select;
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     args::{Cli, Task},
@@ -132,22 +133,31 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
         guarded.store.clone_from(&cli.url);
         awaited = cli.verbose.then(|| key.to_owned());
     }
+    let stop = CancellationToken::new();
+    let mut work = Box::pin(use_locks(&cli, &lock, due, &stop));
     let ended = select! {
         biased; // a signal that arrives while the command ends was for the command
-        status = child::interrupted() => status,
-        ended = use_locks(&cli, &lock, due) => ended,
+        status = child::interrupted() => {
+            stop.cancel();
+            if matches!(cli.task, Task::Once(_) | Task::Schedule(_)) {
+                jobs::finish(&mut work).await;
+            }
+            status
+        }
+        ended = &mut work => ended,
         never = holders::announce(&lock, awaited.as_deref().unwrap_or_default()), if awaited.is_some() => match never {},
     };
+    drop(work);
     store::leave(&lock).await;
     ended
 }
 
-/// `due` is the tick of `once`, or the start of `schedule`.
-async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime) -> Result<u8, Failure> {
+/// `due` is the tick of `once`, or the start of `schedule`. After `stop`, these two begin no command.
+async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, stop: &CancellationToken) -> Result<u8, Failure> {
     match &cli.task {
         Task::Run(run) => guarded::run(lock, run, cli.verbose).await,
-        Task::Once(once) => jobs::once(lock, once, due, cli.verbose).await,
-        Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, cli.verbose).await,
+        Task::Once(once) => jobs::once(lock, once, due, stop, cli.verbose).await,
+        Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, stop, cli.verbose).await,
         Task::Leader(leader) => guarded::lead(lock, leader, cli.verbose).await,
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,

@@ -7,7 +7,11 @@ use std::{
 
 use jiff::{Timestamp, tz::TimeZone};
 use serde_json::json;
-use tasklock::{__private::jobs::time_zone, LockError, locks::Cron};
+use tasklock::{
+    __private::{connect::warn, jobs::time_zone},
+    LockError,
+    locks::Cron,
+};
 
 use crate::{
     args::{Next, Once},
@@ -25,14 +29,8 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
         let cron = Cron::new(expression, &once.job.zone).map_err(LockError::from)?;
         let tick =
             cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "the clock of this machine is wrong: set it"))?;
-        if let Some(late) = start.duration_since(tick).ok().filter(|late| can_share_a_tick(&cron, tick, *late)) {
-            let zone = time_zone(&once.job.zone).map_err(LockError::from)?;
-            say!(
-                "warning: this start is {} after the last time of {expression:?} in the zone {}, so runs can be skipped: if your \
-                 scheduler has another zone, name it with --zone",
-                short(late),
-                zone.iana_name().unwrap_or("of this machine"),
-            );
+        if can_share_a_tick(&cron, tick, start.duration_since(tick).unwrap_or_default()) {
+            warn_of_zone(once, tick, start)?;
         }
         return Ok(tick);
     }
@@ -50,6 +48,19 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
     };
     let now = start.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     Ok(UNIX_EPOCH + Duration::from_secs(of_period(every, now, &zone)))
+}
+
+/// Warns of a start that fits no time of `--cron`. The warning is printed once.
+pub(crate) fn warn_of_zone(once: &Once, tick: SystemTime, start: SystemTime) -> Result<(), Failure> {
+    let zone = time_zone(&once.job.zone).map_err(LockError::from)?;
+    warn(format_args!(
+        "this start is {} after the last time of {:?} in the zone {}, so runs can be skipped: --cron and --zone must be those of \
+         your scheduler",
+        short(start.duration_since(tick).unwrap_or_default()),
+        once.cron.as_deref().unwrap_or_default(),
+        zone.iana_name().unwrap_or("of this machine"),
+    ));
+    Ok(())
 }
 
 /// Whether two starts at the distance of two ticks can both belong to `tick`, if the second one is this late. A start that a

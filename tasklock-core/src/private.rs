@@ -22,7 +22,11 @@ pub use crate::{
 /// What the command needs of jobs and standbys.
 pub mod jobs {
     pub use crate::jobs::{
-        attempts::Failed, once::run_once, persistence::Persistence, status::Times, tick::period_from,
+        attempts::Failed,
+        once::run_once,
+        persistence::Persistence,
+        status::Times,
+        tick::{delay_of, period_from},
     };
     #[cfg(feature = "cron")]
     pub use crate::jobs::{

@@ -9,6 +9,7 @@ use tasklock_tests::{eventually, processes::signal, servers::RedisServer};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::Command,
+    sync::Notify,
 };
 
 use super::{Shell, gone, status, text};
@@ -208,6 +209,37 @@ async fn a_failed_command_is_tried_again_unless_a_signal_has_ended_it() {
     }
 }
 
+#[tokio::test]
+async fn a_signal_between_two_attempts_keeps_the_cause_of_the_failure() {
+    let shell = Shell::of_files();
+    let mut once = shell.start("once job --every 1w --retries 20", "exit 3");
+    let mut said = BufReader::new(once.stderr.take().unwrap()).lines();
+    // The third pause takes 4 s.
+    while !said.next_line().await.unwrap().unwrap().contains("retry 3 of 20") {}
+    signal(once.id().unwrap(), Signal::TERM);
+    assert_eq!(once.wait().await.unwrap().code(), Some(128 + 15));
+    assert_eq!(json(&shell, "jobs --json").await["last_failure"]["exit_status"], 3);
+}
+
+#[tokio::test]
+async fn a_signal_after_the_command_lets_its_tick_be_recorded() {
+    let server = RedisServer::start();
+    let (shell, (expression, _)) = (Shell::new(server.url()), nine_hours_ago());
+    for words in ["once a", "schedule b --catch-up"] {
+        let job = words.split(' ').nth(1).unwrap();
+        let script = format!("echo $$ > {job}; while ! test -e {job}.go; do sleep 0.01; done");
+        let process = with_cron(&shell, words, &expression, &script).spawn().unwrap();
+        let command = shell.written(job).await;
+        server.pause();
+        std::fs::write(shell.folder.file(&format!("{job}.go")), "").unwrap();
+        gone(&command).await;
+        signal(process.id().unwrap(), Signal::TERM);
+        server.resume();
+        process.wait_with_output().await.unwrap();
+        assert!(!json(&shell, &format!("jobs {job} --json")).await["last_run"].is_null(), "{words}");
+    }
+}
+
 /// The job `job` has 63 % of the longest delay.
 #[tokio::test]
 async fn jitter_delays_the_command() {
@@ -227,6 +259,31 @@ async fn a_start_in_the_wrong_zone_names_the_zone() {
     let mut elsewhere = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "true");
     let said = text(&elsewhere.output().await.unwrap().stderr);
     assert!(said.contains("in the zone Asia/Kolkata, but the store has"), "{said}");
+}
+
+/// A service runs the job with a clock that shows this second.
+async fn run_at(shell: &Shell, expression: &str, second: i64) {
+    let (lock, ran) = (tasklock::connect(&shell.url).await.unwrap(), Notify::new());
+    let schedule = lock.schedule("job", expression, "Asia/Kolkata").unwrap().catch_up();
+    let schedule = schedule.with_clock(move || Timestamp::from_second(second).unwrap().try_into().unwrap());
+    schedule.until(ran.notified()).run(async |_| ran.notify_one()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_start_long_after_the_run_of_its_tick_names_the_zone() {
+    let (shell, (expression, tick)) = (Shell::of_files(), nine_hours_ago());
+    run_at(&shell, &expression, tick).await;
+    let done = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "exit 3").output().await.unwrap();
+    assert!(status(&done) == 0 && text(&done.stderr).contains("in the zone Asia/Kolkata, so runs"), "{done:?}");
+}
+
+#[tokio::test]
+async fn a_run_in_the_future_is_named() {
+    let shell = Shell::of_files();
+    run_at(&shell, "@hourly", Timestamp::now().as_second() + 6 * 3600 + 1800).await;
+    let (listed, checked) = (text(&shell.show("jobs").await.stdout), shell.show("jobs --check").await);
+    assert!(listed.contains(" in 6h ") && status(&checked) == 1, "{listed} {checked:?}");
+    assert!(text(&checked.stdout).contains("a clock that was ahead"));
 }
 
 #[tokio::test]

@@ -228,7 +228,7 @@ impl<'a> Run<'a> {
             (Stage::Finished(start, took, result), _) => {
                 let concluded = select! {
                     concluded = self.conclude(&start, took, cause_of(&result)) => concluded,
-                    () = self.caller.stop.cancelled() => Err(LockError::ShutDown),
+                    () = self.caller.stop.cancelled() => Err(BackendError::unknown("this process stops").into()),
                 };
                 Ok(self.ended(result, concluded))
             }

@@ -87,7 +87,11 @@ pub(super) fn hash(name: &str) -> u64 {
 }
 
 /// Returns the delay of a job for the option `jitter`. The values are frozen, because all versions must agree on them.
-pub(super) fn delay_of(name: &str, jitter: Duration) -> Result<Duration, InvalidOption> {
+///
+/// # Errors
+///
+/// If `jitter` is too long.
+pub fn delay_of(name: &str, jitter: Duration) -> Result<Duration, InvalidOption> {
     if jitter > LONGEST_JITTER {
         return Err(InvalidOption::new("jitter", jitter, "it is at most 24 h"));
     }

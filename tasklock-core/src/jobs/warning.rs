@@ -27,6 +27,11 @@ pub(super) enum Warning {
 impl fmt::Display for Warning {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Warning::Early(ticks) if ticks.start() == ticks.end() => write!(
+                f,
+                "the tick {} was done before its time, and will not run then: correct the clocks, then forget this tick",
+                utc(time_of(*ticks.start())),
+            ),
             Warning::Early(ticks) => write!(
                 f,
                 "ticks from {} to {} were done before their time, and will not run then: correct the clocks, then forget these \
@@ -46,7 +51,7 @@ impl fmt::Display for Warning {
                  one expression and one zone"
             ),
             Warning::Overdue { tick, behind } => {
-                write!(f, "the tick {} is overdue, because the job for {} has not ended", utc(*tick), utc(*behind))
+                write!(f, "the tick {} is overdue, because the tick {} is not done", utc(*tick), utc(*behind))
             }
             Warning::Other(text) => f.write_str(text),
         }

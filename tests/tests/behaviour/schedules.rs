@@ -355,7 +355,7 @@ async fn each_instance_reports_a_tick_that_waits_for_a_hung_job() {
         journal.start(schedule, |_| pending());
     }
     sleep(Duration::from_secs(22)).await;
-    let overdue = "the tick 2025-01-01T00:00:04Z is overdue, because the job for 2025-01-01T00:00:02Z has not ended";
+    let overdue = "the tick 2025-01-01T00:00:04Z is overdue, because the tick 2025-01-01T00:00:02Z is not done";
     assert_eq!((journal.problems(), seen.count("JobOverdue")), (vec![overdue.to_owned(); 2], 1));
 }
 
