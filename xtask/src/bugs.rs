@@ -100,7 +100,7 @@ fn in_copy(copy: &Path, arguments: &[&str]) -> Result<Output, Failure> {
     Ok(command.output()?)
 }
 
-/// A workspace that has only the crates, the simulator and the tests.
+/// A workspace that has only the crates, the simulator, and the tests with the pages that they read.
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
@@ -111,7 +111,7 @@ fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     fs::copy(workspace().join("Cargo.lock"), copy.join("Cargo.lock"))?;
     for entry in fs::read_dir(workspace())? {
         let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.starts_with("tasklock") || members.contains(&&*name) {
+        if name.starts_with("tasklock") || name == "docs" || members.contains(&&*name) {
             copy_folder(&workspace().join(&name), &copy.join(&name))?;
         }
     }

@@ -28,7 +28,7 @@ pub(super) enum Fault {
     Late(u64),
     /// From this call on, the store refuses the process for so many seconds.
     Refused(u64),
-    /// From this call on, the store cannot be reached for so many seconds.
+    /// The request is applied, its reply is lost, and the store then cannot be reached for so many seconds.
     Down(u64),
     /// The process dies before it sends the request.
     DiesBefore,
@@ -119,7 +119,10 @@ impl Network {
                 silence
             }
             Some(Fault::Refused(seconds)) => Err(self.fail_for(seconds, BackendError::fatal("no rights"))),
-            Some(Fault::Down(seconds)) => Err(self.fail_for(seconds, BackendError::transient("no connection"))),
+            Some(Fault::Down(seconds)) => {
+                self.fail_for(seconds, BackendError::transient("no connection"));
+                request().await.and(silence)
+            }
             Some(fault @ (Fault::DiesBefore | Fault::DiesAfter)) => {
                 if fault == Fault::DiesAfter {
                     _ = request().await;
