@@ -109,6 +109,7 @@ impl Tasks {
     /// Reports the waiters of a held lock to the observer.
     fn observe_waiters(&mut self, position: Option<u32>, after: &mut After) {
         for task in &mut self.tasks {
+            task.has_waited = true;
             if let Stage::Waiting { observed: observed @ false, .. } = &mut task.stage {
                 *observed = true;
                 after.report(&self.key, Report::Waiting { position });

@@ -180,8 +180,7 @@ impl Performer<'_> {
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
             AcquireError::Store(failure) if !self.services.closing.has_stopped() => {
-                let has_waited = matches!(task.stage, Stage::Waiting { observed: true, .. });
-                self.store_error(failure).after_a_wait(has_waited).into()
+                self.store_error(failure).after_a_wait(task.has_waited).into()
             }
             AcquireError::NotAdmitted => {
                 let error = self.services.not_admitted(self.now, self.now.since(task.since));

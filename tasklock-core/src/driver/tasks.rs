@@ -54,6 +54,8 @@ pub(super) struct Task {
     pub(super) since: Mono,
     /// When the log mentions this task. Each interval is twice as long as the one before.
     pub(super) warn_at: Mono,
+    /// Whether this acquisition has waited for another holder, which shows that the store has worked.
+    pub(super) has_waited: bool,
     pub(super) stage: Stage,
 }
 
@@ -113,7 +115,7 @@ impl Tasks {
     pub(super) fn add(&mut self, services: &Services, id: TaskId, since: Mono, options: &Options) {
         let observed = !services.reporter.audience.is_present() || options.is_try();
         let (warn_at, stage) = (since.after(options.warn_after), Stage::Waiting { seat: None, observed });
-        let task = Task { id, since, warn_at, stage };
+        let task = Task { id, since, warn_at, has_waited: false, stage };
         if self.tasks.back().is_none_or(|last| last.id < id) {
             return self.tasks.push_back(task);
         }
@@ -125,7 +127,8 @@ impl Tasks {
     /// The task has to wait. Returns where it will receive its lock.
     pub(super) fn seat(&mut self, id: TaskId, now: Mono, is_held: bool, after: &mut After) -> Arc<Seat> {
         let new = Arc::<Seat>::default();
-        if let Some(Task { warn_at, stage: Stage::Waiting { seat, observed }, .. }) = self.get(id) {
+        if let Some(Task { warn_at, has_waited, stage: Stage::Waiting { seat, observed }, .. }) = self.get(id) {
+            *has_waited |= is_held;
             *seat = Some(new.clone());
             let (warn_at, is_news) = (*warn_at, is_held && !std::mem::replace(observed, true));
             if is_news {

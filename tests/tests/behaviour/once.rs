@@ -134,8 +134,10 @@ async fn at_most_once_names_a_tick_that_it_leaves_undone() {
 #[tokio::test(start_paused = true)]
 async fn a_refusal_ends_the_start_at_once_and_the_recording_after_two_minutes() {
     let ((lock, faults, _), start) = (faulty(), Instant::now());
-    faults.next(Op::TryAcquire, Fault::Fatal);
-    assert!(job(&lock).run(async {}).await.is_err() && start.elapsed() < Duration::from_secs(1));
+    for job in [job(&lock), job(&lock).no_wait()] {
+        faults.next(Op::TryAcquire, Fault::Fatal);
+        assert!(job.run(async {}).await.is_err() && start.elapsed() < Duration::from_secs(1));
+    }
     let error = job(&lock).run(async { faults.always(Op::Change, Fault::Fatal) }).await.unwrap_err();
     assert!((120..125).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
     assert!(error.to_string().starts_with("the job has run, but its tick may not be recorded"), "{error}");
