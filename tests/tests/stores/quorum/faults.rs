@@ -52,11 +52,20 @@ pub(super) fn request(ttl: Duration) -> Request {
     Request::new(key, LeaseId::fresh(), Ttl::For(ttl), Intent::Try, owner, now)
 }
 
+/// Repeats the attempt as core does if nodes answer late. They then cause an error, or look like a split vote with a short pause.
 pub(super) async fn granted(lock: &QuorumLock, request: &Request) -> FencingToken {
-    match lock.try_acquire(request).await {
-        Ok(AcquireReply::Granted(grant)) => grant.token.unwrap(),
-        other => panic!("not granted: {other:?}"),
-    }
+    let attempts = async {
+        loop {
+            match lock.try_acquire(request).await {
+                Ok(AcquireReply::Granted(grant)) => return grant.token.unwrap(),
+                Ok(AcquireReply::Busy(busy)) if busy.retry_in.is_some_and(|pause| pause.as_secs() == 0) => {}
+                Err(error) if error.is_retryable() => {}
+                other => panic!("not granted: {other:?}"),
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    soon("the lock is granted", attempts).await
 }
 
 fn is_outage(error: &LockError) -> bool {
