@@ -93,7 +93,7 @@ fn command(program: &Artifact) -> Command {
     let folder = program.manifest.parent().unwrap_or(Path::new("."));
     let mut tests = Command::new(&program.executable);
     tests.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("CARGO_PKG_NAME", &program.package);
-    with_threads(&mut tests, if program.name == STORES { 3 } else { 1 });
+    with_threads(&mut tests, if program.name == STORES { 2 } else { 1 });
     tests
 }
 
