@@ -91,7 +91,7 @@ pub(crate) async fn once(
     Ok(0)
 }
 
-/// Whether this start is not one of those that the tick has had on other machines.
+/// Whether the run of this tick ended so long ago that this start was probably meant as another run.
 async fn was_done_long_before(lock: &Locker, once: &args::Once, tick: SystemTime, start: SystemTime) -> bool {
     let is_long_before = |time: SystemTime| time + OTHER_START <= start;
     if once.cron.is_none() || !is_long_before(tick) {

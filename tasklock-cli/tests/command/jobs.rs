@@ -209,6 +209,17 @@ async fn a_failed_command_is_tried_again_unless_a_signal_has_ended_it() {
     }
 }
 
+/// The job `job` has 63 % of the longest delay.
+#[tokio::test]
+async fn a_schedule_has_retries_and_jitter() {
+    let shell = Shell::of_files();
+    let script = "echo $TASKLOCK_TICK $(date +%s) >> runs; exit 3";
+    let _schedule = with_cron(&shell, "schedule job --retries 1 --jitter 4", "* * * * * *", script).spawn().unwrap();
+    let runs = shell.lines("runs", 2).await;
+    let [(tick, began), (again, _)] = [0, 1].map(|run| runs[run].split_once(' ').unwrap());
+    assert!(tick == again && began.parse::<i64>().unwrap() >= second(tick) + 2, "{runs:?}");
+}
+
 #[tokio::test]
 async fn a_signal_between_two_attempts_keeps_the_cause_of_the_failure() {
     let shell = Shell::of_files();
