@@ -232,20 +232,22 @@ pub async fn a_dropped_guard_is_released_while_its_task_blocks(server: &dyn Serv
 /// If the second read hangs or fails, or if the writer gets the lock too early.
 pub async fn a_reader_inside_a_reader_does_not_wait(server: &dyn Server) {
     let scene = Scene::on(server);
-    let (here, there) = (locker(&scene).await, locker(&scene).await);
+    // A locker also counts its own waiters, before they reach the store and while the store's reply is on its way.
+    let (here, there, observer) = (locker(&scene).await, locker(&scene).await, locker(&scene).await);
     for writes in [&here, &there] {
         let key = fresh_key();
         let (reader, writer) = (here.rw(&key).reader(), writes.rw(&key));
         let body = async {
             let writer = spawn(async move { writer.write().await });
-            until_waiting(&there, &key, 1).await;
+            until_waiting(&observer, &key, 1).await;
             assert_eq!(reader.clone().synchronized(async { 7 }).await.expect("the second read"), 7);
             assert!(tasklock::current().is_some_and(|lease| lease.is_held()), "the second read has ended the first");
             (writer, reader.acquire().await.expect("the third read"))
         };
         let (writer, guard) = soon("the reads", reader.clone().synchronized(body)).await.expect("the first read");
         // This guard has outlived the body.
-        assert!(guard.is_held() && there.inspect(&key).await.expect("an answer").waiters == Some(1));
+        assert!(guard.is_held());
+        assert_eq!(observer.inspect(&key).await.expect("an answer").waiters, Some(1));
         let token = guard.fencing_token();
         guard.release().await.expect("a release");
         assert!(soon("the writer", writer).await.expect("no panic").expect("the lock").fencing_token() > token);
