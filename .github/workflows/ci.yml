@@ -56,6 +56,9 @@ jobs:
         with:
           key: ${{ matrix.part }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      # Some tests start the command as the first process of a namespace.
+      - if: matrix.part == 'cli'
+        run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.part == 'checks'
         run: .ci/run --checks
       - if: matrix.part != 'checks'

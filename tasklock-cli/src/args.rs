@@ -158,6 +158,10 @@ pub(crate) struct Job {
     /// Delay the command by up to this time. The delay comes from the name of the job, so it is equal on all machines
     #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
     pub(crate) jitter: Option<Duration>,
+    /// After the first TERM, let a running command continue for this time before it receives the signal. Default: it receives TERM at
+    /// once
+    #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
+    pub(crate) drain: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
@@ -230,7 +234,7 @@ pub(crate) struct Wait {
 }
 
 /// A command, and what happens to it if the lock is lost.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct Guarded {
     /// Time from the last renewal until another command can get the lock. Default: `ttl` in the address of the store, or
     /// DEFAULT_LOCK_DURATION_SEC, or 30s
@@ -299,6 +303,13 @@ impl Task {
             | Task::Once(Once { key, guarded, .. })
             | Task::Schedule(Schedule { key, guarded, .. })
             | Task::Leader(Leader { key, guarded }) => Some((key, guarded)),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn job(&self) -> Option<&Job> {
+        match self {
+            Task::Once(Once { job, .. }) | Task::Schedule(Schedule { job, .. }) => Some(job),
             _ => None,
         }
     }

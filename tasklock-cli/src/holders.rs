@@ -5,8 +5,6 @@ use std::{convert::Infallible, time::Duration};
 use tasklock::{Locker, inspect::Owner};
 use tokio::time::sleep;
 
-use crate::child;
-
 /// No store keeps the number of permits, so it ends the name of the holder.
 const PERMITS: &str = " --permits ";
 /// A lock that is free is acquired within this time.
@@ -25,14 +23,14 @@ pub(crate) fn name_and_permits(owner: &Owner) -> (&str, Option<u32>) {
     split.map_or((owner.name(), None), |(name, permits)| (name, Some(permits)))
 }
 
-/// Says which holders have the lock, whenever they change while no command runs here.
-pub(crate) async fn announce(lock: &Locker, key: &str) -> Infallible {
+/// Says which holders have the lock, whenever they change while this process waits.
+pub(crate) async fn announce(lock: &Locker, key: &str, waits: impl Fn() -> bool) -> Infallible {
     let (this, mut said) = (Owner::this_process(), Vec::new());
     sleep(FIRST_LOOK).await;
     loop {
-        if !child::runs()
+        if waits()
             && let Ok(state) = lock.inspect(key).await
-            && !child::runs()
+            && waits()
             && state.holders().all(|holder| (holder.owner.host(), holder.owner.pid()) != (this.host(), this.pid()))
         {
             let owners: Vec<_> = state.holders().map(|holder| holder.owner.clone()).collect();

@@ -1,32 +1,25 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
 use std::{
-    convert::Infallible,
-    future::pending,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
-use nix::sys::signal::Signal;
 use tasklock::{
     __private::jobs::{Failed, delay_of, period_from, run_once, run_schedule, times_of},
     LockError, Locker, OnLost, ReleaseMode, Wait,
     locks::{Cron, FailureCause, Once, ScheduleEvent},
 };
-use tokio::{select, time::timeout};
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     args::{self, Guarded},
     exit::{Failure, LOST, TOO_LONG},
     nesting::check_parents,
-    signals::Signals,
     store::retry,
+    supervisor::{Limits, Link, Outcome},
     tick::{self, utc},
 };
 
-/// How long the store has for the writes of a job after a signal.
-const LAST_WRITES: Duration = Duration::from_secs(5);
 /// Machines start a job within this time of each other.
 const OTHER_START: Duration = Duration::from_secs(600);
 
@@ -35,11 +28,11 @@ pub(crate) async fn once(
     lock: &Locker,
     once: &args::Once,
     tick: SystemTime,
-    stop: &CancellationToken,
+    link: &Link,
     verbose: bool,
 ) -> Result<u8, Failure> {
     let start = SystemTime::now();
-    let ttl = once.guarded.checked_ttl()?;
+    let ttl = Limits::of(&once.guarded)?.ttl;
     check_parents(lock, &once.key, once.wait.limit()).await?;
     announce_delay(&once.key, &once.job, verbose);
     let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
@@ -50,7 +43,7 @@ pub(crate) async fn once(
         .wait(once.wait.limit())
         .jitter(once.job.jitter.unwrap_or_default())
         .take_over(true)
-        .on_lost(OnLost::Finish) // `Guarded::run` ends the command
+        .on_lost(OnLost::Finish) // the supervisor ends the command
         .release_mode(ReleaseMode::Background);
     if once.job.at_most_once {
         job = job.at_most_once();
@@ -62,27 +55,20 @@ pub(crate) async fn once(
             return Ok(());
         }
         // After an error, the tick is not done: another machine, or the next call, runs the command again.
-        match run_command(&once.guarded, &once.job, tick, stop).await {
-            Err(failed) if once.job.at_most_once && failed.cause == FailureCause::Interrupted => {
-                Err(Failed { error: Failure::silent(LOST), ..failed })
-            }
-            ended => ended.inspect(|()| has_succeeded.store(true, Relaxed)),
-        }
+        run_command(&once.guarded, &once.job, tick, link).await.inspect(|()| has_succeeded.store(true, Relaxed))
     };
-    let mut signals = Signals::listen()?;
     let warn = |text| say!("warning: {:?}: {text}", once.key);
-    let run = async || run_once(job.clone(), times.clone(), stop.clone(), &warn, command).await;
-    let end_retries = async {
-        end_signal(&mut signals).await;
-        stop.cancel();
-        pending::<Infallible>().await
+    let run = async || {
+        link.waits();
+        let ended = run_once(job.clone(), times.clone(), link.stop.clone(), &warn, command).await;
+        // After a signal, no further attempt follows.
+        ended.map_err(|failure| Failure { is_temporary: failure.is_temporary && !link.stop.is_cancelled(), ..failure })
     };
-    match select! { biased; never = end_retries => match never {}, ended = retry(once.wait.patience(), run) => ended? }
-    {
+    match retry(once.wait.patience(), run).await? {
         Once::Done if was_done_long_before(lock, once, tick, start).await => tick::warn_of_zone(once, tick, start)?,
         Once::Done if verbose => say!("{:?} is done for this period, whose tick is {}", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
-        Once::RunningAt(_) if stop.is_cancelled() => return Err(Failure::silent(128 + Signal::SIGTERM as u8)),
+        Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stopped()),
         Once::RunningAt(holder) => {
             let by = holder.map_or_else(String::new, |holder| format!(" by {holder}"));
             return Err(once.wait.conflict(format!("{:?} is being run{by}", once.key)));
@@ -106,14 +92,18 @@ pub(crate) async fn schedule(
     lock: &Locker,
     wanted: &args::Schedule,
     start: SystemTime,
-    stop: &CancellationToken,
+    link: &Link,
     verbose: bool,
 ) -> Result<u8, Failure> {
-    let key = wanted.key.clone();
-    let say = move |event: &ScheduleEvent| match event {
-        ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } => say!("warning: {key:?}: {event}"),
-        _ if verbose || event.is_problem() => say!("{key:?}: {event}"),
-        _ => {}
+    let (key, limits, supervisor) = (wanted.key.clone(), Limits::of(&wanted.guarded)?, link.clone());
+    let observe = move |event: &ScheduleEvent| {
+        if let ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } = event {
+            return say!("warning: {key:?}: {event}");
+        }
+        supervisor.waits();
+        if verbose || event.is_problem() {
+            say!("{key:?}: {event}");
+        }
     };
     let mut schedule = lock
         .schedule(&wanted.key, &wanted.cron, &wanted.job.zone)?
@@ -121,10 +111,10 @@ pub(crate) async fn schedule(
         .max_delay(wanted.max_delay)
         .retries(wanted.job.retries)
         .jitter(wanted.job.jitter.unwrap_or_default())
-        .ttl(wanted.guarded.checked_ttl()?)
-        .on_lost(OnLost::Finish) // `Guarded::run` ends the command
+        .ttl(limits.ttl)
+        .on_lost(OnLost::Finish) // the supervisor ends the command
         .release_mode(ReleaseMode::Background)
-        .on_event(say);
+        .on_event(observe);
     if wanted.catch_up {
         schedule = schedule.catch_up();
     }
@@ -132,20 +122,9 @@ pub(crate) async fn schedule(
         schedule = schedule.at_most_once();
     }
     check_parents(lock, &wanted.key, Wait::Forever).await?;
-    // A command that runs receives the signal, too. The schedule ends after that command.
-    let (mut signals, mut status) = (Signals::listen()?, 0);
-    let until = stop.run_until_cancelled(async { status = 128 + end_signal(&mut signals).await as u8 });
     announce_delay(&wanted.key, &wanted.job, verbose);
-    run_schedule(schedule.until(until), |tick| run_for(wanted, tick, stop)).await?;
-    Ok(status)
-}
-
-/// After a signal, lets `once` or `schedule` record what its command has done.
-pub(crate) async fn finish(work: impl Future<Output = Result<u8, Failure>>) {
-    match timeout(LAST_WRITES, work).await {
-        Ok(ended) => _ = ended.map_err(Failure::report),
-        Err(_) => say!("the store does not answer, so a tick may be repeated or left out: see `tasklock jobs`"),
-    }
+    run_schedule(schedule.until(link.stop.cancelled()), |tick| run_for(wanted, limits, tick, link)).await?;
+    if link.stop.is_cancelled() { Err(link.stopped()) } else { Ok(0) }
 }
 
 fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
@@ -154,53 +133,38 @@ fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
     }
 }
 
-async fn run_for(wanted: &args::Schedule, tick: SystemTime, stop: &CancellationToken) -> Result<(), Failed<()>> {
+async fn run_for(wanted: &args::Schedule, limits: Limits, tick: SystemTime, link: &Link) -> Result<(), Failed<()>> {
     loop {
-        let Err(Failed { cause, text, .. }) = run_command(&wanted.guarded, &wanted.job, tick, stop).await else {
+        let Err(Failed { cause, text, .. }) = run_command(&wanted.guarded, &wanted.job, tick, link).await else {
             return Ok(());
         };
         // After a loss, the schedule acquires the lock again.
         match tasklock::current().filter(|_| cause == FailureCause::Interrupted && !wanted.job.at_most_once) {
-            Some(lease) if !stop.is_cancelled() && wanted.guarded.recovers(&lease).await => {}
+            Some(lease) if link.stop.run_until_cancelled(limits.recovers(&lease)).await == Some(true) => {}
             _ => return Err(Failed { error: (), cause, text }),
         }
     }
 }
 
 /// Runs the command under the lock of its job.
-async fn run_command(
-    guarded: &Guarded,
-    job: &args::Job,
-    tick: SystemTime,
-    stop: &CancellationToken,
-) -> Result<(), Failed<Failure>> {
-    if stop.is_cancelled() {
-        if job.at_most_once {
-            say!(
-                "the command has not run, but its tick {} is recorded as done: `tasklock forget` lets it run",
-                utc(tick)
-            );
-        }
-        return Err(Failed::new(Failure::silent(LOST), FailureCause::Interrupted));
-    }
+async fn run_command(guarded: &Guarded, job: &args::Job, tick: SystemTime, link: &Link) -> Result<(), Failed<Failure>> {
     let not_started =
         |error: Failure| Failed { text: error.message.clone().unwrap_or_default(), cause: FailureCause::Error, error };
     let lease = tasklock::current().ok_or_else(|| not_started(LockError::NoLocker.into()))?;
-    Err(match guarded.run(&lease, Some(tick)).await.map_err(not_started)? {
-        Some(0) => return Ok(()),
-        Some(TOO_LONG) if guarded.max_hold.is_some() => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
-        Some(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
-        None => {
-            let text = "the lock could not be kept".to_owned();
-            Failed { error: Failure::lost(), cause: FailureCause::Interrupted, text }
+    Err(match link.run(guarded, &lease, Some(tick)).await.map_err(not_started)? {
+        Outcome::Status(0) => return Ok(()),
+        Outcome::Status(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
+        Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
+        Outcome::Lost => {
+            let error = if job.at_most_once { Failure::silent(LOST) } else { Failure::lost() };
+            Failed { error, cause: FailureCause::Interrupted, text: "the lock could not be kept".to_owned() }
+        }
+        Outcome::NotStarted => {
+            if job.at_most_once {
+                let tick = utc(tick);
+                say!("the command has not run, but its tick {tick} is recorded as done: `tasklock forget` lets it run");
+            }
+            Failed::new(link.stopped(), FailureCause::Interrupted)
         }
     })
-}
-
-async fn end_signal(signals: &mut Signals) -> Signal {
-    loop {
-        if let signal @ (Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM) = signals.next().await {
-            return signal;
-        }
-    }
 }

@@ -9,13 +9,12 @@
 //! | `nesting` | commands that would wait for the command that has started them |
 //! | `holders` | the name of this holder, and the holder that it waits for |
 //! | `store` | finds the store, and connects to it |
-//! | `child` | the process of that command |
-//! | `family` | the processes that the command has started |
+//! | `supervisor` | hears signals, and starts and ends commands |
 //! | `terminal` | the settings of the terminal |
-//! | `signals` | the signals that `tasklock` receives |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
 //! | `output` | writes tables and JSON, without control characters |
+//! | `messages` | writes to stderr without blocking |
 //! | `doctor` | checks a store |
 //! | `schema` | prints and applies the schema of PostgreSQL or MySQL: `schema` |
 //! | `warnings` | prints the library's warnings about the set-up |
@@ -23,66 +22,57 @@
 
 /// Says something to the user. Nothing depends on whether anybody reads it.
 macro_rules! say {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        _ = writeln!(std::io::stderr(), "tasklock: {}", $crate::output::escape_lines(&format!($($text)*)));
-    }};
+    ($($text:tt)*) => {
+        $crate::messages::say(&$crate::output::escape_lines(&format!($($text)*)))
+    };
 }
 
 mod args;
-mod child;
 mod doctor;
 mod exit;
-mod family;
 mod guarded;
 mod history;
 mod holders;
 mod jobs;
+mod messages;
 mod nesting;
 mod output;
 mod schema;
 mod show;
-mod signals;
 mod store;
+mod supervisor;
 mod terminal;
 mod tick;
 mod warnings;
 
 use std::{
     env, io,
-    process::ExitCode,
+    process::{self, ExitCode},
     time::{Duration, SystemTime},
 };
 
 use clap::{CommandFactory as _, Parser as _};
 use tasklock::{__private::with_owner, LockError, Locker, locks::Cron};
 use tokio::select;
-use tokio_util::sync::CancellationToken;
 
 use crate::{
     args::{Cli, Task},
     exit::{Failure, USAGE},
+    supervisor::{Deferred, Link, Signals, Supervisor, first_process, role},
 };
 
 fn main() -> ExitCode {
-    let mut arguments = env::args_os().skip(1);
-    match arguments.next() {
-        Some(first) if first == child::EXECUTE => return child::execute(arguments),
-        Some(first) if first == child::INTERRUPTED => return child::interrupt_this(),
-        _ => {}
-    }
-    let cli = match Cli::try_parse() {
-        Ok(cli) => cli,
-        Err(error) => {
-            print_without_addresses(&error);
-            return if error.use_stderr() { USAGE.into() } else { ExitCode::SUCCESS };
-        }
-    };
-    warnings::print();
+    let status = role::play().unwrap_or_else(|| run(Deferred::from_now()).unwrap_or_else(Failure::report));
+    messages::flush();
+    status.into()
+}
+
+fn run(deferred: Deferred) -> Result<u8, Failure> {
     // The main thread starts the commands: if the thread that started a command ends, the command is killed.
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let ended = runtime.map_err(Failure::from).and_then(|runtime| runtime.block_on(perform(cli)));
-    child::end(ended.unwrap_or_else(Failure::report))
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let ended = runtime.block_on(perform(deferred));
+    runtime.shutdown_background(); // a search for the address of the store may hang
+    ended
 }
 
 /// The parser repeats a wrong argument. That may be an address with its password, if the user has forgotten `--url`.
@@ -100,20 +90,43 @@ fn print_without_addresses(error: &clap::Error) {
     }
 }
 
-async fn perform(mut cli: Cli) -> Result<u8, Failure> {
-    if let Task::Completions { shell } = cli.task {
-        clap_complete::generate(shell, &mut Cli::command(), "tasklock", &mut io::stdout());
-        return Ok(0);
+async fn perform(deferred: Deferred) -> Result<u8, Failure> {
+    if process::id() == 1 {
+        return Ok(first_process::serve(Signals::listen(deferred)?).await?);
     }
-    if let Task::Doctor { output } = &cli.task {
-        return doctor::check(&cli, output.json).await;
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => {
+            drop(deferred);
+            print_without_addresses(&error);
+            return Ok(if error.use_stderr() { USAGE } else { 0 });
+        }
+    };
+    warnings::print();
+    if let Task::Completions { .. } | Task::Doctor { .. } | Task::Schema { .. } | Task::Next(_) = cli.task {
+        drop(deferred);
+        return without_supervisor(&cli).await;
     }
-    if let Task::Schema { apply } = cli.task {
-        return schema::perform(&cli, apply).await;
+    let (mut supervisor, link) = Supervisor::new(Signals::listen(deferred)?, cli.task.job());
+    let status = with_supervisor(cli, &mut supervisor, &link).await.unwrap_or_else(Failure::report);
+    supervisor.pass_on_interrupt(status);
+    Ok(status)
+}
+
+async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
+    match &cli.task {
+        Task::Doctor { output } => doctor::check(cli, output.json).await,
+        Task::Schema { apply } => schema::perform(cli, *apply).await,
+        Task::Next(next) => tick::print_next(next),
+        Task::Completions { shell } => {
+            clap_complete::generate(*shell, &mut Cli::command(), "tasklock", &mut io::stdout());
+            Ok(0)
+        }
+        _ => Ok(0),
     }
-    if let Task::Next(next) = &cli.task {
-        return tick::print_next(next);
-    }
+}
+
+async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link) -> Result<u8, Failure> {
     store::complete(&mut cli);
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();
@@ -122,7 +135,7 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
         Task::Schedule(wanted) => Cron::new(&wanted.cron, &wanted.job.zone).map(|_| now).map_err(LockError::from)?,
         _ => now,
     };
-    let mut lock = store::connect(&cli).await?;
+    let mut lock = supervisor.supervise(store::connect(&cli)).await?;
     if cli.verbose {
         say!("uses {}", store::describe(&cli, &lock));
     }
@@ -133,32 +146,23 @@ async fn perform(mut cli: Cli) -> Result<u8, Failure> {
         guarded.store.clone_from(&cli.url);
         awaited = cli.verbose.then(|| key.to_owned());
     }
-    let stop = CancellationToken::new();
-    let mut work = Box::pin(use_locks(&cli, &lock, due, &stop));
+    link.waits();
+    let announce = holders::announce(&lock, awaited.as_deref().unwrap_or_default(), || link.is_waiting());
     let ended = select! {
-        biased; // a signal that arrives while the command ends was for the command
-        status = child::interrupted() => {
-            stop.cancel();
-            if matches!(cli.task, Task::Once(_) | Task::Schedule(_)) {
-                jobs::finish(&mut work).await;
-            }
-            status
-        }
-        ended = &mut work => ended,
-        never = holders::announce(&lock, awaited.as_deref().unwrap_or_default()), if awaited.is_some() => match never {},
+        ended = supervisor.supervise(Box::pin(use_locks(&cli, &lock, due, link))) => ended,
+        never = announce, if awaited.is_some() => match never {},
     };
-    drop(work);
     store::leave(&lock).await;
     ended
 }
 
-/// `due` is the tick of `once`, or the start of `schedule`. After `stop`, these two begin no command.
-async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, stop: &CancellationToken) -> Result<u8, Failure> {
+/// `due` is the tick of `once`, or the start of `schedule`.
+async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Result<u8, Failure> {
     match &cli.task {
-        Task::Run(run) => guarded::run(lock, run, cli.verbose).await,
-        Task::Once(once) => jobs::once(lock, once, due, stop, cli.verbose).await,
-        Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, stop, cli.verbose).await,
-        Task::Leader(leader) => guarded::lead(lock, leader, cli.verbose).await,
+        Task::Run(run) => guarded::run(lock, run, link, cli.verbose).await,
+        Task::Once(once) => jobs::once(lock, once, due, link, cli.verbose).await,
+        Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, link, cli.verbose).await,
+        Task::Leader(leader) => guarded::lead(lock, leader, link, cli.verbose).await,
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
         Task::Jobs(jobs) => history::list(lock, jobs).await,

@@ -5,10 +5,12 @@ use std::{env, sync::Arc};
 use tasklock::{FencingToken, Locker, Wait, inspect::Holder};
 
 use crate::{
-    child::TOKENS,
     exit::{Failure, USAGE},
     holders::name_and_permits,
 };
+
+/// The variable with the tokens of all commands that have started a process, separated by spaces.
+pub(crate) const TOKENS: &str = "TASKLOCK_TOKENS";
 
 /// Fails if an exclusive lock would never be free.
 pub(crate) async fn check_parents(lock: &Locker, key: &str, wait: Wait) -> Result<(), Failure> {

@@ -29,6 +29,7 @@ const NEEDED: &[Program] = &[
     Program::new("postgres", Debian, "postgresql"),
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),
+    Program::new("systemd-analyze", Debian, "systemd"),
 ];
 
 const APT: &str = "/usr/bin/apt-get";

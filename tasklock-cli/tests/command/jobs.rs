@@ -12,7 +12,7 @@ use tokio::{
     sync::Notify,
 };
 
-use super::{Shell, gone, status, text};
+use super::{Shell, gone, json, status, text};
 
 /// The command with these words and `--cron`.
 fn with_cron(shell: &Shell, words: &str, expression: &str, script: &str) -> Command {
@@ -23,10 +23,6 @@ fn with_cron(shell: &Shell, words: &str, expression: &str, script: &str) -> Comm
 
 fn second(tick: &str) -> i64 {
     tick.trim().parse::<Timestamp>().unwrap().as_second()
-}
-
-async fn json(shell: &Shell, words: &str) -> Value {
-    serde_json::from_slice(&shell.show(words).await.stdout).unwrap()
 }
 
 /// An expression whose latest tick was nine hours ago in Kolkata, and that tick.
@@ -228,7 +224,7 @@ async fn a_signal_between_two_attempts_keeps_the_cause_of_the_failure() {
     // The third pause takes 4 s.
     while !said.next_line().await.unwrap().unwrap().contains("retry 3 of 20") {}
     signal(once.id().unwrap(), Signal::TERM);
-    assert_eq!(once.wait().await.unwrap().code(), Some(128 + 15));
+    assert_eq!(once.wait().await.unwrap().code(), Some(3));
     assert_eq!(json(&shell, "jobs --json").await["last_failure"]["exit_status"], 3);
 }
 

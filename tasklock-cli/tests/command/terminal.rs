@@ -57,6 +57,25 @@ async fn an_interrupt_ends_a_script() {
     assert_eq!(shell.read("one"), "x\n");
 }
 
+/// The shell stops `tasklock` and the command, but not the watcher.
+#[tokio::test]
+async fn a_suspended_command_continues_or_ends_before_its_lease() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let run = format!("{} run job", env!("CARGO_BIN_EXE_tasklock"));
+    let script = format!(
+        "set -m\n\
+         {run} --ttl 1h -- sh -c 'read a; echo x > one; read a; exit $a'\n\
+         echo x > two; fg; echo $? > continued\n\
+         {run} --ttl 6 -- sh -c 'echo $$ > three; exec sleep 1000'\n\
+         {run} -- sh -c 'grep -s State /proc/$(cat three)/status | grep -v zombie; echo alone' > next; fg"
+    );
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    let keys = [("script", "input\n"), ("one", "\x1a"), ("two", "7\n"), ("three", "\x1a")];
+    assert_eq!(typed_to(&shell, "bash script", &keys).await, 79);
+    assert_eq!(["continued", "next"].map(|file| shell.read(file)), ["7\n", "alone\n"]);
+}
+
 /// There, the command has no process group of its own.
 #[tokio::test]
 async fn a_lost_lock_ends_the_command_and_its_children() {

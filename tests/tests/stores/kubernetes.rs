@@ -2,6 +2,7 @@
 
 mod client_go;
 mod connecting;
+mod deployment;
 mod jobs;
 mod leases;
 mod replies;

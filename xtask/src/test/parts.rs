@@ -64,7 +64,7 @@ pub(super) const PARTS: &[Part] = &[
         modules: Some(&["etcd"]),
         ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl"])
     },
-    Part { programs: &["redis-server", "postgres"], ..Part::new("cli", "-p tasklock-cli") },
+    Part { programs: &["redis-server", "postgres", "systemd-analyze"], ..Part::new("cli", "-p tasklock-cli") },
     Part {
         programs: &["redis-server", "postgres"],
         examples: true,

@@ -2,7 +2,7 @@
 
 use std::{fs, future::poll_fn, io, task::Poll};
 
-use nix::sys::signal::Signal;
+use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use tokio::signal::unix::{self, SignalKind};
 
 /// The signals that would end this process, and those about the terminal.
@@ -23,11 +23,29 @@ const HEARD: &[Signal] = &[
     Signal::SIGCONT,
 ];
 
+/// While this exists, signals wait for their handler. The system discards a signal without a handler if it is for the first process of a
+/// container.
+pub(crate) struct Deferred(Option<SigSet>);
+
+impl Deferred {
+    pub(crate) fn from_now() -> Self {
+        Deferred(HEARD.iter().copied().collect::<SigSet>().thread_swap_mask(SigmaskHow::SIG_BLOCK).ok())
+    }
+}
+
+impl Drop for Deferred {
+    fn drop(&mut self) {
+        _ = self.0.map(|before| before.thread_set_mask());
+    }
+}
+
 pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
 
 impl Signals {
-    /// Listens for signals from now on. Signals that were ignored at the start, as by `nohup`, stay ignored.
-    pub(crate) fn listen() -> io::Result<Self> {
+    /// Listens for signals, also for the deferred ones. Signals that were ignored at the start, as by `nohup`, stay ignored.
+    pub(crate) fn listen(_deferred: Deferred) -> io::Result<Self> {
+        // If the parent of this process ignores SIGCHLD, the system would forget each exit status.
+        _ = unix::signal(SignalKind::child())?;
         let ignored = ignored();
         let heard = HEARD.iter().copied().filter(|signal| ignored >> (*signal as u32 - 1) & 1 == 0);
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
@@ -39,7 +57,7 @@ impl Signals {
     /// # Cancel safety
     ///
     /// No signal is lost if this future is dropped.
-    pub(crate) async fn next(&mut self) -> Signal {
+    pub(super) async fn next(&mut self) -> Signal {
         poll_fn(|cx| {
             for (signal, stream) in &mut self.0 {
                 if stream.poll_recv(cx).is_ready() {

@@ -1,0 +1,260 @@
+//! [`Supervisor`]: the one place that hears signals, and that starts and ends commands.
+//!
+//! | file | content |
+//! |---|---|
+//! | `phase` | what each event does in each phase |
+//! | `signals` | the signals that `tasklock` receives |
+//! | `program` | a command that runs: its events, and when it must end |
+//! | `limits` | the times that follow from `--ttl`, `--grace` and `--on-lost` |
+//! | `watcher`, `order` | starts the watcher, and sends it orders |
+//! | `watch` | the code of the watcher, a second process that ends the command even if `tasklock` cannot |
+//! | `family` | finds the processes that the command has started |
+//! | `role` | starts this program as a watcher or as a command |
+//! | `first_process` | reaps orphans in a container |
+
+mod family;
+pub(crate) mod first_process;
+mod limits;
+mod order;
+mod phase;
+mod program;
+pub(crate) mod role;
+mod signals;
+mod watch;
+mod watcher;
+
+use std::{
+    future::pending,
+    io,
+    pin::pin,
+    time::{Duration, SystemTime},
+};
+
+use nix::sys::signal::Signal;
+use tasklock::Lease;
+use tokio::{
+    select,
+    sync::{mpsc, oneshot},
+    time::{Instant, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::{
+    limits::Limits,
+    program::Outcome,
+    signals::{Deferred, Signals},
+};
+use self::{
+    order::Order,
+    phase::{Action, Event, Facts, Phase, Step, react},
+    program::Program,
+};
+use crate::{
+    args::{Guarded, Job},
+    exit::{Failure, LOST},
+    messages,
+};
+
+/// How long the store has for the writes of a job after a signal.
+const LAST_WRITES: Duration = Duration::from_secs(5);
+
+pub(crate) struct Supervisor {
+    link: Link,
+    signals: Signals,
+    requests: mpsc::UnboundedReceiver<Request>,
+    /// A request whose command has not started.
+    request: Option<Request>,
+    program: Option<(Program, Reply)>,
+    drain: Duration,
+    /// The moment of [`Event::TimeIsOver`].
+    time_limit: Option<Instant>,
+    /// Whether SIGINT has ended the last command, or a wait.
+    is_interrupted: bool,
+}
+
+/// The supervisor, as the code that uses the store sees it.
+#[derive(Clone)]
+pub(crate) struct Link {
+    state: tokio::sync::watch::Sender<(Phase, Facts)>,
+    requests: mpsc::UnboundedSender<Request>,
+    /// Ends the wait of a job.
+    pub(crate) stop: CancellationToken,
+}
+
+struct Request {
+    guarded: Guarded,
+    lease: Lease,
+    tick: Option<SystemTime>,
+    reply: Reply,
+}
+
+type Reply = oneshot::Sender<Result<Outcome, Failure>>;
+
+impl Supervisor {
+    pub(crate) fn new(signals: Signals, job: Option<&Job>) -> (Self, Link) {
+        let drain = job.and_then(|job| job.drain).unwrap_or_default();
+        let facts = Facts { is_job: job.is_some(), drains: !drain.is_zero(), stopped_by: None };
+        let (sender, requests) = mpsc::unbounded_channel();
+        let state = tokio::sync::watch::Sender::new((Phase::Connecting, facts));
+        let link = Link { state, requests: sender, stop: CancellationToken::new() };
+        let supervisor = Supervisor {
+            link: link.clone(),
+            signals,
+            requests,
+            request: None,
+            program: None,
+            drain,
+            time_limit: None,
+            is_interrupted: false,
+        };
+        (supervisor, link)
+    }
+
+    /// Runs `work` until it ends, or until a signal ends it.
+    pub(crate) async fn supervise<T>(&mut self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        let mut work = pin!(work);
+        loop {
+            let event = select! { biased; event = self.next_event() => event, ended = &mut work => return ended };
+            let (phase, facts) = *self.link.state.borrow();
+            let step = react(phase, event, facts);
+            self.enter(step);
+            if step.action == Action::Exit {
+                if event == Event::TimeIsOver && facts.is_job {
+                    say!("the store does not answer, so a tick may be repeated or left out: see `tasklock jobs`");
+                }
+                return Err(self.link.stopped());
+            }
+            self.perform(step.action);
+        }
+    }
+
+    /// Does not return if this status comes from SIGINT, which then ends this process, too.
+    pub(crate) fn pass_on_interrupt(&self, status: u8) {
+        if self.is_interrupted && status == 128 + Signal::SIGINT as u8 {
+            messages::flush();
+            role::end_by_interrupt();
+        }
+    }
+
+    /// # Cancel safety
+    ///
+    /// No event is lost if this future is dropped.
+    async fn next_event(&mut self) -> Event {
+        let of_program = async {
+            let Some((program, _)) = &mut self.program else { return pending().await };
+            program.next().await
+        };
+        let time_limit = self.time_limit;
+        select! {
+            biased; // a signal that arrives while the command ends was for the command
+            signal = self.signals.next() => match &mut self.program {
+                Some((program, _)) => program.hear(signal),
+                None => Event::Signal(signal),
+            },
+            event = of_program => event.unwrap_or_else(|error| self.abandon(&error)),
+            Some(request) = self.requests.recv() => {
+                self.request = Some(request);
+                Event::Granted
+            }
+            () = sleep_until(time_limit.unwrap_or_else(Instant::now)), if time_limit.is_some() => Event::TimeIsOver,
+        }
+    }
+
+    fn enter(&mut self, Step { next, stop, .. }: Step) {
+        let (phase, mut facts) = *self.link.state.borrow();
+        let is_first_stop = stop.is_some() && facts.stopped_by.is_none();
+        if is_first_stop {
+            facts.stopped_by = stop;
+            self.is_interrupted |= stop == Some(Signal::SIGINT) && self.program.is_none();
+            self.link.stop.cancel();
+        }
+        if next != phase || is_first_stop {
+            let time = match next {
+                Phase::Draining => Some(self.drain),
+                Phase::Waiting | Phase::Recording => facts.stopped_by.map(|_| LAST_WRITES),
+                Phase::Connecting | Phase::Running | Phase::Ending => None,
+            };
+            self.time_limit = time.and_then(|time| Instant::now().checked_add(time));
+        }
+        if next == Phase::Draining && phase != next {
+            let drain = humantime::format_duration(self.drain);
+            say!("lets the command continue for up to {drain} after TERM; a second signal reaches it at once");
+        }
+        self.link.state.send_replace((next, facts));
+    }
+
+    fn perform(&mut self, action: Action) {
+        match (action, self.request.take(), &mut self.program) {
+            (Action::Start, Some(request), _) => self.start(request),
+            (Action::Refuse, Some(request), _) => _ = request.reply.send(Ok(Outcome::NotStarted)),
+            (Action::SignalAll(signal), _, Some((program, _))) => program.order(Order::SignalAll(signal)),
+            (Action::SignalCommand(signal), _, Some((program, _))) => program.order(Order::SignalCommand(signal)),
+            (Action::End(limit), _, Some((program, _))) => program.end(limit),
+            (Action::EndChildren, _, Some((program, _))) => program.end_children(),
+            (Action::LeaveChildren, _, Some((program, _))) => program.order(Order::Leave),
+            (Action::Report, ..) => self.report(),
+            _ => {}
+        }
+    }
+
+    fn start(&mut self, Request { guarded, lease, tick, reply }: Request) {
+        match Limits::of(&guarded).and_then(|limits| Ok(Program::start(&guarded, limits, lease, tick)?)) {
+            Ok(program) => self.program = Some((program, reply)),
+            Err(failure) => {
+                _ = reply.send(Err(failure));
+                self.enter(Step { action: Action::Nothing, next: Phase::Recording, stop: None });
+            }
+        }
+    }
+
+    fn report(&mut self) {
+        let Some((program, reply)) = self.program.take() else { return };
+        let outcome;
+        (outcome, self.is_interrupted) = program.finish();
+        _ = reply.send(Ok(match outcome {
+            // Otherwise, the caller would run the command again.
+            Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Status(self.link.stopped().code),
+            outcome => outcome,
+        }));
+    }
+
+    fn abandon(&mut self, error: &io::Error) -> Event {
+        if let Some((program, reply)) = self.program.take() {
+            program.kill();
+            _ = reply.send(Err(Failure::new(1, format!("the command is killed, because its watcher fails: {error}"))));
+        }
+        Event::AllEnded
+    }
+}
+
+impl Link {
+    /// Runs a command under this lease. After the return, no process of the command needs the lock.
+    pub(crate) async fn run(
+        &self,
+        guarded: &Guarded,
+        lease: &Lease,
+        tick: Option<SystemTime>,
+    ) -> Result<Outcome, Failure> {
+        let (reply, outcome) = oneshot::channel();
+        _ = self.requests.send(Request { guarded: guarded.clone(), lease: lease.clone(), tick, reply });
+        outcome.await.unwrap_or(Ok(Outcome::NotStarted))
+    }
+
+    /// The caller begins to wait for a lock or for a tick.
+    pub(crate) fn waits(&self) {
+        self.state.send_modify(|(phase, _)| {
+            if matches!(phase, Phase::Connecting | Phase::Recording) {
+                *phase = Phase::Waiting;
+            }
+        });
+    }
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.state.borrow().0 == Phase::Waiting
+    }
+
+    /// The end of this process after the signal that has stopped it.
+    pub(crate) fn stopped(&self) -> Failure {
+        Failure::silent(self.state.borrow().1.stopped_by.map_or(LOST, |signal| 128 + signal as u8))
+    }
+}

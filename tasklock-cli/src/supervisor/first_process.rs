@@ -1,0 +1,44 @@
+//! The first process of a container, which inherits every process whose parent has ended.
+//!
+//! It starts `tasklock` as its child, and does nothing else. In one process, waiting for any child would take the exit status of a
+//! program that a driver has started for its credentials.
+
+use std::{env, io, os::unix::process::CommandExt as _, process::Command};
+
+use nix::sys::{
+    signal::kill,
+    wait::{WaitPidFlag, WaitStatus, waitpid},
+};
+use tokio::{
+    select,
+    signal::unix::{self, SignalKind},
+};
+
+use super::{role, signals::Signals};
+use crate::terminal::Terminal;
+
+/// Passes signals on, and reaps processes. Returns the exit status of `tasklock`.
+pub(crate) async fn serve(mut signals: Signals) -> io::Result<u8> {
+    let mut ends = unix::signal(SignalKind::child())?;
+    let mut command = Command::new(role::this_program()?);
+    command.arg0(env::args_os().next().unwrap_or_default()).args(env::args_os().skip(1));
+    if Terminal::open().is_none() {
+        command.process_group(0); // a signal for the group must arrive only once
+    }
+    let child = role::id_of(Some(command.spawn()?.id()))?;
+    loop {
+        select! {
+            signal = signals.next() => kill(child, signal).unwrap_or_default(),
+            _ = ends.recv() => {}
+        }
+        loop {
+            match waitpid(None, Some(WaitPidFlag::WNOHANG)) {
+                Ok(WaitStatus::Exited(id, code)) if id == child => return Ok(u8::try_from(code).unwrap_or(1)),
+                Ok(WaitStatus::Signaled(id, signal, _)) if id == child => return Ok(128 + signal as u8),
+                Ok(WaitStatus::StillAlive) => break,
+                Err(error @ nix::Error::ECHILD) => return Err(error.into()),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! [`react`]: what each event does in each phase. `docs/deploys.md` has the same as a table.
+
+use nix::sys::signal::Signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Phase {
+    Connecting,
+    /// For the lock, or for a tick.
+    Waiting,
+    Running,
+    /// The command runs, and a TERM is held back.
+    Draining,
+    /// The lock is kept until all processes of the command have ended.
+    Ending,
+    /// A job writes its result to the store.
+    Recording,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Event {
+    Signal(Signal),
+    /// A signal that the terminal has sent to the command, too.
+    Keyboard(Signal),
+    /// The command has its lock.
+    Granted,
+    /// The time of `--drain`, or for the last writes of a job, is over.
+    TimeIsOver,
+    Limit(Limit),
+    CommandEnded {
+        by_signal: bool,
+    },
+    /// The watcher has nothing left to do.
+    AllEnded,
+}
+
+/// Why `tasklock` ends a command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Limit {
+    /// The lock is lost, or nearly lost.
+    Lease,
+    MaxHold,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Action {
+    Nothing,
+    Exit,
+    Start,
+    /// Does not start the command.
+    Refuse,
+    SignalAll(Signal),
+    SignalCommand(Signal),
+    /// Sends TERM and KILL to all processes.
+    End(Limit),
+    /// Ends the processes that the command has left behind.
+    EndChildren,
+    /// Lets these processes continue.
+    LeaveChildren,
+    /// Tells the caller how the command has ended.
+    Report,
+}
+
+/// What reactions depend on, besides the phase.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Facts {
+    /// `once` or `schedule`.
+    pub(super) is_job: bool,
+    /// `--drain`.
+    pub(super) drains: bool,
+    pub(super) stopped_by: Option<Signal>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Step {
+    pub(super) action: Action,
+    pub(super) next: Phase,
+    /// This signal ends `tasklock` later: it waits for no further lock, tick or retry.
+    pub(super) stop: Option<Signal>,
+}
+
+pub(super) fn react(phase: Phase, event: Event, facts: Facts) -> Step {
+    use Phase::{Connecting, Draining, Ending, Recording, Running, Waiting};
+    let step = |action, next| Step { action, next, stop: None };
+    let stop = |signal, action, next| Step { action, next, stop: Some(signal) };
+    // Many programs continue after INT or QUIT, and a leader then stays a candidate.
+    let stop_job = |signal, action, next| Step { action, next, stop: facts.is_job.then_some(signal) };
+    match (phase, event) {
+        (Connecting | Waiting | Recording, Event::Signal(signal @ (SIGTERM | SIGINT | SIGQUIT | SIGHUP))) => {
+            let may_write = phase == Recording || phase == Waiting && facts.is_job;
+            stop(signal, if may_write { Action::Nothing } else { Action::Exit }, phase)
+        }
+        (Waiting | Recording, Event::TimeIsOver) => step(Action::Exit, phase),
+        (Waiting | Recording, Event::Granted) => match facts.stopped_by {
+            None => step(Action::Start, Running),
+            // With `--at-most-once`, the tick is recorded already.
+            Some(SIGTERM) if facts.drains => step(Action::Start, Draining),
+            Some(_) => step(Action::Refuse, Recording),
+        },
+
+        (Running, Event::Signal(SIGTERM)) if facts.drains => stop(SIGTERM, Action::Nothing, Draining),
+        (Running | Draining | Ending, Event::Signal(signal)) => match signal {
+            SIGTERM => stop(signal, Action::SignalAll(signal), Ending),
+            SIGINT | SIGQUIT => stop_job(signal, Action::SignalAll(signal), Ending),
+            // For example, a service reads its settings again after HUP, but its children would end.
+            _ => step(Action::SignalCommand(signal), phase),
+        },
+        (Running | Draining | Ending, Event::Keyboard(signal @ (SIGINT | SIGQUIT))) => {
+            stop_job(signal, Action::Nothing, phase)
+        }
+        (Draining, Event::TimeIsOver) => step(Action::SignalAll(SIGTERM), Ending),
+        (Running | Draining | Ending, Event::Limit(limit)) => step(Action::End(limit), Ending),
+
+        (Running | Draining, Event::CommandEnded { by_signal: false }) => step(Action::LeaveChildren, Ending),
+        (Running | Draining | Ending, Event::CommandEnded { .. }) => step(Action::EndChildren, Ending),
+        (Running | Draining | Ending, Event::AllEnded) => step(Action::Report, Recording),
+        _ => step(Action::Nothing, phase),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Phase::*, *};
+
+    const JOB: Facts = Facts { is_job: true, drains: false, stopped_by: None };
+
+    /// A cell of the table in the manual.
+    fn cell(phase: Phase, event: Event, facts: Facts) -> &'static str {
+        match react(phase, event, facts) {
+            Step { action: Action::Exit, .. } => "exit",
+            Step { action: Action::Nothing, next: Draining, stop: Some(_) } => "drain",
+            Step { action: Action::Nothing, stop: Some(_), .. } => "finish",
+            Step { action: Action::Nothing, .. } => "–",
+            Step { action: Action::SignalAll(_), .. } => "pass to all",
+            Step { action: Action::SignalCommand(_), .. } => "pass to command",
+            Step { action: Action::End(_), .. } => "end all",
+            Step { action: Action::EndChildren, .. } => "end children",
+            Step { action: Action::LeaveChildren, .. } => "leave children",
+            step => panic!("the table has no word for {step:?}"),
+        }
+    }
+
+    #[test]
+    fn the_manual_shows_the_reactions() {
+        let signals = |signals: &[Signal]| signals.iter().copied().map(Event::Signal).collect::<Vec<_>>();
+        let rows = [
+            ("TERM, INT or QUIT", signals(&[SIGTERM, SIGINT, SIGQUIT]), JOB),
+            ("TERM, with `--drain`", signals(&[SIGTERM]), Facts { drains: true, ..JOB }),
+            ("HUP", signals(&[SIGHUP]), JOB),
+            ("another signal", signals(&[Signal::SIGUSR1, Signal::SIGWINCH, Signal::SIGCONT]), JOB),
+            ("the time to drain or to finish is over", vec![Event::TimeIsOver], JOB),
+            ("a lost lock, or `--max-hold`", vec![Event::Limit(Limit::Lease), Event::Limit(Limit::MaxHold)], JOB),
+            ("the command exits", vec![Event::CommandEnded { by_signal: false }], JOB),
+            ("a signal ends the command", vec![Event::CommandEnded { by_signal: true }], JOB),
+        ];
+        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploys.md")).unwrap();
+        assert!(manual.contains("| event | connecting | waiting | running | draining | ending | recording |"));
+        for (name, events, facts) in rows {
+            for event in events {
+                let cells =
+                    [Connecting, Waiting, Running, Draining, Ending, Recording].map(|it| cell(it, event, facts));
+                let row = format!("| {name} | {} |", cells.join(" | "));
+                assert!(manual.lines().any(|line| line == row), "the manual lacks this row for {event:?}:\n{row}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_job_that_drains_starts_after_a_signal() {
+        let action =
+            |drains, signal| react(Waiting, Event::Granted, Facts { drains, stopped_by: signal, ..JOB }).action;
+        assert_eq!([action(false, None), action(true, Some(SIGTERM))], [Action::Start; 2]);
+        assert_eq!([action(false, Some(SIGTERM)), action(true, Some(SIGINT))], [Action::Refuse; 2]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Jobs during a deploy, containers, and the unit for systemd in the manual.
+
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use rustix::process::{Signal, geteuid};
+use tasklock_tests::{
+    eventually,
+    processes::signal,
+    servers::{RedisServer, program},
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Child,
+    time::sleep,
+};
+
+use super::{MOMENT, Shell, children, ended, json, status, text};
+
+const JOBS: [&str; 2] = ["once job --every 1w", "schedule job --cron @yearly --catch-up"];
+const UNTIL_GO: &str = "echo in >> in; while ! test -e go; do sleep 0.01; done";
+
+async fn until_said(command: &mut Child, text: &str) {
+    let mut said = BufReader::new(command.stderr.as_mut().unwrap()).lines();
+    while !said.next_line().await.unwrap().expect(text).contains(text) {}
+}
+
+/// Sends TERM to a job that runs [`UNTIL_GO`], and lets it finish later. Returns the exit status.
+async fn drained(shell: &Shell, mut command: Child, id: u32) -> i32 {
+    shell.written("in").await;
+    signal(id, Signal::TERM);
+    until_said(&mut command, "lets the command continue").await;
+    sleep(MOMENT).await;
+    fs::write(shell.folder.file("go"), "").unwrap();
+    let code = status(&ended(command).await);
+    let job = json(shell, "jobs --json").await;
+    assert!(job["last_run"]["failed"] == false && job["last_failure"].is_null(), "{job}");
+    code
+}
+
+#[tokio::test]
+async fn a_job_finishes_while_it_drains() {
+    for (job, code) in JOBS.into_iter().zip([0, 143]) {
+        let shell = Shell::of_files();
+        let command = shell.start(&format!("{job} --at-most-once --drain 1h"), UNTIL_GO);
+        let id = command.id().unwrap();
+        assert_eq!(drained(&shell, command, id).await, code);
+    }
+}
+
+#[tokio::test]
+async fn a_job_that_a_deploy_has_ended_has_failed() {
+    let ways = [("", 1), (" --at-most-once", 1), (" --drain 0.1 --retries 3", 1), (" --drain 1h", 2)];
+    for (job, (flags, signals)) in JOBS.into_iter().flat_map(|job| ways.map(|way| (job, way))) {
+        let shell = Shell::of_files();
+        let mut command = shell.start(&format!("{job}{flags}"), UNTIL_GO);
+        shell.written("in").await;
+        signal(command.id().unwrap(), Signal::TERM);
+        if signals == 2 {
+            until_said(&mut command, "a second signal").await;
+            signal(command.id().unwrap(), Signal::TERM);
+        }
+        assert_eq!((status(&ended(command).await), shell.read("in").as_str()), (143, "in\n"), "{job}{flags}");
+        let shown = json(&shell, "jobs --json").await;
+        assert!(shown["failing"] == true && shown["last_failure"]["exit_status"] == 143, "{job}{flags}: {shown}");
+    }
+}
+
+#[tokio::test]
+async fn a_store_that_does_not_answer_delays_the_exit_only_briefly() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let mut command = shell.start(&format!("{} --ttl 1h --drain 1h", JOBS[1]), UNTIL_GO);
+    shell.written("in").await;
+    signal(command.id().unwrap(), Signal::TERM);
+    until_said(&mut command, "lets the command continue").await;
+    server.pause();
+    fs::write(shell.folder.file("go"), "").unwrap();
+    let ended = ended(command).await;
+    assert!(status(&ended) == 143 && text(&ended.stderr).contains("a tick may be repeated"), "{ended:?}");
+}
+
+/// Starts `tasklock` as the first process of a namespace. Returns `unshare`, and the ID of that process.
+async fn in_container(shell: &Shell, words: &str, script: &str) -> (Child, u32) {
+    let command = shell.guarding(words, script);
+    let mut unshare = shell.program("unshare");
+    unshare.args((!geteuid().is_root()).then_some("--map-root-user"));
+    unshare.args(["--pid", "--fork", "--mount-proc", "--kill-child", "env"]).args(command.as_std().get_args());
+    let unshare = unshare.stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let first = || children(unshare.id().unwrap()).pop();
+    eventually("`unshare` may make a namespace", async || first().is_some()).await;
+    let id = first().unwrap().0.parse().unwrap();
+    (unshare, id)
+}
+
+#[tokio::test]
+async fn the_first_process_ends_while_its_store_is_down() {
+    let shell = Shell::new("redis://127.0.0.1:1".to_owned());
+    let (mut unshare, first) = in_container(&shell, "leader job", "").await;
+    until_said(&mut unshare, "cannot be reached").await;
+    signal(first, Signal::TERM);
+    assert_eq!(status(&ended(unshare).await), 143);
+}
+
+#[tokio::test]
+async fn the_first_process_reaps_orphans_and_drains() {
+    let shell = Shell::of_files();
+    // A zombie still receives signals.
+    let reaped = "orphan=$(sleep 0.1 > /dev/null & echo $!); while kill -0 $orphan 2> /dev/null; do sleep 0.01; done";
+    let (unshare, first) =
+        in_container(&shell, &format!("{} --drain 1h", JOBS[0]), &format!("{reaped}; {UNTIL_GO}")).await;
+    assert_eq!(drained(&shell, unshare, first).await, 0);
+}
+
+#[tokio::test]
+async fn the_unit_for_systemd_is_valid_and_drains() {
+    let shell = Shell::of_files();
+    let (report, file) = (shell.folder.file("report.sh"), shell.folder.file("report.service"));
+    fs::write(&report, format!("#!/bin/sh\n{UNTIL_GO}\n")).unwrap();
+    fs::set_permissions(&report, fs::Permissions::from_mode(0o755)).unwrap();
+    let page = include_str!("../../../docs/deploys.md");
+    let unit = page.split("```").find_map(|block| block.strip_prefix("ini\n")).unwrap();
+    let unit = unit.replace("/usr/local/bin/tasklock", env!("CARGO_BIN_EXE_tasklock"));
+    let unit = unit.replace("/usr/local/bin/report.sh", report.to_str().unwrap());
+    fs::write(&file, &unit).unwrap();
+    let verified = program("systemd-analyze").args(["verify", "--recursive-errors=no"]).arg(&file).output().unwrap();
+    assert!(verified.status.success() && !text(&verified.stderr).contains("report.service"), "{verified:?}");
+
+    let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();
+    let mut service = shell.program("sh");
+    let service = service.args(["-c", &format!("exec {line}")]).stderr(std::process::Stdio::piped()).spawn().unwrap();
+    let id = service.id().unwrap();
+    let code = drained(&shell, service, id).await;
+    assert!(unit.contains(&format!("SuccessExitStatus={code}\n")));
+}
