@@ -8,13 +8,14 @@
 //! | `limits` | the times that follow from `--ttl`, `--grace` and `--on-lost` |
 //! | `watcher`, `order` | starts the watcher, and sends it orders |
 //! | `watch` | the code of the watcher, a second process that ends the command even if `tasklock` cannot |
-//! | `family` | finds the processes that the command has started |
+//! | `family`, `mark` | finds the processes that the command has started |
 //! | `role` | starts this program as a watcher or as a command |
 //! | `first_process` | reaps orphans in a container |
 
 mod family;
 pub(crate) mod first_process;
 mod limits;
+mod mark;
 mod order;
 mod phase;
 mod program;

@@ -4,7 +4,7 @@ use std::{fs::File, io::stdout};
 
 use nix::{
     sys::termios::{SetArg, Termios, tcgetattr, tcsetattr},
-    unistd::{getpgrp, tcgetpgrp},
+    unistd::{Pid, getpgid, getpgrp, tcgetpgrp},
 };
 use rustix::termios::tcgetwinsize;
 
@@ -24,9 +24,14 @@ impl Terminal {
     /// Restores the settings. An editor that was killed leaves the terminal without echo.
     pub(crate) fn restore(&self) {
         // The system stops a process in the background that changes the terminal.
-        if tcgetpgrp(&self.file) == Ok(getpgrp()) {
+        if self.reaches(None) {
             _ = tcsetattr(&self.file, SetArg::TCSANOW, &self.settings);
         }
+    }
+
+    /// Whether the keyboard sends its signals to this process, and to another one. `timeout`, for example, leaves the process group.
+    pub(crate) fn reaches(&self, other: Option<Pid>) -> bool {
+        tcgetpgrp(&self.file) == Ok(getpgrp()) && getpgid(other).map_or(true, |group| group == getpgrp())
     }
 }
 

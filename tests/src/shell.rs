@@ -51,9 +51,10 @@ impl Shell {
     /// The command `tasklock` with these words, separated by spaces.
     #[must_use]
     pub fn command(&self, words: &str) -> Command {
-        // The tests may have been started with ignored signals, as by `nohup`.
+        // The tests may have been started with ignored signals, as by `nohup`, or on a terminal, where INT must come from the keyboard.
         let mut command = self.program("env");
-        command.arg("--default-signal").arg(built("tasklock")).args(words.split(' '));
+        command.args(["--default-signal", "setsid", "setpriv", "--pdeathsig", "KILL"]);
+        command.arg(built("tasklock")).args(words.split(' '));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }

@@ -13,8 +13,8 @@ use nix::{
     unistd::{Pid, getpgid},
 };
 
-/// The variable with the marks of all commands that have started a process, separated by spaces.
-pub(super) const MARKS: &str = "TASKLOCK_MARKS";
+use super::mark::Mark;
+
 /// How often a state is checked that changes soon.
 pub(super) const LOOK: Duration = Duration::from_millis(20);
 /// After KILL, a process ends within this time, if this user may send it signals.
@@ -25,8 +25,7 @@ const HAS_LIST: bool = cfg!(target_os = "linux");
 
 /// A command and the processes that it has started.
 pub(super) struct Family {
-    /// What all processes have in [`MARKS`], unless they have removed it.
-    mark: String,
+    mark: Mark,
     command: Option<Pid>,
     /// On a terminal, the command shares the process group of `tasklock`. Then the keyboard, pipelines and scripts work as they do
     /// without `tasklock`.
@@ -44,7 +43,7 @@ struct Process {
 }
 
 impl Family {
-    pub(super) fn new(mark: String) -> Self {
+    pub(super) fn new(mark: Mark) -> Self {
         Family { mark, command: None, group: None, known: HashSet::new() }
     }
 
@@ -55,14 +54,27 @@ impl Family {
 
     /// Sends a signal to all processes.
     pub(super) fn signal(&mut self, signal: Signal) {
+        self.signal_unless(signal, |_| false);
+    }
+
+    /// Passes on a signal that `tasklock` has received. A nested `tasklock` does that itself, so its command receives the signal once.
+    pub(super) fn pass_on(&mut self, signal: Signal) {
+        let mark = self.mark;
+        self.signal_unless(signal, |process| mark.is_outer_for(process));
+    }
+
+    fn signal_unless(&mut self, signal: Signal, is_spared: impl Fn(Pid) -> bool) {
         self.find();
         // A signal for the group also reaches a process that has begun after the search.
         let (group, others): (Vec<Process>, Vec<_>) = self.known.iter().partition(|process| self.is_in_group(process));
-        others.iter().for_each(|process| _ = kill(process.id, signal));
+        others.iter().filter(|process| !is_spared(process.id)).for_each(|process| _ = kill(process.id, signal));
         match self.group {
             Some(id) if !group.is_empty() || !HAS_LIST => _ = killpg(id, signal),
             None if !HAS_LIST => self.signal_command(signal),
             _ => {}
+        }
+        if signal == Signal::SIGTERM {
+            self.signal_unless(Signal::SIGCONT, is_spared); // a stopped process receives no other signal
         }
     }
 
@@ -75,8 +87,8 @@ impl Family {
     /// Kills all processes, and waits for their end for up to [`KILLED`].
     pub(super) fn kill(&mut self) {
         let start = Instant::now();
-        // The lock may be free already, and the search takes time. A stopped process does no work, and still has its children.
-        _ = self.group.map(|group| killpg(group, Signal::SIGSTOP));
+        // The lock may be free already, and the search takes time.
+        _ = self.group.map(|group| killpg(group, Signal::SIGKILL));
         self.signal(Signal::SIGKILL);
         while self.is_alive() && start.elapsed() < KILLED {
             sleep(LOOK / 10 + start.elapsed() / 4);
@@ -113,7 +125,7 @@ impl Family {
         let ids = entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
         let mut others: Vec<_> = ids.filter_map(|id| read(Pid::from_raw(id))).collect();
         for (process, _) in &others {
-            if self.is_in_group(process) || self.has_mark(process) {
+            if self.is_in_group(process) || self.mark.is_on(process.id) {
                 self.known.insert(*process);
             }
         }
@@ -130,12 +142,6 @@ impl Family {
 
     fn is_in_group(&self, process: &Process) -> bool {
         self.group.is_some_and(|group| getpgid(Some(process.id)) == Ok(group))
-    }
-
-    fn has_mark(&self, process: &Process) -> bool {
-        let environment = fs::read(format!("/proc/{}/environ", process.id)).unwrap_or_default();
-        let mut marks = environment.split(|byte| *byte == 0).filter_map(|it| it.strip_prefix(MARKS.as_bytes()));
-        marks.any(|marks| marks.split(|byte| b"= ".contains(byte)).any(|mark| mark == self.mark.as_bytes()))
     }
 }
 
@@ -167,7 +173,7 @@ mod tests {
     fn a_process_with_the_id_of_an_ended_one_is_left_alone() {
         let mut other = Command::new("sleep").arg("1000").spawn().unwrap();
         let id = Pid::from_raw(other.id().try_into().unwrap());
-        let mut family = Family::new("none".to_owned());
+        let mut family = Family::new(Mark::fresh());
         family.command = Some(id);
         family.known = HashSet::from([Process { id, started: 1 }]);
         family.signal(Signal::SIGKILL);

@@ -128,7 +128,7 @@ mod tests {
         match react(phase, event, facts) {
             Step { action: Action::Exit, .. } => "exit",
             Step { action: Action::Nothing, next: Draining, stop: Some(_) } => "drain",
-            Step { action: Action::Nothing, stop: Some(_), .. } => "finish",
+            Step { action: Action::Nothing, stop: Some(_), .. } => "record",
             Step { action: Action::Nothing, .. } => "–",
             Step { action: Action::SignalAll(_), .. } => "pass to all",
             Step { action: Action::SignalCommand(_), .. } => "pass to command",
@@ -147,7 +147,7 @@ mod tests {
             ("TERM, with `--drain`", signals(&[SIGTERM]), Facts { drains: true, ..JOB }),
             ("HUP", signals(&[SIGHUP]), JOB),
             ("another signal", signals(&[Signal::SIGUSR1, Signal::SIGWINCH, Signal::SIGCONT]), JOB),
-            ("the time to drain or to finish is over", vec![Event::TimeIsOver], JOB),
+            ("the time of `--drain`, or the 5 s to record, are over", vec![Event::TimeIsOver], JOB),
             ("a lost lock, or `--max-hold`", vec![Event::Limit(Limit::Lease), Event::Limit(Limit::MaxHold)], JOB),
             ("the command exits", vec![Event::CommandEnded { by_signal: false }], JOB),
             ("a signal ends the command", vec![Event::CommandEnded { by_signal: true }], JOB),

@@ -10,7 +10,7 @@ use std::{
 use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGPIPE, SIGQUIT, SIGTERM, SIGWINCH};
 use tasklock::{
     Lease, LockError,
-    backend::{Clock, LeaseId, Mono},
+    backend::{Clock, Mono},
 };
 use tokio::{
     process::{Child, Command},
@@ -19,8 +19,9 @@ use tokio::{
 };
 
 use super::{
-    family::{self, Family, KILLED, MARKS},
+    family::{self, Family, KILLED},
     limits::Limits,
+    mark::{MARKS, Mark},
     order::{Order, Times},
     phase::{Event, Limit},
     role,
@@ -70,14 +71,15 @@ pub(super) struct Program {
     heard: Option<(Signal, Mono)>,
     status: Option<ExitStatus>,
     is_watched: bool,
-    has_warned: bool,
+    /// When to say that KILL has had no effect. It counts from when `tasklock`, which may have been stopped, finds KILL due.
+    warn_at: Option<Mono>,
 }
 
 impl Program {
     /// Starts a command, which knows its lock by environment variables.
     pub(super) fn start(guarded: &Guarded, limits: Limits, lease: Lease, tick: Option<SystemTime>) -> io::Result<Self> {
         let (clock, terminal) = (Clock::current(), Terminal::open());
-        let mut watcher = Watcher::start(LeaseId::fresh().to_string())?;
+        let mut watcher = Watcher::start(Mark::fresh())?;
         let mut deadline = limits.of_lease(&lease, clock);
         if !limits.has_time(&lease) {
             deadline.term = Mono::NEVER; // after a slow grant, a renewal is on its way
@@ -85,9 +87,10 @@ impl Program {
         watcher.send(Order::Deadline(deadline));
 
         let mut command = Command::new(role::this_program()?);
-        command.args([role::EXECUTE, &process::id().to_string(), &deadline.first().as_nanos().to_string()]);
+        let (mark, latest) = (watcher.mark().to_string(), deadline.first().as_nanos().to_string());
+        command.args([role::EXECUTE, &process::id().to_string(), &mark, &latest]);
         describe(&mut command, guarded, &lease, tick);
-        append(&mut command, MARKS, watcher.mark());
+        append(&mut command, MARKS, &mark);
         if terminal.is_none() {
             command.process_group(0);
         }
@@ -108,7 +111,7 @@ impl Program {
             heard: None,
             status: None,
             is_watched: true,
-            has_warned: false,
+            warn_at: None,
         })
     }
 
@@ -135,7 +138,9 @@ impl Program {
     /// Returns the event for a signal that `tasklock` has received.
     pub(super) fn hear(&mut self, signal: Signal) -> Event {
         let now = self.clock.now();
-        let is_of_terminal = self.terminal.is_some() && now.since(self.started) >= STARTS;
+        let command = role::id_of(self.process.id()).ok();
+        let is_of_terminal =
+            now.since(self.started) >= STARTS && self.terminal.as_ref().is_some_and(|it| it.reaches(command));
         if matches!(signal, SIGHUP | SIGINT | SIGQUIT) && self.heard.is_none_or(|(earlier, _)| earlier != SIGTERM) {
             self.heard = Some((signal, now));
         }
@@ -166,9 +171,13 @@ impl Program {
     /// stop cleaning up. But the background jobs of a script ignore INT and QUIT, so they need TERM at last.
     pub(super) fn end_children(&mut self) {
         let times = self.limits.with_grace(self.clock.now());
-        let term = match self.heard {
-            Some((SIGTERM, _)) => Mono::NEVER,
-            Some((SIGINT | SIGQUIT, _)) => times.term.after(self.limits.grace / 2),
+        // A signal for the whole group can end the command before `tasklock` hears it.
+        let fatal = self.status.and_then(|status| Signal::try_from(status.signal()?).ok());
+        let term = match (self.heard.map(|(signal, _)| signal), fatal) {
+            (Some(SIGTERM), _) => Mono::NEVER,
+            (Some(SIGINT | SIGQUIT), _) | (_, Some(SIGINT | SIGQUIT | SIGTERM)) => {
+                times.term.after(self.limits.grace / 2)
+            }
             _ => times.term,
         };
         self.end_at(Times { term, ..times });
@@ -191,7 +200,7 @@ impl Program {
 
     /// Without a watcher, this process kills the processes itself.
     pub(super) fn kill(self) {
-        let mut family = Family::new(self.watcher.mark().to_owned());
+        let mut family = Family::new(self.watcher.mark());
         if let Ok(command) = role::id_of(self.process.id()) {
             family.add_command(command, self.terminal.is_none());
         }
@@ -223,7 +232,8 @@ impl Program {
             self.reached.push(Limit::MaxHold);
             return Ok(Some(Event::Limit(Limit::MaxHold)));
         }
-        if now >= self.times().kill.after(KILLED) && !std::mem::replace(&mut self.has_warned, true) {
+        if now >= self.times().kill && now >= *self.warn_at.get_or_insert(now.after(KILLED)) {
+            self.warn_at = Some(Mono::NEVER);
             say!("cannot end the command, which may belong to another user: tasklock waits for its end");
         }
         Ok(None)

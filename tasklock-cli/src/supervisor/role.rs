@@ -7,6 +7,7 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::Command,
+    str::FromStr,
 };
 
 use nix::{
@@ -15,10 +16,10 @@ use nix::{
 };
 use tasklock::backend::{Clock, Mono};
 
-use super::watch::watch;
+use super::{mark::Mark, watch::watch};
 use crate::exit::{LOST, USAGE};
 
-/// Becomes a command. The arguments are the ID of `tasklock`, the latest moment for the start, and the command.
+/// Becomes a command. The arguments are the ID of `tasklock`, the mark, the latest moment for the start, and the command.
 pub(super) const EXECUTE: &str = "__execute";
 /// Watches a command. The argument is the mark of its processes.
 pub(super) const WATCH: &str = "__watch";
@@ -30,7 +31,7 @@ pub(crate) fn play() -> Option<u8> {
     let mut arguments = env::args_os().skip(1);
     let status = match arguments.next()?.to_str()? {
         EXECUTE => execute(arguments),
-        WATCH => arguments.next().and_then(|mark| watch(mark.into_string().ok()?).ok()),
+        WATCH => next(&mut arguments).and_then(|mark| watch(mark).ok()),
         INTERRUPTED => raise(Signal::SIGINT).ok().map(|()| 1), // the signal is ignored
         _ => return None,
     };
@@ -55,10 +56,18 @@ pub(super) fn id_of(child: Option<u32>) -> io::Result<Pid> {
     id.map(Pid::from_raw).ok_or_else(|| io::Error::other("the process has no ID"))
 }
 
+fn next<T: FromStr>(arguments: &mut impl Iterator<Item = OsString>) -> Option<T> {
+    arguments.next()?.to_str()?.parse().ok()
+}
+
 fn execute(mut arguments: impl Iterator<Item = OsString>) -> Option<u8> {
-    let parent = Pid::from_raw(arguments.next()?.to_str()?.parse().ok()?);
-    let latest = Mono::from_nanos(arguments.next()?.to_str()?.parse().ok()?);
+    let parent = Pid::from_raw(next(&mut arguments)?);
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    let mark: Mark = next(&mut arguments)?;
+    let latest = Mono::from_nanos(next(&mut arguments)?);
     let program = arguments.next()?;
+    #[cfg(target_os = "linux")]
+    mark.set_as_limit();
     // This helps if `tasklock` and its watcher are killed together. Only the process itself can ask for it.
     #[cfg(target_os = "linux")]
     nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).ok()?;

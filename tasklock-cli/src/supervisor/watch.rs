@@ -14,6 +14,7 @@ use tasklock::backend::{Clock, Mono};
 
 use super::{
     family::{self, Family},
+    mark::Mark,
     order::{Bytes, Order, Times},
 };
 use crate::exit::LOST;
@@ -40,7 +41,7 @@ enum State {
 }
 
 /// Returns the exit status: [`LOST`] if a deadline has ended the command.
-pub(super) fn watch(mark: String) -> io::Result<u8> {
+pub(super) fn watch(mark: Mark) -> io::Result<u8> {
     // A service manager may send its TERM to every process of the service.
     SigSet::all().thread_block()?;
     #[cfg(target_os = "linux")]
@@ -83,7 +84,7 @@ impl Watch {
         match (self.state, order) {
             (State::Dismissed, _) => {}
             (_, Order::Watch { command, has_group }) => self.family.add_command(command, has_group),
-            (_, Order::SignalAll(signal)) => self.family.signal(signal),
+            (_, Order::SignalAll(signal)) => self.family.pass_on(signal),
             (_, Order::SignalCommand(signal)) => self.family.signal_command(signal),
             (State::Watching, Order::Deadline(times)) => self.times = times,
             (State::Watching, Order::Leave) => self.state = State::Dismissed,
@@ -106,7 +107,6 @@ impl Watch {
             self.family.kill();
         } else if now >= self.times.term && !self.has_sent_term {
             self.family.signal(Signal::SIGTERM);
-            self.family.signal(Signal::SIGCONT); // a stopped process receives no other signal
             self.has_sent_term = true;
         }
         (!self.family.is_alive()).then_some(if self.state == State::Overdue { LOST } else { 0 })

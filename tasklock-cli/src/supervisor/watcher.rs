@@ -9,7 +9,7 @@ use std::{
 use nix::sys::signal::{Signal, kill};
 use tokio::process::{Child, Command};
 
-use super::{order::Order, role};
+use super::{mark::Mark, order::Order, role};
 use crate::exit::LOST;
 
 /// So many watchers of one command may be killed. Further ones would probably die, too.
@@ -19,25 +19,25 @@ const REPLACEMENTS: u32 = 10;
 pub(super) struct Watcher {
     process: Child,
     socket: UnixStream,
-    mark: String,
+    mark: Mark,
     /// What a replacement must know: the latest order of each lasting kind.
     lasting: [Option<Order>; 3],
     replaced: u32,
 }
 
 impl Watcher {
-    pub(super) fn start(mark: String) -> io::Result<Self> {
+    pub(super) fn start(mark: Mark) -> io::Result<Self> {
         let (socket, other_end) = UnixStream::pair()?;
         socket.set_nonblocking(true)?;
         let mut command = Command::new(role::this_program()?);
         // With another name and process group, it survives `pkill tasklock`, Ctrl-Z, and a KILL for the group.
-        command.arg0("lock-watcher").arg(role::WATCH).arg(&mark).process_group(0);
+        command.arg0("lock-watcher").arg(role::WATCH).arg(mark.to_string()).process_group(0);
         let process = command.stdin(OwnedFd::from(other_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         Ok(Watcher { process, socket, mark, lasting: [None; 3], replaced: 0 })
     }
 
-    pub(super) fn mark(&self) -> &str {
-        &self.mark
+    pub(super) fn mark(&self) -> Mark {
+        self.mark
     }
 
     pub(super) fn send(&mut self, order: Order) {
@@ -71,7 +71,7 @@ impl Watcher {
 
     fn replace(&mut self) -> io::Result<()> {
         let lasting = self.lasting;
-        *self = Watcher { replaced: self.replaced + 1, ..Watcher::start(self.mark.clone())? };
+        *self = Watcher { replaced: self.replaced + 1, ..Watcher::start(self.mark)? };
         lasting.into_iter().flatten().for_each(|order| self.send(order));
         Ok(())
     }

@@ -48,6 +48,15 @@ async fn a_job_finishes_while_it_drains() {
 }
 
 #[tokio::test]
+async fn an_outer_tasklock_leaves_the_signal_to_the_inner_one() {
+    let shell = Shell::of_files();
+    let command =
+        shell.start(&format!("run outer -- {} {} --drain 1h", env!("CARGO_BIN_EXE_tasklock"), JOBS[0]), UNTIL_GO);
+    let id = command.id().unwrap();
+    assert_eq!(drained(&shell, command, id).await, 0);
+}
+
+#[tokio::test]
 async fn a_job_that_a_deploy_has_ended_has_failed() {
     let ways = [("", 1), (" --at-most-once", 1), (" --drain 0.1 --retries 3", 1), (" --drain 1h", 2)];
     for (job, (flags, signals)) in JOBS.into_iter().flat_map(|job| ways.map(|way| (job, way))) {

@@ -72,17 +72,19 @@ async fn only_a_command_that_ends_by_itself_leaves_a_daemon() {
     }
 }
 
-/// One child has a session of its own, one has no environment, and the parent of both has ended. A process of another lock has the
-/// same token.
+/// One child has a session of its own and no environment, and one runs under a second lock. The parents of both have ended. A process
+/// of another lock has the same token.
 #[tokio::test]
 async fn all_children_die_with_tasklock_and_no_other_process() {
-    let script = "(setsid sh -c 'echo $$ > one; exec sleep 1000' & env -i sh -c 'echo $$ > two; exec sleep 1000' &); \
-                  echo $TASKLOCK_TOKEN > token; exec sleep 1000";
+    let script = format!(
+        "env -i setsid --fork sh -c 'echo $$ > one; exec sleep 1000'; \
+         {} run inner -- setsid --fork sh -c 'echo $$ > two; exec sleep 1000'; \
+         echo $TASKLOCK_TOKEN > token; exec sleep 1000",
+        env!("CARGO_BIN_EXE_tasklock")
+    );
     for kills_group in [false, true] {
         let shell = Shell::of_files();
-        let mut command = shell.program("setsid");
-        command.args([env!("CARGO_BIN_EXE_tasklock"), "run", "job", "--on-lost", "keep", "-c", script]);
-        let command = command.spawn().unwrap();
+        let command = shell.start("run job --on-lost keep", &script);
         let token = shell.written("token").await;
         let mut other = shell.program("sleep").arg("1000").env("TASKLOCK_TOKEN", token).spawn().unwrap();
         let mut all = vec![shell.written("one").await, shell.written("two").await];
@@ -98,6 +100,16 @@ async fn all_children_die_with_tasklock_and_no_other_process() {
         }
         assert!(other.try_wait().unwrap().is_none());
     }
+}
+
+#[tokio::test]
+async fn term_ends_a_stopped_command() {
+    let shell = Shell::of_files();
+    let command = shell.start("run job", "trap 'exit 3' TERM; echo $$ > in; kill -STOP $$; sleep 1000");
+    let state = format!("/proc/{}/stat", shell.written("in").await);
+    eventually("it is stopped", async || fs::read_to_string(&state).unwrap().contains(") T ")).await;
+    signal(command.id().unwrap(), Signal::TERM);
+    assert_eq!(status(&ended(command).await), 3);
 }
 
 async fn watcher_of(command: &Child) -> String {
@@ -150,7 +162,8 @@ async fn a_job_that_the_watcher_has_ended_is_not_done() {
         gone(&command).await;
         assert_eq!(status(&shell.run(&format!("run {job}"), "").await), 0);
         signal(once.id().unwrap(), Signal::CONT);
-        assert_eq!(status(&ended(once).await), 0);
+        let ended = ended(once).await;
+        assert!(status(&ended) == 0 && !text(&ended.stderr).contains("cannot end"), "{ended:?}");
         assert!(!json(&shell, &format!("jobs {job} --json")).await["last_run"].is_null());
         shell.read("runs").len()
     };

@@ -57,6 +57,19 @@ async fn an_interrupt_ends_a_script() {
     assert_eq!(shell.read("one"), "x\n");
 }
 
+#[tokio::test]
+async fn an_interrupt_reaches_a_command_outside_the_foreground() {
+    let shell = Shell::of_files();
+    let (run, waits) =
+        (format!("{} run job --", env!("CARGO_BIN_EXE_tasklock")), "sh -c 'sleep 0.2; echo > one; exec sleep 1000'");
+    assert_eq!(typed_to(&shell, &format!("exec {run} setsid {waits}"), &[("one", "\x03")]).await, 130);
+
+    let shell = Shell::of_files();
+    let script = format!("set -m; {run} {waits} & while ! test -e one; do sleep 0.01; done; kill -INT $!; wait $!");
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    assert_eq!(typed_to(&shell, "bash script", &[]).await, 130);
+}
+
 /// The shell stops `tasklock` and the command, but not the watcher.
 #[tokio::test]
 async fn a_suspended_command_continues_or_ends_before_its_lease() {

@@ -22,7 +22,7 @@ async fn the_deployment_is_accepted_and_its_job_drains() {
         pod["containers"][0]["args"].as_array().unwrap().iter().map(|it| it.as_str().unwrap()).collect();
     let [task, options @ .., "--drain", drain, "--", _job] = &arguments[..] else { panic!("{arguments:?}") };
     let minutes: u64 = drain.strip_suffix("min").unwrap().parse().unwrap();
-    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() > minutes * 60 + 22);
+    assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() > minutes * 60 + 30);
 
     let job = "echo in > in; while ! test -e go; do sleep 0.05; done";
     let mut schedule = shell.command(task);
