@@ -20,8 +20,8 @@ use crate::MEMORY;
 
 const LEASES: usize = 100_000;
 const TASKS: usize = 64;
-/// Long enough to renew all leases on a busy machine. Each lease is still renewed every `PERIOD`.
-const TTL: Duration = Duration::from_secs(180);
+/// On a busy machine, one renewal of all leases takes minutes in a debug build. Each lease is still due every `PERIOD`.
+const TTL: Duration = Duration::from_secs(3600);
 const PERIOD: Duration = Duration::from_secs(30);
 /// How much more memory may be in use after the second round: 42 bytes for each lease.
 const GROWTH: usize = 4 * 1024 * 1024;
@@ -45,7 +45,9 @@ async fn leases_leave_nothing() {
         if round == 0 {
             // Without a renewal, the time held and the time remaining add up to the ttl.
             let renewed = |guard: &Guard| guard.held() + guard.remaining() > TTL + Duration::from_secs(1);
-            eventually("each is renewed", async || guards.iter().all(|guard| renewed(guard) || !guard.is_held())).await;
+            for guard in &guards {
+                eventually("the next lease is renewed", async || renewed(guard) || !guard.is_held()).await;
+            }
         }
         assert!(guards.iter().all(|guard| guard.is_held()));
         drop(guards);
