@@ -7,6 +7,7 @@ use tasklock_tests::{
     eventually,
     processes::signal,
     servers::{RedisServer, program},
+    soon,
 };
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
@@ -21,7 +22,7 @@ const UNTIL_GO: &str = "echo in >> in; while ! test -e go; do sleep 0.01; done";
 
 async fn until_said(command: &mut Child, text: &str) {
     let mut said = BufReader::new(command.stderr.as_mut().unwrap()).lines();
-    while !said.next_line().await.unwrap().expect(text).contains(text) {}
+    while !soon(text, said.next_line()).await.unwrap().expect(text).contains(text) {}
 }
 
 /// Sends TERM to a job that runs [`UNTIL_GO`], and lets it finish later. Returns the exit status.
