@@ -4,6 +4,7 @@ use std::{
     io::{self, Write as _},
     os::{fd::OwnedFd, unix::net::UnixStream},
     process::Stdio,
+    time::Duration,
 };
 
 use nix::sys::signal::{Signal, kill};
@@ -14,6 +15,8 @@ use crate::exit::LOST;
 
 /// So many watchers of one command may be killed. Further ones would probably die, too.
 const REPLACEMENTS: u32 = 10;
+/// How long an order waits if a flood of signals has filled the socket.
+const FULL_SOCKET: Duration = Duration::from_secs(1);
 
 /// If this is dropped before the watcher has ended, the watcher kills the processes of the command.
 pub(super) struct Watcher {
@@ -28,7 +31,7 @@ pub(super) struct Watcher {
 impl Watcher {
     pub(super) fn start(mark: Mark) -> io::Result<Self> {
         let (socket, other_end) = UnixStream::pair()?;
-        socket.set_nonblocking(true)?;
+        socket.set_write_timeout(Some(FULL_SOCKET))?;
         let mut command = Command::new(role::this_program()?);
         // With another name and process group, it survives `pkill tasklock`, Ctrl-Z, and a KILL for the group.
         command.arg0("lock-watcher").arg(role::WATCH).arg(mark.to_string()).process_group(0);
@@ -47,9 +50,9 @@ impl Watcher {
             Order::Leave => self.lasting[2] = Some(order),
             Order::SignalAll(_) | Order::SignalCommand(_) => {}
         }
-        // `ended` replaces a watcher that has died. A watcher that somebody has stopped must continue.
-        _ = self.socket.write(order.to_bytes().as_flattened());
+        // A watcher that somebody has stopped must continue. `ended` replaces a watcher that has died.
         _ = role::id_of(self.process.id()).map(|id| kill(id, Signal::SIGCONT));
+        _ = self.socket.write_all(order.to_bytes().as_flattened());
     }
 
     /// Waits until the watcher is done. Returns whether a deadline has ended the command.
