@@ -153,8 +153,9 @@ impl Process {
 
 /// Returns a process and its parent, unless the process has ended.
 fn read(id: Pid) -> Option<(Process, Pid)> {
-    let status = fs::read_to_string(format!("/proc/{id}/stat")).ok()?;
-    // The name of the program is in parentheses, and can contain any character.
+    let status = fs::read(format!("/proc/{id}/stat")).ok()?;
+    // The name of the program is in parentheses, and can contain any byte.
+    let status = String::from_utf8_lossy(&status);
     let fields: Vec<_> = status.rsplit_once(')')?.1.split_whitespace().collect();
     let [state, parent, ..] = fields.as_slice() else { return None };
     let process = Process { id, started: fields.get(19)?.parse().ok()? };

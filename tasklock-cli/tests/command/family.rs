@@ -112,6 +112,18 @@ async fn term_ends_a_stopped_command() {
     assert_eq!(status(&ended(command).await), 3);
 }
 
+/// Linux cuts the name of a process after 15 bytes, here in the middle of a character.
+#[tokio::test]
+async fn term_reaches_a_program_with_any_name() {
+    let shell = Shell::of_files();
+    std::os::unix::fs::symlink("/bin/sh", shell.folder.file("sicherung-tagsüber")).unwrap();
+    let command =
+        shell.start("run job", "exec ./sicherung-tagsüber -c 'echo in > in; while :; do kill -STOP $$; done'");
+    shell.written("in").await;
+    signal(command.id().unwrap(), Signal::TERM);
+    assert_eq!(status(&ended(command).await), 143);
+}
+
 async fn watcher_of(command: &Child) -> String {
     let find = || children(command.id().unwrap()).into_iter().find(|(id, name)| name == "lock-watcher" && is_alive(id));
     eventually("a watcher runs", async || find().is_some()).await;
