@@ -134,7 +134,10 @@ impl LockError {
         }
     }
 
-    /// Returns the time until the holder's lease expires, if it is known. Use it for the HTTP header `Retry-After`.
+    /// Returns the time until the holder's lease expires without a renewal, if it is known.
+    ///
+    /// The lock of a dead holder is free by then. A living holder releases it much earlier, or renews its lease. So cap this time
+    /// at a few seconds for the HTTP header `Retry-After`.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.holder().and_then(|h| h.remaining)

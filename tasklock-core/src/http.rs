@@ -15,8 +15,8 @@ use crate::error::LockError;
 /// | 404 Not Found | the pool has no such member | no |
 /// | 500 Internal Server Error | wrong code or settings; the log has the error | no |
 ///
-/// `Retry-After` is the rest of the holder's lease, or one second if it is unknown. The body contains neither the key nor the
-/// holder.
+/// `Retry-After` is one second, because most locks are released long before their leases would expire. The body contains neither
+/// the key nor the holder.
 impl IntoResponse for LockError {
     fn into_response(self) -> Response {
         let (status, text) = match &self {
@@ -31,8 +31,7 @@ impl IntoResponse for LockError {
                 return (StatusCode::INTERNAL_SERVER_ERROR, "internal error").into_response();
             }
         };
-        let seconds = self.retry_after().map_or(1, |left| left.as_secs().max(1));
-        (status, [(RETRY_AFTER, seconds.to_string())], text).into_response()
+        (status, [(RETRY_AFTER, "1")], text).into_response()
     }
 }
 
@@ -56,9 +55,9 @@ mod tests {
     #[test]
     fn statuses() {
         let key = Key::new("job").unwrap();
-        let holder = Holder::new(Owner::named("x")).remaining(Some(Duration::from_millis(7_900)));
+        let holder = Holder::new(Owner::named("x")).remaining(Some(Duration::from_secs(29)));
         let held = LockError::Held { key: key.clone(), holder: Some(Arc::new(holder)) };
-        assert_eq!(answer(held), (409, Some("7".to_owned())));
+        assert_eq!(answer(held), (409, Some("1".to_owned())));
         let timeout = LockError::Timeout { key: key.clone(), waited: Duration::ZERO, holder: None };
         assert_eq!(answer(timeout), (503, Some("1".to_owned())));
         assert_eq!(answer(BackendError::transient("out").into()), (503, Some("1".to_owned())));
