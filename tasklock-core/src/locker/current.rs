@@ -24,7 +24,7 @@ use crate::{
     key::name::Key,
     mode::Mode,
     options::{OnLost, Options, ReleaseMode},
-    report::{acquisition::Granted, spans},
+    report::{acquisition::Granted, outcome::AcquireOutcome, spans},
 };
 
 tokio::task_local! {
@@ -353,7 +353,7 @@ fn in_span<F: Future>(span: &Span, mut body: Pin<&mut F>) -> impl Future<Output 
 }
 
 fn lost(span: &Span) {
-    spans::failed(span, "lost");
+    spans::ended(span, AcquireOutcome::Lost);
 }
 
 /// Polls the body until the lock is lost, and never after that.

@@ -84,9 +84,7 @@ impl<'a> Watched<'a> {
 impl Drop for Watched<'_> {
     fn drop(&mut self) {
         let Watched { reporter, keys, clock, since, ref span, outcome } = *self;
-        if let Some(error_type) = outcome.error_type() {
-            spans::failed(span, error_type);
-        }
+        spans::ended(span, outcome);
         if let Some(since) = since {
             reporter.audience.observe(&Observed::AcquireEnded { keys, waited: clock.now().since(since), outcome });
         }

@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tracing::{Level, Span, field::Empty, level_filters::LevelFilter};
 
-use super::{reporter::Reporter, shown::Shown};
+use super::{outcome::AcquireOutcome, reporter::Reporter, shown::Shown};
 use crate::{key::name::Key, token::FencingToken};
 
 /// A span of more keys names only their number.
@@ -20,7 +20,8 @@ pub(super) fn acquire(reporter: &Reporter, keys: &[Key]) -> Span {
     guarded(|| {
         tracing::info_span!(
             target: "tasklock", "tasklock.acquire",
-            key = %listed(reporter, keys.iter()), backend = reporter.backend, token = Empty, "error.type" = Empty
+            key = %listed(reporter, keys.iter()), backend = reporter.backend, token = Empty,
+            "error.type" = Empty, otel.status_code = Empty
         )
     })
 }
@@ -39,13 +40,19 @@ pub(crate) fn hold<'a>(
         tracing::info_span!(
             target: "tasklock", "tasklock.hold",
             key = %listed(reporter, keys), backend = reporter.backend, token = token.map(FencingToken::get),
-            "error.type" = Empty
+            "error.type" = Empty, otel.status_code = Empty
         )
     })
 }
 
-pub(crate) fn failed(span: &Span, error_type: &'static str) {
+/// Records the outcome of an acquisition, or the loss of a body's lock.
+pub(crate) fn ended(span: &Span, outcome: AcquireOutcome) {
+    let Some(error_type) = outcome.error_type() else { return };
     span.record("error.type", error_type);
+    // A refused try and a cancelled call are everyday events.
+    if !matches!(outcome, AcquireOutcome::Held | AcquireOutcome::Cancelled) {
+        span.record("otel.status_code", "error");
+    }
 }
 
 /// `tracing-subscriber` panics if the destructor of a thread-local value makes a span, and that would abort the process.
