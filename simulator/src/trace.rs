@@ -83,7 +83,9 @@ pub(crate) fn input(input: &Input, clock: Clock) -> String {
         Input::Lost(id, reason) => format!("the store reports the loss of {}: {reason}", lease(*id)),
         Input::Recheck => "notifications may be lost".to_owned(),
         Input::Wake => "something is due".to_owned(),
-        Input::ShutDown { cut_at } => format!("shuts down, and cuts minimum holds at {}", time(*cut_at, Some(clock))),
+        Input::ShutDown { cut_at, .. } => {
+            format!("shuts down, and cuts minimum holds at {}", time(*cut_at, Some(clock)))
+        }
         Input::Abandon => "ends, and abandons its releases".to_owned(),
     }
 }

@@ -112,7 +112,7 @@ impl World {
         if *closed && !states.contains_key(&number) && !matches!(input, Input::ShutDown { .. }) {
             // A state that is made after the shutdown has to refuse all tasks, too.
             let cut_at = self.clocks[process].at(self.now);
-            self.step(process, number, Input::ShutDown { cut_at })?;
+            self.step(process, number, Input::ShutDown { cut_at, spared: Vec::new() })?;
         }
         self.steps += 1;
         let key = key_of_state(number);

@@ -13,8 +13,8 @@ use crate::{
     backend::value_store::When,
     error::LockError,
     locker::{
-        current::{self, Releasable},
         lease::Lease,
+        running::{self, Releasable},
     },
     locks::{self, PoolGuard},
     options::{OnLost, Options, ReleaseMode, Ttl, setters},
@@ -262,10 +262,10 @@ impl LockValue {
 type Ending = (OnLost, ReleaseMode);
 
 async fn run<R>(guard: impl Releasable, ending: Ending, body: impl FnOnce(Lease) -> R) -> Result<R, LockError> {
-    current::run(guard, ending, async |lease| body(lease)).await
+    running::run(guard, ending, async |lease| body(lease)).await
 }
 
 async fn run_all<R>(guards: locks::Guards, ending: Ending, body: impl FnOnce(Vec<Lease>) -> R) -> Result<R, LockError> {
     let leases = guards.leases();
-    current::run_all(guards, ending, async { body(leases) }).await
+    running::run_all(guards, ending, async { body(leases) }).await
 }

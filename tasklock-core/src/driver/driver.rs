@@ -44,6 +44,11 @@ impl Driver {
         &*self.services.store.backend
     }
 
+    /// Tells this driver from all others that exist.
+    pub(crate) fn id(&self) -> usize {
+        std::ptr::from_ref(self).addr()
+    }
+
     pub(crate) fn runtime(&self) -> &Handle {
         &self.services.runtime
     }

@@ -46,6 +46,8 @@ pub(crate) struct Hold {
     pub(super) ended: AtomicBool,
     /// The last renewal failed.
     pub(super) fails: AtomicBool,
+    /// A detached body runs under this lock, so a shutdown ends the lease later.
+    pub(super) is_detached: AtomicBool,
     /// Several only if a body shares its lease with a call inside it. The last guard releases the lock.
     pub(super) guards: AtomicU32,
     pub(super) stalls: Option<Arc<Stalls>>,
@@ -105,6 +107,14 @@ impl Hold {
             self.ended.store(true, Ordering::Release);
         }
         !self.ended.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn detach(&self) {
+        self.is_detached.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_detached(&self) -> bool {
+        self.is_detached.load(Ordering::Acquire)
     }
 
     /// Counts one more guard, unless there are more than `most`, or the last one is gone. Returns whether it was counted.

@@ -153,6 +153,7 @@ impl Performer<'_> {
             deadline: AtomicU64::new(deadline.as_nanos()),
             ended: AtomicBool::new(false),
             fails: AtomicBool::new(false),
+            is_detached: AtomicBool::new(false),
             guards: AtomicU32::new(1),
             stalls: services.alarm.stalls.clone(),
             end: Mutex::new(End::NOT_YET),

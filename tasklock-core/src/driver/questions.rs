@@ -20,11 +20,13 @@ pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Asking {
     pub(crate) queues_for: Duration,
     pub(crate) limit: TimeLimit,
+    /// A holder asks. If its lease outlasts the start of a shutdown, so does its access to the store.
+    pub(crate) is_of_holder: bool,
 }
 
 impl Asking {
     pub(crate) fn within(priority: Priority, within: Duration) -> Self {
-        Asking { queues_for: ANSWER_WAIT, limit: TimeLimit::fixed(priority, within) }
+        Asking { queues_for: ANSWER_WAIT, limit: TimeLimit::fixed(priority, within), is_of_holder: false }
     }
 }
 
@@ -43,14 +45,16 @@ impl Driver {
 
     pub(crate) async fn ask_as<T, Fut>(
         self: &Arc<Self>,
-        Asking { queues_for, limit }: Asking,
+        Asking { queues_for, limit, is_of_holder }: Asking,
         question: impl FnOnce(Arc<dyn DynLock>) -> Fut,
     ) -> Result<T, LockError>
     where
         T: Send + 'static,
         Fut: Future<Output = StepResult<T>> + Send + 'static,
     {
-        self.check_open()?;
+        if !is_of_holder {
+            self.check_open()?;
+        }
         let (driver, question) = (self.clone(), question(self.services.store.backend.clone()));
         let end = self.now().after(queues_for);
         let asked = self.runtime().spawn(async move {

@@ -73,7 +73,7 @@ impl Drop for Renewer {
     fn drop(&mut self) {
         self.driver.services.closing.stop();
         // Releases still work where the backend needs no runtime.
-        self.driver.close(Duration::ZERO);
+        self.driver.close(self.driver.now(), |_| false);
         self.driver.input_to_all(&Input::Recheck);
     }
 }

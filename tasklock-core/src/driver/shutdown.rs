@@ -2,7 +2,8 @@
 //!
 //! | share of the limit | finished by then |
 //! |---|---|
-//! | 1/2 | holders have dropped their guards |
+//! | 1/2 | holders have dropped their guards; detached bodies have ended, or lose their locks now |
+//! | 3/5 | these bodies are cancelled |
 //! | 4/5 | locks under a minimum hold that end with this process are released |
 //! | 9/10 | the store has confirmed the releases; other releases are abandoned |
 //! | all | the backend is closed |
@@ -16,8 +17,14 @@ use std::{
 
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{after::After, driver::Driver, hold::Status, questions::ANSWER_WAIT, shard::Slot};
-use crate::{ending::LossReason, engine::Input};
+use super::{
+    after::After,
+    driver::Driver,
+    hold::{Hold, Status},
+    questions::ANSWER_WAIT,
+    shard::Slot,
+};
+use crate::{clock::Mono, ending::LossReason, engine::Input};
 
 /// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers are 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,11 +71,12 @@ impl Driver {
     }
 
     pub(crate) async fn shut_down(self: &Arc<Self>) -> Drained {
-        let start = Instant::now();
-        let lost = self.close(self.services.closing.time_limit * 4 / 5);
+        let (start, cut_at) = (Instant::now(), self.now().after(self.services.closing.time_limit * 4 / 5));
+        let lost = self.close(cut_at, Hold::is_detached);
         let driver = self.clone();
         // Without a runtime there is nothing to wait for.
-        let _ = self.services.runtime.spawn(async move { driver.wind_up(start).await }).await;
+        let lost =
+            lost + self.services.runtime.spawn(async move { driver.wind_up(start, cut_at).await }).await.unwrap_or(0);
         let guards = |slot: &Slot| {
             slot.tasks.guards().filter(|hold| hold.status() == Status::Lost(LossReason::ShutDown)).count()
         };
@@ -80,25 +88,31 @@ impl Driver {
         }
     }
 
-    /// Ends all acquisitions and all leases. Minimum holds that end with this process are cut after `cut_after`. Returns how many
-    /// holders have lost their locks.
-    pub(super) fn close(self: &Arc<Self>, cut_after: Duration) -> usize {
+    /// Ends all acquisitions, and all leases that are not spared. Minimum holds that end with this process are cut at
+    /// `cut_at`. Returns how many holders have lost their locks.
+    pub(super) fn close(self: &Arc<Self>, cut_at: Mono, is_spared: fn(&Hold) -> bool) -> usize {
         // An acquisition reads this mark under the mutex of its shard. So it is either refused, or found below.
         self.services.closing.close();
         let (now, mut lost) = (self.now(), 0);
         for place in self.in_use() {
-            let mut after = After::default();
-            let input = Input::ShutDown { cut_at: now.after(cut_after) };
-            self.shards.at(place.shard.into()).step(&self.services, place, now, input, &mut after);
+            let (mut after, mut shard) = (After::default(), self.shards.at(place.shard.into()));
+            let holds = shard.slot(place.slot).into_iter().flat_map(|slot| slot.tasks.guards());
+            let spared = holds.filter(|hold| is_spared(hold)).map(|hold| hold.task).collect();
+            shard.step(&self.services, place, now, Input::ShutDown { cut_at, spared }, &mut after);
+            drop(shard);
             lost += after.lost;
             self.finish(&mut after);
         }
         lost
     }
 
-    async fn wind_up(self: &Arc<Self>, start: Instant) {
+    /// Returns how many detached bodies have lost their locks.
+    async fn wind_up(self: &Arc<Self>, start: Instant, cut_at: Mono) -> usize {
         let by = |tenths| start + self.services.closing.time_limit * tenths / 10;
         let _ = timeout_at(by(5), self.until_each(|slot| slot.tasks.guards().next().is_none())).await;
+        // Also for a detached body that has ended: it may have left a minimum hold.
+        let lost = self.close(cut_at, |_| false);
+        let _ = timeout_at(by(6), self.until_each(|slot| !slot.tasks.guards().any(|hold| hold.is_detached()))).await;
         let released = async {
             self.services.closing.until(|| self.services.closing.background.load(Ordering::Acquire) == 0).await;
             self.until_each(|slot| slot.state.ending().next().is_none()).await;
@@ -114,6 +128,7 @@ impl Driver {
             );
         }
         self.close_backend(by(10).saturating_duration_since(Instant::now())).await;
+        lost
     }
 
     /// After the last locker and guard: waits for all releases, and closes the backend.

@@ -50,8 +50,8 @@ pub enum Input {
     /// The time of [`KeyState::wake_at`](crate::engine::KeyState::wake_at) has come.
     Wake,
     /// The locker shuts down: no task acquires the lock any more, and holders lose it. Where a lease ends with the process,
-    /// minimum holds are cut at this time.
-    ShutDown { cut_at: Mono },
+    /// minimum holds are cut at this time. The `spared` holders, which are sorted, keep the lock until this input is repeated.
+    ShutDown { cut_at: Mono, spared: Vec<TaskId> },
     /// The time limit of the shutdown is over: no further call is made. What remains at the store expires.
     Abandon,
 }

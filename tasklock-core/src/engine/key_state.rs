@@ -106,10 +106,10 @@ impl KeyState {
                 }
             }
             Input::Wake => {}
-            Input::ShutDown { cut_at } => {
+            Input::ShutDown { cut_at, spared } => {
                 self.closed = true;
                 self.queue.fail(cx, |_| Some(AcquireError::ShutDown));
-                self.leases.iter_mut().for_each(|lease| lease.shut_down(cx, cut_at));
+                self.leases.iter_mut().for_each(|lease| lease.shut_down(cx, cut_at, &spared));
             }
             Input::Abandon => {
                 for lease in &mut self.leases {

@@ -90,8 +90,9 @@ impl StoreLease {
     }
 
     /// The locker shuts down. A minimum hold goes on without this process, or is cut at this time.
-    pub(super) fn shut_down(&mut self, cx: &mut Context<'_>, cut_at: Mono) {
+    pub(super) fn shut_down(&mut self, cx: &mut Context<'_>, cut_at: Mono, spared: &[TaskId]) {
         match &mut self.phase {
+            Phase::Held(hold) if spared.binary_search(&hold.task).is_ok() => {}
             Phase::Held(_) => self.lose(cx, LossReason::ShutDown),
             Phase::Deferred { .. } if cut_at <= cx.now => self.release(cx, None),
             Phase::Deferred { until, .. } if cx.policy.expires_alone => {

@@ -13,7 +13,7 @@ use crate::{
     error::LockError,
     holder::Holder,
     key::name::{IntoKey, Key},
-    locker::{current, guard::Guard, lease::Lease, locker::Locker},
+    locker::{guard::Guard, lease::Lease, locker::Locker, running},
     locks::keyed::KeyLock,
     options::{Options, Wait, setters},
     report::observer::Observed,
@@ -160,7 +160,7 @@ impl Leader {
             {
                 Ok(guard) => {
                     failures = 0;
-                    _ = current::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
+                    _ = running::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
                     BETWEEN_TERMS
                 }
                 Err(LockError::ShutDown) => break,

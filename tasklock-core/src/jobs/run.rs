@@ -36,7 +36,7 @@ use crate::{
     error::{BackendError, InvalidOption, LockError},
     holder::Holder,
     lease_id::LeaseId,
-    locker::{current, guard::Guard, lease::Lease},
+    locker::{current, guard::Guard, lease::Lease, running},
     locks::keyed::KeyLock,
     options::{OnLost, Wait},
     report::outcome::JobOutcome,
@@ -221,7 +221,7 @@ impl<'a> Run<'a> {
         job: &mut impl FnMut() -> F,
     ) -> Result<Result<Once<T>, Undone<E>>, LockError> {
         let mut stage = Stage::NotBegun;
-        let held = current::run(guard, self.lock.ending(), |lease| self.under_lock(lease, &mut stage, job)).await;
+        let held = running::run(guard, self.lock.ending(), |lease| self.under_lock(lease, &mut stage, job)).await;
         match (stage, held.and_then(|held| held)) {
             // The outcome is certain, even if the lock was lost afterwards.
             (Stage::Ended(ended), _) => Ok(ended),

@@ -96,6 +96,7 @@ impl Locker {
     ///
     /// - New acquisitions and waiters receive [`LockError::ShutDown`].
     /// - Synchronized bodies are cancelled, unless they have the option [`OnLost::Finish`](crate::OnLost::Finish).
+    /// - [Detached bodies](Locker::synchronized_detached) keep their locks for half of the time limit, and are cancelled then.
     /// - Drop your guards within half of the time limit. Otherwise their locks stay taken until the leases expire.
     /// - A lock with a [minimum hold](crate::LockerBuilder::min_hold) stays taken until the minimum is over. If its lease ends
     ///   only with this process, tasklock releases the lock within the time limit.

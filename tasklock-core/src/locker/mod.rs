@@ -4,6 +4,7 @@ pub(crate) mod acquire;
 pub(crate) mod admin;
 pub(crate) mod builder;
 pub(crate) mod current;
+pub(crate) mod detached;
 pub(crate) mod guard;
 pub(crate) mod guards;
 pub(crate) mod lease;
@@ -11,5 +12,6 @@ pub(crate) mod list;
 #[allow(clippy::module_inception)]
 pub(crate) mod locker;
 pub(crate) mod owners;
+pub(crate) mod running;
 pub(crate) mod scope;
 mod sql_check;

@@ -2,6 +2,8 @@
 
 use std::{future::Future, sync::RwLock};
 
+use futures_util::FutureExt as _;
+
 use super::locker::Locker;
 use crate::{error::LockError, mutex::unpoisoned};
 
@@ -35,7 +37,7 @@ pub fn install_default(locker: Locker) -> Result<(), LockError> {
 /// Runs `body`, in which `#[synchronized]` functions use `locker`. This helps in parallel tests, and in services with several
 /// stores.
 ///
-/// Tasks that `body` spawns do not use this locker.
+/// Tasks that `body` spawns do not use this locker, but [detached bodies](Locker::synchronized_detached) do.
 ///
 /// # Cancel safety
 ///
@@ -54,6 +56,14 @@ pub fn install_default(locker: Locker) -> Result<(), LockError> {
 /// ```
 pub async fn scope<F: Future>(locker: Locker, body: F) -> F::Output {
     SCOPED.scope(locker, body).await
+}
+
+/// Takes the [`scope`] of the calling code along to another task.
+pub(super) fn carried<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    match SCOPED.try_with(Clone::clone) {
+        Ok(locker) => SCOPED.scope(locker, task).left_future(),
+        Err(_) => task.right_future(),
+    }
 }
 
 /// Returns the locker of the innermost [`scope`], or the installed locker outside a scope.

@@ -10,10 +10,10 @@ use crate::{
     error::LockError,
     key::name::{IntoKey, Key},
     locker::{
-        current::{self, synchronized},
         guards::Guards,
         lease::Lease,
         locker::Locker,
+        running::{self, synchronized},
     },
     options::{OnLost, Options, ReleaseMode, Wait, setters},
 };
@@ -103,7 +103,7 @@ impl AllKeys {
         }
     }
 
-    synchronized!(self, (&self), Vec<Lease>, identity, current::run_all_with);
+    synchronized!(self, (&self), Vec<Lease>, identity, running::run_all_with);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()

@@ -13,10 +13,10 @@ use crate::{
     lease_id::LeaseId,
     locker::{
         acquire::acquire,
-        current::{self, synchronized},
         guard::Guard,
         lease::Lease,
         locker::Locker,
+        running::{self, synchronized},
     },
     options::{OnLost, Options, ReleaseMode, Wait, setters},
 };
@@ -96,7 +96,7 @@ impl AnyKey {
         }
     }
 
-    synchronized!(self, (&self), Lease, identity, current::run);
+    synchronized!(self, (&self), Lease, identity, running::run);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()

@@ -7,10 +7,10 @@ use crate::{
     key::name::{IntoKey, InvalidKey, Key},
     locker::{
         acquire::acquire,
-        current::{self, synchronized},
         guard::Guard,
         lease::Lease,
         locker::Locker,
+        running::{self, synchronized},
     },
     mode::Mode,
     options::{OnLost, Options, ReleaseMode, Wait, setters},
@@ -71,9 +71,47 @@ impl Locker {
     ///
     /// # Cancel safety
     ///
-    /// If this future is dropped, tasklock drops `body` and releases the lock in the background.
+    /// If this future is dropped, tasklock drops `body` and releases the lock in the background. A statement that `body` has sent,
+    /// such as a `COMMIT`, may take effect after that: see [`synchronized_detached`](Locker::synchronized_detached).
     pub async fn synchronized<F: Future>(&self, key: impl IntoKey, body: F) -> Result<F::Output, LockError> {
         self.key(key).synchronized(body).await
+    }
+
+    /// Runs `body` under the lock of `key`, in a task of its own. The task keeps the lock until `body` ends, even if the caller is
+    /// dropped. Use it in HTTP handlers that write: a client that disconnects then cannot release the lock during a commit.
+    ///
+    /// - `body` has the caller's span and [`scope`](crate::scope), and [`current`](crate::current) returns its lease. Other
+    ///   task-local values stay with the caller.
+    /// - A panic of `body` continues in the caller. If the caller has gone, tasklock logs the panic, and drops any other result.
+    /// - A lost lock still cancels `body`, also after [`max_hold`](crate::LockerBuilder::max_hold). No timeout of the caller does.
+    /// - [`shutdown`](Locker::shutdown) lets `body` keep its lock for half of the time limit.
+    ///
+    /// # Errors
+    ///
+    /// As [`synchronized`](Locker::synchronized). [`LockError::ShutDown`] if the caller's runtime, in which the task runs, has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped while it waits for the lock, `body` never runs, and no waiter remains. After that, `body`
+    /// continues.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use tasklock_core as tasklock;
+    /// # use tasklock::{Locker, MemoryLock};
+    /// # async fn charge_and_commit(_: &str) {}
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
+    /// # let lock = Locker::new(MemoryLock::new())?;
+    /// let account = String::from("acme");
+    /// lock.synchronized_detached(format!("account:{account}"), async move { charge_and_commit(&account).await }).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn synchronized_detached<F>(&self, key: impl IntoKey, body: F) -> Result<F::Output, LockError>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        self.key(key).synchronized_detached(body).await
     }
 
     /// Runs `body` under the lock of `key` if the lock is free. Returns `None`, without running `body`, if it is held.
@@ -211,7 +249,7 @@ impl KeyLock {
         }
     }
 
-    synchronized!(self, (self), Lease, identity, current::run);
+    synchronized!(self, (self), Lease, identity, running::run);
 
     fn options<'a>(&'a self, locker: &'a Locker) -> &'a Arc<Options> {
         self.options.as_ref().unwrap_or(locker.options())

@@ -23,9 +23,9 @@ use crate::{
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
     locker::{
         acquire::acquire,
-        current::{self, synchronized},
         lease::Lease,
         locker::Locker,
+        running::{self, synchronized},
     },
     mode::{Choice, Mode},
     options::{OnLost, Options, ReleaseMode, Wait, setters},
@@ -138,7 +138,7 @@ impl Pool {
         }
     }
 
-    synchronized!(self, (&self), Lease, PoolGuard::into_guard, current::run);
+    synchronized!(self, (&self), Lease, PoolGuard::into_guard, running::run);
 
     /// Replaces all members of the pool, in one atomic step. Other clients see either the old members or the new ones, never a
     /// mixture.

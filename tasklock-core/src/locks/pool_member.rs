@@ -7,9 +7,9 @@ use crate::{
     error::LockError,
     holder::LockState,
     locker::{
-        current::{self, synchronized},
         lease::Lease,
         locker::Locker,
+        running::{self, synchronized},
     },
     mode::Choice,
     options::{OnLost, Options, ReleaseMode, setters},
@@ -105,7 +105,7 @@ impl PoolMember {
         self.pool.try_acquire().await
     }
 
-    synchronized!(self, (&self), Lease, PoolGuard::into_guard, current::run);
+    synchronized!(self, (&self), Lease, PoolGuard::into_guard, running::run);
 
     /// Returns the holder of this member. [`LockState::availability`] says whether the member will be free in time.
     ///

@@ -11,11 +11,11 @@ use crate::{
     key::name::IntoKey,
     locker::{
         acquire::acquire,
-        current::{self, Releasable, synchronized},
         guard::Guard,
         lease::Lease,
         locker::Locker,
         owners::OwnerShare,
+        running::{self, Releasable, synchronized},
     },
     options::{OnLost, Options, ReleaseMode, Ttl, Wait, setters},
     report::acquisition::Granted,
@@ -113,7 +113,7 @@ impl ReentrantKey {
         }
     }
 
-    synchronized!(self, (&self), Lease, identity, current::run);
+    synchronized!(self, (&self), Lease, identity, running::run);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.lock.locker()

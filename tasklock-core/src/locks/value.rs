@@ -18,7 +18,10 @@ use crate::{
     engine::slow_write_limit,
     error::LockError,
     key::name::{IntoKey, Key},
-    locker::{current::current, locker::Locker},
+    locker::{
+        current::{current, is_under_lock},
+        locker::Locker,
+    },
     options::{Options, Ttl},
 };
 
@@ -93,7 +96,7 @@ impl LockValue {
         };
         let longest = slow_write_limit(ANSWER_WAIT, ttl.length());
         let limit = TimeLimit { longest, ttl, ..TimeLimit::fixed(priority, ANSWER_WAIT) };
-        Ok((driver, key.clone(), Asking { queues_for, limit }))
+        Ok((driver, key.clone(), Asking { queues_for, limit, is_of_holder: is_under_lock(driver) }))
     }
 
     /// Returns the value, or `None` if there is none.

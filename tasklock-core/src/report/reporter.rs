@@ -54,6 +54,7 @@ pub(crate) enum Report {
     ReleaseFailed { held: Duration, error: BackendError },
     NotReleased { error: BackendError },
     Broken,
+    Panicked { text: String },
     Job { text: String, is_problem: bool },
 }
 
@@ -121,6 +122,9 @@ impl Reporter {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "not released, left to expire: {}", Escaped(error));
             }
             Report::Broken => tracing::warn!(target: "tasklock", key = %shown, backend, "lock broken"),
+            Report::Panicked { text } => {
+                tracing::error!(target: "tasklock", key = %shown, backend, "a detached body panicked after its caller had gone: {}", Escaped(text));
+            }
             Report::Job { text, is_problem: true } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "{}", Escaped(text));
             }

@@ -10,6 +10,7 @@ mod cancellation;
 mod chaos;
 mod conformance;
 mod deadlines;
+mod detached;
 mod events;
 mod grants;
 mod growth;

@@ -93,6 +93,23 @@ fn the_tree_of_a_request_that_waited() {
 }
 
 #[test]
+fn a_detached_body_keeps_the_span_of_its_caller() {
+    let body = || {
+        let (spans, ()) = traced(async || {
+            let lock = Locker::new(MemoryLock::new()).unwrap();
+            let request = lock.synchronized_detached("doc:7", async {
+                sleep(2 * SECOND).await;
+                sleep(SECOND).instrument(info_span!("commit")).await;
+            });
+            timeout(SECOND, request).instrument(info_span!("request")).await.unwrap_err();
+            sleep(5 * SECOND).await;
+        });
+        assert_eq!(spans[1], "request > tasklock.hold > commit 1s");
+    };
+    in_own_process(|_| (), body);
+}
+
+#[test]
 fn failures_have_an_error_type() {
     let body = || {
         let (spans, ()) = traced(async || {
@@ -109,12 +126,12 @@ fn failures_have_an_error_type() {
         let failed: Vec<_> = spans.iter().filter(|span| span.contains("error.type")).collect();
         let expected = [
             "tasklock.acquire key=a backend=memory error.type=held 0s",
-            "tasklock.acquire key=a, b backend=memory error.type=timeout 1s",
+            "tasklock.acquire key=a, b backend=memory error.type=timeout otel.status_code=error 1s",
             "tasklock.acquire key=a backend=memory error.type=cancelled 1s",
-            "tasklock.hold key=c, d backend=memory error.type=lost 0s",
+            "tasklock.hold key=c, d backend=memory error.type=lost otel.status_code=error 0s",
         ];
         assert_eq!(failed[..4], expected);
-        assert!(failed[4].starts_with("tasklock.hold key=e ") && failed[4].ends_with("=lost 0s"), "{failed:?}");
+        assert!(failed[4].starts_with("tasklock.hold key=e ") && failed[4].contains("=lost otel"), "{failed:?}");
     };
     in_own_process(|_| (), body);
 }

@@ -10,7 +10,7 @@ fn deferred(policy: Policy) -> Process {
 }
 
 fn shut_down(process: &mut Process) -> Vec<Effect> {
-    process.step(Input::ShutDown { cut_at: process.now.after(S(8)) })
+    process.step(Input::ShutDown { cut_at: process.now.after(S(8)), spared: Vec::new() })
 }
 
 #[test]
@@ -53,6 +53,18 @@ fn holders_and_waiters_learn_of_the_shutdown() {
     assert_eq!(failed(&effects), Some(AcquireError::ShutDown));
     assert!(effects.iter().any(|effect| matches!(effect, Effect::Lost { reason: LossReason::ShutDown, .. })));
     assert_eq!(failed(&process.acquire(3)), Some(AcquireError::ShutDown));
+}
+
+#[test]
+fn a_spared_holder_keeps_its_lease_until_the_second_input() {
+    let is_loss = |effect: &Effect| matches!(effect, Effect::Lost { reason: LossReason::ShutDown, .. });
+    let mut process = Process::holding(|_| ());
+    process.acquire(2);
+    let effects = process.step(Input::ShutDown { cut_at: process.now.after(S(80)), spared: vec![TaskId(1)] });
+    assert_eq!(failed(&effects), Some(AcquireError::ShutDown));
+    assert!(!effects.iter().any(is_loss), "{effects:?}");
+    assert!(matches!(call(&process.wake_after(S(11))).call, Call::Renew { .. }));
+    assert!(shut_down(&mut process).iter().any(is_loss));
 }
 
 #[test]
