@@ -4,7 +4,7 @@ use std::{error::Error, fmt, sync::Arc, time::Duration};
 
 use crate::{
     ending::{LossReason, explain},
-    holder::Holder,
+    holder::{Blocked, Holder, describe},
     key::name::{InvalidKey, Key},
     token::FencingToken,
 };
@@ -46,6 +46,17 @@ pub enum LockError {
     WouldDeadlock {
         /// The lock.
         key: Key,
+    },
+    /// Bodies wait for each other's locks, and this call was chosen to end that: see [`OnDeadlock::Fail`](crate::OnDeadlock::Fail).
+    ///
+    /// End the calling body, so that its locks are released. A retry inside that body meets the deadlock again.
+    #[error("{}", describe(cycle, Key::to_string))]
+    #[non_exhaustive]
+    Deadlock {
+        /// The lock that the call has waited for.
+        key: Key,
+        /// The bodies that wait for each other, beginning with that of this call.
+        cycle: Arc<[Blocked]>,
     },
     /// The pool has no member with this name.
     #[error("the pool {:?} has no member {member:?}: `Pool::extend` adds one", pool.name())]
@@ -115,11 +126,14 @@ impl LockError {
         matches!(self, LockError::Backend(error) if error.is_overload())
     }
 
-    /// Returns whether a retry can help: after contention, a loss, overload or a temporary outage.
+    /// Returns whether a retry can help: after contention, a loss, a deadlock, overload or a temporary outage.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {
-            LockError::Held { .. } | LockError::Timeout { .. } | LockError::Lost { .. } => true,
+            LockError::Held { .. }
+            | LockError::Timeout { .. }
+            | LockError::Lost { .. }
+            | LockError::Deadlock { .. } => true,
             LockError::Backend(e) => e.is_retryable(),
             _ => false,
         }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{escape::Escaped, lease_id::LeaseId, token::FencingToken};
+use crate::{escape::Escaped, key::name::Key, lease_id::LeaseId, token::FencingToken};
 
 /// The name of a holder, for errors and logs. By default it is `application@host:pid`.
 ///
@@ -215,6 +215,29 @@ impl fmt::Display for Holder {
             None => Ok(()),
         }
     }
+}
+
+/// One body in a deadlock: it holds one lock, and waits for the lock of the next body.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Blocked {
+    /// The name of its [`Owner`], with control characters escaped.
+    pub holder: String,
+    /// The lock that the body holds.
+    pub holds: Key,
+    /// The lock that the body waits for.
+    pub wants: Key,
+}
+
+/// Describes a deadlock in one line. `show` returns the text for a key.
+pub(crate) fn describe(cycle: &[Blocked], show: impl Fn(&Key) -> String) -> String {
+    const MOST: usize = 16;
+    let body = |Blocked { holder, holds, wants }: &Blocked| {
+        format!("{holder} holds {:?} and waits for {:?}", show(holds), show(wants))
+    };
+    let more = (cycle.len() > MOST).then(|| format!("and {} more", cycle.len() - MOST));
+    let bodies = cycle.iter().take(MOST).map(body).chain(more).collect::<Vec<_>>().join("; ");
+    format!("deadlock: {bodies}. Acquire these keys in one order, or together with `all`")
 }
 
 /// The state of one lock at the store: its holders and its waiters.

@@ -10,7 +10,7 @@ use crate::error::LockError;
 /// | status | cause | `Retry-After` |
 /// |---|---|---|
 /// | 409 Conflict | another holder has the lock, and the call did not wait | yes |
-/// | 503 Service Unavailable | the wait timed out, the lock was lost, the store does not answer, or the locker is shut down | yes |
+/// | 503 Service Unavailable | the wait timed out or ended a deadlock, the lock was lost, the store does not answer, or the locker is shut down | yes |
 /// | 400 Bad Request | the key is invalid | no |
 /// | 404 Not Found | the pool has no such member | no |
 /// | 500 Internal Server Error | wrong code or settings; the log has the error | no |
@@ -24,7 +24,7 @@ impl IntoResponse for LockError {
             LockError::InvalidKey(_) => return (StatusCode::BAD_REQUEST, "not a name for a lock").into_response(),
             LockError::NoMember { .. } => return (StatusCode::NOT_FOUND, "not a member of the pool").into_response(),
             LockError::ShutDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting down"),
-            error if error.is_contended() => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+            LockError::Timeout { .. } | LockError::Deadlock { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
             error if error.is_retryable() => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             error => {
                 tracing::error!(target: "tasklock", "{error}");
@@ -61,6 +61,8 @@ mod tests {
         let timeout = LockError::Timeout { key: key.clone(), waited: Duration::ZERO, holder: None };
         assert_eq!(answer(timeout), (503, Some("1".to_owned())));
         assert_eq!(answer(BackendError::transient("out").into()), (503, Some("1".to_owned())));
+        let deadlock = LockError::Deadlock { key: key.clone(), cycle: Arc::new([]) };
+        assert_eq!(answer(deadlock), (503, Some("1".to_owned())));
         assert_eq!(answer(LockError::ShutDown), (503, Some("1".to_owned())));
         assert_eq!(answer(crate::key::name::InvalidKey::Empty.into()), (400, None));
         assert_eq!(answer(LockError::NoMember { pool: key.clone(), member: "x".into() }), (404, None));

@@ -75,7 +75,7 @@ pub use crate::{
         scope::{default_locker, install_default, scope},
     },
     memory::MemoryLock,
-    options::{Fairness, OnLost, ReleaseMode, Renew, Ttl, Wait},
+    options::{Fairness, OnDeadlock, OnLost, ReleaseMode, Renew, Ttl, Wait},
     report::observer::{Observed, Observer},
     retry::RetryPolicy,
     token::{Fence, FencingToken},
@@ -94,13 +94,14 @@ pub use crate::deprecated::*;
 /// | How many locks does this process have? | [`Locker::stats`] | [`inspect::Stats`] |
 /// | Which locks are held? | [`Locker::list`] | [`inspect::LockScan`] |
 /// | Do settings of the store endanger locks? | [`Locker::advice`] | [`inspect::Advice`] |
+/// | Which tasks wait for each other? | [`Observer`], [`LockError::Deadlock`] | [`inspect::Blocked`] |
 /// | Did the shutdown finish? | [`Locker::shutdown`] | [`inspect::Drained`] |
 /// | How did an acquisition or a job end? | [`Observer`] | [`inspect::AcquireOutcome`], [`inspect::JobOutcome`] |
 pub mod inspect {
     pub use crate::{
         backend::{checkup::Advice, pool_store::Health},
         driver::{inspect::Stats, shutdown::Drained},
-        holder::{Holder, LockState, Owner},
+        holder::{Blocked, Holder, LockState, Owner},
         locker::{admin::Availability, list::LockScan},
         report::outcome::{AcquireOutcome, JobOutcome},
     };

@@ -126,6 +126,19 @@ pub enum Fairness {
     Strict,
 }
 
+/// What happens if bodies wait for each other's locks. This is an option of the locker. `docs/deadlocks.md` says which deadlocks
+/// tasklock finds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum OnDeadlock {
+    /// The default. tasklock logs an error and reports [`Observed::Deadlock`](crate::Observed::Deadlock). All tasks continue to wait.
+    #[default]
+    Log,
+    /// In addition, one wait of the cycle ends with [`LockError::Deadlock`](crate::LockError::Deadlock). The other tasks continue when
+    /// the body of that wait has ended.
+    Fail,
+}
+
 /// All options of one acquisition.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)] // the methods that set the options describe them
@@ -137,12 +150,15 @@ pub struct Options {
     pub tries: bool,
     /// The task holds earlier keys of this call, and does not queue behind new acquisitions.
     pub is_begun: bool,
+    /// The call may end although this key stays held.
+    pub has_other_end: bool,
     pub take_over: bool,
     pub retry: RetryPolicy,
     pub renew: Renew,
     pub max_hold: Option<Duration>,
     pub min_hold: Option<Duration>,
     pub on_lost: OnLost,
+    pub on_deadlock: OnDeadlock,
     pub release: ReleaseMode,
     pub owner: Owner,
     pub choice: Choice,
@@ -161,12 +177,14 @@ impl Options {
             wait: Wait::Forever,
             tries: false,
             is_begun: false,
+            has_other_end: false,
             take_over: false,
             retry: RetryPolicy::default(),
             renew: Renew::Auto,
             max_hold: None,
             min_hold: None,
             on_lost: OnLost::Cancel,
+            on_deadlock: OnDeadlock::Log,
             release: ReleaseMode::Await,
             owner,
             choice: Choice::Any,
@@ -191,6 +209,17 @@ impl Options {
     /// Whether the user's call may wait, even if this part of it is a try.
     pub(crate) fn may_wait(&self) -> bool {
         !matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
+    }
+
+    /// Whether the task waits for as long as one holder keeps this key.
+    pub(crate) fn waits_without_end(&self) -> bool {
+        let is_limited = self.wait != Wait::Forever || self.tries || self.retry.attempts_allowed() < u32::MAX;
+        !is_limited && !self.has_other_end && self.mode != Mode::Member
+    }
+
+    /// Whether the lease is not renewed, or has a maximum hold. So no task waits for it forever.
+    pub(crate) fn ends_by_itself(&self) -> bool {
+        self.max_hold.is_some() || self.renew == Renew::Off && self.ttl != Ttl::Never
     }
 
     /// Returns when an acquisition that began at `started` times out.

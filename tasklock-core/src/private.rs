@@ -160,7 +160,7 @@ early! {
     /// The value names no lock.
     EarlyOther for Early<'a, T>, [], str,
     #[deprecated = "a `return` comes before this value can name a lock, so its future runs without a lock: move the `return`, \
-                    or accept this with `#[allow(deprecated)]`"]
+                    or accept this with the option `early_return = unlocked`"]
     |_early, exists| {
         *exists = false;
         ""
@@ -169,7 +169,7 @@ early! {
 
 /// Makes the compiler warn of a `return` that comes before a variable of the options.
 #[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \
-                the variable first, or accept this with `#[allow(deprecated)]`"]
+                the variable first, or accept this with the option `early_return = unlocked`"]
 pub fn returns_without_lock() {}
 
 /// A value that the option `lock` accepts.

@@ -200,6 +200,10 @@ impl<S: RecordStore> ValueStore for RecordLock<S> {
             self.writer.run(claim.key.as_str(), move |draft| Ok(draft.renew_with_value(&own, &value, keep))).await
         })
     }
+
+    fn frees_space(&self) -> bool {
+        S::DELETES
+    }
 }
 
 impl<S: RecordStore> LockList for RecordLock<S> {

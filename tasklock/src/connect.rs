@@ -15,7 +15,7 @@ use tasklock_core::{
         connect::{Address, Scheme},
         lock,
     },
-    LockError, Locker, LockerBuilder, Ttl, Wait,
+    LockError, Locker, LockerBuilder, OnDeadlock, Ttl, Wait,
     errors::InvalidUrl,
 };
 
@@ -55,6 +55,7 @@ pub use self::schemes::is_built;
 /// | `wait` | such a time, `0s` for one attempt, or `forever` |
 /// | `prefix` | text before every key |
 /// | `max_in_flight` | most acquisitions [under way at the store](LockerBuilder::max_in_flight) |
+/// | `on_deadlock` | `log` or `fail`: see [`OnDeadlock`] |
 /// | `shutdown_timeout` | longest time that [`Locker::shutdown`] takes |
 ///
 /// `RedisConfig`, `QuorumConfig`, `PostgresConfig` and `RabbitConfig` list the parameters of their stores. `socket:` and `file:`
@@ -116,13 +117,13 @@ pub(crate) async fn connect_over(
     let make = registered().get(address.url().scheme()).cloned();
     let builder = match (make, address.scheme()) {
         (Some(make), _) => {
-            // A backend that was written for a release may have a parameter of this name.
+            // A backend that was written for a release may have parameters of these names.
             let builder = make(&mut address);
-            common.take_max_in_flight(&mut address)?;
+            common.take_newer(&mut address)?;
             builder
         }
         (None, Some(scheme)) => {
-            common.take_max_in_flight(&mut address)?;
+            common.take_newer(&mut address)?;
             schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?
         }
         (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
@@ -196,6 +197,7 @@ struct Common {
     ttl: Option<Ttl>,
     wait: Option<Wait>,
     max_in_flight: Option<NonZeroUsize>,
+    on_deadlock: Option<OnDeadlock>,
     shutdown_timeout: Option<Duration>,
 }
 
@@ -213,12 +215,19 @@ impl Common {
             Some(text) => Some(address.shown().duration("wait", text)?.into()),
         };
         let shutdown_timeout = address.take_duration("shutdown_timeout")?;
-        Ok(Common { prefix, ttl, wait, max_in_flight: None, shutdown_timeout })
+        Ok(Common { prefix, ttl, wait, max_in_flight: None, on_deadlock: None, shutdown_timeout })
     }
 
-    fn take_max_in_flight(&mut self, address: &mut Address) -> Result<(), InvalidUrl> {
+    /// Takes the parameters that no release has.
+    fn take_newer(&mut self, address: &mut Address) -> Result<(), InvalidUrl> {
         let number = address.take("max_in_flight").map(|text| text.parse()).transpose();
         self.max_in_flight = number.map_err(|_| address.wrong("`max_in_flight`: write a whole number, at least 1"))?;
+        self.on_deadlock = match address.take("on_deadlock").as_deref() {
+            None => None,
+            Some("log") => Some(OnDeadlock::Log),
+            Some("fail") => Some(OnDeadlock::Fail),
+            Some(_) => return Err(address.wrong("`on_deadlock`: write `log` or `fail`")),
+        };
         Ok(())
     }
 
@@ -234,6 +243,9 @@ impl Common {
         }
         if let Some(acquisitions) = self.max_in_flight {
             builder = builder.max_in_flight(acquisitions.get());
+        }
+        if let Some(on_deadlock) = self.on_deadlock {
+            builder = builder.on_deadlock(on_deadlock);
         }
         if let Some(timeout) = self.shutdown_timeout {
             builder = builder.shutdown_timeout(timeout);

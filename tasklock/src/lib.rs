@@ -109,7 +109,8 @@ pub use tasklock_core::{Fence, FencingToken, Guard, Lease, LockError, LossReason
 // Options and requirements.
 #[doc(inline)]
 pub use tasklock_core::{
-    Demand, Fairness, Fencing, Observed, Observer, OnLost, Reach, ReleaseMode, Renew, RetryPolicy, Ttl, Wait, When,
+    Demand, Fairness, Fencing, Observed, Observer, OnDeadlock, OnLost, Reach, ReleaseMode, Renew, RetryPolicy, Ttl,
+    Wait, When,
 };
 
 // Stores, for code that does not use an address.

@@ -55,6 +55,7 @@ macro_rules! shared_tests {
                 faults::dropped_acquisitions_leave_nothing
                 faults::failed_withdrawals_leave_nothing
                 holding::a_dropped_guard_is_released_while_its_task_blocks
+                holding::one_wait_of_a_deadlock_fails
             }
             $crate::shared_tests! { @if [$ttl] $server $type:
                 holding::a_blocked_worker_starves_no_renewal

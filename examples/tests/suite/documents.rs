@@ -135,7 +135,7 @@ fn examples_in_the_documentation_use_the_facade() {
 #[test]
 fn the_root_of_the_crate_is_as_decided() {
     const NAMES: &str = "Demand Fairness Fence Fencing FencingToken FileLock Guard Lease LocalConfig LockError LockKey Locker \
-        LockerBuilder LossReason MemoryLock Observed Observer OnLost QuorumConfig QuorumLock RabbitConfig RabbitLock Reach \
+        LockerBuilder LossReason MemoryLock Observed Observer OnDeadlock OnLost QuorumConfig QuorumLock RabbitConfig RabbitLock Reach \
         RedisConfig RedisLock ReleaseMode Renew RetryPolicy SocketLock Ttl Wait When connect connector connector_from_env current \
         default_locker from_env install_default scope synchronized";
     const MODULES: &str = "__private auth backend blocking dynamodb errors etcd inspect keys kubernetes lapin locks mysql postgres prelude record redis s3 testing";

@@ -21,6 +21,12 @@ pub trait ValueStore: Send + Sync {
     /// Renews the lease and sets the value for `keep`, in one atomic step. If the claim no longer has the lock, nothing
     /// changes, and the reply is [`RenewReply::NotHeld`].
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>>;
+
+    /// Whether the store frees the space of a value that has expired or was deleted. If not, core writes no short-lived values of
+    /// its own, and finds no deadlock between processes.
+    fn frees_space(&self) -> bool {
+        true
+    }
 }
 
 /// The condition for a change of a value.

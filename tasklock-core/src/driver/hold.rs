@@ -16,10 +16,11 @@ use crate::{
     ending::{LossReason, Stall},
     engine::{Member, TaskId},
     error::LockError,
+    holder::Owner,
     key::name::Key,
     mode::Mode,
     mutex::lock,
-    options::{Options, Renew, Ttl},
+    options::{OnLost, Options, Renew},
     token::FencingToken,
 };
 
@@ -83,6 +84,10 @@ impl Hold {
         self.options.mode
     }
 
+    pub(crate) fn owner(&self) -> &Owner {
+        &self.options.owner
+    }
+
     pub(crate) fn member(&self) -> Option<&Member> {
         self.member.as_ref()
     }
@@ -95,10 +100,13 @@ impl Hold {
         self.acquired
     }
 
-    /// Whether the lease is not renewed, or has a maximum hold. So no task waits for it forever.
     pub(crate) fn ends_by_itself(&self) -> bool {
-        let Options { renew, ttl, max_hold, .. } = *self.options;
-        max_hold.is_some() || renew == Renew::Off && ttl != Ttl::Never
+        self.options.ends_by_itself()
+    }
+
+    /// Whether a body under this lock is cancelled after some time.
+    pub(crate) fn cancels_in_time(&self) -> bool {
+        self.ends_by_itself() && self.options.on_lost == OnLost::Cancel
     }
 
     /// Returns whether the lock is held, by the clock. A lock that was found lost stays lost, even if a late renewal succeeds.

@@ -47,6 +47,12 @@ impl Driver {
         shard.find(key).and_then(|slot| shard.slot(slot)).is_some_and(|slot| slot.is_in_use())
     }
 
+    /// Whether a task of this process is known to hold this lock.
+    pub(crate) fn holds(&self, key: &Key) -> bool {
+        let mut shard = self.shards.of(key);
+        shard.find(key).and_then(|slot| shard.slot(slot)).is_some_and(|slot| slot.tasks.holds().next().is_some())
+    }
+
     pub(crate) fn stats(&self) -> Stats {
         let background = self.services.closing.background.load(Ordering::Acquire);
         let mut stats = Stats { background, queued_calls: self.services.admission.queued(), ..Stats::default() };

@@ -22,11 +22,18 @@ pub(crate) struct Asking {
     pub(crate) limit: TimeLimit,
     /// A holder asks. If its lease outlasts the start of a shutdown, so does its access to the store.
     pub(crate) is_of_holder: bool,
+    /// No call of the user needs the answer, so a failure is no event.
+    pub(crate) is_optional: bool,
 }
 
 impl Asking {
     pub(crate) fn within(priority: Priority, within: Duration) -> Self {
-        Asking { queues_for: ANSWER_WAIT, limit: TimeLimit::fixed(priority, within), is_of_holder: false }
+        let limit = TimeLimit::fixed(priority, within);
+        Asking { queues_for: ANSWER_WAIT, limit, is_of_holder: false, is_optional: false }
+    }
+
+    pub(crate) fn optional() -> Self {
+        Asking { queues_for: Duration::MAX, is_optional: true, ..Asking::within(Priority::New, ANSWER_WAIT) }
     }
 }
 
@@ -45,7 +52,7 @@ impl Driver {
 
     pub(crate) async fn ask_as<T, Fut>(
         self: &Arc<Self>,
-        Asking { queues_for, limit, is_of_holder }: Asking,
+        Asking { queues_for, limit, is_of_holder, is_optional }: Asking,
         question: impl FnOnce(Arc<dyn DynLock>) -> Fut,
     ) -> Result<T, LockError>
     where
@@ -67,7 +74,7 @@ impl Driver {
                 .unwrap_or_else(silent)
                 .and_then(|it| it);
             driver.note_end(limit.priority, sent, answer.as_ref().err());
-            if let Err(error) = &answer {
+            if let (Err(error), false) = (&answer, is_optional) {
                 driver.reporter().audience.observe(&Observed::StoreFailed { key: None, operation: "other", error });
             }
             Ok(answer?)

@@ -186,9 +186,11 @@ impl<'a> Run<'a> {
             sleep(delay).await;
             persistence = Persistence::new(true, &warn);
         }
+        // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
+        let lock = self.lock.clone().set(|options| options.has_other_end = self.rules.at_most_once);
         let guard = select! {
             biased;
-            guard = persistence.acquire(self.lock) => guard,
+            guard = persistence.acquire(&lock) => guard,
             () = self.until_done() => return Ok(None),
         };
         match guard {

@@ -2,10 +2,13 @@
 
 use std::{pin::pin, slice, sync::Arc, time::Duration};
 
-use super::{current, guard::Guard, lease::Lease, locker::Locker};
+use super::{current, deadlock::watch::Watch, guard::Guard, lease::Lease, locker::Locker};
 use crate::{
     clock::Mono,
-    driver::{seat::Acquired, waiting::Enqueued},
+    driver::{
+        seat::Acquired,
+        waiting::{Enqueued, Waiting},
+    },
     error::LockError,
     key::name::{IntoKey, Key},
     mode::Mode,
@@ -23,6 +26,7 @@ impl Locker {
     /// | [`LockError::Timeout`] | the lock was not free within `wait` |
     /// | [`LockError::Held`] | the lock is held, and `wait` is zero |
     /// | [`LockError::WouldDeadlock`] | the calling body already holds `key` |
+    /// | [`LockError::Deadlock`] | bodies wait for each other, and the locker has [`OnDeadlock::Fail`](crate::OnDeadlock::Fail) |
     /// | [`LockError::Backend`] | the store refused the call, or failed for longer than `patience`; or [overload](LockError::is_overloaded) |
     /// | [`LockError::InvalidKey`] | the key is invalid |
     /// | [`LockError::ShutDown`] | the locker was shut down, or its runtime has ended |
@@ -122,7 +126,10 @@ async fn wait(
         let acquired = match driver.enqueue(key, options, (since, now), task, None) {
             Enqueued::Ended(Acquired::Lock(hold)) => return Ok(locker.guard(hold)),
             Enqueued::Ended(acquired) => acquired,
-            Enqueued::Waiting(waiting) => waiting.await,
+            Enqueued::Waiting(waiting) => match Watch::start(locker, key, options) {
+                None => waiting.await,
+                Some(watch) => Box::pin(unless_deadlocked(waiting, watch, key)).await,
+            },
         };
         match acquired {
             Acquired::TakenBack => task = None,
@@ -145,5 +152,13 @@ async fn wait(
             }
         }
         now = driver.now();
+    }
+}
+
+async fn unless_deadlocked(waiting: Waiting<'_>, watch: Watch, key: &Key) -> Acquired {
+    tokio::select! {
+        biased;
+        acquired = waiting => acquired,
+        cycle = watch.deadlock() => Acquired::Failed(LockError::Deadlock { key: key.clone(), cycle }.into()),
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::Prefix,
-    options::{Fairness, LONGEST_WAIT, Options, setters},
+    options::{Fairness, LONGEST_WAIT, OnDeadlock, Options, setters},
     report::{audience::Reporting, observer::Observer},
 };
 
@@ -98,6 +98,11 @@ impl LockerBuilder {
     pub fn fairness(mut self, fairness: Fairness) -> Self {
         self.fairness = fairness;
         self
+    }
+
+    /// What happens if bodies wait for each other's locks: [`OnDeadlock::Log`] by default.
+    pub fn on_deadlock(self, on_deadlock: OnDeadlock) -> Self {
+        self.set(|options| options.on_deadlock = on_deadlock)
     }
 
     /// How many acquisitions this locker has under way at its store, at least 1. The default depends on the store.

@@ -114,6 +114,26 @@ impl Bodies {
     pub(super) fn here() -> Option<Self> {
         RUNNING.try_with(|frame| Bodies { innermost: frame.clone(), task: try_id() }).ok()
     }
+
+    /// Whether no body is cancelled after some time, which would also end what it waits for.
+    pub(super) fn may_hang(&self) -> bool {
+        !self.innermost.blocked(self.task).any(|frame| frame.lease.0.cancels_in_time())
+    }
+
+    /// Returns the leases that keep all other tasks out for as long as these bodies run, each with the ID of its driver.
+    pub(super) fn kept(&self) -> impl Iterator<Item = (usize, &Lease)> {
+        let frames = self.innermost.blocked(self.task);
+        frames.flat_map(|frame| frame.leases().iter().filter(is_kept).map(|lease| (frame.locker, lease)))
+    }
+
+    /// Returns the lease of `key` if it is among those that are [kept](Bodies::kept).
+    pub(super) fn kept_lease(&self, driver: &Arc<Driver>, key: &Key) -> Option<&Lease> {
+        self.innermost.blocked(self.task).find_map(|frame| frame.lease_of(driver, key)).filter(is_kept)
+    }
+}
+
+fn is_kept(Lease(hold): &&Lease) -> bool {
+    hold.mode() == Mode::Exclusive && hold.is_held() && !hold.ends_by_itself()
 }
 
 impl Awaiting {

@@ -2,6 +2,8 @@
 
 use std::{fmt, sync::Arc};
 
+use tokio::sync::Mutex;
+
 use super::{guard::Guard, owners::Owners};
 use crate::{
     backend::Capabilities,
@@ -51,16 +53,20 @@ const MOST_KEYS: usize = 100_000;
 pub struct Locker(Arc<Inner>);
 
 /// What all clones of a locker share.
+#[derive(Clone)]
 struct Inner {
     handle: Arc<DriverHandle>,
     prefix: Prefix,
     options: Arc<Options>,
     owners: Arc<Owners>,
+    /// Held during a search for a deadlock at the store.
+    searching: Arc<Mutex<()>>,
 }
 
 impl Locker {
     pub(crate) fn of(handle: DriverHandle, prefix: Prefix, options: Options) -> Self {
-        Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners: Arc::default() }))
+        let (owners, searching) = Default::default();
+        Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners, searching }))
     }
 
     /// Returns what the backend can do.
@@ -112,9 +118,8 @@ impl Locker {
     }
 
     pub(crate) fn with_owner(&self, owner: Owner) -> Self {
-        let Inner { handle, prefix, options, owners } = &*self.0;
-        let options = Arc::new(Options { owner, ..Options::clone(options) });
-        Locker(Arc::new(Inner { handle: handle.clone(), prefix: prefix.clone(), options, owners: owners.clone() }))
+        let options = Arc::new(Options { owner, ..Options::clone(self.options()) });
+        Locker(Arc::new(Inner { options, ..Inner::clone(&self.0) }))
     }
 
     pub(crate) fn driver(&self) -> &Arc<Driver> {
@@ -136,6 +141,10 @@ impl Locker {
 
     pub(crate) fn owners(&self) -> &Arc<Owners> {
         &self.0.owners
+    }
+
+    pub(super) fn searching(&self) -> &Mutex<()> {
+        &self.0.searching
     }
 
     /// Converts the keys. An empty list is an error.

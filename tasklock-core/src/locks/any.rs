@@ -121,8 +121,9 @@ impl Parts<Vec<Key>> {
             outcome = self.try_each(&self.options, started, &mut held).await;
         }
         if matches!(outcome, Err(LockError::Held { .. })) && !self.options.is_try() {
+            let options = Arc::new(Options { has_other_end: self.of.len() > 1, ..Options::clone(&self.options) });
             let mut waits: FuturesUnordered<_> =
-                self.in_turn().map(|key| acquire(locker, key, &self.options, Some(started))).collect();
+                self.in_turn().map(|key| acquire(locker, key, &options, Some(started))).collect();
             while let Some(ended) = waits.next().await {
                 outcome = ended;
                 // If the caller itself holds this key, another key may still become free.

@@ -88,8 +88,9 @@ async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mo
         })?;
         losses.push(loss(guard.lease().clone()));
         guards.push(guard);
-        if !options.is_begun {
-            Arc::make_mut(&mut options).is_begun = true;
+        if guards.len() == 1 {
+            let options = Arc::make_mut(&mut options);
+            (options.is_begun, options.has_other_end) = (true, options.ends_by_itself());
         }
     }
     guards.check().map(|()| guards)

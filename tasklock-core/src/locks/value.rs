@@ -96,7 +96,7 @@ impl LockValue {
         };
         let longest = slow_write_limit(ANSWER_WAIT, ttl.length());
         let limit = TimeLimit { longest, ttl, ..TimeLimit::fixed(priority, ANSWER_WAIT) };
-        Ok((driver, key.clone(), Asking { queues_for, limit, is_of_holder: is_under_lock(driver) }))
+        Ok((driver, key.clone(), Asking { queues_for, limit, is_of_holder: is_under_lock(driver), is_optional: false }))
     }
 
     /// Returns the value, or `None` if there is none.

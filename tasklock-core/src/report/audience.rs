@@ -99,7 +99,8 @@ impl Observer for Log {
         // Other lines say the same.
         if let Observed::AcquireStarted { .. }
         | Observed::AcquireEnded { outcome: AcquireOutcome::Acquired, .. }
-        | Observed::StoreFailed { .. } = event
+        | Observed::StoreFailed { .. }
+        | Observed::Deadlock { .. } = event
         {
             return;
         }

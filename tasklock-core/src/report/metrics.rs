@@ -30,6 +30,7 @@ const HOLD_DURATION: &str = "tasklock.hold.duration";
 const LEASE_ACTIVE: &str = "tasklock.lease.active";
 const LEASE_LOSSES: &str = "tasklock.lease.losses";
 const STORE_ERRORS: &str = "tasklock.store.errors";
+const DEADLOCKS: &str = "tasklock.deadlocks";
 const JOB_CALLS: &str = "tasklock.job.calls";
 const JOB_LAST_DONE: &str = "tasklock.job.last_done";
 const JOB_OVERDUE: &str = "tasklock.job.overdue";
@@ -88,6 +89,7 @@ impl Metrics {
         describe_gauge!(LEASE_ACTIVE, "Leases that tasks hold");
         describe_counter!(LEASE_LOSSES, "Leases that their holders have lost");
         describe_counter!(STORE_ERRORS, "Calls to the store that have failed");
+        describe_counter!(DEADLOCKS, "Deadlocks in which this process has taken part");
         describe_counter!(JOB_CALLS, "Calls of a job");
         describe_gauge!(
             JOB_LAST_DONE,
@@ -100,6 +102,7 @@ impl Metrics {
             gauge!(gauge, self.grouped(&[], None)).increment(0);
         }
         gauge!(ACQUIRE_QUEUED, "backend" => self.backend).increment(0);
+        counter!(DEADLOCKS, "backend" => self.backend).increment(0);
         for reason in REASONS {
             counter!(LEASE_LOSSES, self.with("reason", name_of(reason))).increment(0);
         }
@@ -171,6 +174,7 @@ impl Observer for Metrics {
             Observed::StoreFailed { operation, .. } => {
                 counter!(STORE_ERRORS, self.with("operation", operation)).increment(1);
             }
+            Observed::Deadlock { .. } => counter!(DEADLOCKS, "backend" => self.backend).increment(1),
             Observed::JobStarted { key } => {
                 JOB_OUTCOMES.into_iter().for_each(|outcome| self.count_job(key, outcome, 0));
                 counter!(JOB_OVERDUE, self.named(key)).increment(0);

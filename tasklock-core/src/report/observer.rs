@@ -9,6 +9,7 @@ use super::outcome::{AcquireOutcome, JobOutcome};
 use crate::{
     ending::{LossReason, ReleaseOutcome},
     error::BackendError,
+    holder::Blocked,
     key::name::Key,
     token::FencingToken,
 };
@@ -158,6 +159,13 @@ pub enum Observed<'a> {
         /// The duration of the term.
         led: Duration,
     },
+    /// Bodies wait for each other's locks. A process reports each deadlock in which it takes part at most once.
+    Deadlock {
+        /// The lock that a task of this process waits for.
+        key: &'a Key,
+        /// The bodies that wait for each other, beginning with that of this task.
+        cycle: &'a [Blocked],
+    },
 }
 
 impl<'a> Observed<'a> {
@@ -177,7 +185,8 @@ impl<'a> Observed<'a> {
             | Observed::JobOverdue { key, .. }
             | Observed::CampaignStarted { key }
             | Observed::TermStarted { key, .. }
-            | Observed::TermEnded { key, .. } => slice::from_ref(key),
+            | Observed::TermEnded { key, .. }
+            | Observed::Deadlock { key, .. } => slice::from_ref(key),
         }
     }
 }

@@ -22,6 +22,8 @@ pub enum AcquireOutcome {
     Lost,
     /// Another error, such as [`LockError::WouldDeadlock`].
     Other,
+    /// The call was chosen to end a deadlock: [`LockError::Deadlock`].
+    Deadlock,
 }
 
 impl AcquireOutcome {
@@ -37,6 +39,7 @@ impl AcquireOutcome {
             AcquireOutcome::ShutDown => "shut_down",
             AcquireOutcome::Lost => "lost",
             AcquireOutcome::Other => "other",
+            AcquireOutcome::Deadlock => "deadlock",
         })
     }
 
@@ -47,6 +50,7 @@ impl AcquireOutcome {
             LockError::Backend(_) => AcquireOutcome::Backend,
             LockError::ShutDown => AcquireOutcome::ShutDown,
             LockError::Lost { .. } => AcquireOutcome::Lost,
+            LockError::Deadlock { .. } => AcquireOutcome::Deadlock,
             _ => AcquireOutcome::Other,
         }
     }

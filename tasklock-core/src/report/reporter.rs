@@ -17,9 +17,9 @@ use super::{
 use crate::{
     clock::Mono,
     ending::{LossReason, ReleaseOutcome, Stall, explain},
-    error::BackendError,
+    error::{BackendError, LockError},
     escape::Escaped,
-    holder::Holder,
+    holder::{Blocked, Holder, describe},
     key::name::Key,
     token::FencingToken,
 };
@@ -54,6 +54,8 @@ pub(crate) enum Report {
     ReleaseFailed { held: Duration, error: BackendError },
     NotReleased { error: BackendError },
     Broken,
+    Deadlock { cycle: Vec<Blocked> },
+    NotSearched { error: LockError },
     Panicked { text: String },
     Job { text: String, is_problem: bool },
 }
@@ -122,6 +124,14 @@ impl Reporter {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "not released, left to expire: {}", Escaped(error));
             }
             Report::Broken => tracing::warn!(target: "tasklock", key = %shown, backend, "lock broken"),
+            Report::Deadlock { cycle } => {
+                let text = describe(&cycle, |key| Shown { key, ..shown }.to_string());
+                tracing::error!(target: "tasklock", key = %shown, backend, "{text}");
+                self.observe(&Observed::Deadlock { key, cycle: &cycle });
+            }
+            Report::NotSearched { error } => {
+                tracing::debug!(target: "tasklock", key = %shown, backend, "no search for a deadlock: {}", Escaped(error));
+            }
             Report::Panicked { text } => {
                 tracing::error!(target: "tasklock", key = %shown, backend, "a detached body panicked after its caller had gone: {}", Escaped(text));
             }

@@ -374,6 +374,10 @@ impl<B: AsyncLock> AcquireAll for Faulty<B> {
 }
 
 impl<B: AsyncLock> ValueStore for Faulty<B> {
+    fn frees_space(&self) -> bool {
+        self.inner.extensions().values.is_some_and(ValueStore::frees_space)
+    }
+
     fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>> {
         let fault = self.faults.begin(Op::Value, None);
         let call = |inner: Arc<B>| {

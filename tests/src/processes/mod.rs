@@ -3,6 +3,7 @@
 mod account;
 mod jobs;
 mod journal;
+pub(crate) mod nesting;
 pub mod program;
 mod store;
 mod worker;

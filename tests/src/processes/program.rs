@@ -21,6 +21,7 @@
 //! | `once KEY JOURNAL END TICK…` | runs a job for each tick; `END` is `finish` or `hang` | `done` |
 //! | `at_most_once …` | like `once`, but never repeats a run that was started | `done` |
 //! | `lead STORE KEY` | adds to the database at `STORE` while it is the leader, until the input ends | `candidate` |
+//! | `nest HELD WANTED` | runs a body under `HELD`, which acquires `WANTED` once that is held | `nested`; before that, `deadlock CYCLE` for each report |
 //! | `spawn` | starts another program, which sleeps | `spawned PID` |
 //! | `fork KEY drop` | forks a child that drops its copy of the guard, and sleeps | `forked PID` |
 //! | `fork KEY keep` | forks a child that keeps its copy of the guard, and sleeps | `forked PID` |
@@ -51,6 +52,7 @@ use super::{
     Journal,
     account::{Account, add},
     jobs::{Job, lead},
+    nesting::{Deadlocks, nest},
 };
 
 pub(super) type Failure = Box<dyn Error + Send + Sync>;
@@ -71,7 +73,7 @@ pub fn main() -> ExitCode {
 }
 
 async fn serve() -> Result<ExitCode, Failure> {
-    let lock = match tasklock::from_env().await {
+    let lock = match tasklock::connector_from_env().await.and_then(|builder| builder.add_observer(Deadlocks).build()) {
         Ok(lock) => lock,
         Err(error) => {
             println!("{}", failed(&error));
@@ -200,6 +202,10 @@ impl Process {
                 self.adding.spawn(lead(self.lock.clone(), key, store, self.end.subscribe()));
                 "candidate".to_owned()
             }
+            ["nest", held, wanted] => match nest(&self.lock, held, wanted).await {
+                Ok(()) => "nested".to_owned(),
+                Err(error) => failed(&error),
+            },
             ["spawn"] => {
                 let child = Command::new("sleep").arg("1000").stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
                 format!("spawned {}", child.id())

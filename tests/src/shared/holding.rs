@@ -3,8 +3,8 @@
 use std::{sync::mpsc, time::Duration};
 
 use tasklock::{
-    Locker, Ttl,
-    backend::LeaseId,
+    LockError, Locker, OnDeadlock, Ttl,
+    backend::{AsyncLock as _, LeaseId},
     testing::{Fault, Faulty, Op},
 };
 use tokio::{
@@ -15,6 +15,7 @@ use tokio::{
 
 use crate::{
     Scene,
+    processes::nesting::nest,
     servers::{PATIENCE, Server},
     soon, until_waiting,
 };
@@ -282,4 +283,17 @@ pub async fn tokens_of_readers_lie_between_those_of_writers(server: &dyn Server)
         highest = highest.max(Some(token));
         last_writer = if writes { Some(token) } else { last_writer };
     }
+}
+
+/// Two bodies acquire two locks in opposite order. They have a client each if the store has short-lived values.
+pub async fn one_wait_of_a_deadlock_fails(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let client = async || scene.builder_at(&scene.url).await.on_deadlock(OnDeadlock::Fail).build().expect("a locker");
+    let has_values = scene.backend().await.extensions().values.is_some_and(|values| values.frees_space());
+    let one = client().await;
+    assert_eq!(has_values, !["s3", "rabbitmq", "redis-quorum"].contains(&one.capabilities().backend));
+    let two = if has_values { client().await } else { one.clone() };
+    let outcomes = soon("the deadlock ends", async { tokio::join!(nest(&one, "a", "b"), nest(&two, "b", "a")) }).await;
+    let is_deadlock = |error: &LockError| matches!(error, LockError::Deadlock { cycle, .. } if cycle.len() == 2);
+    assert!(matches!(&outcomes, (Ok(()), Err(error)) | (Err(error), Ok(())) if is_deadlock(error)), "{outcomes:?}");
 }

@@ -10,6 +10,7 @@ mod cancellation;
 mod chaos;
 mod conformance;
 mod deadlines;
+mod deadlocks;
 mod detached;
 mod events;
 mod grants;

@@ -5,6 +5,7 @@ mod calls;
 mod cancellation;
 mod conformance;
 mod crowds;
+mod deadlocks;
 mod faults;
 mod format;
 mod handoff;

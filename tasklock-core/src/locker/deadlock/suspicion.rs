@@ -1,0 +1,33 @@
+//! [`Suspicion`]: decides whether the edges that several searches have read existed at one moment.
+//!
+//! | search with the same waits | shows |
+//! |---|---|
+//! | the first | All waits have begun. |
+//! | the second | The counters after that moment. |
+//! | a later one, with each counter higher by two | No wait had ended at that moment. |
+//!
+//! A counter that is higher by one proves nothing: that write may have been on its way for long. But a wait sends each write only
+//! after the reply to the one before.
+
+use super::edge::Edge;
+use crate::lease_id::LeaseId;
+
+#[derive(Default)]
+pub(super) struct Suspicion {
+    waits: Vec<LeaseId>,
+    counts: Option<Vec<u64>>,
+}
+
+impl Suspicion {
+    /// Takes the edges of a cycle, each with whether it comes from the store. Returns whether the cycle is a deadlock.
+    pub(super) fn is_proven_by<'a>(&mut self, cycle: impl Iterator<Item = (&'a Edge, bool)> + Clone) -> bool {
+        let waits: Vec<_> = cycle.clone().map(|(edge, _)| edge.wait).collect();
+        let counts: Vec<_> = cycle.filter_map(|(edge, is_read)| is_read.then_some(edge.count)).collect();
+        if waits != self.waits {
+            *self = Suspicion { waits, counts: None };
+            return counts.is_empty();
+        }
+        let first = self.counts.get_or_insert_with(|| counts.clone());
+        first.iter().zip(counts).all(|(first, now)| now.saturating_sub(*first) >= 2)
+    }
+}

@@ -1,0 +1,130 @@
+//! [`Watch`]: searches for a deadlock while a task waits, and reports it.
+
+use std::{future::pending, sync::Arc, time::Duration};
+
+use tokio::{select, sync::watch, time::sleep};
+
+use super::{
+    search::{Found, Step, Within, search},
+    suspicion::Suspicion,
+    values::{self, Written},
+    waits::Wait,
+};
+use crate::{
+    error::LockError,
+    holder::Blocked,
+    key::name::Key,
+    locker::{current::Bodies, locker::Locker},
+    options::Options,
+    report::reporter::Report,
+};
+
+/// The wait before the first search.
+const DELAY: Duration = Duration::from_secs(2);
+/// The pauses between searches. They grow by half, and are shortest while a cycle awaits its proof.
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// How long a value outlasts the pause after its write.
+const MARGIN: Duration = Duration::from_secs(10);
+
+/// The waiter's end of a [`Wait`]. The wait is over when this is dropped.
+pub(in crate::locker) struct Watch(watch::Receiver<Option<Arc<[Blocked]>>>);
+
+impl Watch {
+    /// Returns `None` if this wait cannot be part of a deadlock.
+    pub(in crate::locker) fn start(locker: &Locker, wanted: &Key, options: &Options) -> Option<Self> {
+        let bodies = Bodies::here().filter(|bodies| options.waits_without_end() && bodies.may_hang())?;
+        let wait = Arc::new(Wait::new(locker, wanted, bodies));
+        let watch = Watch(wait.verdict.subscribe());
+        // The waiter's own runtime may have no timers.
+        locker.driver().runtime().spawn(Watcher::run(wait));
+        Some(watch)
+    }
+
+    /// Completes if this wait has to end a deadlock.
+    pub(in crate::locker) async fn deadlock(mut self) -> Arc<[Blocked]> {
+        let cycle = self.0.wait_for(Option::is_some).await.ok().and_then(|cycle| cycle.clone());
+        match cycle {
+            Some(cycle) => cycle,
+            None => pending().await,
+        }
+    }
+}
+
+struct Watcher {
+    wait: Arc<Wait>,
+    written: Written,
+    suspicion: Suspicion,
+    /// False if the store has no short-lived values, or has refused them.
+    uses_store: bool,
+    pause: Duration,
+}
+
+impl Watcher {
+    async fn run(wait: Arc<Wait>) {
+        if while_waiting(&wait, sleep(DELAY)).await.is_none() {
+            return;
+        }
+        let (entered, uses_store) = (wait.enter(), values::exist_at(&wait.locker));
+        let (written, suspicion) = Default::default();
+        let mut watcher = Watcher { wait: wait.clone(), written, suspicion, uses_store, pause: FIRST_PAUSE };
+        loop {
+            if let Err(error) = watcher.look().await {
+                watcher.uses_store &= error.is_retryable();
+                wait.locker.driver().report(&wait.wanted, Report::NotSearched { error });
+            }
+            if while_waiting(&wait, sleep(watcher.pause)).await.is_none() {
+                break;
+            }
+            watcher.pause = LONGEST_PAUSE.min(watcher.pause * 3 / 2);
+        }
+        drop(entered);
+        if !watcher.written.is_empty() {
+            let _turn = wait.locker.searching().lock().await;
+            let _ = watcher.written.delete(&wait.locker).await;
+        }
+    }
+
+    async fn look(&mut self) -> Result<(), LockError> {
+        let wait = &self.wait;
+        let mut found = search(wait, Within::Process).await?;
+        if matches!(found, Found::Unknown) && self.uses_store {
+            // One search at a time, so that many waiters cannot overload the store.
+            let Some(_turn) = while_waiting(wait, wait.locker.searching().lock()).await else { return Ok(()) };
+            self.written.write(wait, self.pause + MARGIN).await?;
+            found = search(wait, Within::Store).await?;
+        }
+        let Found::Cycle(cycle) = found else { return Ok(()) };
+        if self.suspicion.is_proven_by(cycle.iter().map(|step| (&step.edge, step.local.is_none()))) {
+            conclude(wait, &cycle);
+        } else {
+            self.pause = SHORTEST_PAUSE;
+        }
+        Ok(())
+    }
+}
+
+/// Runs `future` until the wait is over.
+async fn while_waiting<T>(wait: &Wait, future: impl Future<Output = T>) -> Option<T> {
+    select! {
+        biased;
+        () = wait.verdict.closed() => None,
+        output = future => Some(output),
+    }
+}
+
+/// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
+fn conclude(finder: &Wait, cycle: &[Step]) {
+    let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
+    let keeper = cycle.iter().filter_map(|step| step.local.as_ref()).max_by_key(|wait| wait.id);
+    if keeper.is_some_and(|keeper| keeper.is_news(cycle.iter().map(|step| step.edge.wait).collect())) {
+        finder.locker.driver().report(&finder.wanted, Report::Deadlock { cycle: blocked() });
+    }
+    let chosen = cycle.iter().enumerate().filter(|(_, step)| step.edge.may_fail).max_by_key(|(_, step)| step.edge.wait);
+    if let Some((position, Step { local: Some(wait), .. })) = chosen {
+        let mut cycle = blocked();
+        cycle.rotate_left(position);
+        wait.verdict.send_replace(Some(cycle.into()));
+    }
+}

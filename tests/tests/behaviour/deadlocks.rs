@@ -1,0 +1,385 @@
+//! Bodies that wait for each other. Each locker on a common store stands for a process.
+
+mod random;
+
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use tasklock::{
+    LockError, Locker, LockerBuilder, MemoryLock, OnDeadlock, OnLost, Renew, RetryPolicy, Ttl,
+    backend::{
+        AcquireReply, AsyncLock, BoxFuture, Capabilities, Claim, Extensions, ReleaseReply, RenewReply, Request,
+        StepResult, ValueChange, ValueStore, WaitReply,
+    },
+    connect,
+    inspect::LockState,
+    keys::Key,
+    locks::KeyLock,
+    testing::{Fault, Faulty, Op},
+};
+use tasklock_tests::{Seen, logged};
+use tokio::{
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
+
+const S: fn(u64) -> Duration = Duration::from_secs;
+
+/// A store that counts the calls for values.
+#[derive(Clone, Debug, Default)]
+struct Counted {
+    store: MemoryLock,
+    calls: Arc<AtomicUsize>,
+    keeps_objects: bool,
+}
+
+impl Counted {
+    fn process(&self, name: &str, set: impl FnOnce(LockerBuilder) -> LockerBuilder) -> (Locker, Seen) {
+        let seen = Seen::default();
+        (set(Locker::builder(self.clone()).owner_name(name).observer(seen.clone())).build().unwrap(), seen)
+    }
+
+    fn values(&self) -> &dyn ValueStore {
+        self.calls.fetch_add(1, SeqCst);
+        &self.store
+    }
+
+    async fn has_edge(&self, held: &str) -> bool {
+        let key = tasklock::__private::stored_key(&format!("tasklock:{held}\nwaits"));
+        self.store.value(&key).await.unwrap().is_some()
+    }
+}
+
+impl AsyncLock for Counted {
+    fn capabilities(&self) -> &Capabilities {
+        self.store.capabilities()
+    }
+
+    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        self.store.try_acquire(request).await
+    }
+
+    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
+        self.store.wait(request).await
+    }
+
+    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
+        self.store.renew(claims).await
+    }
+
+    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
+        self.store.release(claim).await
+    }
+
+    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
+        self.store.inspect(key).await
+    }
+
+    async fn ping(&self) -> StepResult<()> {
+        Ok(())
+    }
+
+    fn extensions(&self) -> Extensions<'_> {
+        Extensions::default().with_values(self)
+    }
+}
+
+impl ValueStore for Counted {
+    fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>> {
+        self.values().value(key)
+    }
+
+    fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>> {
+        self.values().change(key, change)
+    }
+
+    fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
+        self.values().update(claim, value, keep)
+    }
+
+    fn frees_space(&self) -> bool {
+        !self.keeps_objects
+    }
+}
+
+type Task = JoinHandle<Result<(), LockError>>;
+
+fn fails(builder: LockerBuilder) -> LockerBuilder {
+    builder.on_deadlock(OnDeadlock::Fail)
+}
+
+/// Runs `inner` under `outer`, a second after the start of the body.
+fn inside(outer: KeyLock, inner: impl Future<Output = Result<(), LockError>> + Send + 'static) -> Task {
+    let body = async {
+        sleep(S(1)).await;
+        inner.await
+    };
+    tokio::spawn(async { outer.synchronized(body).await? })
+}
+
+fn nest(lock: &Locker, holds: &str, wants: &str) -> Task {
+    inside(lock.key(holds), lock.key(wants).synchronized(async {}))
+}
+
+/// Waits for the tasks, and returns the message of the only one that has failed.
+async fn only_failure(tasks: impl IntoIterator<Item = Task>) -> String {
+    let outcomes = timeout(S(40), futures_util::future::join_all(tasks)).await.expect("the end of the deadlock");
+    let errors: Vec<_> = outcomes.into_iter().filter_map(|outcome| outcome.unwrap().err()).collect();
+    let [error @ LockError::Deadlock { key, cycle, .. }] = &errors[..] else { panic!("{errors:?}") };
+    assert!(cycle[0].wants == *key && error.is_retryable() && !error.is_contended());
+    assert!(cycle.iter().zip(cycle.iter().cycle().skip(1)).all(|(body, next)| body.wants == next.holds), "{error}");
+    error.to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_process_reports_once_without_the_store() {
+    let (store, (log, _gathering)) = (Counted::default(), logged());
+    let (lock, seen) = store.process("web", |builder| builder);
+    let tasks = [nest(&lock, "a", "b"), nest(&lock, "b", "a")];
+    sleep(Duration::from_millis(2_900)).await;
+    assert_eq!(seen.count("Deadlock {"), 0);
+    for pause in [Duration::from_millis(200), S(3600)] {
+        sleep(pause).await;
+        assert_eq!((seen.count("Deadlock {"), log.count("ERROR"), store.calls.load(SeqCst)), (1, 1, 0));
+    }
+    for part in [r#"web holds "a" and waits for "b""#, r#"web holds "b" and waits for "a""#] {
+        assert_eq!(log.count(part), 1, "{:?}", log.lines());
+    }
+    assert!(!tasks.iter().any(Task::is_finished));
+}
+
+#[tokio::test(start_paused = true)]
+async fn both_processes_name_the_cycle_and_leave_no_value() {
+    // The second wait begins with the first one, or much later.
+    for (later, within) in [(0, 5), (1, 6), (4, 8), (9, 10), (600, 19)] {
+        let (store, (log, _gathering)) = (Counted::default(), logged());
+        let [(one, _), (two, _)] = ["one", "two"].map(|name| store.process(name, |builder| builder));
+        let (first, wants_a) = (nest(&one, "a", "b"), two.key("a"));
+        let second = inside(two.key("b"), async move {
+            sleep(S(later)).await;
+            wants_a.synchronized(async {}).await
+        });
+        sleep(S(1 + later + within)).await;
+        let (ab, ba) = (r#"one holds "a" and waits for "b""#, r#"two holds "b" and waits for "a""#);
+        let counts = || [format!("{ab}; {ba}."), format!("{ba}; {ab}.")].map(|line| log.count(&line));
+        assert_eq!(counts(), [1, 1], "{later} s later: {:?}", log.lines());
+        sleep(S(600)).await;
+        assert_eq!(counts(), [1, 1]);
+        assert!(store.has_edge("a").await && store.has_edge("b").await);
+        first.abort();
+        second.await.unwrap().unwrap();
+        sleep(Duration::from_millis(1)).await;
+        assert!(!store.has_edge("a").await && !store.has_edge("b").await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn exactly_one_wait_of_a_ring_fails() {
+    for (bodies, processes) in [(2, 1), (2, 2), (5, 1), (5, 2), (5, 5), (40, 3)] {
+        let store = Counted::default();
+        let lockers: Vec<_> = (0..processes).map(|_| store.process("web", fails).0).collect();
+        let body = |n: usize| nest(&lockers[n % processes], &format!("k{n}"), &format!("k{}", (n + 1) % bodies));
+        let mut tasks: Vec<_> = (0..bodies).map(body).collect();
+        // This body waits for the ring, but is no part of it.
+        tasks.push(nest(&lockers[0], "beside", "k0"));
+        let message = only_failure(tasks).await;
+        assert!(message.starts_with("deadlock: web holds") && !message.contains("beside"), "{message}");
+        assert_eq!(message.contains("; and 24 more."), bodies == 40, "{message}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_process_with_the_option_fails() {
+    let (fails, logs) = (connect("memory:mixed?on_deadlock=fail"), connect("memory:mixed?on_deadlock=log"));
+    let (fails, logs) = (fails.await.unwrap(), logs.await.unwrap());
+    for (one, two, holds) in [(&fails, &logs, "a"), (&logs, &fails, "b")] {
+        let message = only_failure([nest(one, "a", "b"), nest(two, "b", "a")]).await;
+        assert!(message.split(';').next().unwrap().contains(&format!("holds {holds:?}")), "{message}");
+    }
+    let error = connect("memory:?on_deadlock=panic").await.unwrap_err().to_string();
+    assert!(error.contains("`on_deadlock`: write `log` or `fail`"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_way_to_nest_is_found() {
+    type Inner = fn(Locker) -> BoxFuture<'static, Result<(), LockError>>;
+    let ways: [Inner; 7] = [
+        |lock| Box::pin(async move { lock.acquire("b").await.map(drop) }),
+        |lock| Box::pin(async move { lock.rw("b").read().await.map(drop) }),
+        |lock| Box::pin(async move { lock.reentrant("b", "me").acquire().await.map(drop) }),
+        |lock| Box::pin(async move { lock.all(["0", "b", "c"]).acquire().await.map(drop) }),
+        |lock| Box::pin(async move { lock.synchronized("middle", lock.key("b").synchronized(async {})).await? }),
+        |lock| {
+            Box::pin(async move { lock.synchronized_detached("middle", lock.key("b").synchronized(async {})).await? })
+        },
+        // The body also waits for a lock that never becomes free.
+        |lock| {
+            Box::pin(async move {
+                let _busy = lock.acquire("busy").await?;
+                tokio::select! { guard = lock.acquire("busy") => guard, guard = lock.acquire("b") => guard }.map(drop)
+            })
+        },
+    ];
+    for (way, processes) in ways.into_iter().flat_map(|way| [(way, 1), (way, 2)]) {
+        let store = Counted::default();
+        let one = store.process("one", fails).0;
+        let two = if processes == 1 { one.clone() } else { store.process("two", fails).0 };
+        let (holds_two, wants_a) = (two.all(["b", "z"]), two.key("a"));
+        let second = tokio::spawn(async move {
+            let body = async {
+                sleep(S(1)).await;
+                wants_a.synchronized(async {}).await
+            };
+            holds_two.synchronized(body).await?
+        });
+        only_failure([inside(one.key("a"), way(one.clone())), second]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_through_two_stores_is_found_in_one_process() {
+    let [one, two] = [(); 2].map(|()| Counted::default().process("web", fails).0);
+    let first = inside(one.key("a"), two.key("b").synchronized(async {}));
+    only_failure([first, inside(two.key("b"), one.key("a").synchronized(async {}))]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_that_ends_by_itself_is_not_reported() {
+    const LONG: Duration = Duration::from_secs(200);
+    type Case = fn(&Locker) -> Task;
+    let cases: [Case; 10] = [
+        |lock| inside(lock.key("a"), lock.key("b").wait(LONG).synchronized(async {})),
+        |lock| {
+            inside(lock.key("a"), lock.key("b").retry(RetryPolicy::default().max_attempts(500)).synchronized(async {}))
+        },
+        |lock| inside(lock.key("a").max_hold(LONG), lock.key("b").synchronized(async {})),
+        |lock| inside(lock.key("a").max_hold(LONG).on_lost(OnLost::Finish), lock.key("b").synchronized(async {})),
+        |lock| inside(lock.key("a").ttl(LONG).renew(Renew::Off), lock.key("b").synchronized(async {})),
+        // The end of another lease cancels the wait.
+        |lock| {
+            let (middle, b) = (lock.key("middle").max_hold(LONG), lock.key("b"));
+            inside(lock.key("a"), async { middle.synchronized(b.synchronized(async {})).await? })
+        },
+        |lock| {
+            let both = lock.all(["0", "b"]).max_hold(LONG);
+            inside(lock.key("a"), async move { both.synchronized(async {}).await })
+        },
+        |lock| {
+            let (busy, either) = (lock.key("busy"), lock.any(["b", "busy"]));
+            tokio::spawn(busy.synchronized(sleep(LONG)));
+            inside(lock.key("a"), async move { either.synchronized(async {}).await })
+        },
+        // The body does not wait for a task that it has spawned, or for a detached body that it has dropped.
+        |lock| {
+            let b = lock.key("b");
+            inside(lock.key("a"), async {
+                tokio::spawn(b.synchronized(async {}));
+                sleep(LONG).await;
+                Ok(())
+            })
+        },
+        |lock| {
+            let detached = lock.key("middle").synchronized_detached(lock.key("b").synchronized(async {}));
+            inside(lock.key("a"), async {
+                timeout(S(1), detached).await.unwrap_err();
+                sleep(LONG).await;
+                Ok(())
+            })
+        },
+    ];
+    for (number, case) in cases.into_iter().enumerate() {
+        for processes in [1, 2] {
+            let store = Counted::default();
+            let (one, seen) = store.process("one", fails);
+            let (two, seen_by_two) =
+                if processes == 1 { (one.clone(), seen.clone()) } else { store.process("two", fails) };
+            let tasks = [case(&one), nest(&two, "b", "a")];
+            sleep(LONG / 2).await;
+            assert!(!tasks.iter().any(Task::is_finished), "case {number}");
+            assert_eq!(seen.count("Deadlock") + seen_by_two.count("Deadlock"), 0, "case {number}");
+            tasks.iter().for_each(Task::abort);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_long_nested_wait_costs_requests() {
+    let store = Counted::default();
+    let [(lock, _), (other, _)] = ["one", "two"].map(|name| store.process(name, |builder| builder));
+    let (brief, _long) = (other.acquire("brief").await.unwrap(), other.acquire("long").await.unwrap());
+    let (waits_briefly, _local) = (nest(&lock, "a", "brief"), lock.acquire("local").await.unwrap());
+    let _tasks = [tokio::spawn(lock.key("long").synchronized(async {})), nest(&lock, "b", "local")];
+    sleep(Duration::from_millis(2_900)).await;
+    drop(brief);
+    waits_briefly.await.unwrap().unwrap();
+    sleep(S(600)).await;
+    assert_eq!(store.calls.load(SeqCst), 0);
+
+    let _waits = nest(&lock, "a", "long");
+    sleep(S(600)).await;
+    assert_eq!(store.calls.load(SeqCst), 2 * 45, "one write and one read, at last every 15 s");
+    assert_eq!(lock.value("a").get().await.unwrap(), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_values_or_rights_only_one_process_is_searched() {
+    let (log, _gathering) = logged();
+    for keeps_objects in [true, false] {
+        let (store, seen) = (Counted { keeps_objects, ..Counted::default() }, Seen::default());
+        let [one, two] = [(); 2].map(|()| {
+            let (backend, faults) = Faulty::new(store.clone());
+            if !keeps_objects {
+                faults.next(Op::Change, Fault::Fatal);
+            }
+            fails(Locker::builder(backend)).observer(seen.clone()).build().unwrap()
+        });
+        let tasks = [nest(&one, "a", "b"), nest(&two, "b", "a")];
+        sleep(S(20)).await;
+        assert!(!tasks.iter().any(Task::is_finished));
+        assert_eq!((store.calls.load(SeqCst), seen.count("StoreFailed"), log.count("WARN")), (0, 0, 0));
+        only_failure([nest(&one, "c", "d"), nest(&one, "d", "c")]).await;
+        tasks.iter().for_each(Task::abort);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_write_of_an_ended_wait_proves_nothing() {
+    for late in (1..24).map(|quarters| Duration::from_millis(250 * quarters)) {
+        let (store, seen) = (MemoryLock::new(), Seen::default());
+        let (backend, faults) = Faulty::new(store.clone());
+        let (one, two) =
+            (Locker::new(backend).unwrap(), Locker::builder(store).observer(seen.clone()).build().unwrap());
+        // The first write arrives, the second one is late, and the deletion is lost.
+        faults.skip(Op::Change, 1);
+        faults.next(Op::Change, Fault::Straggle(late));
+        faults.always(Op::Change, Fault::Refuse);
+        let (b, a) = (one.key("b"), two.key("a"));
+        let gives_up = inside(one.key("a"), async {
+            timeout(Duration::from_millis(3_100), b.synchronized(async {})).await.unwrap_err();
+            pending().await
+        });
+        let begins_later = inside(two.key("b"), async {
+            sleep(Duration::from_millis(3_200)).await;
+            a.synchronized(async {}).await
+        });
+        sleep(S(60)).await;
+        assert_eq!(seen.count("Deadlock"), 0, "{late:?}");
+        [gives_up, begins_later].iter().for_each(Task::abort);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_log_obeys_redact_keys() {
+    let (log, _gathering) = logged();
+    let (lock, seen) = Counted::default().process("web\n", |builder| fails(builder).redact_keys());
+    let start = Instant::now();
+    only_failure([nest(&lock, "patient:1", "patient:2"), nest(&lock, "patient:2", "patient:1")]).await;
+    assert_eq!((log.count(r##"deadlock: web\n holds "#"##), log.count("patient")), (1, 0), "{:?}", log.lines());
+    assert_eq!((seen.count("outcome: Deadlock"), start.elapsed().as_secs()), (1, 3));
+}
