@@ -32,6 +32,8 @@ pub(crate) struct Args {
     pub(crate) on_error: Given<OnError>,
     pub(crate) release: Given<Release>,
     pub(crate) blocking: Given<()>,
+    pub(crate) detach: Given<()>,
+    pub(crate) early_return: Given<EarlyReturn>,
     pub(crate) krate: Given<Path>,
 }
 
@@ -68,12 +70,20 @@ pub(crate) enum Release {
     Background,
 }
 
+/// Whether a future runs under the lock if the function returns it before its last async block.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EarlyReturn {
+    Locked,
+    Unlocked,
+}
+
 /// Names in other libraries, and our option for each.
 const SYNONYMS: [(&str, &str); 5] =
     [("timeout", "wait"), ("lease", "ttl"), ("duration", "ttl"), ("expire", "ttl"), ("expiry", "ttl")];
 
 /// Options that the macro cannot set.
-const OF_THE_LOCKER: [&str; 10] = [
+const OF_THE_LOCKER: [&str; 11] = [
+    "on_deadlock",
     "max_in_flight",
     "max_hold",
     "min_hold",
@@ -87,7 +97,7 @@ const OF_THE_LOCKER: [&str; 10] = [
 ];
 
 /// Every option, and whether it takes a value.
-const OPTIONS: [(&str, bool); 17] = [
+const OPTIONS: [(&str, bool); 19] = [
     ("key", true),
     ("lock", true),
     ("ttl", true),
@@ -103,6 +113,8 @@ const OPTIONS: [(&str, bool); 17] = [
     ("on_error", true),
     ("release", true),
     ("blocking", false),
+    ("detach", false),
+    ("early_return", true),
     ("all", false),
     ("crate", true),
 ];
@@ -168,6 +180,8 @@ impl Args {
             "on_error" => self.on_error.set(at, &text, on_error(input)?, cx),
             "release" => self.release.set(at, &text, release(input)?, cx),
             "blocking" => self.blocking.set(at, &text, (), cx),
+            "detach" => self.detach.set(at, &text, (), cx),
+            "early_return" => self.early_return.set(at, &text, early_return(input)?, cx),
             _ => self.krate.set(at, &text, input.call(Path::parse_mod_style)?, cx),
         }
         end_of_argument(input, &format!("`{text}`"))
@@ -202,6 +216,7 @@ impl Args {
             ("reentrant", self.reentrant.at(), "shared", self.shared.at()),
             ("reentrant", self.reentrant.at(), "permits", self.permits.at()),
             ("reentrant", self.reentrant.at(), "blocking", self.blocking.at()),
+            ("blocking", self.blocking.at(), "detach", self.detach.at()),
         ];
         for (a, a_at, b, b_at) in alone {
             if let (Some(_), Some(at)) = (a_at, b_at) {
@@ -402,6 +417,13 @@ fn release(input: ParseStream<'_>) -> syn::Result<Release> {
     Ok(match word(input, "release", &["background", "await"], "")? {
         0 => Release::Background,
         _ => Release::Await,
+    })
+}
+
+fn early_return(input: ParseStream<'_>) -> syn::Result<EarlyReturn> {
+    Ok(match word(input, "early_return", &["locked", "unlocked"], "")? {
+        0 => EarlyReturn::Locked,
+        _ => EarlyReturn::Unlocked,
     })
 }
 

@@ -4,16 +4,16 @@
 //! that an earlier statement returns is wrapped, with the terms as they are before that statement.
 
 use proc_macro2::{Ident, Span, TokenStream};
-use quote::{quote, quote_spanned};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Expr, Stmt, Type};
 
-use crate::attr::OnError;
+use crate::attr::{EarlyReturn, OnError};
 use crate::exits;
 use crate::function::FutureFn;
 use crate::key::Access;
 use crate::locked::{Expansion, Terms};
-use crate::moved::{may_move, mentions};
+use crate::moved::{self, may_move, mentions};
 use crate::names::Names;
 use crate::wrap::hidden;
 
@@ -27,77 +27,73 @@ struct Statements<'a> {
 
 impl Expansion {
     pub(crate) fn future_at_the_end(&self, function: FutureFn) -> TokenStream {
-        let FutureFn { mut before, boxed, future, arguments, mut body, returns } = function;
-        let (cell, share_cell) = if boxed.is_some() { self.pass_lease(&mut before) } else { Default::default() };
+        let FutureFn { mut before, boxed: pin, future, arguments, mut body, returns } = function;
+        // Without a box, no other path can have the type of the last block, except a call of the function itself.
+        let wraps = pin.is_some() && self.args.early_return.get() != Some(&EarlyReturn::Unlocked);
+        let (cell, share_cell) = if wraps { self.pass_lease(&mut before) } else { Default::default() };
         if let Some(name) = self.args.guard.get().filter(|_| !cell.is_empty()) {
             // Perhaps only an early future uses the lease.
             body = proc_macro2::Group::new(body.delimiter(), quote!(let _ = &#name; #body));
         }
         let (syn::ExprAsync { attrs, async_token, capture, .. }, locked) = (&future, self.locked(&body, true));
         let last = quote!(#(#attrs)* #async_token #capture { #(#arguments)* #locked });
-        // Without a box, no other path can have the type of this block, except a call of the function itself.
-        let Some(pin) = boxed else { return quote!(#(#before)* #last) };
+        let last = if pin.is_some() { quote!(#pin(#last)) } else { last };
+        if !wraps {
+            return quote!(#(#before)* #last);
+        }
 
         let early = Statements { expansion: self, all: &before, returns: &returns, passes_lease: !cell.is_empty() };
         let (krate, terms, future, pending) = (&self.krate, hidden("terms"), hidden("future"), hidden("pending"));
-        let hides: Vec<_> = (0..before.len()).map(|index| early.hides_a_return(index)).collect();
-        let settle = hides.contains(&true).then(|| quote!(*#pending = ::core::option::Option::None;));
-        let statements = hides.iter().enumerate().map(|(index, hides)| {
-            let statement = early.lock_returns(index, settle.as_ref());
-            let evaluate = early.evaluate(index, "value").1;
-            if *hides { quote!(*#pending = #evaluate; #statement #settle) } else { statement }
-        });
+        let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
+        let settle = (0..before.len()).any(|at| early.hides_a_return(at)).then(|| quote!(*#pending = #none;));
+        let mut first = vec![TokenStream::new(); before.len()];
+        let statements: Vec<_> = (0..before.len()).map(|at| early.lock_returns(at, &settle, &mut first)).collect();
+        let body = quote!(#(#first #statements)* #last);
         if settle.is_none() {
-            return quote!(#cell #(#statements)* #pin(#last));
+            return quote!(#cell #body);
         }
         // A closure catches the `return` of another macro. Terms are pending while such a macro runs.
         let wrapped = self.wrap(&self.terms(), early.passes_lease);
-        let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
         let either = match early.is_opaque() {
             true => {
                 quote!(#pin(async move { match #pending { #none => #future.await, #some(#terms) => #wrapped.await } }))
             }
             false => quote!(match #pending { #none => #future, #some(#terms) => #pin(#wrapped) }),
         };
-        quote! {
-            #cell
-            let mut #pending = #none;
-            let #future = #krate::__private::call::<#returns>({
-                #share_cell
-                let #pending = &mut #pending;
-                move || { #(#statements)* #pin(#last) }
-            });
-            #either
-        }
+        let call = quote!({ #share_cell let #pending = &mut #pending; move || { #body } });
+        quote!(#cell let mut #pending = #none; let #future = #krate::__private::call::<#returns>(#call); #either)
     }
 }
 
 impl Statements<'_> {
-    /// Wraps the value of each `return` in the statement with this index.
-    fn lock_returns(&self, index: usize, settle: Option<&TokenStream>) -> TokenStream {
+    /// Wraps the value of each `return` in the statement with this index. `first` has the code before each statement.
+    fn lock_returns(&self, index: usize, settle: &Option<TokenStream>, first: &mut [TokenStream]) -> TokenStream {
         let Statements { expansion, returns, .. } = self;
         let (krate, args, mut statement) = (&expansion.krate, &expansion.args, self.all[index].clone());
-        let (terms, future, early, copies) = (hidden("terms"), hidden("future"), hidden("early"), hidden("copies"));
+        let (terms, future, early) = (hidden("terms"), hidden("future"), hidden(&format!("early_{index}")));
         let needed = [args.key.get(), args.lock.get(), args.permits.get(), args.reentrant.get(), self.on_error()];
         let can_lock = !needed.into_iter().flatten().any(|option| self.is_undeclared(option, index));
-        let (written, evaluate) = self.evaluate(index, "value_at_return");
+        let wraps = can_lock && exits::returned(&self.all[index..=index]).iter().any(|value| !self.calls_itself(value));
+        let (written, evaluate) = self.evaluate(index, if wraps { "value_at_return" } else { "value" });
         // The early future may move what `on_error` needs.
-        let is_shared = |name: &Ident| {
-            name != "self" && mentions(&statement, name) && self.on_error().is_some_and(|call| mentions(call, name))
-        };
         let mut shared = expansion.variables(&self.all[..index]);
-        shared.retain(is_shared);
+        shared.retain(|name| name != "self" && mentions(&statement, name) && mentions(&self.on_error(), name));
         shared.sort();
         shared.dedup();
-        let prepare = quote!(let #early = #evaluate; let #copies = (#(::core::clone::Clone::clone(&#shared),)*););
+        let (copies, pending, hides) = (hidden("copies"), hidden("pending"), self.hides_a_return(index));
+        let copy = quote!(let #copies = (#(::core::clone::Clone::clone(&#shared),)*););
         // The branch may move a variable before it returns. But an option that moves one must wait for the `return`.
-        let (before, at_return) = if self.may_move() { (None, Some(&prepare)) } else { (Some(&prepare), None) };
-        let (wrapped, mut is_wrapped) = (expansion.wrap(&written, self.passes_lease), false);
+        if (wraps || hides) && !self.may_move() {
+            first[moved::last_chance(self.all, index, &evaluate)].extend(quote!(let #early = #evaluate;));
+            first[index].extend(wraps.then(|| copy.clone()));
+        }
+        let wrapped = expansion.wrap(&written, self.passes_lease);
         exits::for_each_return(&mut statement, |value| {
+            let spare = moved::spare(args.key.get(), value, &expansion.names);
+            let at_return = self.may_move().then(|| quote!(let #early = { #spare #evaluate }; #copy));
             let locked = if self.calls_itself(value) {
                 return;
             } else if can_lock {
-                is_wrapped = true;
                 quote! {
                     #at_return
                     let #future: #returns = #value;
@@ -114,15 +110,18 @@ impl Statements<'_> {
             };
             *value = Expr::Verbatim(quote!({ #locked }));
         });
-        let before = before.filter(|_| is_wrapped);
-        quote!(#before #statement)
+        if hides {
+            quote!(*#pending = ::core::clone::Clone::clone(&#early); #statement #settle)
+        } else {
+            quote!(#statement)
+        }
     }
 
     /// Returns the terms before the statement with this index, and an expression for an `Option` of their values. That is `None`
     /// if a value of the key gets its type only later. `method` is that of `Early` in the core.
     fn evaluate(&self, index: usize, method: &str) -> (Terms, TokenStream) {
         let Statements { expansion, .. } = self;
-        let (krate, args, later) = (&expansion.krate, &expansion.args, Names::declared_by(&self.all[index..]));
+        let (krate, later) = (&expansion.krate, Names::declared_by(&self.all[index..]));
         let (exists, terms) = (hidden("exists"), hidden("terms"));
         let mut written = expansion.terms_with(&|access: &Access| {
             let (method, reference) = (Ident::new(method, access.span), access.reference());
@@ -132,8 +131,8 @@ impl Statements<'_> {
             }
         });
         // The locker has defaults for these.
-        written.ttl = written.ttl.filter(|_| !args.ttl.get().is_some_and(|ttl| self.is_undeclared(ttl, index)));
-        written.wait = written.wait.filter(|_| !args.wait.get().is_some_and(|wait| self.is_undeclared(wait, index)));
+        written.ttl.take_if(|ttl| self.is_undeclared(ttl, index));
+        written.wait.take_if(|wait| self.is_undeclared(wait, index));
         let values = expansion.evaluate(&written);
         let evaluate = quote!({
             use #krate::__private::{EarlyKey as _, EarlyOther as _, EarlyPointer as _};
@@ -150,7 +149,7 @@ impl Statements<'_> {
         exits::may_hide_a_return(&self.all[index])
             // The terms are evaluated twice, and `on_error` cannot reach into the closure.
             && !self.may_move()
-            && !self.on_error().is_some_and(|call| variables.iter().any(|name| mentions(call, name)))
+            && !variables.iter().any(|name| mentions(&self.on_error(), name))
             && !self.options().any(|option| self.is_undeclared(option, index))
             && !exits::returned(self.all).iter().any(|value| self.calls_itself(value))
     }
@@ -165,7 +164,7 @@ impl Statements<'_> {
     }
 
     /// Whether the option uses a variable that does not exist before the statement with this index.
-    fn is_undeclared(&self, option: &Expr, index: usize) -> bool {
+    fn is_undeclared(&self, option: &dyn ToTokens, index: usize) -> bool {
         let declared = self.expansion.variables(&self.all[..index]);
         Names::declared_by(&self.all[index..]).iter().any(|name| !declared.contains(name) && mentions(option, name))
     }

@@ -10,7 +10,7 @@
 //! ```
 
 use proc_macro2::{Ident, Span, TokenStream};
-use quote::quote;
+use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::{LitStr, Type};
 
@@ -19,7 +19,8 @@ use crate::ctxt::Ctxt;
 use crate::function::{Function, Kind};
 use crate::key::Key;
 use crate::locked::{Answer, Expansion};
-use crate::vague;
+use crate::names::Names;
+use crate::{moved, vague};
 
 /// Returns the function with its lock, or the original function with all errors.
 pub(crate) fn synchronized(args: TokenStream, item: TokenStream) -> TokenStream {
@@ -85,6 +86,15 @@ fn check(function: &Function, args: &Args, answer: &Answer, cx: &mut Ctxt) {
         }
         _ => {}
     }
+    if let (Some(at), false) = (args.early_return.at(), matches!(function.kind, Kind::Future(_))) {
+        cx.error(
+            at,
+            "`early_return` is for a function that ends with `Box::pin(async …)`; here, every path has the lock",
+        );
+    }
+    if args.detach.is_given() {
+        check_owned(function, cx);
+    }
     if !args.on_error.is_given() && !answer.silent {
         if answer.is_unit() {
             cx.error(
@@ -94,6 +104,23 @@ fn check(function: &Function, args: &Args, answer: &Answer, cx: &mut Ctxt) {
             );
         } else if matches!(answer.ty, Some(Type::Never(_))) {
             cx.error(answer.span, "`!` can't say that the lock was refused: add `on_error = …`");
+        }
+    }
+}
+
+/// Reports the parameters that a detached body cannot take along. The compiler reports those that the signature does not show.
+fn check_owned(function: &Function, cx: &mut Ctxt) {
+    let (body, replaced) = match &function.kind {
+        Kind::Async(body) => (body, Vec::new()),
+        Kind::Future(future) => (&future.body, Names::declared_by(&future.before)),
+        Kind::AnyFuture(_) | Kind::Sync(_) => return,
+    };
+    let Ok(body) = syn::parse2(body.to_token_stream()) else { return };
+    for (name, parameter) in moved::borrowed(&function.sig, &body) {
+        let owned = if name == "self" { "`self: Arc<Self>`" } else { "an owned value, such as a `String` or an `Arc`" };
+        let message = format!("`{name}` borrows, but with `detach` the body may outlive its caller: take {owned}");
+        if !replaced.contains(&name) {
+            cx.push(syn::Error::new_spanned(parameter, message));
         }
     }
 }

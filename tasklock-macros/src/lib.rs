@@ -102,6 +102,8 @@ use proc_macro::TokenStream;
 /// | `on_error = expr` | calls `expr` with the `LockError` and returns the result | depends on the return type |
 /// | `on_error = panic` | panics on a lock error | depends on the return type |
 /// | `release = await` or `background` | returns after the store has released the lock, or at once | set in the locker |
+/// | `detach` | once the lock is granted, runs the body in a task of its own, which [outlives the caller](#cancel-safety) | a dropped caller cancels the body |
+/// | `early_return = locked` or `unlocked` | whether [an early future](#functions-that-return-a-future) runs under the lock | `locked` |
 /// | `blocking` | locks a function that is not async, and blocks its thread | |
 /// | `crate = path` | path of the crate `tasklock` | `::tasklock` |
 ///
@@ -117,8 +119,9 @@ use proc_macro::TokenStream;
 /// | `cannot skip as` | With `skip_if_locked`, return `()`, an `Option`, or a `Result` of these. |
 /// | ``takes an `async fn` `` | Put `#[synchronized]` above `#[tokio::test]` or `#[tokio::main]`. For a synchronous function, add `blocking`. |
 /// | `the body has taken it` | Pass the argument by reference, or use it only in the body or only in `on_error`. |
+/// | `borrows, but with`, `borrowed data escapes` | With `detach`, take owned parameters: `String` for `&str`, and `self: Arc<Self>` for `&self`. |
 /// | `is an option of the locker` | Set the option in the builder of the locker, and name that locker with `lock = …`. |
-/// | `can't be combined` | Use only one of `wait`, `try_only`, `skip_if_locked`, and one of `shared`, `permits`, `reentrant`, `all`. `blocking` excludes `all`, `reentrant` and `on_lost = cancel`. |
+/// | `can't be combined` | Use only one of `wait`, `try_only`, `skip_if_locked`, and one of `shared`, `permits`, `reentrant`, `all`. `blocking` excludes `all`, `reentrant`, `detach` and `on_lost = cancel`. |
 ///
 /// **Why is `"id"` rejected?** `rebuild_teamspace(id)` and `send_invoice(id)` would share a lock by accident. Also rejected are
 /// `key`, `name`, `uuid`, `from`, `to`, `self`, `req`, `request`, single letters, and numbered fields. `"doc.id"` is accepted, because
@@ -144,21 +147,37 @@ use proc_macro::TokenStream;
 /// If the function ends with an async block, keys and options also see the variables before that block. An early `return` locks the
 /// key as it is before that statement. So compute the key before the first `return`, or the paths lock different keys.
 ///
-/// In these cases, a future runs **without the lock**:
+/// With `early_return = unlocked`, only that last block has the lock. Use it if a `return` guards the key or the locker, as in
+/// `if ids.is_empty() { return … }`, or calls the function again with another key.
+///
+/// In these cases, too, a future runs **without the lock**:
 ///
 /// | case | the compiler | what to do |
 /// |---|---|---|
-/// | The `return` comes before the key exists, as in `let Some(team) = team else { return … }`. | warns | If that future does no work, add `#[allow(deprecated)]`. |
+/// | The `return` comes before the key exists, as in `let Some(team) = team else { return … }`. | warns | If that future does no work, add `early_return = unlocked`. |
 /// | The `return` comes before a variable that an option uses. | warns | Declare the variable first. |
 /// | Another macro contains the `return`, and `on_error` uses a variable, or an option moves a variable or needs a later one. | is silent | Write the `return` yourself. |
 /// | The function has `blocking`, returns a type alias, and contains no `Box::pin(async …)`. | is silent | Write `Pin<Box<dyn Future<…>>>` in the signature. |
 /// | The future is only the result: of an `async fn`, or inside a `Result`. | is silent | Await the future in the body. |
 ///
+/// # What outlives the lock
+///
+/// The lock ends when the function returns. These things happen later, **without the lock**:
+///
+/// | what happens later | what to do |
+/// |---|---|
+/// | The caller commits a transaction in which the function has written. | Lock first, then begin the transaction, and commit inside. |
+/// | A returned stream is read, also as a streamed response or as server-sent events (SSE). | Move a guard into the stream: see `docs/recipes.md`. |
+/// | The callback of a WebSocket runs. | Put the macro on the function that the callback calls. |
+///
 /// # Cancel safety
 ///
 /// If you drop the future while it waits for the lock, it leaves the queue, and its body never runs. If you drop the future
 /// later, the body is cancelled halfway, and the lock is released in the background. A web server does this if the client
-/// disconnects.
+/// disconnects. **A statement that the body has sent, such as a `COMMIT`, then outlives the lock.**
+///
+/// With `detach`, the body continues with its lock, as in `Locker::synchronized_detached`. It takes the parameters that it uses, so
+/// these must be `Send`, and must not borrow.
 ///
 /// # Examples
 ///

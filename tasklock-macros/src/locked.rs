@@ -95,8 +95,12 @@ impl Expansion {
     /// Generates an expression that runs the body under the lock, and is a `Result<_, LockError>`.
     pub(crate) fn held(&self, lease: &TokenStream, body: &dyn ToTokens, is_async: bool) -> TokenStream {
         let (lock, edge) = (&self.lock, self.return_edge(self.answer.ty.as_ref()));
-        let method =
-            if self.args.skip_if_locked.is_given() { quote!(try_synchronized_with) } else { quote!(synchronized_with) };
+        let method = match (self.args.skip_if_locked.is_given(), self.args.detach.is_given()) {
+            (false, false) => quote!(synchronized_with),
+            (true, false) => quote!(try_synchronized_with),
+            (false, true) => quote!(synchronized_detached_with),
+            (true, true) => quote!(try_synchronized_detached_with),
+        };
         self.skipped(&if is_async {
             quote!(#lock.#method(move |#lease| async move { #edge #body }).await)
         } else {

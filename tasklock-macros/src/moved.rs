@@ -4,13 +4,14 @@
 //! generated code. Therefore, the expansion requires `Copy` of each argument found here, with a clear message. In doubt, nothing
 //! is found.
 
-use proc_macro2::{Group, Ident, TokenStream, TokenTree};
-use quote::ToTokens;
+use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::visit::{self, Visit};
-use syn::{Block, Expr, ExprField, ExprPath, Macro, PatIdent};
+use syn::{Block, Expr, ExprField, ExprPath, FnArg, Macro, PatIdent, Signature, Stmt};
 
 use crate::names::Names;
+use crate::types::borrows;
 
 /// Returns the parameters that both use, with their position in `on_error`.
 pub(crate) fn shared(on_error: &Expr, body: &Group, names: &Names) -> Vec<Ident> {
@@ -45,6 +46,47 @@ pub(crate) fn mentions(code: &dyn ToTokens, name: &Ident) -> bool {
     })
 }
 
+/// Returns the index of the statement before which `code` can still use the variables of the statement with this index.
+///
+/// That is an earlier one if a variable is declared again, as in `let parsed = parse(team); let Some(team) = parsed else { … }`.
+pub(crate) fn last_chance(statements: &[Stmt], index: usize, code: &TokenStream) -> usize {
+    let declared = |part: &[Stmt]| Names::declared_by(part).into_iter().filter(|name| mentions(code, name));
+    let unchanged = (0..index).rev().take_while(|at| declared(&statements[*at..=*at]).next().is_none());
+    let last_use = |name| unchanged.clone().find(|at| mentions(&statements[*at], &name));
+    // Another statement may have changed the value instead.
+    let may_move = |at: &usize| matches!(statements[*at], Stmt::Local(_));
+    declared(&statements[index..]).filter_map(last_use).filter(may_move).min().unwrap_or(index)
+}
+
+/// Returns the parameters that the body uses and that borrow, each with its declaration.
+pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a FnArg)> {
+    let is_used = |name: &Ident| {
+        let mut uses = Uses { has_fields: true, ..Uses::of(name) };
+        uses.visit_block(body);
+        uses.found().is_some()
+    };
+    let used_name = |input: &'a FnArg| {
+        let mut names = Names::default();
+        match input {
+            FnArg::Receiver(_) if borrows(input) => names.params.push(Ident::new("self", Span::call_site())),
+            FnArg::Typed(argument) if borrows(input) => names.collect(&argument.pat),
+            _ => {}
+        }
+        Some((names.params.into_iter().find(is_used)?, input))
+    };
+    sig.inputs.iter().filter_map(used_name).collect()
+}
+
+/// Generates clones of the owned parameters that `key` passes to a function, as in `key_of(raw)`, and that `value` needs later.
+pub(crate) fn spare(key: Option<&Expr>, value: &Expr, names: &Names) -> TokenStream {
+    let Some(Expr::Call(call)) = key else { return TokenStream::new() };
+    let is_passed =
+        |name: &Ident| call.args.iter().any(|arg| matches!(arg, Expr::Path(arg) if arg.path.is_ident(name)));
+    let owned = names.declared.iter().filter(|(_, ty)| ty.references == 0).map(|(name, _)| name);
+    let needed = owned.filter(|name| is_passed(name) && mentions(value, name));
+    quote!(#(let #needed = ::core::clone::Clone::clone(&#needed);)*)
+}
+
 /// Whether the expression passes one of these variables to a function, or calls a method such as `into_string` on it.
 pub(crate) fn may_move(expr: &Expr, variables: &[Ident]) -> bool {
     struct Calls<'a>(&'a [Ident], bool);
@@ -74,17 +116,19 @@ pub(crate) fn may_move(expr: &Expr, variables: &[Ident]) -> bool {
 /// Finds uses of a whole variable. `req.id` is no such use, because it moves only the field.
 struct Uses {
     name: String,
-    used: Option<proc_macro2::Span>,
+    used: Option<Span>,
     /// A local binding has this name, so a use may mean that binding.
     hidden: bool,
+    /// The use of a field counts, too.
+    has_fields: bool,
 }
 
 impl Uses {
     fn of(param: &Ident) -> Self {
-        Self { name: param.unraw().to_string(), used: None, hidden: false }
+        Self { name: param.unraw().to_string(), used: None, hidden: false, has_fields: false }
     }
 
-    fn found(&self) -> Option<proc_macro2::Span> {
+    fn found(&self) -> Option<Span> {
         self.used.filter(|_| !self.hidden)
     }
 
@@ -93,8 +137,9 @@ impl Uses {
         let mut tokens = tokens.into_iter().peekable();
         let mut after_dot = false;
         while let Some(token) = tokens.next() {
+            let ends = if self.has_fields { "=:" } else { ".=:" };
             let part =
-                |next: Option<&TokenTree>| matches!(next, Some(TokenTree::Punct(p)) if ".=:".contains(p.as_char()));
+                |next: Option<&TokenTree>| matches!(next, Some(TokenTree::Punct(p)) if ends.contains(p.as_char()));
             match &token {
                 TokenTree::Group(group) => self.tokens(group.stream()),
                 TokenTree::Ident(ident) if ident.unraw() == self.name && !after_dot && !part(tokens.peek()) => {
@@ -122,7 +167,7 @@ impl<'ast> Visit<'ast> for Uses {
     }
 
     fn visit_expr_field(&mut self, field: &'ast ExprField) {
-        if !matches!(*field.base, Expr::Path(_)) {
+        if self.has_fields || !matches!(*field.base, Expr::Path(_)) {
             visit::visit_expr_field(self, field);
         }
     }

@@ -2,7 +2,10 @@
 
 use syn::visit::{self, Visit};
 use syn::visit_mut::{self, VisitMut};
-use syn::{GenericArgument, PathArguments, Token, TraitBound, Type, TypeGroup, TypeParamBound, TypeParen, TypePath};
+use syn::{
+    FnArg, GenericArgument, PathArguments, Receiver, ReceiverKind, Token, TraitBound, Type, TypeGroup, TypeParamBound,
+    TypeParen, TypePath,
+};
 
 /// The type without parentheses, and without the invisible group of a `$type:ty`.
 pub(crate) fn bare(ty: &Type) -> &Type {
@@ -27,6 +30,33 @@ pub(crate) fn is_box_of_future(ty: &Type) -> bool {
     }
     let boxed = inside(ty, "Pin").and_then(|ty| inside(ty, "Box"));
     inside(ty, "BoxFuture").is_some() || matches!(boxed, Some(Type::TraitObject(ty)) if has_bound(&ty.bounds, "Future"))
+}
+
+/// Whether the type of this parameter shows a lifetime other than `'static`.
+pub(crate) fn borrows(parameter: &FnArg) -> bool {
+    struct Find(bool);
+    impl Visit<'_> for Find {
+        fn visit_lifetime(&mut self, lifetime: &syn::Lifetime) {
+            self.0 |= lifetime.ident != "static";
+        }
+
+        fn visit_type(&mut self, ty: &Type) {
+            match ty {
+                Type::Reference(reference) if reference.lifetime.is_none() => self.0 = true,
+                Type::Path(_) | Type::Reference(_) | Type::Tuple(_) | Type::Group(_) | Type::Paren(_) => {
+                    visit::visit_type(self, ty)
+                }
+                // The lifetimes in a trait or a function may be those of its own arguments.
+                _ => {}
+            }
+        }
+    }
+    let mut find = Find(false);
+    match parameter {
+        FnArg::Receiver(Receiver { kind: ReceiverKind::Reference(_, None, _), .. }) => return true,
+        parameter => find.visit_fn_arg(parameter),
+    }
+    find.0
 }
 
 /// Replaces `impl Trait` by `_`, because a body cannot name that type.

@@ -292,6 +292,107 @@ async fn an_early_future_may_move_what_the_options_use() {
 }
 
 #[tokio::test]
+async fn an_earlier_statement_may_move_a_value_that_is_declared_again() {
+    fn normalise(team: String) -> Option<String> {
+        Some(team.trim().to_owned()).filter(|team| team != "nobody")
+    }
+    macro_rules! or_return {
+        ($value:expr) => {
+            match $value {
+                Some(value) => value,
+                None => return other(()),
+            }
+        };
+    }
+    #[synchronized("team")]
+    fn by_else(team: String) -> Boxed<'static> {
+        let parsed = normalise(team);
+        let Some(team) = parsed else { return other(()) };
+        Box::pin(async move { key().await })
+    }
+    #[synchronized(key = format!("team={team}"))]
+    fn by_if(team: String) -> Boxed<'static> {
+        let parsed = normalise(team);
+        let is_missing = parsed.is_none();
+        if is_missing {
+            return other(parsed);
+        }
+        let team = parsed.unwrap_or_default();
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("team")]
+    fn by_macro(team: String) -> Boxed<'static> {
+        let parsed = normalise(team);
+        let team = or_return!(parsed);
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("team")]
+    fn changed(mut team: String) -> Boxed<'static> {
+        let length = team.len();
+        team.retain(|character| character != ' ');
+        if length > 4 {
+            return other(());
+        }
+        let team = team.into_boxed_str();
+        Box::pin(async move { key().await })
+    }
+    for function in [by_else, by_if, by_macro, changed] {
+        assert_paths(1, "team=acme", |_| function(" acme".into())).await;
+        assert_paths(1, "team=nobody", |_| function("nobody".into())).await;
+    }
+}
+
+#[tokio::test]
+async fn the_key_and_an_early_future_may_both_move_a_parameter() {
+    #[synchronized(key = name_of(team))]
+    fn load(team: String, path: u8) -> Boxed<'static> {
+        if path == 0 {
+            return Box::pin(async move { other(team).await });
+        }
+        Box::pin(async move { key().await })
+    }
+    assert_paths(2, "team=acme", |path| load("acme".into(), path)).await;
+}
+
+#[tokio::test]
+async fn early_returns_can_run_without_the_lock() {
+    #[synchronized(key = format!("order:{}", ids[0]), early_return = unlocked)]
+    fn first(ids: Vec<u8>) -> Boxed<'static> {
+        if ids.is_empty() {
+            return other(());
+        }
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("team", lock = locker, early_return = unlocked)]
+    fn optional(team: &'static str, locker: Option<Locker>) -> Boxed<'static> {
+        if locker.is_none() {
+            return other(team);
+        }
+        Box::pin(async move { key().await })
+    }
+    #[synchronized("account:{a}", lock = lock, early_return = unlocked, guard = lease)]
+    fn pair(lock: Locker, a: u8, b: u8) -> Boxed<'static> {
+        if a > b {
+            return pair(lock, b, a);
+        }
+        let inner = lock.key(format!("account:{b}"));
+        Box::pin(async move { Ok(format!("{} {}", lease.key(), inner.synchronized(key()).await??)) })
+    }
+    #[deny(deprecated)]
+    #[synchronized("team", early_return = unlocked)]
+    fn checked(team: Option<&'static str>) -> Boxed<'static> {
+        let Some(team) = team else { return other(()) };
+        Box::pin(async move { key().await })
+    }
+    assert_paths(1, "no lock", |_| first(vec![])).await;
+    assert_paths(1, "order:7", |_| first(vec![7])).await;
+    assert_paths(1, "no lock", |_| optional("acme", None)).await;
+    assert_paths(1, "team=acme", |_| optional("acme", Some(locker()))).await;
+    assert_paths(2, "account:0 account:1", |path| pair(locker(), path, 1 - path)).await;
+    assert_paths(1, "no lock", |_| checked(None)).await;
+}
+
+#[tokio::test]
 async fn boxes_behind_impl_future() {
     macro_rules! error {
         ($condition:expr) => {

@@ -5,6 +5,7 @@
 #[path = "../../../src/child.rs"]
 mod child;
 mod macro_default;
+mod macro_detach;
 mod macro_functions;
 mod macro_futures;
 mod macro_keys;
