@@ -16,6 +16,7 @@ use self::{
 use crate::{Failure, cargo, target};
 
 const NEEDED: &[Program] = &[
+    Program::new("curl", Debian, "curl"),
     Program::new("etcd", DebianUnpacked, "etcd-server"),
     Program::new("etcdctl", DebianUnpacked, "etcd-client"),
     Program::new("kube-apiserver", CondaForge, "kubernetes-server"),
@@ -27,6 +28,7 @@ const NEEDED: &[Program] = &[
     Program::new("openssl", Debian, "openssl"),
     Program::new("pgbouncer", Debian, "pgbouncer"),
     Program::new("postgres", Debian, "postgresql"),
+    Program::new("promtool", DebianUnpacked, "prometheus"),
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),
     Program::new("systemd-analyze", Debian, "systemd"),

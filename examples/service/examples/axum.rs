@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! curl -X POST localhost:3000/teamspaces/acme/index/100    # indexes 100 pages of acme, 10 ms each
+//! curl -X POST localhost:3000/teamspaces/acme/pages        # adds a page, even if curl is interrupted during the commit
 //! curl -X POST localhost:3000/teamspaces/acme/publish      # 409 if another request has the lock for acme
 //! curl localhost:3000/teamspaces/acme                      # shows the holder of the lock for acme
 //! curl localhost:3000/ready                                # 503 if the store of the locks does not answer
@@ -26,17 +27,23 @@ use std::{
 
 use axum::{
     Router,
-    extract::{Path, State},
+    extract::{Path, Request, State},
     http::StatusCode,
+    middleware::{Next, from_fn},
     response::{IntoResponse, Response},
     routing::{get, post},
 };
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use tasklock::{Fence, FencingToken, LockError, Locker, errors::StaleToken, synchronized};
-use tokio::{net::TcpListener, time::sleep};
+use tokio::{
+    net::TcpListener,
+    time::{sleep, timeout},
+};
 
 /// Longest wait of a request for its lock. After that, the client gets 503 and can retry.
 const WAIT: Duration = Duration::from_secs(1);
+/// Longest time of a request that has no `wait`. After that, the client gets 504.
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest time for requests in progress after a signal. Choose less than your platform waits before it kills the process.
 const DRAIN: Duration = Duration::from_secs(20);
 /// Limits of the histograms, in seconds.
@@ -67,6 +74,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         () = async { stopped().await; sleep(DRAIN).await } => println!("some requests take too long and are abandoned"),
     }
     // After the requests, because a shutdown ends their locks. An abandoned request loses its lock and answers 503.
+    // A detached body may still run, because its client has gone. The shutdown waits for it.
     let drained = lock.shutdown().await;
     println!("stopped; locks still held: {}", drained.lost);
     Ok(())
@@ -90,6 +98,7 @@ fn app(lock: Locker, metrics: PrometheusHandle) -> Router {
     Router::new()
         .route("/teamspaces/{teamspace}", get(status))
         .route("/teamspaces/{teamspace}/index/{pages}", post(index))
+        .route("/teamspaces/{teamspace}/pages", post(add_page).layer(from_fn(time_limit)))
         .route("/teamspaces/{teamspace}/publish", post(publish))
         .route("/ready", get(ready))
         .route("/metrics", get(|| async move { metrics.render() }))
@@ -104,7 +113,8 @@ struct App {
 
 /// Waits for the lock of the teamspace. If the lock is not free in time, the response is 503 with `Retry-After`.
 ///
-/// If the client disconnects, axum drops this future. That stops the body and releases the lock.
+/// If the client disconnects, axum drops this future. That stops the body and releases the lock. A later request can continue
+/// the work, and the token rejects a write that arrives late.
 #[synchronized("teamspace", lock = app.lock, wait = WAIT, guard = lease)]
 async fn index(State(app): State<App>, Path((teamspace, pages)): Path<(String, u32)>) -> Result<String, Failure> {
     for _ in 0..pages {
@@ -114,6 +124,20 @@ async fn index(State(app): State<App>, Path((teamspace, pages)): Path<(String, u
         app.database.write(&teamspace, indexed + 1, lease.fencing_token())?;
     }
     Ok(format!("{} pages of {teamspace} indexed\n", app.database.pages(&teamspace)))
+}
+
+/// With `detach`, the body keeps the lock until it ends, even if the client disconnects or the timeout drops this future. So the next
+/// request cannot read the teamspace while the commit is on its way.
+#[synchronized("teamspace", lock = app.lock, detach, guard = lease)]
+async fn add_page(State(app): State<App>, Path(teamspace): Path<String>) -> Result<String, Failure> {
+    let page = app.database.pages(&teamspace) + 1;
+    sleep(Duration::from_millis(400)).await; // a slow commit
+    app.database.write(&teamspace, page, lease.fencing_token())?;
+    Ok(format!("page {page} of {teamspace} added\n"))
+}
+
+async fn time_limit(request: Request, next: Next) -> Response {
+    timeout(TIMEOUT, next.run(request)).await.unwrap_or_else(|_| StatusCode::GATEWAY_TIMEOUT.into_response())
 }
 
 /// Does not wait: the response is 409 with `Retry-After` if another request has the lock of the teamspace.

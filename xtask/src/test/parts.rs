@@ -66,7 +66,7 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part { programs: &["redis-server", "postgres", "systemd-analyze"], ..Part::new("cli", "-p tasklock-cli") },
     Part {
-        programs: &["redis-server", "postgres"],
+        programs: &["redis-server", "postgres", "curl", "promtool"],
         examples: true,
         ..Part::new(
             "examples",

@@ -2,12 +2,17 @@
 
 #![cfg(unix)]
 
+#[cfg(feature = "redis-tests")]
+mod alerts;
+#[cfg(feature = "postgres-tests")]
+mod commits;
 mod metrics;
 #[cfg(feature = "postgres-tests")]
 mod postgres;
 #[cfg(feature = "redis-tests")]
 mod redis;
 mod service;
+mod traces;
 
 use std::{net::TcpStream, process::Command, thread};
 
@@ -45,10 +50,10 @@ fn who_cannot_have_its_turn_is_told_when_to_come_back() {
     service.until_status("/teamspaces/acme", "held");
     let held = service.post("/teamspaces/acme/publish");
     assert_eq!((held.status, held.body.as_str()), (409, "locked"));
-    assert!(held.retry_after >= Some(1), "{held:?}");
+    assert!(held.retry_after == Some(1), "{held:?}");
     let waited = service.post("/teamspaces/acme/index/1");
     assert_eq!((waited.status, waited.body.as_str()), (503, "busy"));
-    assert!(waited.retry_after >= Some(1), "{waited:?}");
+    assert!(waited.retry_after == Some(1), "{waited:?}");
     let ready = service.get("/ready");
     assert_eq!(ready.status, 200, "contention is no reason to be taken out of service");
 }
@@ -60,6 +65,22 @@ fn a_client_that_goes_away_gives_its_lock_back() {
     service.until_status("/teamspaces/acme", "held");
     drop(busy);
     service.until_status("/teamspaces/acme", "free");
+}
+
+#[test]
+fn a_detached_body_outlives_its_client_and_a_signal() {
+    let mut service = Service::start();
+    // Sends a request, and disconnects after its body has begun.
+    let abandon = |count: f64| {
+        let _request = service.open("POST", "/teamspaces/acme/pages");
+        let acquired = r#"tasklock_acquire_duration_seconds_count{backend="memory"}"#;
+        metrics::until(&service, |text| metrics::value(text, acquired) == Some(count));
+    };
+    abandon(1.0);
+    assert_eq!(service.post("/teamspaces/acme/pages").body, "page 2 of acme added\n");
+    abandon(3.0);
+    service.signal("TERM");
+    assert_eq!(service.end(), (Some(0), "stopped; locks still held: 0\n".to_owned()));
 }
 
 #[test]

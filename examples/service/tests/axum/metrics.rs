@@ -7,18 +7,19 @@ use std::{
 };
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use tasklock::{Locker, LockerBuilder, MemoryLock, Renew};
+use tasklock::{Locker, LockerBuilder, MemoryLock, OnDeadlock, Renew};
+use tokio::sync::Barrier;
 
 use super::{ENDLESS, service::Service};
 
 const ACQUIRING: &str = r#"tasklock_acquire_active{backend="memory"}"#;
 const LEASES: &str = r#"tasklock_lease_active{backend="memory"}"#;
 
-fn value(text: &str, series: &str) -> Option<f64> {
+pub(crate) fn value(text: &str, series: &str) -> Option<f64> {
     text.lines().find_map(|line| line.strip_prefix(series)?.trim().parse().ok())
 }
 
-fn until(service: &Service, is_so: impl Fn(&str) -> bool) -> String {
+pub(crate) fn until(service: &Service, is_so: impl Fn(&str) -> bool) -> String {
     let asked = Instant::now();
     loop {
         let text = service.get("/metrics").body;
@@ -36,6 +37,7 @@ fn counters_and_gauges_start_at_zero() {
     for series in [
         ACQUIRING,
         LEASES,
+        r#"tasklock_deadlocks_total{backend="memory"}"#,
         r#"tasklock_lease_losses_total{backend="memory",reason="expired"}"#,
         r#"tasklock_store_errors_total{backend="memory",operation="renewal"}"#,
     ] {
@@ -80,7 +82,8 @@ async fn recorded(builder: LockerBuilder, test: impl AsyncFnOnce(Locker, &dyn Fn
     let recorder = PrometheusBuilder::new().with_recommended_naming(true).build_recorder();
     let _installed = metrics::set_default_local_recorder(&recorder);
     let read = |series: &str| {
-        let (text, series) = (recorder.handle().render(), series.replace('{', r#"{backend="memory","#));
+        let (text, series) =
+            (recorder.handle().render(), series.replace('{', r#"{backend="memory","#).replace(",}", "}"));
         value(&text, &series).unwrap_or_else(|| panic!("no {series} in {text}"))
     };
     test(lock, &read).await;
@@ -101,6 +104,24 @@ async fn losses_are_counted_with_their_reason_and_keys_in_groups() {
         assert_eq!(read(r#"tasklock_lease_losses_total{reason="expired"}"#), 1.0);
         assert_eq!(read(r#"tasklock_hold_duration_seconds_count{group="doc",error_type="lost"}"#), 1.0);
         assert_eq!(read(r#"tasklock_lease_active{group="doc"}"#), 0.0);
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_deadlock_is_counted_once() {
+    recorded(Locker::builder(MemoryLock::new()).on_deadlock(OnDeadlock::Fail), async |lock, read| {
+        let both = Barrier::new(2);
+        let nest = async |holds, wants| {
+            let body = async {
+                both.wait().await;
+                lock.acquire(wants).await.map(drop)
+            };
+            lock.synchronized(holds, body).await
+        };
+        _ = tokio::join!(nest("a", "b"), nest("b", "a"));
+        assert_eq!(read("tasklock_deadlocks_total{}"), 1.0);
+        assert_eq!(read(r#"tasklock_acquire_duration_seconds_count{error_type="deadlock"}"#), 1.0);
     })
     .await;
 }
