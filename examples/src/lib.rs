@@ -15,6 +15,14 @@ pub mod benchmarks {}
 pub mod command {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/commits.md")]
+pub mod commits {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../docs/deadlocks.md")]
+pub mod deadlocks {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/errors.md")]
 pub mod errors {}
 
