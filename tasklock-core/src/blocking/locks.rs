@@ -13,6 +13,7 @@ use crate::{
     backend::value_store::When,
     error::LockError,
     locker::{
+        current,
         lease::Lease,
         running::{self, Releasable},
     },
@@ -262,10 +263,10 @@ impl LockValue {
 type Ending = (OnLost, ReleaseMode);
 
 async fn run<R>(guard: impl Releasable, ending: Ending, body: impl FnOnce(Lease) -> R) -> Result<R, LockError> {
-    running::run(guard, ending, async |lease| body(lease)).await
+    running::run(guard, ending, async |lease| current::blocking(|| body(lease))).await
 }
 
 async fn run_all<R>(guards: locks::Guards, ending: Ending, body: impl FnOnce(Vec<Lease>) -> R) -> Result<R, LockError> {
     let leases = guards.leases();
-    running::run_all(guards, ending, async { body(leases) }).await
+    running::run_all(guards, ending, async { current::blocking(|| body(leases)) }).await
 }

@@ -20,7 +20,7 @@ use crate::{
     key::name::Key,
     mode::Mode,
     mutex::lock,
-    options::{OnLost, Options, Renew},
+    options::{Options, Renew},
     token::FencingToken,
 };
 
@@ -102,11 +102,6 @@ impl Hold {
 
     pub(crate) fn ends_by_itself(&self) -> bool {
         self.options.ends_by_itself()
-    }
-
-    /// Whether a body under this lock is cancelled after some time.
-    pub(crate) fn cancels_in_time(&self) -> bool {
-        self.ends_by_itself() && self.options.on_lost == OnLost::Cancel
     }
 
     /// Returns whether the lock is held, by the clock. A lock that was found lost stays lost, even if a late renewal succeeds.

@@ -54,7 +54,13 @@ pub(crate) async fn acquire(
     // No await may lie between this reading and the attempt, because the lease counts from it.
     let mut now = driver.now();
     let since = since.unwrap_or(now);
-    driver.check_open()?;
+    driver.check_open().inspect_err(|_| {
+        // Its caller may have gone, and then nobody sees the error.
+        if current::is_detached() {
+            let text = "a detached body gets no further lock during the shutdown, and may end halfway".to_owned();
+            driver.report(key, Report::Job { text, is_problem: true });
+        }
+    })?;
     // A further guard would belong to a call beside this one.
     if let Some((Lease(hold), _)) =
         current::lender(driver, key, options.mode).filter(|(lease, bodies)| lease.0.add_guard(*bodies))

@@ -13,7 +13,12 @@ use std::{
 use tokio::task::{Id, try_id};
 
 use super::lease::Lease;
-use crate::{driver::driver::Driver, key::name::Key, mode::Mode, options::Options};
+use crate::{
+    driver::driver::Driver,
+    key::name::Key,
+    mode::Mode,
+    options::{OnLost, Options},
+};
 
 tokio::task_local! {
     static RUNNING: Arc<Frame>;
@@ -29,6 +34,8 @@ pub(super) struct Frame {
     all: Vec<Lease>,
     locker: usize,
     task: Option<Id>,
+    /// The end of the lease would cancel the body.
+    is_cancellable: AtomicBool,
     /// The body is a future that may acquire this lock itself: see [`lend`].
     lends: AtomicBool,
     around: Option<Arc<Frame>>,
@@ -51,12 +58,13 @@ struct Caller {
 pub(super) struct Awaiting(Arc<Caller>);
 
 impl Frame {
-    pub(super) fn new(driver: &Arc<Driver>, last: &Lease, all: Vec<Lease>) -> Self {
+    pub(super) fn new(driver: &Arc<Driver>, last: &Lease, all: Vec<Lease>, on_lost: OnLost) -> Self {
         let frame = Frame {
             lease: last.clone(),
             all,
             locker: driver.id(),
             task: try_id(),
+            is_cancellable: AtomicBool::new(on_lost == OnLost::Cancel),
             lends: AtomicBool::new(false),
             around: RUNNING.try_with(Arc::clone).ok(),
             caller: CALLER.try_with(Arc::clone).ok(),
@@ -115,20 +123,31 @@ impl Bodies {
         RUNNING.try_with(|frame| Bodies { innermost: frame.clone(), task: try_id() }).ok()
     }
 
-    /// Whether no body is cancelled after some time, which would also end what it waits for.
+    /// Whether the calling code still runs in these bodies. A future can move to another task while it waits.
+    pub(super) fn are_here(&self) -> bool {
+        self.task == try_id() && RUNNING.try_with(|frame| Arc::ptr_eq(frame, &self.innermost)).unwrap_or(false)
+    }
+
     pub(super) fn may_hang(&self) -> bool {
-        !self.innermost.blocked(self.task).any(|frame| frame.lease.0.cancels_in_time())
+        self.lasting().next().is_some()
+    }
+
+    /// Returns the bodies that wait without end. A body that is cancelled after some time ends the wait of its whole task, and
+    /// so of that task's callers. It does not end a detached body.
+    fn lasting(&self) -> impl Iterator<Item = &Frame> {
+        let cancels = |frame: &&Frame| frame.is_cancellable.load(Ordering::Relaxed) && frame.lease.0.ends_by_itself();
+        let freed = self.innermost.blocked(self.task).find(cancels).map(|frame| frame.task);
+        self.innermost.blocked(self.task).take_while(move |frame| Some(frame.task) != freed)
     }
 
     /// Returns the leases that keep all other tasks out for as long as these bodies run, each with the ID of its driver.
     pub(super) fn kept(&self) -> impl Iterator<Item = (usize, &Lease)> {
-        let frames = self.innermost.blocked(self.task);
-        frames.flat_map(|frame| frame.leases().iter().filter(is_kept).map(|lease| (frame.locker, lease)))
+        self.lasting().flat_map(|frame| frame.leases().iter().filter(is_kept).map(|lease| (frame.locker, lease)))
     }
 
     /// Returns the lease of `key` if it is among those that are [kept](Bodies::kept).
     pub(super) fn kept_lease(&self, driver: &Arc<Driver>, key: &Key) -> Option<&Lease> {
-        self.innermost.blocked(self.task).find_map(|frame| frame.lease_of(driver, key)).filter(is_kept)
+        self.lasting().find_map(|frame| frame.lease_of(driver, key)).filter(is_kept)
     }
 }
 
@@ -177,6 +196,16 @@ pub fn current() -> Option<Lease> {
 pub(crate) fn is_under_lock(driver: &Arc<Driver>) -> bool {
     let is_own = |frame: &Frame| frame.locker == driver.id() && frame.lease.is_held();
     RUNNING.try_with(|frame| frame.blocked(try_id()).any(is_own)).unwrap_or(false)
+}
+
+/// Runs the synchronous code of the running body, which nothing can cancel.
+pub(crate) fn blocking<R>(body: impl FnOnce() -> R) -> R {
+    let _ = RUNNING.try_with(|frame| frame.is_cancellable.store(false, Ordering::Relaxed));
+    body()
+}
+
+pub(crate) fn is_detached() -> bool {
+    CALLER.try_with(|_| ()).is_ok()
 }
 
 /// Returns whether this acquisition would wait forever for the calling body.

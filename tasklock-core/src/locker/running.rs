@@ -55,7 +55,7 @@ where
     Fut: Future,
 {
     let lease = guard.lease().clone();
-    let frame = Frame::new(guard.driver(), &lease, Vec::new());
+    let frame = Frame::new(guard.driver(), &lease, Vec::new(), on_lost);
     let leases = slice::from_ref(&lease);
     let span = spans::hold(guard.driver().reporter(), leases.iter().map(Lease::key), Some(lease.fencing_token()));
     let value = {
@@ -83,7 +83,7 @@ pub(crate) async fn run_all<F: Future>(
     body: F,
 ) -> Result<F::Output, LockError> {
     let leases = guards.leases();
-    let frame = guards.iter().next_back().map(|last| Frame::new(last.driver(), last.lease(), leases.clone()));
+    let frame = guards.iter().next_back().map(|last| Frame::new(last.driver(), last.lease(), leases.clone(), on_lost));
     let span = guards.iter().next().map_or_else(Span::none, |first| {
         spans::hold(first.driver().reporter(), leases.iter().map(Lease::key), guards.token())
     });

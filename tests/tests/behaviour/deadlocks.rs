@@ -243,6 +243,43 @@ async fn every_way_to_nest_is_found() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_limit_of_a_caller_does_not_end_the_wait_of_a_detached_body() {
+    let (lock, seen) = Counted::default().process("web", |builder| builder);
+    let b = lock.key("b");
+    let detached = lock.key("a").synchronized_detached(async {
+        sleep(S(1)).await;
+        b.synchronized(async {}).await
+    });
+    let _tasks = (tokio::spawn(lock.key("outer").max_hold(S(2)).synchronized(detached)), nest(&lock, "b", "a"));
+    sleep(S(10)).await;
+    assert_eq!(seen.count("Deadlock {"), 1);
+}
+
+#[tokio::test]
+async fn a_limit_does_not_end_the_wait_of_blocking_code() {
+    let (lock, seen) = Counted::default().process("web", fails);
+    let (other, blocking) = (nest(&lock, "b", "a"), lock.blocking());
+    let blocked = tokio::task::spawn_blocking(move || {
+        let wait = || blocking.synchronized("b", || ());
+        let holding = || blocking.synchronized("a", || (std::thread::sleep(S(1)), wait()).1);
+        blocking.key("outer").max_hold(S(3600)).synchronized(holding)
+    });
+    _ = tasklock_tests::soon("the deadlock ends", async { tokio::join!(other, blocked) }).await;
+    assert_eq!(seen.count("Deadlock {"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parallel_waits_for_one_lock_are_one_deadlock() {
+    let (lock, seen) = Counted::default().process("web", |builder| builder);
+    let _tasks = [("a", "b"), ("b", "a")].map(|(holds, wants)| {
+        let waits = [(); 5].map(|()| lock.key(wants).synchronized(async {}));
+        inside(lock.key(holds), async { futures_util::future::try_join_all(waits).await.map(drop) })
+    });
+    sleep(S(100)).await;
+    assert_eq!(seen.count("Deadlock {"), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cycle_through_two_stores_is_found_in_one_process() {
     let [one, two] = [(); 2].map(|()| Counted::default().process("web", fails).0);
     let first = inside(one.key("a"), two.key("b").synchronized(async {}));
@@ -253,7 +290,25 @@ async fn a_cycle_through_two_stores_is_found_in_one_process() {
 async fn a_cycle_that_ends_by_itself_is_not_reported() {
     const LONG: Duration = Duration::from_secs(200);
     type Case = fn(&Locker) -> Task;
-    let cases: [Case; 10] = [
+    let cases: [Case; 12] = [
+        // The wait moves to another task, or is no longer polled.
+        |lock| {
+            let mut b = Box::pin(lock.key("b").synchronized(async {}));
+            inside(lock.key("a"), async move {
+                timeout(S(1), &mut b).await.unwrap_err();
+                tokio::spawn(b);
+                sleep(LONG).await;
+                Ok(())
+            })
+        },
+        |lock| {
+            let mut b = Box::pin(lock.key("b").synchronized(async {}));
+            inside(lock.key("a"), async move {
+                timeout(S(1), &mut b).await.unwrap_err();
+                sleep(LONG).await;
+                Ok(())
+            })
+        },
         |lock| inside(lock.key("a"), lock.key("b").wait(LONG).synchronized(async {})),
         |lock| {
             inside(lock.key("a"), lock.key("b").retry(RetryPolicy::default().max_attempts(500)).synchronized(async {}))

@@ -21,7 +21,7 @@ const MOST_READS: usize = 64;
 pub(super) struct Step {
     pub(super) edge: Edge,
     /// The locker of the held lock.
-    locker: Locker,
+    pub(super) locker: Locker,
     /// `None` if the edge comes from the store.
     pub(super) local: Option<Arc<Wait>>,
     /// The index of the step before this one.

@@ -39,7 +39,8 @@ pub(super) struct Wait {
     pub(super) count: AtomicU64,
     /// Ends the wait with this cycle. The channel is closed when the wait is over.
     pub(super) verdict: watch::Sender<Option<Arc<[Blocked]>>>,
-    reported: Mutex<VecDeque<Vec<LeaseId>>>,
+    /// The hashes of the keys in each cycle.
+    reported: Mutex<VecDeque<Vec<u64>>>,
 }
 
 /// The wait is in the table until this is dropped.
@@ -69,18 +70,19 @@ impl Wait {
             blocked: Blocked { holder: lease.0.owner().to_string(), holds: held.clone(), wants: self.wanted.clone() },
         })
     }
+}
 
-    /// Returns true once for each cycle.
-    pub(super) fn is_news(&self, mut cycle: Vec<LeaseId>) -> bool {
-        cycle.sort();
-        let mut reported = lock(&self.reported);
-        let is_news = !reported.contains(&cycle);
-        if is_news {
-            reported.truncate(REMEMBERED - 1);
-            reported.push_front(cycle);
-        }
-        is_news
+/// Returns true once for each cycle of locks, although a body may wait several times at once. `waits` are those of its bodies.
+pub(super) fn is_news(waits: &[Arc<Wait>], mut locks: Vec<u64>) -> bool {
+    locks.sort_unstable();
+    // Several watchers may find the cycle at one moment.
+    let _table = lock(&WAITS);
+    let is_news = !waits.iter().any(|wait| lock(&wait.reported).contains(&locks));
+    for mut reported in waits.iter().map(|wait| lock(&wait.reported)).filter(|reported| !reported.contains(&locks)) {
+        reported.truncate(REMEMBERED - 1);
+        reported.push_front(locks.clone());
     }
+    is_news
 }
 
 /// Returns the waits in the body that has this lock, each with its edge.

@@ -1,14 +1,24 @@
 //! [`Watch`]: searches for a deadlock while a task waits, and reports it.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{
+    future::{pending, poll_fn},
+    pin::pin,
+    sync::Arc,
+    task::Poll,
+    time::Duration,
+};
 
-use tokio::{select, sync::watch, time::sleep};
+use tokio::{
+    select,
+    sync::{oneshot, watch},
+    time::sleep,
+};
 
 use super::{
     search::{Found, Step, Within, search},
     suspicion::Suspicion,
     values::{self, Written},
-    waits::Wait,
+    waits::{self, Wait},
 };
 use crate::{
     error::LockError,
@@ -29,22 +39,35 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 const MARGIN: Duration = Duration::from_secs(10);
 
 /// The waiter's end of a [`Wait`]. The wait is over when this is dropped.
-pub(in crate::locker) struct Watch(watch::Receiver<Option<Arc<[Blocked]>>>);
+pub(in crate::locker) struct Watch {
+    wait: Arc<Wait>,
+    verdict: watch::Receiver<Option<Arc<[Blocked]>>>,
+    /// The watcher sends a channel, and the waiter answers on it. A future that its body no longer polls blocks no body.
+    call: oneshot::Receiver<oneshot::Sender<()>>,
+}
 
 impl Watch {
     /// Returns `None` if this wait cannot be part of a deadlock.
     pub(in crate::locker) fn start(locker: &Locker, wanted: &Key, options: &Options) -> Option<Self> {
         let bodies = Bodies::here().filter(|bodies| options.waits_without_end() && bodies.may_hang())?;
-        let wait = Arc::new(Wait::new(locker, wanted, bodies));
-        let watch = Watch(wait.verdict.subscribe());
+        let (wait, (caller, call)) = (Arc::new(Wait::new(locker, wanted, bodies)), oneshot::channel());
+        let watch = Watch { wait: wait.clone(), verdict: wait.verdict.subscribe(), call };
         // The waiter's own runtime may have no timers.
-        locker.driver().runtime().spawn(Watcher::run(wait));
+        locker.driver().runtime().spawn(Watcher::run(wait, caller));
         Some(watch)
     }
 
     /// Completes if this wait has to end a deadlock.
-    pub(in crate::locker) async fn deadlock(mut self) -> Arc<[Blocked]> {
-        let cycle = self.0.wait_for(Option::is_some).await.ok().and_then(|cycle| cycle.clone());
+    pub(in crate::locker) async fn deadlock(self) -> Arc<[Blocked]> {
+        let Watch { wait, mut verdict, call } = self;
+        let cycle = {
+            let mut cycle = pin!(async move {
+                _ = call.await.map(|answer| answer.send(()));
+                verdict.wait_for(Option::is_some).await.ok().and_then(|cycle| cycle.clone())
+            });
+            poll_fn(|cx| if wait.bodies.are_here() { cycle.as_mut().poll(cx) } else { Poll::Ready(None) }).await
+        };
+        drop(wait);
         match cycle {
             Some(cycle) => cycle,
             None => pending().await,
@@ -62,8 +85,13 @@ struct Watcher {
 }
 
 impl Watcher {
-    async fn run(wait: Arc<Wait>) {
-        if while_waiting(&wait, sleep(DELAY)).await.is_none() {
+    async fn run(wait: Arc<Wait>, caller: oneshot::Sender<oneshot::Sender<()>>) {
+        let is_polled = async {
+            sleep(DELAY).await;
+            let (answer, answered) = oneshot::channel();
+            caller.send(answer).is_ok() && answered.await.is_ok()
+        };
+        if while_waiting(&wait, is_polled).await != Some(true) {
             return;
         }
         let (entered, uses_store) = (wait.enter(), values::exist_at(&wait.locker));
@@ -117,8 +145,12 @@ async fn while_waiting<T>(wait: &Wait, future: impl Future<Output = T>) -> Optio
 /// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
 fn conclude(finder: &Wait, cycle: &[Step]) {
     let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
-    let keeper = cycle.iter().filter_map(|step| step.local.as_ref()).max_by_key(|wait| wait.id);
-    if keeper.is_some_and(|keeper| keeper.is_news(cycle.iter().map(|step| step.edge.wait).collect())) {
+    let beside = cycle
+        .iter()
+        .filter(|step| step.local.is_some())
+        .flat_map(|step| waits::under(&step.locker, &step.edge.blocked.holds));
+    let locks = cycle.iter().map(|step| step.edge.blocked.holds.hash64());
+    if waits::is_news(&beside.map(|(wait, _)| wait).collect::<Vec<_>>(), locks.collect()) {
         finder.locker.driver().report(&finder.wanted, Report::Deadlock { cycle: blocked() });
     }
     let chosen = cycle.iter().enumerate().filter(|(_, step)| step.edge.may_fail).max_by_key(|(_, step)| step.edge.wait);
