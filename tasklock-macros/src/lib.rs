@@ -148,7 +148,8 @@ use proc_macro::TokenStream;
 /// key as it is before that statement. So compute the key before the first `return`, or the paths lock different keys.
 ///
 /// With `early_return = unlocked`, only that last block has the lock. Use it if a `return` guards the key or the locker, as in
-/// `if ids.is_empty() { return … }`, or calls the function again with another key.
+/// `if ids.is_empty() { return … }`, or calls the function again with another key. The function must then end with
+/// `Box::pin(async …)`, and not with `.boxed()`.
 ///
 /// In these cases, too, a future runs **without the lock**:
 ///
@@ -176,8 +177,8 @@ use proc_macro::TokenStream;
 /// later, the body is cancelled halfway, and the lock is released in the background. A web server does this if the client
 /// disconnects. **A statement that the body has sent, such as a `COMMIT`, then outlives the lock.**
 ///
-/// With `detach`, the body continues with its lock, as in `Locker::synchronized_detached`. It takes the parameters that it uses, so
-/// these must be `Send`, and must not borrow.
+/// With `detach`, the body continues with its lock, as in `Locker::synchronized_detached`. It takes each parameter that it uses as a
+/// whole, and owned parameters such as `_permit`. These must be `Send`, and must not borrow. Other parameters end with the caller.
 ///
 /// # Examples
 ///

@@ -60,11 +60,6 @@ pub(crate) fn last_chance(statements: &[Stmt], index: usize, code: &TokenStream)
 
 /// Returns the parameters that the body uses and that borrow, each with its declaration.
 pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a FnArg)> {
-    let is_used = |name: &Ident| {
-        let mut uses = Uses { has_fields: true, ..Uses::of(name) };
-        uses.visit_block(body);
-        uses.found().is_some()
-    };
     let used_name = |input: &'a FnArg| {
         let mut names = Names::default();
         match input {
@@ -72,9 +67,28 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
             FnArg::Typed(argument) if borrows(input) => names.collect(&argument.pat),
             _ => {}
         }
-        Some((names.params.into_iter().find(is_used)?, input))
+        Some((names.params.into_iter().find(|name| is_used(name, body))?, input))
     };
     sig.inputs.iter().filter_map(used_name).collect()
+}
+
+/// Generates statements that move whole parameters into a detached body. A closure would take only the fields that it uses, and
+/// leave a permit or a guard to the caller.
+pub(crate) fn whole(names: &Names, body: &Group) -> TokenStream {
+    let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
+    let borrows = |name: &Ident| names.declared.iter().any(|(known, ty)| known == name && ty.references > 0);
+    // `#[async_trait]` gives a pattern the name `__arg0`, and takes that variable apart.
+    let is_guard = |name: &Ident| name.to_string().strip_prefix('_').is_some_and(|rest| !rest.starts_with('_'));
+    let receiver = names.receiver.map(|span| Ident::new("self", span));
+    let taken =
+        names.params.iter().chain(&receiver).filter(|name| is_used(name, &body) || is_guard(name) && !borrows(name));
+    quote!(#(let _ = &#taken;)*)
+}
+
+fn is_used(name: &Ident, body: &Block) -> bool {
+    let mut uses = Uses { has_fields: true, ..Uses::of(name) };
+    uses.visit_block(body);
+    uses.found().is_some()
 }
 
 /// Generates clones of the owned parameters that `key` passes to a function, as in `key_of(raw)`, and that `value` needs later.

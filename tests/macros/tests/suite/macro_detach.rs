@@ -126,3 +126,20 @@ async fn one_of_two_functions_that_call_each_other_fails() {
     use LockError::Deadlock;
     assert!(matches!(outcomes, (Ok(()), Err(Deadlock { .. })) | (Err(Deadlock { .. }), Ok(()))), "{outcomes:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_permit_stays_with_the_body() {
+    struct Job {
+        ended: Ended,
+        _permit: Arc<()>,
+    }
+    #[synchronized(key = "job", detach)]
+    async fn run(job: Job, _permit: Arc<()>, _name: &str, permit: std::sync::Weak<()>) -> Done {
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(permit.strong_count(), 2);
+        work(job.ended).await
+    }
+    let permit = Arc::new(());
+    let weak = Arc::downgrade(&permit);
+    assert_finishes("job", |_, ended| run(Job { ended, _permit: permit.clone() }, permit, "unused", weak)).await;
+}
