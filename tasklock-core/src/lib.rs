@@ -93,13 +93,16 @@ pub use crate::deprecated::*;
 /// | How busy is this pool? | [`Pool::health`](locks::Pool::health) | [`inspect::Health`] |
 /// | How many locks does this process have? | [`Locker::stats`] | [`inspect::Stats`] |
 /// | Which locks are held? | [`Locker::list`] | [`inspect::LockScan`] |
-/// | Do settings of the store endanger locks? | [`Locker::advice`] | [`inspect::Advice`] |
+/// | Do settings of the store endanger locks? | [`Locker::advice`], [`Locker::findings`] | [`inspect::Advice`], [`inspect::Findings`] |
 /// | Which tasks wait for each other? | [`Observer`], [`LockError::Deadlock`] | [`inspect::Blocked`] |
 /// | Did the shutdown finish? | [`Locker::shutdown`] | [`inspect::Drained`] |
 /// | How did an acquisition or a job end? | [`Observer`] | [`inspect::AcquireOutcome`], [`inspect::JobOutcome`] |
 pub mod inspect {
     pub use crate::{
-        backend::{checkup::Advice, pool_store::Health},
+        backend::{
+            checkup::{Advice, Findings, Unchecked},
+            pool_store::Health,
+        },
         driver::{inspect::Stats, shutdown::Drained},
         holder::{Blocked, Holder, LockState, Owner},
         locker::{admin::Availability, list::LockScan},

@@ -11,6 +11,7 @@ use super::{
         AcquireAllReply, AcquireReply, BoxFuture, Claim, Event, ReleaseReply, RenewReply, Request, StepResult,
         WaitReply,
     },
+    sweep::Sweep,
     value_store::ValueStore,
 };
 use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
@@ -224,6 +225,8 @@ pub struct Extensions<'a> {
     pub list: Option<&'a dyn LockList>,
     /// For `Locker::advice`: finds bad settings of the store.
     pub checkup: Option<&'a dyn Checkup>,
+    /// For `Locker::sweep`: deletes idle records.
+    pub sweep: Option<&'a dyn Sweep>,
 }
 
 impl<'a> Extensions<'a> {
@@ -266,6 +269,13 @@ impl<'a> Extensions<'a> {
     #[must_use]
     pub fn with_checkup(mut self, power: &'a dyn Checkup) -> Self {
         self.checkup = Some(power);
+        self
+    }
+
+    /// Adds [`Sweep`].
+    #[must_use]
+    pub fn with_sweep(mut self, power: &'a dyn Sweep) -> Self {
+        self.sweep = Some(power);
         self
     }
 }

@@ -2,10 +2,15 @@
 
 use super::request::{BoxFuture, StepResult};
 
-/// Finds settings of the store that endanger locks. Users call [`Locker::advice`](crate::Locker::advice).
+/// Finds settings of the store that endanger locks. Users call [`Locker::findings`](crate::Locker::findings).
 pub trait Checkup: Send + Sync {
     /// Returns what to change. If the store does not show a setting, the backend leaves it out.
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>>;
+
+    /// Returns the advice, and the checks that the store has refused. The default knows of no such check.
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
+        Box::pin(async { self.advice().await.map(Findings::from) })
+    }
 }
 
 /// A setting of the store that endangers locks.
@@ -23,5 +28,49 @@ impl Advice {
     #[must_use]
     pub fn new(found: impl Into<String>, change: impl Into<String>) -> Self {
         Advice { found: found.into(), change: change.into() }
+    }
+}
+
+/// A check that the store has refused. The setting may be good or bad.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Unchecked {
+    /// The subject of the check, such as `the lifecycle rules of the bucket`.
+    pub subject: String,
+    /// What the check needs, such as `the right s3:GetLifecycleConfiguration`.
+    pub needs: String,
+}
+
+/// The result of all checks of a store.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Findings {
+    /// The settings to change.
+    pub advice: Vec<Advice>,
+    /// The checks without a result.
+    pub unchecked: Vec<Unchecked>,
+}
+
+impl Findings {
+    /// Adds a setting to change.
+    pub fn advise(&mut self, found: impl Into<String>, change: impl Into<String>) {
+        self.advice.push(Advice::new(found, change));
+    }
+
+    /// Adds a check without a result.
+    pub fn skip(&mut self, subject: impl Into<String>, needs: impl Into<String>) {
+        self.unchecked.push(Unchecked { subject: subject.into(), needs: needs.into() });
+    }
+
+    /// Adds the findings of further checks.
+    pub fn append(&mut self, other: Findings) {
+        self.advice.extend(other.advice);
+        self.unchecked.extend(other.unchecked);
+    }
+}
+
+impl From<Vec<Advice>> for Findings {
+    fn from(advice: Vec<Advice>) -> Self {
+        Findings { advice, unchecked: Vec::new() }
     }
 }

@@ -8,13 +8,14 @@ pub(crate) mod lock_list;
 pub(crate) mod losses;
 pub(crate) mod pool_store;
 pub(crate) mod request;
+pub(crate) mod sweep;
 pub(crate) mod value_store;
 pub(crate) mod withdrawn;
 
 pub use self::{
     async_lock::{AcquireAll, AsyncLock, Extensions, Revoke},
     capabilities::{Capabilities, Expiry},
-    checkup::{Advice, Checkup},
+    checkup::{Advice, Checkup, Findings, Unchecked},
     lock_list::{Keys, LockList},
     losses::Losses,
     pool_store::{Page, PoolChange, PoolStore},
@@ -22,6 +23,7 @@ pub use self::{
         AcquireAllReply, AcquireReply, BoxFuture, Busy, Claim, Event, Grant, Intent, ReleaseReply, RenewReply, Request,
         ReservedTokens, StepResult, Validity, WaitReply,
     },
+    sweep::Sweep,
     value_store::{ValueChange, ValueStore},
     withdrawn::Withdrawn,
 };

@@ -63,6 +63,14 @@ pub struct ValueChange {
     pub to: Option<(String, Ttl)>,
 }
 
+impl ValueChange {
+    /// Creates the change.
+    #[must_use]
+    pub fn new(when: When, to: Option<(String, Ttl)>) -> Self {
+        ValueChange { when, to }
+    }
+}
+
 impl When {
     /// Returns whether this value meets the condition.
     #[must_use]

@@ -6,10 +6,7 @@ use futures_util::future::join_all;
 
 use super::locker::Locker;
 use crate::{
-    backend::{
-        checkup::Advice,
-        erased::{DynLock, gone},
-    },
+    backend::erased::gone,
     driver::driver::Driver,
     error::LockError,
     holder::{Holder, LockState},
@@ -134,26 +131,6 @@ impl Locker {
     /// ```
     pub async fn availability(&self, key: impl IntoKey, patience: Duration) -> Result<Availability, LockError> {
         Ok(self.inspect(key).await?.availability(patience))
-    }
-
-    /// Returns which settings of the store endanger locks, and what to change. Not every backend can find this out; then there is no
-    /// advice.
-    ///
-    /// # Errors
-    ///
-    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a shutdown.
-    ///
-    /// # Cancel safety
-    ///
-    /// This future can be dropped at any time.
-    pub async fn advice(&self) -> Result<Vec<Advice>, LockError> {
-        let ask = |store: Arc<dyn DynLock>| async move {
-            match store.extensions().checkup {
-                Some(checkup) => checkup.advice().await,
-                None => Ok(Vec::new()),
-            }
-        };
-        self.driver().ask(ask).await
     }
 
     /// Breaks the lock of `key`: ends its lease, and grants the lock to the next waiter. Returns whether the lock was held. If

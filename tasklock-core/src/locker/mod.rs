@@ -16,3 +16,4 @@ pub(crate) mod owners;
 pub(crate) mod running;
 pub(crate) mod scope;
 mod sql_check;
+mod upkeep;

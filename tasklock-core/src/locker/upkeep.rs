@@ -1,0 +1,74 @@
+//! Care for the store as a whole: its settings, and its idle records.
+
+use std::sync::Arc;
+
+use tokio_util::task::AbortOnDropHandle;
+
+use super::locker::Locker;
+use crate::{
+    backend::{
+        checkup::{Advice, Findings},
+        erased::{DynLock, gone},
+    },
+    error::LockError,
+};
+
+impl Locker {
+    /// Returns which settings of the store endanger locks, and what to change. A setting that the store does not show gives no
+    /// advice: [`findings`](Locker::findings) names those settings, too.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a shutdown.
+    ///
+    /// # Cancel safety
+    ///
+    /// This future can be dropped at any time.
+    pub async fn advice(&self) -> Result<Vec<Advice>, LockError> {
+        Ok(self.findings().await?.advice)
+    }
+
+    /// Returns the [`advice`](Locker::advice), and each check that the store has refused, with the right that it needs.
+    ///
+    /// # Errors
+    ///
+    /// As [`advice`](Locker::advice).
+    ///
+    /// # Cancel safety
+    ///
+    /// This future can be dropped at any time.
+    pub async fn findings(&self) -> Result<Findings, LockError> {
+        let ask = |store: Arc<dyn DynLock>| async move {
+            match store.extensions().checkup {
+                Some(checkup) => checkup.findings().await,
+                None => Ok(Findings::default()),
+            }
+        };
+        self.driver().ask(ask).await
+    }
+
+    /// Deletes the records of all locks that are no longer in use, whatever their prefix, and returns their number. Clients
+    /// also do this by themselves, so few services need this call.
+    ///
+    /// # Errors
+    ///
+    /// - [`LockError::Unsupported`] on every store but PostgreSQL, Kubernetes, MySQL and etcd.
+    /// - [`LockError::Backend`] if the store fails, or a right to list or delete is missing.
+    /// - [`LockError::ShutDown`] after a shutdown.
+    ///
+    /// # Cancel safety
+    ///
+    /// This future can be dropped at any time. The records that it has not reached stay.
+    pub async fn sweep(&self) -> Result<u64, LockError> {
+        let driver = self.driver();
+        if driver.backend().extensions().sweep.is_none() {
+            return Err(driver.unsupported("a sweep"));
+        }
+        driver.check_open()?;
+        // No question to the store: its time would count as that of one slow request.
+        let own = driver.clone();
+        let sweep =
+            driver.runtime().spawn(async move { own.backend().extensions().sweep.ok_or_else(gone)?.sweep().await });
+        Ok(AbortOnDropHandle::new(sweep).await.map_err(|_| LockError::ShutDown)??)
+    }
+}
