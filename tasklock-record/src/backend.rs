@@ -2,38 +2,32 @@
 
 mod call;
 mod client;
+mod conflicts;
+mod probe;
 mod slots;
-mod upkeep;
+mod sweep;
 mod waiting;
 mod writer;
 
-use std::{
-    fmt,
-    future::pending,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{fmt, future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use tasklock_core::{
-    __private::lock,
     Fencing, Reach, Ttl,
     backend::{
-        AcquireReply, Advice, AsyncLock, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions, Keys, LeaseId,
-        LockList, Mono, ReleaseReply, RenewReply, Request, Revoke, StepResult, ValueChange, ValueStore, WaitReply,
-        Withdrawn,
+        AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions,
+        Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, ValueChange,
+        ValueStore, WaitReply, Withdrawn,
     },
     inspect::LockState,
     keys::Key,
 };
 
-use self::{client::limited, waiting::Waiting, writer::Writer};
+use self::{client::limited, sweep::Turns, waiting::Waiting, writer::Writer};
 use crate::{options::RecordOptions, record::Record, store::RecordStore};
 
 /// The most renewals of one call that are under way at once.
 const CONCURRENT: usize = 64;
-/// The time between two sweeps of one client. The first comes after a tenth to a fifth of it.
-const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
 
 /// Locks in a [`RecordStore`]. Pass it to `Locker::new`.
 ///
@@ -47,7 +41,7 @@ struct Shared {
     capabilities: Capabilities,
     withdrawn: Withdrawn,
     waiting: Waiting,
-    next_sweep: Mutex<Option<Mono>>,
+    sweeps: Turns,
 }
 
 impl<S: RecordStore> RecordLock<S> {
@@ -62,8 +56,8 @@ impl<S: RecordStore> RecordLock<S> {
             .notifies(S::WATCHES)
             .fair(options.queue)
             .reserves_tokens(options.queue);
-        let (withdrawn, waiting, next_sweep) = Default::default();
-        let shared = Arc::new(Shared { capabilities, withdrawn, waiting, next_sweep });
+        let (withdrawn, waiting, sweeps) = Default::default();
+        let shared = Arc::new(Shared { capabilities, withdrawn, waiting, sweeps });
         RecordLock { writer: Arc::new(Writer::new(store, options)), shared }
     }
 
@@ -72,21 +66,22 @@ impl<S: RecordStore> RecordLock<S> {
         &self.writer.client.store
     }
 
-    /// Checks that the store refuses a second create, and a write with an old version. Leaves one small record.
+    /// Checks that the store accepts a write with the current version, and refuses a second create and a write with an old
+    /// version. Leaves one small record. If the store throttles, or many clients check at once, up to 32 more.
     ///
     /// # Errors
     ///
-    /// A fatal error if the store accepts one of them, and any error of the store.
+    /// A fatal error if the store fails the check, and any error of the store.
     ///
     /// # Cancel safety
     ///
     /// You can drop the future at any time.
     pub async fn check_conditions(&self) -> StepResult<()> {
-        self.writer.check_conditions().await
+        probe::check_conditions(&self.writer.client).await
     }
 
-    /// Deletes the records that have had no holder, waiter or value for an hour, and returns their number. A client that acquires
-    /// locks does this once an hour by itself. It does nothing on a store without [`DELETES`](RecordStore::DELETES).
+    /// Deletes the records that have had no holder, waiter or value for an hour, and returns their number. The clients that
+    /// acquire locks do this once an hour by themselves. It does nothing on a store without [`DELETES`](RecordStore::DELETES).
     ///
     /// # Errors
     ///
@@ -97,17 +92,6 @@ impl<S: RecordStore> RecordLock<S> {
     /// You can drop the future at any time.
     pub async fn sweep(&self) -> StepResult<u64> {
         if S::DELETES { self.writer.sweep().await } else { Ok(0) }
-    }
-
-    fn sweep_if_due(&self) {
-        let (now, mut next) = (self.writer.client.mono(), lock(&self.shared.next_sweep));
-        let next = next.get_or_insert_with(|| now.after(SWEEP_PAUSE.mul_f64(0.1 + fastrand::f64() / 10.0)));
-        if S::DELETES && now >= *next {
-            *next = now.after(SWEEP_PAUSE);
-            let writer = self.writer.clone();
-            // A failed sweep only leaves idle records. `doctor` reports a missing right.
-            tokio::spawn(async move { writer.sweep().await });
-        }
     }
 }
 
@@ -121,7 +105,7 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     }
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.sweep_if_due();
+        self.shared.sweeps.take_if_due(&self.writer);
         let (key, own, shared, now) =
             (request.key.as_str(), request.clone(), self.shared.clone(), self.writer.client.mono());
         let reply = self.writer.run(key, move |draft| {
@@ -170,11 +154,13 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     }
 
     async fn close(&self) {
+        self.shared.sweeps.take_at_close(&self.writer).await;
         self.store().close().await;
     }
 
     fn extensions(&self) -> Extensions<'_> {
-        Extensions::default().with_revoke(self).with_values(self).with_list(self).with_checkup(self)
+        let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self).with_checkup(self);
+        if S::DELETES { extensions.with_sweep(self) } else { extensions }
     }
 }
 
@@ -220,6 +206,20 @@ impl<S: RecordStore> LockList for RecordLock<S> {
 impl<S: RecordStore> Checkup for RecordLock<S> {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
         Box::pin(self.store().advice())
+    }
+
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
+        Box::pin(self.store().findings())
+    }
+}
+
+impl<S: RecordStore> Sweep for RecordLock<S> {
+    fn sweep(&self) -> BoxFuture<'_, StepResult<u64>> {
+        Box::pin(async {
+            let deleted = self.writer.sweep().await?;
+            let undated = "the store reports no time, so no record is known to be idle: run `tasklock doctor`";
+            if self.writer.client.now().is_of_store { Ok(deleted) } else { Err(BackendError::fatal(undated)) }
+        })
     }
 }
 

@@ -19,7 +19,7 @@
 //! # Protocol
 //!
 //! Each step takes a record, applies a pure function, and writes if the version is unchanged. After a conflict, it begins again.
-//! A seeded simulation with lost, late and repeated writes fails without any one of the rules 1 to 8.
+//! A seeded simulation with lost, late and repeated writes fails without any one of the rules 1 to 9.
 //!
 //! 1. *A lease expires by the store's time.* The writer stores the latest time that the store's clock can show, plus the ttl. A
 //!    reader removes the lease when the earliest such time has passed that expiry by the
@@ -30,10 +30,12 @@
 //! 5. *A reply without a write needs a fresh read.* A cached record is only the base of a write.
 //! 6. *A token is at least the store's time*, so that tokens rise after a record was deleted.
 //! 7. *A create grants nothing.* A late create would grant an old token.
-//! 8. *A release never deletes.* A sweep deletes records after an idle hour, on condition of their version.
+//! 8. *A release never deletes.* A sweep deletes records after an idle hour, on condition of their version. The value of the key
+//!    `tasklock\nsweep` says that a client has swept lately.
 //! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can defeat a renewal. The first
 //!    waiter gets a provisional grant, and loses its position if it does not confirm the grant within 3 s.
 //! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other steps pause.
+//!     A step fails after 8 conflicts in a row that have left the record unchanged.
 //! 11. *A conflict may be the reply to a second copy of a write.* If the record then has the ID of that write, the steps keep their
 //!     replies, and are not applied again.
 //!
@@ -51,6 +53,7 @@
 //! - *A waiter dies*: it delays the next waiter by 3 s, or leaves the queue after 3 minutes.
 //! - *The store's clock jumps ahead by more than the margin*: a lease can end before its holder's deadline. The next holder has a
 //!   higher token.
+//! - *The store's clock falls back*: a lease from before seems to last too long. It counts as overdue, and ends by observation.
 //! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the
 //!   content or the write ID, an equally late write can then succeed, with an old token.
 //! - *A proxy repeats a write after more than 8 later writes, or after a write of a released client*: the step is applied again. A

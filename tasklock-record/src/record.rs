@@ -13,6 +13,8 @@ const FORMAT: u32 = 1;
 const EARLIER_WRITES: usize = 8;
 /// The key of the record that checks a store. No user can write a key with a line break.
 pub(crate) const PROBE: &str = "tasklock\nprobe";
+/// The key whose value says that a client has swept the store lately.
+pub(crate) const SWEPT: &str = "tasklock\nsweep";
 
 /// The holders, the wait queue, the last fencing token and the value of one key. An adapter stores [`encode`](Record::encode).
 ///

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use tasklock_core::backend::{Advice, BackendError, StepResult};
+use tasklock_core::backend::{Advice, BackendError, Findings, StepResult};
 
 use crate::record::Record;
 
@@ -89,6 +89,11 @@ pub trait RecordStore: Send + Sync + 'static {
     /// Returns the settings and missing rights that endanger locks. `tasklock doctor` prints them.
     fn advice(&self) -> impl Future<Output = StepResult<Vec<Advice>>> + Send {
         ready(Ok(Vec::new()))
+    }
+
+    /// Returns the advice, and the checks that the store has refused. The default knows of no such check.
+    fn findings(&self) -> impl Future<Output = StepResult<Findings>> + Send {
+        async { self.advice().await.map(Findings::from) }
     }
 
     /// Checks that the store answers. The default reads a record.

@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     call::{Call, Step},
     client::{Client, without_effect},
+    conflicts::Conflicts,
     slots::{Slot, Slots},
 };
 use crate::{
@@ -28,7 +29,6 @@ use crate::{
 
 /// Calls wait this long for the write before theirs. Then they go ahead, so that one hung request stops no renewal.
 const PATIENCE: Duration = Duration::from_secs(1);
-const LONGEST_CONFLICT_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) struct Writer<S: RecordStore> {
     pub(super) client: Client<S>,
@@ -86,7 +86,7 @@ impl<S: RecordStore> Writer<S> {
     async fn commit(&self, slot: &Slot<S::Version>, steps: &mut [Box<dyn Step>]) -> StepResult<()> {
         let knows_time = self.client.update_time().await?;
         let mut next = slot.known.borrow().cached.clone().filter(|_| knows_time);
-        let (mut is_fresh, mut conflicts) = (false, 0);
+        let (mut is_fresh, mut conflicts) = (false, Conflicts::new(self.client.mono()));
         // The writes whose conflict has returned no record. A proxy may have sent them twice.
         let mut doubtful = Vec::new();
         loop {
@@ -112,22 +112,20 @@ impl<S: RecordStore> Writer<S> {
                 continue;
             };
             let sent = self.client.mono();
-            let present = match base {
-                Some(base) => match self.replace(slot, &change, &base.version).await? {
-                    Write::Written(_) => return Ok(()),
-                    Write::Conflict(present) => present,
-                },
-                None => {
-                    next = self.create(slot).await?;
-                    continue;
+            conflicts.check(base.as_ref().map(|base| &base.record), change.has_renewal, sent)?;
+            let Some(base) = base else {
+                next = self.create(slot).await?;
+                if next.is_none() {
+                    conflicts.note(None);
                 }
+                continue;
             };
+            let Write::Conflict(present) = self.replace(slot, &change, &base.version).await? else { return Ok(()) };
             doubtful.extend(present.is_none().then_some(change.record.write));
-            if mem::replace(&mut is_fresh, true) && !change.has_renewal {
+            conflicts.note(Some(base.record));
+            if mem::replace(&mut is_fresh, true) && (!change.has_renewal || conflicts.are_groundless()) {
                 // Another process writes at this moment, and may be a holder that renews.
-                conflicts = (conflicts + 1).min(8);
-                let longest = (self.client.mono().since(sent) * (1 << conflicts)).min(LONGEST_CONFLICT_PAUSE);
-                sleep(longest.mul_f64(fastrand::f64())).await;
+                sleep(conflicts.pause(self.client.mono().since(sent))).await;
             } else {
                 next = present;
             }

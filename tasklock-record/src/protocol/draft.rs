@@ -11,6 +11,9 @@ use crate::{
     record::{Id, Kind, Lease, Record, micros},
 };
 
+/// By how much a writer may overestimate the store's time: whole seconds, and a round trip.
+const ROUNDING: Duration = Duration::from_secs(2);
+
 /// A copy of a record, to which steps are applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Draft<'a> {
@@ -69,7 +72,7 @@ impl<'a> Draft<'a> {
     /// Describes a holder for users.
     pub(super) fn describe(&self, lease: &Lease) -> Holder {
         let owner = lease.owner.owner();
-        let is_overdue = lease.expires.is_some_and(|expires| expires < self.now.earliest);
+        let is_overdue = lease.expires.is_some_and(|expires| expires < self.now.earliest) || self.is_misdated(lease);
         let mut holder = Holder::new(owner).remaining(self.time_left(lease)).overdue(is_overdue);
         if lease.kind == Kind::Confirmed {
             let held = Duration::from_micros(self.now.earliest.saturating_sub(lease.since));
@@ -77,6 +80,12 @@ impl<'a> Draft<'a> {
             holder.lease_id = Some(lease.id.0);
         }
         holder
+    }
+
+    /// Returns whether a lease ends later than its ttl allows. Its clock was ahead, so only an observation can end it.
+    fn is_misdated(&self, lease: &Lease) -> bool {
+        let latest = self.now.latest.saturating_add(micros(self.options.clock_margin.saturating_add(ROUNDING)));
+        lease.expires.zip(lease.ttl).is_some_and(|(expires, ttl)| expires > latest.saturating_add(ttl))
     }
 
     pub(super) fn remove_expired_value(&mut self) {

@@ -11,7 +11,7 @@ use tasklock_core::{
     inspect::LockState,
 };
 
-use super::draft::Draft;
+use super::{draft::Draft, queue::ATTEMPT_PAUSE};
 use crate::record::{Id, Kind, Process, Sharing, Waiter, micros};
 
 /// The sweep deletes a record after this time without use. It is longer than any request lives, and than any clocks of a store
@@ -96,7 +96,9 @@ impl Draft<'_> {
         let (last_use, mut settled) = (self.record.written.max(self.record.token), self.clone());
         settled.settle(None);
         settled.remove_expired_value();
-        self.now.is_of_store && settled.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
+        // A record without a date comes from another program, such as the tests of an adapter.
+        let is_dated = self.now.is_of_store && self.record.written > 0;
+        is_dated && settled.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
     }
 
     /// Confirms a lease, and lets its ttl begin now.
@@ -113,7 +115,10 @@ impl Draft<'_> {
     fn busy(&self, position: Option<usize>) -> Busy {
         let first = self.record.holders.iter().min_by_key(|lease| self.time_left(lease).unwrap_or(Duration::MAX));
         let holder = first.map(|lease| Arc::new(self.describe(lease)));
-        let mut busy = Busy::new(holder, first.and_then(|lease| self.time_left(lease)));
+        let left = first.and_then(|lease| self.time_left(lease));
+        // Only an attempt writes the heartbeat that keeps a waiter in the queue.
+        let mut busy =
+            Busy::new(holder, if position.is_some() { left.map(|left| left.min(ATTEMPT_PAUSE)) } else { left });
         busy.position = position.and_then(|position| u32::try_from(position).ok());
         busy
     }

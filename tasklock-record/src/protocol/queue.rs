@@ -9,6 +9,8 @@ use crate::record::{Id, Kind, Lease, Sharing, Waiter, micros};
 const TURN: Duration = Duration::from_secs(3);
 /// Waiters write this rarely, because each write can defeat a renewal.
 const WAITER_HEARTBEAT: Duration = Duration::from_secs(60);
+/// The longest time between two attempts of a waiter.
+pub(super) const ATTEMPT_PAUSE: Duration = Duration::from_secs(30);
 /// Without this limit, killed waiters would pile up behind a leader, and each would delay its successor by a turn.
 const WAITER_LIFE: Duration = Duration::from_secs(180);
 /// With names of usual length, these limits keep a record below the 256 KiB of a Kubernetes annotation. Further requests poll.

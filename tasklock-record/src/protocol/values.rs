@@ -1,5 +1,7 @@
 //! The steps that read and change the value beside a lock.
 
+use std::time::Duration;
+
 use tasklock_core::{
     Ttl,
     backend::{Claim, RenewReply, ValueChange},
@@ -29,6 +31,12 @@ impl Draft<'_> {
             self.record.value = Some(self.new_value(text, keep));
         }
         renewed
+    }
+
+    /// Removes a value that would last longer than this.
+    pub(crate) fn remove_value_after(&mut self, longest: Duration) {
+        let latest = self.now.latest.saturating_add(micros(longest));
+        self.record.value.take_if(|value| value.expires.is_none_or(|expires| expires > latest));
     }
 
     fn new_value(&self, text: &str, keep: Ttl) -> Value {

@@ -12,7 +12,7 @@ use tasklock_core::{
 use tokio::time::{Instant, sleep};
 
 use super::store::Memory;
-use crate::{Record, RecordLock, RecordOptions, protocol::MOST_WAITERS};
+use crate::{Record, RecordLock, RecordOptions, protocol::MOST_WAITERS, record::SWEPT};
 
 const KEY: &str = "job";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -76,7 +76,8 @@ async fn a_waiter_writes_once_a_minute_and_keeps_its_position() {
     requests(&store);
     sleep(HOUR).await;
     let (reads, writes) = requests(&store);
-    assert!((30..=60).contains(&writes) && reads <= 130, "{reads} reads, {writes} writes");
+    // The sweep adds two writes.
+    assert!((30..=62).contains(&writes) && reads <= 130, "{reads} reads, {writes} writes");
     let released = Instant::now();
     holder.release().await.unwrap();
     assert!(!is_granted(&client(&store), &request(Intent::Try)).await, "a try has overtaken the waiter");
@@ -171,7 +172,7 @@ async fn the_sweep_deletes_only_idle_records() {
     // An acquisition starts the sweep.
     lock.acquire("recent").await.unwrap().release().await.unwrap();
     sleep(seconds(1)).await;
-    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["permanent", "recent", "value"]);
+    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["permanent", "recent", SWEPT, "value"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -182,6 +183,68 @@ async fn a_store_that_ignores_conditions_is_found() {
     store.table().ignores_conditions = true;
     let error = clients[0].check_conditions().await.unwrap_err();
     assert!(error.to_string().contains("ignores conditional writes") && !error.is_retryable(), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_commands_sweep_once_an_hour_together() {
+    let store = Memory::<false>::new();
+    let command = async |key: &str| {
+        let lock = locker(&store);
+        lock.acquire(key).await.unwrap().release().await.unwrap();
+        requests(&store);
+        lock.shutdown().await;
+        requests(&store)
+    };
+    store.table().ahead = 1000 * HOUR;
+    command("of a wrong clock").await;
+    store.table().ahead = Duration::ZERO;
+    command("old").await;
+    assert_eq!(command("old").await, (1, 0), "a command pays one read if the store is swept");
+    sleep(HOUR + seconds(5)).await;
+    command("new").await;
+    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["new", "of a wrong clock", SWEPT]);
+
+    sleep(HOUR + seconds(5)).await;
+    let reader = locker(&store);
+    reader.inspect("new").await.unwrap();
+    reader.shutdown().await;
+    assert_eq!(locker(&store).sweep().await.unwrap(), 2, "a reader has swept");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_refuses_every_version_is_named_after_a_few_writes() {
+    let store = Memory::<false>::new();
+    store.table().refuses_writes = true;
+    let checked = client(&store).check_conditions().await.unwrap_err().to_string();
+    for error in [checked, locker(&store).acquire(KEY).await.unwrap_err().to_string()] {
+        assert!(error.contains("although their condition holds"), "{error}");
+    }
+    assert!(requests(&store).1 < 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_always_changes_first_is_no_silent_store() {
+    let store = Memory::<false>::new();
+    let rival = async {
+        loop {
+            store.table().records.insert(KEY.to_owned(), Record::new(KEY));
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let (lock, request) = (client(&store), request(Intent::Try));
+    let error = tokio::select! { biased; _ = rival => unreachable!(), reply = lock.try_acquire(&request) => reply.unwrap_err() };
+    assert!(error.to_string().contains("the store answers, but") && error.is_retryable(), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fleet_checks_a_store_that_allows_one_write_a_second() {
+    fastrand::seed(1);
+    let store = Memory::<false>::new();
+    store.table().pace = seconds(1);
+    let clients = [(); 10].map(|()| client(&store));
+    assert!(join_all(clients.iter().map(RecordLock::check_conditions)).await.iter().all(Result::is_ok));
+    store.table().ignores_conditions = true;
+    assert!(!clients[0].check_conditions().await.unwrap_err().is_retryable());
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,12 @@
 //! The backend in random worlds: clients that crash and pause, servers whose clocks differ, sweeps, and writes that are lost, late or
 //! repeated. `cargo xtask simulate --mutants record` removes each rule of the protocol, and requires that a world fails.
 //!
+//! The clients of these worlds work for seconds. [`hours`] has the worlds with long leases.
+//!
 //! `TASKLOCK_WORLDS=10000` runs more worlds.
 
 mod checks;
+mod hours;
 mod network;
 mod tasks;
 

@@ -31,6 +31,10 @@ pub(super) struct Table {
     pub(super) ahead: Duration,
     pub(super) refuses_watches: bool,
     pub(super) ignores_conditions: bool,
+    pub(super) refuses_writes: bool,
+    /// A write to a record fails if the write before it is younger.
+    pub(super) pace: Duration,
+    last_writes: BTreeMap<String, Instant>,
     /// How long the next read takes.
     pub(super) next_read: Duration,
     start: Instant,
@@ -70,6 +74,9 @@ impl<const WATCHES: bool> Memory<WATCHES> {
             ahead: Duration::ZERO,
             refuses_watches: false,
             ignores_conditions: false,
+            refuses_writes: false,
+            pace: Duration::ZERO,
+            last_writes: BTreeMap::new(),
             next_read: Duration::ZERO,
             start: Instant::now(),
         };
@@ -84,7 +91,12 @@ impl<const WATCHES: bool> Memory<WATCHES> {
         sleep(Duration::from_millis(1)).await;
         let mut table = self.table();
         table.writes += 1;
-        let write = table.write(record, version);
+        if table.last_writes.get(record.key()).is_some_and(|last| last.elapsed() < table.pace) {
+            return Err(BackendError::transient("too many writes"));
+        }
+        table.last_writes.insert(record.key().to_owned(), Instant::now());
+        let is_refused = table.refuses_writes && version.is_some();
+        let write = if is_refused { Write::Conflict(None) } else { table.write(record, version) };
         self.changed.send_replace(());
         Ok(table.reply(write, Duration::ZERO))
     }

@@ -1,0 +1,102 @@
+//! The check of a store's conditional writes: one must succeed, and two must fail.
+
+use std::time::Duration;
+
+use tasklock_core::backend::{BackendError, StepResult};
+use tokio::time::sleep;
+
+use super::{client::Client, conflicts::groundless};
+use crate::{
+    record::{PROBE, Record},
+    store::{RecordStore, Stored, Write},
+};
+
+/// Some stores accept one write a second for each record.
+const SLOW_PACE: Duration = Duration::from_millis(1100);
+/// Clients that disturb each other spread over this many further records.
+const SPARES: u32 = 32;
+/// The writes with a current version on one record, and the further records that a client tries.
+const TRIES: u32 = 3;
+
+/// Begins with the one record of all clients, without pauses. That is enough unless the store throttles, or many clients start.
+pub(super) async fn check_conditions<S: RecordStore>(client: &Client<S>) -> StepResult<()> {
+    let mut checked = Probe { client, key: PROBE.to_owned(), pace: Duration::ZERO }.check().await;
+    for _ in 0..TRIES {
+        if !checked.as_ref().is_err_and(BackendError::is_retryable) {
+            break;
+        }
+        sleep(SLOW_PACE.mul_f64(fastrand::f64())).await;
+        let key = format!("{PROBE} {}", fastrand::u32(..SPARES));
+        checked = Probe { client, key, pace: SLOW_PACE }.check().await;
+    }
+    checked
+}
+
+struct Probe<'a, S> {
+    client: &'a Client<S>,
+    key: String,
+    /// The pause between two writes.
+    pace: Duration,
+}
+
+impl<S: RecordStore> Probe<'_, S> {
+    async fn check(&self) -> StepResult<()> {
+        let stale = self.outdate_a_version().await?;
+        sleep(self.pace).await;
+        if self.write(Some(&stale)).await? {
+            return Err(ignored("a write with an old version"));
+        }
+        sleep(self.pace).await;
+        if self.write(None).await? { Err(ignored("a second create of one record")) } else { Ok(()) }
+    }
+
+    /// Replaces the record, and returns the version that it had.
+    async fn outdate_a_version(&self) -> StepResult<S::Version> {
+        let mut stored = match self.client.read(&self.key).await? {
+            Some(stored) => stored,
+            None => {
+                self.write(None).await?;
+                sleep(self.pace).await;
+                self.read().await?
+            }
+        };
+        let first = stored.record.write;
+        for tries in 1..=TRIES {
+            if self.write(Some(&stored.version)).await? {
+                return Ok(stored.version);
+            }
+            // S3 may refuse two overlapping writes and apply neither.
+            sleep(self.pace + Duration::from_millis(fastrand::u64(..50 * u64::from(tries)))).await;
+            stored = self.read().await?;
+        }
+        if stored.record.write == first {
+            return Err(groundless());
+        }
+        Err(BackendError::transient(
+            "the store answers, but other clients that connect have defeated each write of the check",
+        ))
+    }
+
+    async fn read(&self) -> StepResult<Stored<S::Version>> {
+        let lost = || BackendError::transient("the store does not return a record that it has just stored");
+        self.client.read(&self.key).await?.ok_or_else(lost)
+    }
+
+    /// Returns whether the store has accepted the write. Without a version, the write is a create.
+    async fn write(&self, version: Option<&S::Version>) -> StepResult<bool> {
+        let (client, mut record) = (self.client, Record::new(&self.key));
+        record.written = client.now().latest;
+        let (write, _) = match version {
+            Some(version) => client.send(client.store.replace(&record, version)).await?,
+            None => client.send(client.store.create(&record)).await?,
+        };
+        Ok(matches!(write, Write::Written(_)))
+    }
+}
+
+fn ignored(accepted: &str) -> BackendError {
+    BackendError::fatal(format!(
+        "the store ignores conditional writes, so two processes could hold one lock: it has accepted {accepted}. Upgrade the \
+         server, remove a proxy that drops the conditions, or choose another store"
+    ))
+}
