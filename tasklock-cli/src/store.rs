@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tasklock::{
     __private::{
         Origin, address_in_environment,
-        connect::{Address, Description, Store},
+        connect::{Address, Description, Store, with_patience},
         is_built, times_in_environment,
     },
     FileLock, LocalConfig, LockError, Locker, Reach,
@@ -27,12 +27,18 @@ const RELEASE: Duration = Duration::from_secs(2);
 /// Uses the store that a service with the same environment uses.
 pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     check(&address(cli)?.0)?;
-    retry(cli.task.patience(), async || {
-        let connected = match &cli.url {
-            Some(url) => tasklock::connect(url).await,
-            None => tasklock::from_env().await,
-        };
-        Ok(connected?)
+    let (patience, start) = (cli.task.patience(), Instant::now());
+    let connect = async || match &cli.url {
+        Some(url) => tasklock::connect(url).await,
+        None => tasklock::from_env().await,
+    };
+    retry(patience, async || {
+        if patience.is_zero() {
+            return Ok(connect().await?);
+        }
+        let connected = with_patience(patience.saturating_sub(start.elapsed()), connect()).await.map_err(Failure::from);
+        connected
+            .map_err(|failure| Failure { is_temporary: failure.is_temporary && start.elapsed() < patience, ..failure })
     })
     .await
 }

@@ -10,7 +10,7 @@ use rustls::{
 };
 use x509_cert::{
     Certificate,
-    der::{Decode as _, Encode as _},
+    der::{Decode as _, Encode as _, pem},
 };
 
 use super::files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file};
@@ -40,6 +40,13 @@ impl Certificates {
         let client = files.map(|(certificate, key)| identity(certificate, key).map(Arc::new)).transpose()?;
         Ok(Certificates { authorities: certificates.into(), client })
     }
+}
+
+/// Returns the usable authorities of a file in PEM format, for a driver that panics at any other content.
+pub fn authorities_as_pem(path: &Path) -> Result<String, String> {
+    let Certificates { authorities, .. } = Certificates::read(Some(path), None, None)?;
+    let usable = authorities.iter().filter(|authority| RootCertStore::empty().add((*authority).clone()).is_ok());
+    Ok(usable.filter_map(|der| pem::encode_string("CERTIFICATE", pem::LineEnding::LF, der).ok()).collect())
 }
 
 /// Returns at least one certificate, because a file may be empty while it is being replaced.

@@ -30,6 +30,7 @@ mod keywords;
 mod login;
 mod parameters;
 mod parts;
+mod patience;
 mod pauses;
 mod schemes;
 mod shown;
@@ -42,8 +43,6 @@ mod turns;
 mod verifier;
 mod warning;
 
-#[cfg(feature = "tls")]
-pub use self::handshake::tls_failure;
 pub use self::{
     address::Address,
     call::{CallContext, Priority, reply_within, when_overdue},
@@ -51,6 +50,7 @@ pub use self::{
     hint::EXAMPLES,
     login::Login,
     parts::Host,
+    patience::{patience, with_patience},
     pauses::Pauses,
     schemes::Scheme,
     shown::Shown,
@@ -59,3 +59,5 @@ pub use self::{
     turns::{Turn, Turns},
     warning::{SETUP, warn},
 };
+#[cfg(feature = "tls")]
+pub use self::{certificates::authorities_as_pem, handshake::tls_failure};
