@@ -1,18 +1,22 @@
 //! [`S3Store`]: the adapter, and its checks at `connect`.
 
-use std::{env, fmt, sync::Arc, time::Duration};
+use std::{
+    env, fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use tasklock_core::{
-    __private::connect::{Pauses, warn},
+    __private::connect::warn,
     LockError,
-    backend::{Advice, BackendError, StepResult},
+    backend::{Advice, BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, Stored, Write};
 use tokio::{runtime::Handle, time::timeout};
 
 use crate::{
-    config::S3Config,
-    connection::Connection,
+    config::{S3Config, keys::KeySource},
+    connection::{Connection, keys::profile},
     error::{Action, is_denied},
     layout::MISSING,
 };
@@ -34,28 +38,37 @@ impl S3Config {
     ///
     /// - [`LockError::InvalidOption`] if the region is unknown, or if region or endpoint is invalid.
     /// - [`LockError::Backend`] if the server cannot be reached or ignores conditions, or if keys, bucket or rights are missing.
+    ///   Also if the endpoint is the bucket's own host, and other clients use the endpoint of the server.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     pub async fn connect(self) -> Result<S3Lock, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;
-        let settings = self.settings(&|name| env::var(name).ok().filter(|value| !value.is_empty()))?;
-        let connection = Connection::new(settings)?;
+        let variables = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+        let keys = self.key_source(&variables)?;
+        let region = if let KeySource::Profile(name) = &keys { profile::region(name).await } else { None };
+        let settings = self.settings(keys, region, &variables)?;
+        let (may_be_own_host, connection) = (settings.may_be_own_host, Connection::new(settings)?);
+        let first_replies = async {
+            connection.read(MISSING).await?;
+            if may_be_own_host { connection.check_host().await } else { Ok(()) }
+        };
         let silent = |_| BackendError::transient(format!("S3 at {} does not answer", connection.subject.host));
-        timeout(FIRST_REPLY, connection.read(MISSING)).await.map_err(silent)??;
+        timeout(FIRST_REPLY, first_replies).await.map_err(silent)??;
 
         let lock = RecordLock::new(S3Store(Arc::new(connection)), self.options);
-        let (mut pauses, mut attempts) = (Pauses::new(Duration::from_millis(200), Duration::from_secs(1)), 1..3);
-        loop {
-            match lock.check_conditions().await {
-                Ok(()) => return Ok(lock),
-                // A client that may write but not read could lock on a server that it has not checked.
-                Err(error) if is_denied(Action::Write, &error) => {
-                    warn(format_args!("this client cannot acquire locks, and has not checked the server: {error}"));
-                    return Ok(lock);
-                }
-                Err(error) if error.is_retryable() && attempts.next().is_some() => pauses.wait().await,
-                Err(error) => return Err(error.into()),
+        match lock.check_conditions().await {
+            Ok(()) => {}
+            // A client that may write but not read could lock on a server that it has not checked.
+            Err(error) if is_denied(Action::Write, &error) => {
+                warn(format_args!("this client cannot acquire locks, and has not checked the server: {error}"));
+            }
+            Err(error) if error.is_retryable() => return Err(error.into()),
+            Err(error) => {
+                // Some versions of Ceph send an `ETag` in quotes, and match it only without them.
+                lock.store().0.flips_quotes.store(true, Relaxed);
+                lock.check_conditions().await.map_err(|other| if other.is_retryable() { other } else { error })?;
             }
         }
+        Ok(lock)
     }
 }
 
@@ -82,7 +95,11 @@ impl RecordStore for S3Store {
     }
 
     async fn advice(&self) -> StepResult<Vec<Advice>> {
-        self.0.advice().await
+        Ok(self.0.findings().await?.advice)
+    }
+
+    async fn findings(&self) -> StepResult<Findings> {
+        self.0.findings().await
     }
 
     async fn close(&self) {

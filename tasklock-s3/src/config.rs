@@ -1,5 +1,7 @@
 //! [`S3Config`]: the address of the bucket, and the settings of the client.
 
+mod encryption;
+mod hosts;
 pub(crate) mod keys;
 #[cfg(test)]
 mod tests;
@@ -14,7 +16,9 @@ use tasklock_core::{
 use tasklock_record::RecordOptions;
 use url::Url;
 
+pub use self::hosts::AddressingStyle;
 use self::{
+    encryption::Encryption,
     keys::KeySource,
     values::{Variables, check_endpoint, check_region, invalid, is_bucket},
 };
@@ -26,15 +30,20 @@ use crate::layout::Folder;
 /// |---|---|---|
 /// | `region` | `AWS_REGION`, `AWS_DEFAULT_REGION`; with an endpoint, `us-east-1` | region of the bucket |
 /// | `endpoint` | `AWS_ENDPOINT_URL_S3`, `AWS_ENDPOINT_URL`, or that of the region | `http://…` or `https://…` of the server |
+/// | `addressing_style` | `path` | with `virtual`, requests name the bucket in the host: see [`AddressingStyle`] |
+/// | `sse`, `kms_key` | the bucket's default | see [`sse`](S3Config::sse) and [`kms_key`](S3Config::kms_key) |
+/// | `profile` | `AWS_PROFILE`, `AWS_DEFAULT_PROFILE` | profile in `~/.aws` |
 /// | `ca` | `AWS_CA_BUNDLE`, or the system's authorities | file of the trusted authorities |
 /// | `password_file` | none | file with the secret of the access key in `s3://ACCESS_KEY@bucket` |
 /// | `clock_margin`, `queue` | see [`RecordOptions`] | expiry and the wait queue |
 ///
-/// The keys come from the first of these sources. Profiles and the files in `~/.aws` are not read.
+/// The keys come from the first of these sources.
 ///
 /// 1. `s3://ACCESS_KEY:SECRET@bucket`, or [`keys`](S3Config::keys).
 /// 2. `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
-/// 3. The role of a web identity, of a container, or of the instance. `AWS_EC2_METADATA_DISABLED=true` excludes the instance.
+/// 3. The role of a web identity, or of a container.
+/// 4. The [profile](S3Config::profile), if one is named.
+/// 5. The role of the instance, unless `AWS_EC2_METADATA_DISABLED` is `true`.
 ///
 /// # Examples
 ///
@@ -55,6 +64,9 @@ pub struct S3Config {
     folder: Folder,
     region: Option<String>,
     endpoint: Option<String>,
+    style: AddressingStyle,
+    encryption: Encryption,
+    profile: Option<String>,
     authorities: Option<PathBuf>,
     login: Login,
     pub(crate) options: RecordOptions,
@@ -66,6 +78,11 @@ pub(crate) struct Settings {
     pub(crate) folder: Folder,
     pub(crate) region: String,
     pub(crate) endpoint: Url,
+    pub(crate) bucket_url: String,
+    /// Whether the requests may name the bucket twice.
+    pub(crate) may_be_own_host: bool,
+    pub(crate) expects_throttling: bool,
+    pub(crate) encryption: Vec<(&'static str, String)>,
     pub(crate) tls: Tls,
     pub(crate) keys: KeySource,
     /// For the service that issues keys. `ca=` names only the authority of the store.
@@ -113,8 +130,14 @@ impl S3Config {
         }
         region.as_deref().map(|region| check_region("region", region)).transpose()?;
         endpoint.as_deref().map(|endpoint| check_endpoint("endpoint", endpoint)).transpose()?;
+        let style = match address.take("addressing_style").as_deref() {
+            None | Some("path") => AddressingStyle::Path,
+            Some("virtual") => AddressingStyle::Virtual,
+            Some(_) => return Err(address.wrong("`addressing_style`: write `path` or `virtual`").into()),
+        };
+        let (encryption, profile) = (Encryption::from_address(address)?, address.take("profile"));
         let options = RecordOptions::from_address(address)?;
-        Ok(S3Config { bucket, folder, region, endpoint, authorities, login, options })
+        Ok(S3Config { bucket, folder, region, endpoint, style, encryption, profile, authorities, login, options })
     }
 
     /// Sets the region of the bucket.
@@ -123,9 +146,34 @@ impl S3Config {
         self
     }
 
-    /// Sets the `http://` or `https://` address of the server. Requests name the bucket in their path.
+    /// Sets the `http://` or `https://` address of the server, without the name of the bucket.
     pub fn endpoint(mut self, endpoint: impl Into<String>) -> Self {
         self.endpoint = Some(endpoint.into());
+        self
+    }
+
+    /// Sets where requests name the bucket.
+    pub fn addressing_style(mut self, style: AddressingStyle) -> Self {
+        self.style = style;
+        self
+    }
+
+    /// Requests this encryption with each write, for a policy that demands it: `AES256`, `aws:kms` or `aws:kms:dsse`.
+    pub fn sse(mut self, kind: impl Into<String>) -> Self {
+        self.encryption.kind = Some(kind.into());
+        self
+    }
+
+    /// Requests encryption with this key of KMS. The client needs `kms:GenerateDataKey` and `kms:Decrypt` for the key.
+    pub fn kms_key(mut self, key: impl Into<String>) -> Self {
+        self.encryption.kms_key = Some(key.into());
+        self
+    }
+
+    /// Takes the keys from this profile in `~/.aws`, if no earlier source has any. The profile then also gives the default region.
+    /// Needs the feature `s3-profiles` of the crate `tasklock`.
+    pub fn profile(mut self, name: impl Into<String>) -> Self {
+        self.profile = Some(name.into());
         self
     }
 
@@ -142,35 +190,42 @@ impl S3Config {
         self
     }
 
-    pub(crate) fn settings(&self, variables: Variables<'_>) -> Result<Settings, LockError> {
+    pub(crate) fn key_source(&self, variables: Variables<'_>) -> Result<KeySource, LockError> {
+        KeySource::choose(&self.login, self.profile.as_deref(), variables)
+    }
+
+    /// `of_profile` is the region of the profile that gives the keys.
+    pub(crate) fn settings(
+        &self,
+        keys: KeySource,
+        of_profile: Option<String>,
+        variables: Variables<'_>,
+    ) -> Result<Settings, LockError> {
         let first = |option, given: &Option<String>, names: [&'static str; 2]| {
             let of_environment = || names.into_iter().find_map(|name| Some((name, variables(name)?)));
             given.clone().map(|value| (option, value)).or_else(of_environment)
         };
         let endpoint = first("endpoint", &self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
-        let region = match first("region", &self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]) {
+        let region = first("region", &self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
+        let region = match region.or(of_profile.map(|region| ("region", region))) {
             Some((name, region)) => check_region(name, &region)?,
             None if endpoint.is_some() => "us-east-1".to_owned(),
             None => return Err(invalid("region", "no region is known: add `region=…`, or set AWS_REGION")),
         };
-        let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", format!("https://s3.{region}.amazonaws.com")));
+        let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", hosts::of_amazon("s3", &region)));
         let endpoint = check_endpoint(name, &endpoint)?;
-        // Requests would name the bucket twice, and so use other objects than the other clients.
-        let in_path = endpoint.path().split('/').any(|part| part == self.bucket);
-        if in_path || endpoint.domain().is_some_and(|host| host.starts_with(&format!("{}.s3", self.bucket))) {
-            return Err(invalid(
-                name,
-                "this is the address of the bucket: write that of the server, without the bucket's name",
-            ));
-        }
         let bundle = variables("AWS_CA_BUNDLE").map(PathBuf::from);
         Ok(Settings {
             bucket: self.bucket.clone(),
             folder: self.folder.clone(),
+            bucket_url: hosts::of_bucket(&self.bucket, (name, &endpoint), self.style)?,
+            may_be_own_host: self.style == AddressingStyle::Path && hosts::may_be_of_bucket(&endpoint, &self.bucket),
+            expects_throttling: self.options == self.options.clone().queue(false),
+            encryption: self.encryption.settings()?,
+            keys: keys.in_region(&region),
             region,
             endpoint,
             tls: trusting(self.authorities.clone().or_else(|| bundle.clone())),
-            keys: KeySource::choose(&self.login, variables)?,
             tls_for_keys: trusting(bundle),
         })
     }

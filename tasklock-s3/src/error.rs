@@ -7,6 +7,10 @@ use serde::Deserialize;
 use tasklock_core::backend::BackendError;
 use tasklock_record::StoreTime;
 
+/// S3 has one code for a missing right and for a policy that demands encryption.
+pub(crate) const WRITE_RIGHTS: &str = "s3:PutObject and s3:GetObject on its objects. If a policy demands encryption, add \
+    `sse=AES256`, `sse=aws:kms` or `kms_key=…` to the address";
+
 /// Why a request has failed. It passes through `object_store` as a source, because the errors of that crate lack the code and the
 /// headers of a reply.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -95,6 +99,12 @@ impl Failure {
     }
 }
 
+impl From<Failure> for object_store::Error {
+    fn from(failure: Failure) -> Self {
+        object_store::Error::Generic { store: "S3", source: Box::new(failure) }
+    }
+}
+
 impl Refusal {
     pub(crate) fn new(status: StatusCode, body: &[u8], region: Option<&str>, time: Option<StoreTime>) -> Self {
         /// Other elements may repeat the access key or the session token.
@@ -140,10 +150,13 @@ impl Subject {
         let (Subject { place, host, keys, .. }, Refusal { code, message, .. }) = (self, refusal);
         let status = refusal.status.as_u16();
         BackendError::fatal(match (code.as_str(), &refusal.region) {
+            _ if is_about_style(code, message) => {
+                format!("S3 at {host} wants the bucket in the host ({code}: {message}): add `addressing_style=virtual`")
+            }
             ("AccessDenied", _) => {
                 let (verb, rights) = match action {
                     Action::Read => ("read", "s3:GetObject on its objects, and s3:ListBucket on the bucket"),
-                    Action::Write => ("write", "s3:PutObject and s3:GetObject on its objects"),
+                    Action::Write => ("write", WRITE_RIGHTS),
                     Action::List => ("list", "s3:ListBucket on the bucket"),
                 };
                 let text = format!("no right to {verb} {place} with the keys of {keys} ({message}): allow {rights}");
@@ -173,12 +186,21 @@ impl Subject {
             ("NotImplemented", _) if action == Action::Write => {
                 format!("S3 at {host} has no conditional writes ({message}): upgrade the server, or use another store")
             }
+            ("NoSuchKey", _) if action == Action::List => {
+                format!("{host} is the host of one bucket, and so cannot list {place}: run `tasklock doctor`")
+            }
             ("", _) => {
                 format!("{host} answers with status {status}, and not like S3: check scheme and port of `endpoint`")
             }
             _ => format!("S3 at {host} refuses a request for {place}: status {status} {code} ({message})"),
         })
     }
+}
+
+/// The servers that accept only the bucket's host have no common code for that.
+fn is_about_style(code: &str, message: &str) -> bool {
+    let text = format!("{code} {message}").to_ascii_lowercase().replace(['-', ' '], "");
+    ["virtualhost", "pathstyle", "secondleveldomain"].iter().any(|words| text.contains(words))
 }
 
 pub(crate) fn is_denied(action: Action, error: &BackendError) -> bool {

@@ -18,9 +18,10 @@
 //! 2. *Create.* `PutObject` with `If-None-Match: *`.
 //! 3. *Replace.* `PutObject` with `If-Match`. For both writes, the statuses 409 and 412 are conflicts.
 //! 4. *List.* `ListObjectsV2`, and a read of each object.
-//! 5. *Connect.* A second create and a stale replace of the probe must fail.
+//! 5. *Connect.* A replace of the probe must succeed, and a second create and a stale replace must fail. If that check fails,
+//!    the client repeats it with the other form of the `ETag`, with or without quotes, and keeps the form that has passed.
 //!
-//! Each write is sent once. A read has three attempts.
+//! Each write has `Content-MD5`, and is sent once; with `queue=off`, once more after the status 429. A read has three attempts.
 //!
 //! # Cost
 //!
@@ -37,6 +38,8 @@
 //! - *The server ignores conditions*: `connect` fails. It cannot find a server that ignores them only during its own faults.
 //! - *An object is deleted or restored*, for example by a lifecycle rule: two processes can hold its lock, and its value is lost.
 //! - *The bucket is replicated*: two sites can grant one lock. All clients must use one site.
+//! - *The endpoint is the bucket's own host*: the client locks in another folder. `connect` warns, or fails if other clients use
+//!   the usual folder.
 //! - *The source of temporary keys is slow or fails*: requests use the last keys for four minutes.
 
 mod backend;
@@ -48,5 +51,5 @@ mod protocol;
 
 pub use crate::{
     backend::{S3Lock, S3Store},
-    config::S3Config,
+    config::{AddressingStyle, S3Config},
 };

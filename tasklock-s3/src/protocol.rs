@@ -1,8 +1,10 @@
 //! Reads, conditional writes and lists.
 
 mod checkup;
+mod lifecycle;
+mod own_host;
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use object_store::{
@@ -15,7 +17,7 @@ use tasklock_core::{
     backend::{BackendError, StepResult},
 };
 use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     connection::Connection,
@@ -28,6 +30,8 @@ const PAGE: usize = 100;
 const READS_AT_ONCE: usize = 16;
 /// A first attempt that takes longer may be on a dead connection.
 const FIRST_ATTEMPT: Duration = Duration::from_secs(3);
+/// Some services accept one write a second for each object.
+const THROTTLED: Duration = Duration::from_millis(1050);
 
 struct Object {
     content: Vec<u8>,
@@ -50,23 +54,44 @@ impl Connection {
 
     /// Replaces the object with this `ETag`, or creates the object.
     pub(crate) async fn write(&self, record: &Record, etag: Option<&str>) -> StepResult<Reply<Write<String>>> {
-        let update = |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(etag.to_owned()), version: None });
+        let update = |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(self.condition(etag)), version: None });
         let attributes = Attributes::from_iter([
             (Attribute::ContentType, "application/json"),
             (Attribute::CacheControl, "no-store"),
         ]);
         let options = PutOptions { mode: etag.map_or(PutMode::Create, update), attributes, ..PutOptions::default() };
-        let failure =
-            match self.objects.put_opts(&self.folder.object(record.key()), record.encode().into(), options).await {
-                Ok(put) => match put.e_tag {
-                    Some(etag) => return Ok(Reply::new(Write::Written(etag), put.extensions.get().copied())),
-                    None => no_etag(),
-                },
-                Err(error) => Failure::of(&error),
-            };
+        let path = self.folder.object(record.key());
+        let put = async || {
+            let put = self.objects.put_opts(&path, record.encode().into(), options.clone()).await;
+            put.map_err(|error| Failure::of(&error))
+        };
+        let mut outcome = put().await;
+        // Such a write had no effect. A try would otherwise fail at the write after its own create.
+        let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
+        if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
+            sleep(THROTTLED).await;
+            outcome = put().await;
+        }
+        let failure = match outcome {
+            Ok(put) => match put.e_tag {
+                Some(etag) => return Ok(Reply::new(Write::Written(etag), put.extensions.get().copied())),
+                None => no_etag(),
+            },
+            Err(failure) => failure,
+        };
         match failure.refusal() {
             Some(refusal) if refusal.is_conflict() => Ok(Reply::new(Write::Conflict(None), refusal.time)),
             _ => Err(self.subject.explain(Action::Write, failure)),
+        }
+    }
+
+    /// Returns the text for `If-Match`. A weak `ETag` would never match: a proxy that compresses makes one from the real one.
+    fn condition(&self, etag: &str) -> String {
+        let etag = etag.strip_prefix("W/").unwrap_or(etag);
+        match (self.flips_quotes.load(Relaxed), etag.starts_with('"')) {
+            (false, _) => etag.to_owned(),
+            (true, true) => etag.trim_matches('"').to_owned(),
+            (true, false) => format!("\"{etag}\""),
         }
     }
 

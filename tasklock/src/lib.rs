@@ -85,6 +85,7 @@
 //! | `cron` | adds `Locker::schedule`: jobs that run at the times of a cron expression, in a time zone |
 //! | `kubernetes-unversioned` | replaces `kubernetes` if your program selects a version feature of `k8s-openapi`; both need Rust 1.95 |
 //! | `metrics` | reports waits, holds, losses, jobs and leaders to the recorder of the crate `metrics` 0.25 |
+//! | `s3-profiles` | replaces `s3`, and also takes keys from a profile in `~/.aws`; needs Rust 1.88 |
 //! | `testing` | adds the module `testing`: failing stores, lost locks and tests for backends; may change in any version |
 
 pub mod blocking;

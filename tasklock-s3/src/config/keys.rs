@@ -1,14 +1,23 @@
 //! Chooses the source of the keys, in the order of the AWS CLI.
 
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
-use tasklock_core::{__private::connect::Login, LockError, backend::BackendError};
+use tasklock_core::{
+    __private::connect::{Login, warn},
+    LockError,
+    backend::BackendError,
+};
 
-use super::values::{Variables, check_endpoint};
+use super::{
+    hosts,
+    values::{Variables, check_endpoint},
+};
 
 /// The way out for users without a source of keys.
-pub(crate) const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. tasklock reads no profiles of `~/.aws` for \
-    S3; to use a profile, first run `eval \"$(aws configure export-credentials --format env)\"`";
+pub(crate) const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile in AWS_PROFILE";
 pub(crate) const INSTANCE: &str = "the instance's role";
+pub(crate) const CONTAINER: &str = "the container's role";
+pub(crate) const PROFILE: &str = "the profile";
+const WEB_IDENTITY: &str = "the web identity's role";
 
 pub(crate) enum KeySource {
     Login(Login),
@@ -18,10 +27,26 @@ pub(crate) enum KeySource {
         name: &'static str,
         settings: Vec<(Key, String)>,
     },
+    /// The service of a container, with a token that is in no file. `object_store` lacks this source.
+    Container {
+        url: String,
+        token: Option<String>,
+    },
+    Profile(String),
 }
 
 impl KeySource {
-    pub(super) fn choose(login: &Login, variables: Variables<'_>) -> Result<Self, LockError> {
+    /// `named` is the profile of the address.
+    pub(super) fn choose(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
+        let of_environment = || variables("AWS_PROFILE").or_else(|| variables("AWS_DEFAULT_PROFILE"));
+        let source = Self::first(login, named.map(str::to_owned).or_else(of_environment), variables)?;
+        if named.is_some() && !matches!(source, KeySource::Profile(_)) {
+            warn(format_args!("`profile` has no effect, because the keys of {} come first", source.name()));
+        }
+        Ok(source)
+    }
+
+    fn first(login: &Login, profile: Option<String>, variables: Variables<'_>) -> Result<Self, LockError> {
         if login.has_password() {
             return Ok(KeySource::Login(login.clone()));
         }
@@ -54,24 +79,22 @@ impl KeySource {
                 (Key::RoleSessionName, variables("AWS_ROLE_SESSION_NAME")),
                 (Key::StsEndpoint, url("AWS_ENDPOINT_URL_STS")?),
             ];
-            return role("the web identity's role", &settings);
+            return role(WEB_IDENTITY, &settings);
         }
         if let Some(path) = variables("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
-            return role("the container's role", &[(Key::ContainerCredentialsRelativeUri, Some(path))]);
+            return role(CONTAINER, &[(Key::ContainerCredentialsRelativeUri, Some(path))]);
         }
         if let Some(full) = url("AWS_CONTAINER_CREDENTIALS_FULL_URI")? {
             let Some(file) = variables("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") else {
-                let problem =
-                    "AWS_CONTAINER_CREDENTIALS_FULL_URI works only with AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE";
-                return Err(refuse(format!("{problem}: set that variable, or {SET_KEYS}")));
+                return Ok(KeySource::Container { url: full, token: variables("AWS_CONTAINER_AUTHORIZATION_TOKEN") });
             };
             let settings =
                 [(Key::ContainerCredentialsFullUri, Some(full)), (Key::ContainerAuthorizationTokenFile, Some(file))];
-            return role("the container's role", &settings);
+            return role(CONTAINER, &settings);
         }
         // The instance's role would be another identity than the user has chosen.
-        if let Some(name) = ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find(|name| variables(name).is_some()) {
-            return Err(refuse(format!("no keys for S3, but only {name}: {SET_KEYS}")));
+        if let Some(name) = profile {
+            return Ok(KeySource::Profile(name));
         }
         if variables("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Err(refuse(format!(
@@ -82,12 +105,24 @@ impl KeySource {
         role(INSTANCE, &[(Key::MetadataEndpoint, service)])
     }
 
+    /// `object_store` knows the token service of only one partition.
+    pub(super) fn in_region(mut self, region: &str) -> Self {
+        if let KeySource::Role { name: WEB_IDENTITY, settings } = &mut self {
+            if settings.iter().all(|(key, _)| *key != Key::StsEndpoint) {
+                settings.push((Key::StsEndpoint, hosts::of_amazon("sts", region)));
+            }
+        }
+        self
+    }
+
     /// Returns the name for messages.
     pub(crate) fn name(&self) -> &'static str {
         match self {
             KeySource::Login(_) => "the address",
             KeySource::Environment(_) => "AWS_ACCESS_KEY_ID",
             KeySource::Role { name, .. } => name,
+            KeySource::Container { .. } => CONTAINER,
+            KeySource::Profile(_) => PROFILE,
         }
     }
 }

@@ -13,7 +13,8 @@ fn settings(url: &str, environment: &str) -> Result<Settings, LockError> {
         let mut pairs = environment.split(' ').filter_map(|pair| pair.split_once('='));
         pairs.find(|(known, _)| *known == name).map(|(_, value)| value.to_owned())
     };
-    S3Config::from_url(url)?.settings(&variables)
+    let config = S3Config::from_url(url)?;
+    config.settings(config.key_source(&variables)?, None, &variables)
 }
 
 #[track_caller]
@@ -40,6 +41,25 @@ fn the_address_overrides_the_environment() {
 }
 
 #[test]
+fn each_partition_has_its_hosts() {
+    for (region, domain) in [
+        ("eu-central-1", "amazonaws.com"),
+        ("us-gov-west-1", "amazonaws.com"),
+        ("cn-north-1", "amazonaws.com.cn"),
+        ("eusc-de-east-1", "amazonaws.eu"),
+        ("us-isob-east-1", "sc2s.sgov.gov"),
+    ] {
+        let identity = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn";
+        let found = settings(&format!("s3://locks?region={region}"), identity).unwrap();
+        assert_eq!(found.bucket_url, format!("https://s3.{region}.{domain}/locks"));
+        let KeySource::Role { settings: role, .. } = found.keys else { panic!("no role") };
+        assert!(role.contains(&(Key::StsEndpoint, format!("https://sts.{region}.{domain}"))), "{role:?}");
+        let found = settings(&format!("s3://locks?region={region}&addressing_style=virtual"), KEYS).unwrap();
+        assert_eq!(found.bucket_url, format!("https://locks.s3.{region}.{domain}"));
+    }
+}
+
+#[test]
 fn the_first_source_of_keys_is_used() {
     let sources = [
         (KEYS, "AWS_ACCESS_KEY_ID"),
@@ -49,6 +69,8 @@ fn the_first_source_of_keys_is_used() {
             "AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:1 AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token",
             "the container's role",
         ),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:1", "the container's role"),
+        ("", "the profile"),
     ];
     let mut environment = "AWS_PROFILE=work AWS_EC2_METADATA_DISABLED=true".to_owned();
     for (variables, name) in sources.into_iter().rev() {
@@ -75,13 +97,11 @@ fn the_metadata_service_can_be_excluded() {
 
 /// In each case, `object_store` alone would use the instance's role, or name no variable.
 #[test]
-fn a_profile_or_half_of_a_source_is_refused() {
-    assert_refused(LOCAL, "AWS_PROFILE=work", &["only AWS_PROFILE", "aws configure export-credentials"]);
+fn half_of_a_source_is_refused() {
     for (environment, missing) in [
         ("AWS_ACCESS_KEY_ID=dummy", "without AWS_SECRET_ACCESS_KEY"),
         ("AWS_SECRET_ACCESS_KEY=hunter2", "without AWS_ACCESS_KEY_ID"),
         ("AWS_WEB_IDENTITY_TOKEN_FILE=token", "without AWS_ROLE_ARN"),
-        ("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:1", "only with AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"),
     ] {
         assert_refused(LOCAL, environment, &[missing]);
     }
@@ -112,6 +132,12 @@ fn invalid_addresses_are_explained() {
         ("s3://locks?endpoint=http://a{b", "http://host:port"),
         ("s3://locks?endpoint=http://127.0.0.1:1/locks", "without the bucket's name"),
         ("s3://locks?endpoint=https://locks.s3.example/", "without the bucket's name"),
+        ("s3://locks?addressing_style=host", "`path` or `virtual`"),
+        (&format!("{LOCAL}&addressing_style=virtual"), "host name"),
+        ("s3://Locks?region=a&addressing_style=virtual", "capitals"),
+        ("s3://locks?sse=kms", "`aws:kms`"),
+        ("s3://locks?sse=AES256&kms_key=k", "`sse=aws:kms`"),
+        ("s3://locks?kms_key=a%0Ab", "ARN"),
         ("s3://locks?queue=no", "`on` or `off`"),
         ("redis://locks", "known: s3"),
     ] {

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    io,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -11,7 +12,11 @@ use http::{Uri, uri::Scheme};
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::{
     client::{
-        legacy::connect::{HttpConnector, proxy::Tunnel},
+        legacy::connect::{
+            HttpConnector,
+            dns::{GaiAddrs, GaiFuture, GaiResolver, Name},
+            proxy::Tunnel,
+        },
         proxy::matcher::Matcher,
     },
     rt::TokioIo,
@@ -40,6 +45,25 @@ impl Dialer {
     }
 }
 
+/// Each name below `localhost` is this machine (RFC 6761), but few systems know that. Such a name can be a bucket's host.
+#[derive(Clone)]
+struct Resolver;
+
+impl Service<Name> for Resolver {
+    type Response = GaiAddrs;
+    type Error = io::Error;
+    type Future = GaiFuture;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> GaiFuture {
+        let local = name.as_str().ends_with(".localhost").then(|| "localhost".parse().ok()).flatten();
+        GaiResolver::new().call(local.unwrap_or(name))
+    }
+}
+
 impl Service<Uri> for Dialer {
     type Response = MaybeHttpsStream<TokioIo<TcpStream>>;
     type Error = Box<dyn Error + Send + Sync>;
@@ -52,7 +76,7 @@ impl Service<Uri> for Dialer {
     fn call(&mut self, server: Uri) -> Self::Future {
         let Dialer { tls, proxies } = self.clone();
         Box::pin(async move {
-            let mut tcp = HttpConnector::new();
+            let mut tcp = HttpConnector::new_with_resolver(Resolver);
             tcp.enforce_http(false);
             tcp.set_nodelay(true);
             tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));

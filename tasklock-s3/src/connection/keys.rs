@@ -1,5 +1,8 @@
 //! Provides the keys for each request.
 
+mod issuers;
+#[cfg_attr(not(feature = "profiles"), path = "keys/no_profile.rs")]
+pub(crate) mod profile;
 #[cfg(test)]
 mod tests;
 
@@ -20,8 +23,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+use self::issuers::{Cached, Issuer};
+use super::transport::Transport;
 use crate::{
-    config::keys::{INSTANCE, KeySource, SET_KEYS},
+    config::keys::{INSTANCE, KeySource, PROFILE, SET_KEYS},
     error::{Failure, printable},
 };
 
@@ -53,18 +58,26 @@ struct State {
 type Loaded = (Arc<AwsCredential>, Instant);
 
 impl Keys {
-    /// `client` reaches the service that issues keys.
-    pub(super) fn new(source: KeySource, client: AmazonS3Builder) -> StepResult<Self> {
-        Ok(match source {
-            KeySource::Login(login) => Keys::Login(login),
-            KeySource::Environment(keys) => Keys::Fixed(Arc::new(keys)),
-            KeySource::Role { name, settings } => {
+    /// `client` and `transport` reach the service that issues keys.
+    pub(super) fn new(
+        source: KeySource,
+        client: AmazonS3Builder,
+        transport: Transport,
+        region: &str,
+    ) -> StepResult<Self> {
+        let name = source.name();
+        let source: AwsCredentialProvider = match source {
+            KeySource::Login(login) => return Ok(Keys::Login(login)),
+            KeySource::Environment(keys) => return Ok(Keys::Fixed(Arc::new(keys))),
+            KeySource::Container { url, token } => Arc::new(Cached::new(Issuer::Container { transport, url, token })),
+            KeySource::Profile(name) => Arc::new(Cached::new(Issuer::Profile { name, region: region.to_owned() })),
+            KeySource::Role { settings, .. } => {
                 let client = settings.into_iter().fold(client, |client, (key, value)| client.with_config(key, value));
                 let client = client.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() }).build();
-                let source = client.map_err(|error| BackendError::fatal(error.to_string()))?.credentials().clone();
-                Keys::Role(Role { name, source, state: Mutex::default() })
+                client.map_err(|error| BackendError::fatal(error.to_string()))?.credentials().clone()
             }
-        })
+        };
+        Ok(Keys::Role(Role { name, source, state: Mutex::default() }))
     }
 
     async fn present(&self) -> StepResult<Arc<AwsCredential>> {
@@ -120,6 +133,8 @@ impl Role {
         };
         if has_delivered || may_pass {
             BackendError::transient(problem)
+        } else if self.name == PROFILE {
+            BackendError::fatal(format!("{problem}: check the profile with `aws sts get-caller-identity`"))
         } else {
             BackendError::fatal(format!("{problem}: repair the role, or {SET_KEYS}"))
         }
@@ -139,8 +154,7 @@ impl CredentialProvider for Keys {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let wrap = |error| object_store::Error::Generic { store: "S3", source: Box::new(Failure::Explained(error)) };
-        self.present().await.map_err(wrap)
+        Ok(self.present().await.map_err(Failure::Explained)?)
     }
 }
 

@@ -7,12 +7,17 @@ use std::{
 };
 
 use async_trait::async_trait;
-use http::{HeaderMap, Method, header::DATE};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use http::{
+    HeaderMap, HeaderValue, Method,
+    header::{CONTENT_LENGTH, DATE},
+};
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper_util::{
     client::legacy::{self, Client, connect::capture_connection},
     rt::{TokioExecutor, TokioTimer},
 };
+use md5::{Digest as _, Md5};
 use object_store::{
     ClientOptions,
     client::{
@@ -44,7 +49,7 @@ type Pool = Client<Dialer, HttpRequestBody>;
 
 /// A pool of connections with HTTP/1.1. It follows no redirect.
 #[derive(Clone)]
-pub(super) struct Transport {
+pub(crate) struct Transport {
     dialer: Dialer,
     shared: Arc<Mutex<Shared>>,
 }
@@ -85,6 +90,9 @@ impl Transport {
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
+        if is_write {
+            add_checksum(&mut request).await?;
+        }
         let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
         let pool = self.pool();
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
@@ -115,6 +123,8 @@ impl Transport {
         if let Some(time) = time {
             head.extensions.insert(time);
         }
+        // `object_store` refuses a reply in chunks, as proxies send it.
+        head.headers.insert(CONTENT_LENGTH, body.len().into());
         Ok(HttpResponse::from_parts(head, body.into()))
     }
 }
@@ -144,6 +154,14 @@ impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Transport")
     }
+}
+
+/// A bucket with Object Lock demands a checksum. Every server knows this one, and many refuse the newer kinds.
+async fn add_checksum(request: &mut HttpRequest) -> Result<(), Failure> {
+    let content = request.body().clone().collect().await.map_err(|error| Failure::of(&error))?.to_bytes();
+    let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(content)));
+    request.headers_mut().insert("content-md5", checksum.map_err(|error| Failure::of(&error))?);
+    Ok(())
 }
 
 fn unsent_or_lost(error: &legacy::Error) -> Failure {

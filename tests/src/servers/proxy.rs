@@ -43,6 +43,30 @@ impl Proxy {
         .await
     }
 
+    /// Starts a proxy that ends TLS, with `server.pem` and `server.key` of this folder.
+    ///
+    /// # Panics
+    ///
+    /// If the files are invalid.
+    #[cfg(any(feature = "s3", feature = "dynamodb"))]
+    pub async fn with_tls(server: u16, folder: &super::Folder) -> Self {
+        use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
+
+        let chain = vec![CertificateDer::from_pem_file(folder.file("server.pem")).expect("a certificate")];
+        let key = PrivateKeyDer::from_pem_file(folder.file("server.key")).expect("a key");
+        let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = config.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).expect("a pair")));
+        Self::with(server, move |client, mut server| {
+            let handshake = acceptor.accept(client);
+            async move {
+                let Ok(mut client) = handshake.await else { return };
+                let _ = copy_bidirectional(&mut client, &mut server).await;
+            }
+        })
+        .await
+    }
+
     /// Starts a proxy that calls `forward` with each client and its connection to the server. Use it for the faults of a
     /// protocol.
     ///

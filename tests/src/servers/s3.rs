@@ -25,6 +25,9 @@ pub const KEY: &str = "dummy";
 /// The secret of [`KEY`].
 pub const SECRET: &str = "dummydummy";
 
+/// The host below which each bucket has a host of its own.
+pub const DOMAIN: &str = "storage.localhost";
+
 /// A single MinIO server with the bucket `locks`.
 #[derive(Debug)]
 pub struct Minio {
@@ -37,6 +40,7 @@ impl Server for Minio {
         let (port, mut command) = (free_port(), program("minio"));
         command.args(["server", "data", "--certs-dir", "certs", "--quiet", "--address", &format!("127.0.0.1:{port}")]);
         command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
+        command.env("MINIO_DOMAIN", DOMAIN);
         command.env("MINIO_ROOT_USER", KEY).env("MINIO_ROOT_PASSWORD", SECRET);
         let is_ready = move || http_status(port, "/minio/health/cluster") == Some(200);
         let server = Minio { process: Process::start(Folder::new(), command, is_ready), port };

@@ -2,7 +2,9 @@
 
 mod connecting;
 mod doctor;
+mod hosted;
 mod jobs;
+mod keys;
 mod requests;
 
 use tasklock_tests::{

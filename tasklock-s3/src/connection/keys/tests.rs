@@ -24,7 +24,7 @@ impl Issuer {
     fn keys(&self, name: &'static str) -> Keys {
         let settings = vec![(Key::MetadataEndpoint, "http://127.0.0.1:1".to_owned())];
         let client = AmazonS3Builder::new().with_bucket_name("locks").with_http_connector(self.clone());
-        Keys::new(KeySource::Role { name, settings }, client).unwrap()
+        Keys::new(KeySource::Role { name, settings }, client, Transport::new(Default::default()), "us-east-1").unwrap()
     }
 
     fn fail(&self, failure: Option<Failure>) {

@@ -69,6 +69,11 @@ impl Message {
     pub(super) async fn write(&self, stream: &mut BufReader<TcpStream>) -> io::Result<()> {
         let Message { line, headers, body } = self;
         let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
-        stream.write_all(format!("{line}\r\n{headers}content-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await
+        let content = match self.headers.contains_key("transfer-encoding") {
+            true if body.is_empty() => "\r\n0\r\n\r\n".to_owned(),
+            true => format!("\r\n{:x}\r\n{body}\r\n0\r\n\r\n", body.len()),
+            false => format!("content-length: {}\r\n\r\n{body}", body.len()),
+        };
+        stream.write_all(format!("{line}\r\n{headers}{content}").as_bytes()).await
     }
 }

@@ -2,10 +2,7 @@
 
 use std::{
     fs,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
 use tasklock::{__private::connect::Address, LockError, record::RecordStore as _, s3::S3Config};
@@ -18,20 +15,12 @@ use tasklock_tests::{
     soon, status, text,
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_bidirectional};
-use tokio_rustls::{
-    TlsAcceptor,
-    rustls::{
-        ServerConfig,
-        crypto::ring,
-        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    },
-};
 
 async fn failure(url: &str) -> LockError {
     soon("`connect` ends", tasklock::connect(url)).await.unwrap_err()
 }
 
-async fn assert_refused(url: &str, advice: &str) {
+pub(super) async fn assert_refused(url: &str, advice: &str) {
     let error = failure(url).await;
     assert!(!error.is_retryable() && error.to_string().contains(advice), "{error}");
 }
@@ -157,7 +146,7 @@ async fn tls_checks_the_authority_and_obeys_the_proxy() {
     make_own_authority(&folder, "other", "other");
     make_signed(&folder, "server", "s3", Some("subjectAltName=IP:127.0.0.1"));
     let [ca, other] = ["ca.pem", "other.pem"].map(|name| folder.file(name).display().to_string());
-    let encrypted = with_tls(server.port(), &folder).await;
+    let encrypted = Proxy::with_tls(server.port(), &folder).await;
     let run = async |port: u16, parameters: &str, variables: &[(&str, &str)]| {
         let address = server.url_at(port).replace("http:", "https:") + parameters;
         let mut command = Scene::on(server).at(address).command("run job --try -- true");
@@ -185,23 +174,6 @@ async fn tls_checks_the_authority_and_obeys_the_proxy() {
     assert_eq!(proxy.accepted(), 0, "NO_PROXY lists the host");
     run(port, &trusted, &[("HTTPS_PROXY", &through), ("NO_PROXY", "other.invalid")]).await.unwrap();
     assert!(proxy.accepted() > 0);
-}
-
-/// Ends TLS in front of a server, with `server.pem` of this folder.
-async fn with_tls(server: u16, folder: &Folder) -> Proxy {
-    let chain = vec![CertificateDer::from_pem_file(folder.file("server.pem")).unwrap()];
-    let key = PrivateKeyDer::from_pem_file(folder.file("server.key")).unwrap();
-    let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
-    let acceptor = TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).unwrap()));
-    Proxy::with(server, move |client, mut server| {
-        let handshake = acceptor.accept(client);
-        async move {
-            let Ok(mut client) = handshake.await else { return };
-            let _ = copy_bidirectional(&mut client, &mut server).await;
-        }
-    })
-    .await
 }
 
 /// An HTTP proxy that leads each `CONNECT` to this port.

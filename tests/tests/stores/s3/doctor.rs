@@ -36,6 +36,9 @@ async fn the_documented_policy_suffices() {
     }
     let (_, output) = run(&scene, &policy, "doctor").await;
     assert!(!output.contains("no right"), "{output}");
+    for right in ["s3:GetLifecycleConfiguration", "s3:GetBucketVersioning"] {
+        assert!(output.contains(&format!("the check needs the right {right}")), "{output}");
+    }
 }
 
 #[tokio::test]
@@ -107,6 +110,32 @@ async fn rules_that_delete_locks_and_endless_versions_are_found() {
     assert_eq!(findings(&backend).await, ["the bucket keeps old versions for ever"]);
     set(&[rule("prune", "Enabled", &below("a/b/"), prune)]).await;
     assert_eq!(findings(&backend).await, [""; 0]);
+}
+
+/// MinIO has no classes of storage, so the gateway makes up the rules.
+#[tokio::test]
+async fn rules_that_leave_records_readable_are_no_fault() {
+    let server = Minio::shared().await;
+    let moving =
+        |class| format!("<ID>{class}</ID><Transition><Days>30</Days><StorageClass>{class}</StorageClass></Transition>");
+    let large = "<ObjectSizeGreaterThan>104857600</ObjectSizeGreaterThan>";
+    let expiring = |filter| format!("<Filter>{filter}</Filter><Expiration><Days>1</Days></Expiration>");
+    let rules = [
+        moving("STANDARD_IA"),
+        moving("GLACIER"),
+        expiring(large.to_owned()),
+        expiring(format!("<And><Prefix>te</Prefix>{large}</And>")),
+    ];
+    let rules = rules.map(|rule| format!("<Rule><Status>Enabled</Status>{rule}</Rule>")).concat();
+    let body = format!("<LifecycleConfiguration>{rules}</LifecycleConfiguration>");
+    let made_up = Message { line: "HTTP/1.1 200 OK".to_owned(), body, ..Message::refusal(200, "") };
+    let serve = move |request: Message| {
+        let made_up = request.target().ends_with("?lifecycle").then(|| made_up.clone());
+        async move { if made_up.is_some() { made_up } else { Some(server.send(request).await) } }
+    };
+    let gateway = server.gateway(serve).await;
+    let found = findings(&server.connect(&server.url_at(gateway.port())).await).await;
+    assert!(matches!(&found[..], [one] if one.contains("`GLACIER`")), "{found:?}");
 }
 
 #[tokio::test]

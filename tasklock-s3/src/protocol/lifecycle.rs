@@ -1,0 +1,134 @@
+//! Finds lifecycle rules that remove locks, and versions that pile up.
+
+use serde::{Deserialize, de::DeserializeOwned, de::IgnoredAny};
+use tasklock_core::backend::{Findings, StepResult};
+
+use super::repeated;
+use crate::{
+    connection::Connection,
+    error::{Action, printable},
+};
+
+/// With names of usual length, no record has more bytes.
+const LARGEST_USUAL: u64 = 256 << 10;
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Versioning {
+    status: String,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Lifecycle {
+    rule: Vec<Rule>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Rule {
+    #[serde(rename = "ID")]
+    id: String,
+    status: String,
+    /// The old place of the filter's prefix.
+    prefix: String,
+    filter: Filter,
+    expiration: Expiration,
+    transition: Vec<Transition>,
+    noncurrent_version_expiration: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Filter {
+    prefix: String,
+    tag: Vec<IgnoredAny>,
+    object_size_greater_than: u64,
+    and: Option<Box<Filter>>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Expiration {
+    days: Option<IgnoredAny>,
+    date: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "PascalCase", default)]
+struct Transition {
+    storage_class: String,
+}
+
+impl Connection {
+    pub(super) async fn check_lifecycle(&self, findings: &mut Findings) -> StepResult<()> {
+        let (place, folder) = (&self.subject.place, self.folder.start_of(""));
+        let versioning = self.readable::<Versioning>("versioning", "s3:GetBucketVersioning").await?;
+        let mut prunes_versions = None;
+        match self.readable("lifecycle", "s3:GetLifecycleConfiguration").await? {
+            Ok(Lifecycle { rule: mut rules }) => {
+                rules.retain(|rule| rule.applies_in(&folder));
+                for rule in rules.iter().filter(|rule| rule.removes_objects()) {
+                    findings.advise(
+                        format!("the lifecycle rule `{}` deletes or archives objects in {place}", printable(&rule.id)),
+                        "limit the rule to other folders: it ends locks without expiry, and lets a job run twice",
+                    );
+                }
+                prunes_versions = Some(rules.iter().any(|rule| rule.noncurrent_version_expiration.is_some()));
+            }
+            Err(needs) => findings.skip("the lifecycle rules of the bucket", needs),
+        }
+        match (versioning, prunes_versions) {
+            (Ok(found), Some(false)) if found.status == "Enabled" => findings.advise(
+                "the bucket keeps old versions for ever",
+                format!(
+                    "add a lifecycle rule with NoncurrentVersionExpiration for {place}: each renewal adds a version"
+                ),
+            ),
+            (Err(needs), None | Some(false)) => findings.skip("the versioning of the bucket", needs),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the setting, or what the client needs to read it.
+    async fn readable<T: DeserializeOwned + Default>(
+        &self,
+        setting: &str,
+        right: &str,
+    ) -> StepResult<Result<T, String>> {
+        let other_server = || "a server that shows this setting".to_owned();
+        match repeated(|| self.setting(setting)).await {
+            Ok(xml) => Ok(quick_xml::de::from_reader(xml.as_slice()).map_err(|_| other_server())),
+            Err(failure) if failure.has_code("NoSuchLifecycleConfiguration") => Ok(Ok(T::default())),
+            Err(failure) if failure.is_outage() => Err(self.subject.explain(Action::Read, failure)),
+            Err(failure) if failure.has_code("AccessDenied") => Ok(Err(format!("the right {right}"))),
+            Err(_) => Ok(Err(other_server())),
+        }
+    }
+}
+
+impl Rule {
+    fn applies_in(&self, folder: &str) -> bool {
+        let filter = self.filter.and.as_deref().unwrap_or(&self.filter);
+        let prefix = if self.prefix.is_empty() { &filter.prefix } else { &self.prefix };
+        // Records have no tags, and are in no deeper folder.
+        let names_records = prefix.strip_prefix(folder).is_some_and(|name| !name.contains('/'));
+        let fits = filter.tag.is_empty() && filter.object_size_greater_than < LARGEST_USUAL;
+        self.status == "Enabled" && fits && (folder.starts_with(prefix) || names_records)
+    }
+
+    fn removes_objects(&self) -> bool {
+        self.expiration.days.is_some()
+            || self.expiration.date.is_some()
+            || self.transition.iter().any(Transition::archives)
+    }
+}
+
+impl Transition {
+    /// An object in another class, such as `STANDARD_IA` or `GLACIER_IR`, can still be read.
+    fn archives(&self) -> bool {
+        let class = self.storage_class.to_ascii_uppercase();
+        class == "GLACIER" || class.contains("ARCHIVE")
+    }
+}
