@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tasklock_core::{
     __private::connect::warn,
     LockError,
-    backend::{Advice, BackendError, StepResult},
+    backend::{Advice, BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, StoreTime, Stored, Write};
 use tokio::time::timeout;
@@ -38,12 +38,14 @@ pub struct EtcdStore {
 }
 
 impl EtcdConfig {
-    /// Connects to the first member that answers, and checks the user's rights. A user with only the right to read gets a warning.
+    /// Connects to the cluster of most hosts, and checks the user's rights. The client then stays with that cluster. A user with
+    /// only the right to read gets a warning.
     ///
     /// # Errors
     ///
     /// - [`LockError::InvalidUrl`] if a file of certificates is invalid.
-    /// - [`LockError::Backend`] if no member works, if the login fails, or if the user may not read the folder.
+    /// - [`LockError::Backend`] if no member works, if the login fails, or if the user may not read the folder. Also if
+    ///   two clusters have equally many of the hosts.
     pub async fn connect(self) -> Result<EtcdLock, LockError> {
         self.check_certificates()?;
         let options = self.options.clone();
@@ -146,7 +148,7 @@ impl RecordStore for EtcdStore {
         let get = |link: Arc<Link>| async move {
             let member = link.member();
             let page = tokio::select! {
-                page = timeout(limit, socket::get(config, member, "/version")) => page,
+                page = timeout(limit, socket::get(config, link.endpoint, "/version")) => page,
                 () = link.retired() => return Err(Failure::new(Kind::Closed, &member.shown, "the connection has ended")),
             };
             match page.ok().flatten().and_then(|page| page.date?.duration_since(UNIX_EPOCH).ok()) {
@@ -160,15 +162,19 @@ impl RecordStore for EtcdStore {
     }
 
     async fn advice(&self) -> StepResult<Vec<Advice>> {
-        let mut advice = checkup::advice(&self.cluster).await?;
+        Ok(self.findings().await?.advice)
+    }
+
+    async fn findings(&self) -> StepResult<Findings> {
+        let mut findings = checkup::findings(&self.cluster).await?;
         if self.time().await?.is_none() {
-            advice.push(Advice::new(
+            findings.advise(
                 "no `Date` from `GET /version`",
-                "let HTTP/1 reach the client port; without the store's time, a process must observe a dead holder for \
-                 a whole ttl, and unused records stay",
-            ));
+                "let HTTP/1 reach the client port, or name the port of `--listen-client-http-urls` in `http_port=`; without \
+                 the store's time, a process must observe a dead holder for a whole ttl, and unused records stay",
+            );
         }
-        Ok(advice)
+        Ok(findings)
     }
 
     async fn close(&self) {

@@ -1,6 +1,6 @@
 //! [`EtcdConfig`]: what the user sets, and the address that fills it.
 
-use std::{fmt, time::Duration};
+use std::{fmt, sync::OnceLock, time::Duration};
 
 use http::uri::Authority;
 use tasklock_core::{
@@ -27,6 +27,8 @@ const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(10), Duration::fro
 /// | parameter | default | effect |
 /// |---|---|---|
 /// | `timeout=5s` | 5 s | longest time for a reply and for a connection attempt, 10 ms to 10 s |
+/// | `cluster_id=cdf818194e3a8c32` | that of most hosts at `connect` | the only cluster that this client uses |
+/// | `http_port=2382` | the port of the host | port of `--listen-client-http-urls`, for the store's time |
 /// | `password_file=/path` | none | file with the password, which may change while clients run |
 /// | `ca=/path.pem` | system authorities | TLS: trusted authorities |
 /// | `cert=/path.pem`, `key=/path.pem` | none | TLS: certificate and key of this client |
@@ -51,6 +53,9 @@ pub struct EtcdConfig {
     pub(crate) folder: Folder,
     pub(crate) shown: Shown,
     pub(crate) timeout: Duration,
+    /// Set by the address, or by `connect`.
+    pub(crate) cluster: OnceLock<u64>,
+    pub(crate) http_port: Option<u16>,
     pub(crate) login: Login,
     pub(crate) tls: Option<Tls>,
     pub(crate) options: RecordOptions,
@@ -96,7 +101,10 @@ impl EtcdConfig {
         }
         let (tls, options) = (tls(address, has_tls)?, RecordOptions::from_address(address)?);
         let (folder, shown) = (Folder::new(&path), address.shown().clone());
-        Ok(EtcdConfig { members, folder, shown, timeout, login, tls, options })
+        let cluster = cluster_id(address)?.map(OnceLock::from).unwrap_or_default();
+        let port = |text: String| text.parse().ok().filter(|port| *port != 0).ok_or("`http_port`: write 1 to 65535");
+        let http_port = address.take("http_port").map(port).transpose().map_err(|reason| address.wrong(reason))?;
+        Ok(EtcdConfig { members, folder, shown, timeout, cluster, http_port, login, tls, options })
     }
 
     /// Sets user and password, in place of those of the address.
@@ -111,6 +119,20 @@ impl EtcdConfig {
     #[must_use]
     pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {
         self.login.set_provider(provider);
+        self
+    }
+
+    /// Uses only members of the cluster with this ID, and not the cluster of most hosts.
+    #[must_use]
+    pub fn cluster_id(mut self, id: u64) -> Self {
+        self.cluster = id.into();
+        self
+    }
+
+    /// Reads the store's time at this port of each host, for members with `--listen-client-http-urls`.
+    #[must_use]
+    pub fn http_port(mut self, port: u16) -> Self {
+        self.http_port = Some(port);
         self
     }
 
@@ -148,6 +170,14 @@ fn members(address: &mut Address) -> Result<Vec<Member>, InvalidUrl> {
         Ok(Member { name: host.name, port, authority, shown: address.shown().part(text) })
     };
     hosts.into_iter().map(member).collect()
+}
+
+/// etcd logs the ID with up to 16 hexadecimal digits, and `etcdctl` prints it as a longer decimal number.
+fn cluster_id(address: &mut Address) -> Result<Option<u64>, InvalidUrl> {
+    let Some(text) = address.take("cluster_id") else { return Ok(None) };
+    let id = u64::from_str_radix(&text, if text.len() > 16 { 10 } else { 16 }).ok().filter(|id| *id != 0);
+    let reason = "`cluster_id`: write the `ClusterID` of `etcdctl endpoint status --write-out=fields`";
+    id.map(Some).ok_or_else(|| address.wrong(reason))
 }
 
 fn file(address: &mut Address, name: &'static str) -> Result<Option<String>, InvalidUrl> {
@@ -203,6 +233,14 @@ mod tests {
     }
 
     #[test]
+    fn a_cluster_id_is_hexadecimal_or_decimal() {
+        for id in ["cdf818194e3a8c32", "14841639068965178418"] {
+            let config = EtcdConfig::from_url(&format!("etcd://a?cluster_id={id}")).unwrap();
+            assert_eq!(config.cluster.get(), Some(&0xcdf8_1819_4e3a_8c32));
+        }
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (address, message) in [
             ("etcd://", "names no host"),
@@ -214,6 +252,8 @@ mod tests {
             ("etcds://a#other", "after `#`"),
             ("etcds://a?cert=/a.pem", "`cert` and `key` go together"),
             ("etcds://a?ca=", "`ca` is empty"),
+            ("etcd://a?cluster_id=prod", "`ClusterID`"),
+            ("etcd://a?http_port=0", "1 to 65535"),
             ("etcd://a?timeout=11s", "10 ms to 10 s"),
             ("etcd://a?timeuot=1s", "did you mean `timeout`"),
             ("etcd://me:secret@a?password_file=/a", "remove one of them"),

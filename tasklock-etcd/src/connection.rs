@@ -4,9 +4,11 @@ mod grpc;
 pub(crate) mod link;
 mod search;
 pub(crate) mod socket;
+mod vote;
 
 use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
+use tasklock_core::__private::connect::warn;
 use tokio::{
     sync::{Notify, watch},
     time::timeout,
@@ -40,7 +42,15 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) async fn connect(config: EtcdConfig) -> Result<Self, Failure> {
         let (config, doubt) = (Arc::new(config), Arc::new(Notify::new()));
-        let link = search(&config, None).await?;
+        let mut link = search(&config, None).await?;
+        let decided = if config.cluster.get().is_none() { vote::decide(&config, &link).await? } else { None };
+        if let Some(cluster) = decided {
+            config.cluster.get_or_init(|| cluster);
+            if let Some(first) = link.identity().filter(|first| first.cluster != cluster) {
+                warn(Failure::of_cluster(&link.member().shown, first.cluster, cluster).text());
+                link = search(&config, None).await?;
+            }
+        }
         let (sender, found) = watch::channel(Ok(link.clone()));
         let keeping = tokio::spawn(keep(config.clone(), link, doubt.clone(), sender));
         Ok(Cluster { config, found, doubt, _keeping: AbortOnDropHandle::new(keeping) })

@@ -102,6 +102,15 @@ impl Failure {
         }
     }
 
+    /// A member that has lost its data may have started a cluster of its own, which would grant each lock again.
+    pub(crate) fn of_cluster(member: &Shown, found: u64, own: u64) -> Self {
+        let text = format!(
+            "the member belongs to the cluster {found:x}, and this client uses the cluster {own:x}: add the member to that \
+             cluster again; if the whole cluster is new, correct `cluster_id=` or restart this process"
+        );
+        Self::new(Kind::Refused, member, text)
+    }
+
     fn of_tls(member: &Shown, cause: &str) -> Self {
         let repair = match cause {
             _ if cause.contains("this client") => "check `cert=` and `key=`",

@@ -20,7 +20,10 @@
 //! 5. *Choice of a member.* If a request fails, is dropped or has no reply for 500 ms, a background task tests the member with a
 //!    linearizable read. Every 250 ms it also connects to one more address. The first member that completes the read is used.
 //!    While a watch is open, the task also tests the member every 5 s.
-//! 6. *Login.* Each connection logs in once. If etcd refuses the token later, the client opens a new connection.
+//! 6. *Login.* Each connection logs in once, after its test. So a slow member keeps its connection, and its rivals cost no login.
+//!    If etcd refuses the token later, the client opens a new connection.
+//! 7. *Choice of a cluster.* `connect` requests the cluster ID from all addresses of all hosts. It decides when most of them agree,
+//!    or after 500 ms if all answers agree. From then on, a reply with another ID is a failure of its member.
 //!
 //! The client repeats a write only if it was not sent, or if etcd has refused it before proposing or applying it.
 //!
@@ -42,6 +45,7 @@
 //! - *The cluster has no majority*: no lock is granted or renewed, and holders lose their locks at their deadlines.
 //! - *The database is full*: etcd refuses all writes. It may apply the write that exceeds the quota, and still report an error.
 //! - *The port answers only gRPC*: there is no time of the store. A process must observe a dead holder for a whole ttl.
+//! - *A member starts anew as a cluster of its own*: clients ignore it, unless it is the only host that answers their `connect`.
 //! - *The cluster is restored from a snapshot*: it forgets later grants, so two processes may hold a lock until the next renewal.
 
 mod backend;

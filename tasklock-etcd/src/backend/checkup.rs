@@ -1,89 +1,123 @@
 //! The findings of `tasklock doctor`.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::future::join_all;
-use tasklock_core::backend::Advice;
+use tasklock_core::backend::Findings;
+use tokio::sync::Mutex;
 
 use crate::{
     config::EtcdConfig,
     connection::{
         Cluster,
         link::{Link, within},
-        socket,
+        socket::{self, Endpoint},
     },
     error::{COMPACT, Failure, Kind, REPLACE_MEMBER},
     protocol::{
         self,
-        messages::{Range, Status, StatusReply},
+        messages::{Range, Status},
     },
 };
 
 /// A younger cluster may still be waiting for its first compaction.
 const MANY_REVISIONS: i64 = 5_000;
 
-pub(super) async fn advice(cluster: &Cluster) -> Result<Vec<Advice>, Failure> {
-    let (config, mut advice) = (&cluster.config, Vec::new());
-    let (mut clusters, mut alarms) = (BTreeSet::new(), String::new());
-    let states = join_all((0..config.members.len()).map(|index| status(config, index))).await;
-    for (member, status) in config.members.iter().zip(states) {
-        match status {
-            Ok(status) => {
-                clusters.insert(status.header.cluster_id);
-                alarms.extend(status.errors);
-                let quota = u64::try_from(status.db_size_quota).unwrap_or(0);
-                if quota > 0 && status.db_size >= quota / 5 * 4 {
-                    let (used, quota) = (status.db_size >> 10, quota >> 10);
-                    advice.push(Advice::new(
-                        format!("the database of {} has {used} KiB, and its quota is {quota} KiB", member.shown),
-                        "compact and defragment it, or raise `--quota-backend-bytes`; a full database grants and renews no lock",
-                    ));
-                }
-            }
-            // Some versions show the status only to root.
-            Err(failure) if failure.kind == Kind::Denied => {}
+/// What one member shows. Newer versions show their status only to root.
+struct State {
+    /// The bytes of the database, and its quota.
+    size: Option<(u64, u64)>,
+    /// Those of all members.
+    alarms: Option<String>,
+}
+
+pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
+    let (config, mut findings, mut alarms) = (&cluster.config, Findings::default(), None);
+    let hosts = join_all((0..config.members.len()).map(|index| states(config, index))).await;
+    for (member, state) in
+        config.members.iter().zip(hosts).flat_map(|(it, all)| all.into_iter().map(move |one| (it, one)))
+    {
+        let State { size, alarms: shown } = match state {
+            Ok(state) => state,
             Err(failure) => {
-                advice.push(Advice::new(failure.text(), "repair this member, or remove it from the address"))
+                findings.advise(failure.text(), "repair this member, or remove it from the address");
+                continue;
             }
+        };
+        alarms = alarms.max(shown);
+        match size {
+            Some((used, quota)) if used >= quota / 5 * 4 => findings.advise(
+                format!("the database of {} has {} KiB, and its quota is {} KiB", member.shown, used >> 10, quota >> 10),
+                "compact and defragment it, or raise `--quota-backend-bytes`; a full database grants and renews no lock",
+            ),
+            Some(_) => {}
+            None => findings.skip(
+                format!("the free space in the database of {}", member.shown),
+                "`GET /metrics` on the client port or on `http_port`; from etcd 3.6 on, the role root also works",
+            ),
         }
     }
-    if clusters.len() > 1 {
-        let change = "name members of one cluster only; each cluster grants the same lock";
-        advice.push(Advice::new(format!("the hosts belong to {} clusters", clusters.len()), change));
-    }
     for (alarm, repair) in [("NOSPACE", COMPACT), ("CORRUPT", REPLACE_MEMBER)] {
-        if alarms.contains(alarm) {
-            advice
-                .push(Advice::new(format!("alarm {alarm}"), format!("{repair}; until then, etcd refuses all writes")));
+        if alarms.as_ref().is_some_and(|alarms| alarms.contains(alarm)) {
+            findings.advise(format!("alarm {alarm}"), format!("{repair}; until then, etcd refuses all writes"));
         }
     }
     match cluster.call(&Range { revision: 1, ..protocol::read(config.folder.key("")) }).await {
-        Ok(reply) if reply.header.revision >= MANY_REVISIONS => advice.push(Advice::new(
+        Ok(reply) if reply.header.revision >= MANY_REVISIONS => findings.advise(
             format!("none of {} revisions was compacted", reply.header.revision),
             "start etcd with `--auto-compaction-retention=1h`; each renewal adds a revision, until the database is full",
-        )),
+        ),
         Err(failure) if failure.kind != Kind::Compacted => return Err(failure),
         _ => {}
     }
-    if cluster.call(&protocol::trial_write(&config.folder)).await.is_err_and(|failure| failure.kind == Kind::Denied) {
-        advice
-            .push(Advice::new("the user may not write", format!("{}; without it, no lock is granted", config.grant())));
+    // An alarm also refuses this write.
+    match cluster.call(&protocol::trial_write(&config.folder)).await {
+        Err(failure) if failure.kind == Kind::Denied => {
+            findings.advise("the user may not write", format!("{}; without it, no lock is granted", config.grant()));
+            if alarms.is_none() {
+                findings.skip("the alarms of the cluster", "the right to write, or the role root");
+            }
+        }
+        Err(failure) if alarms.is_none() => findings.advise(failure.text(), "repair the cluster: it refuses writes"),
+        _ => {}
     }
-    Ok(advice)
+    Ok(findings)
 }
 
-/// Returns the status of one member, with its quota if the member shows it.
-async fn status(config: &Arc<EtcdConfig>, index: usize) -> Result<StatusReply, Failure> {
-    let (link, member) = (Link::open(config.clone(), index).await?, &config.members[index]);
-    let mut status = within(config, member, link.call(&Status {})).await?;
-    if status.db_size_quota == 0 {
-        let metrics = within(config, member, async { Ok(socket::get(config, member, "/metrics").await) }).await;
-        status.db_size_quota = metrics.ok().flatten().and_then(|page| quota(&page.text)).unwrap_or(0);
-    }
-    Ok(status)
+/// Returns the states at all addresses of a host. Where one address works, a closed one is no fault: many hosts listen on only one
+/// version of IP.
+async fn states(config: &Arc<EtcdConfig>, index: usize) -> Vec<Result<State, Failure>> {
+    let endpoints = match within(config, &config.members[index], socket::resolve(config, index)).await {
+        Ok(endpoints) => endpoints,
+        Err(failure) => return vec![Err(failure)],
+    };
+    let states = join_all(endpoints.iter().map(|endpoint| state(config, *endpoint))).await;
+    let states: Vec<_> = endpoints.iter().map(|endpoint| endpoint.address.is_ipv4()).zip(states).collect();
+    let version = states.iter().find(|(_, state)| state.is_ok()).map(|(is_ipv4, _)| *is_ipv4);
+    let of_version = states.into_iter().filter(|(is_ipv4, _)| version.is_none_or(|version| version == *is_ipv4));
+    of_version.map(|(_, state)| state).collect()
 }
 
-fn quota(metrics: &str) -> Option<i64> {
-    let number = metrics.lines().find_map(|line| line.strip_prefix("etcd_server_quota_backend_bytes "))?;
-    number.parse::<f64>().ok().map(|bytes| bytes as i64)
+async fn state(config: &Arc<EtcdConfig>, endpoint: Endpoint) -> Result<State, Failure> {
+    let link = Link::open(config.clone(), endpoint, &Mutex::new(())).await?;
+    let status = match within(config, link.member(), link.call(&Status {})).await {
+        Err(failure) if failure.kind == Kind::Denied => None,
+        status => Some(status?),
+    };
+    let used = status.as_ref().map(|status| status.db_size);
+    let quota = status.as_ref().and_then(|status| u64::try_from(status.db_size_quota).ok()).filter(|quota| *quota > 0);
+    let mut size = used.zip(quota);
+    if size.is_none() {
+        let page = within(config, link.member(), async { Ok(socket::get(config, endpoint, "/metrics").await) }).await;
+        let text = page.ok().flatten().map(|page| page.text).unwrap_or_default();
+        let used = used.or_else(|| metric(&text, "etcd_mvcc_db_total_size_in_bytes "));
+        size = used.zip(metric(&text, "etcd_server_quota_backend_bytes "));
+    }
+    Ok(State { size, alarms: status.map(|status| status.errors.concat()) })
+}
+
+/// A negative quota means no limit.
+fn metric(metrics: &str, name: &str) -> Option<u64> {
+    let bytes = metrics.lines().find_map(|line| line.strip_prefix(name))?.parse::<f64>().ok()?;
+    Some(if bytes > 0.0 { bytes as u64 } else { u64::MAX })
 }

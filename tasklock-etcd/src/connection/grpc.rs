@@ -38,9 +38,11 @@ impl<M: Method> Call<M> {
             |error| Failure::new(Kind::Closed, member, format!("the connection has ended ({})", member.quote(error)));
         let mut request = Request::post(format!("{server}{}", M::PATH))
             .header("content-type", "application/grpc")
-            .header("te", "trailers")
+            .header("te", "trailers");
+        if M::NEEDS_LEADER {
             // Without it, a member that is cut off keeps requests and watches waiting.
-            .header("hasleader", "true");
+            request = request.header("hasleader", "true");
+        }
         if let Some(token) = token {
             request = request.header("token", token);
         }

@@ -1,18 +1,25 @@
 //! [`Link`]: one connection to one member, with its login.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use http::HeaderValue;
 use tasklock_core::{__private::connect::reply_within, backend::BackendError};
 use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::sleep,
+    sync::{Mutex, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{grpc::Call, socket};
+use super::{
+    grpc::Call,
+    socket::{self, Endpoint},
+};
 use crate::{
     config::{EtcdConfig, Member},
     error::{Failure, Kind},
@@ -24,13 +31,16 @@ use crate::{
 
 /// How long a retired connection stays open for the replies in flight.
 const GRACE: Duration = Duration::from_millis(500);
+/// The usual time of etcd for the check of a password, with a margin.
+const LOGIN: Duration = Duration::from_millis(250);
 /// The bytes that the server may send ahead, on one stream and on all.
 const WINDOWS: (u32, u32) = (1 << 20, 4 << 20);
 
 pub(crate) struct Link {
     config: Arc<EtcdConfig>,
-    /// The position of the member in the address.
-    pub(super) index: usize,
+    pub(crate) endpoint: Endpoint,
+    /// The sender of the first reply.
+    identity: OnceLock<Identity>,
     /// Scheme and host of each request.
     server: String,
     sender: SendRequest<Bytes>,
@@ -39,19 +49,33 @@ pub(crate) struct Link {
     retired: CancellationToken,
 }
 
+/// The IDs of a member and of its cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Identity {
+    pub(super) cluster: u64,
+    pub(super) member: u64,
+}
+
 impl Link {
-    /// Connects, logs in, and tests the member.
-    pub(crate) async fn open(config: Arc<EtcdConfig>, index: usize) -> Result<Self, Failure> {
-        let member = &config.members[index];
+    /// Connects, tests the member, and logs in.
+    ///
+    /// A login costs the cluster much time. So the rivals of one search log in only after their test, and in turns: the first
+    /// one ends the search.
+    pub(crate) async fn open(config: Arc<EtcdConfig>, endpoint: Endpoint, turns: &Mutex<()>) -> Result<Self, Failure> {
+        let member = &config.members[endpoint.index];
         let login = credentials(&config).await.map_err(|error| {
             Failure::new(if error.is_retryable() { Kind::Refused } else { Kind::Invalid }, &config.shown, error)
         })?;
         let opening = async {
-            let mut link = Self::connect(config.clone(), index).await?;
-            if let Some(login) = login {
-                link.log_in(&login).await?;
+            let (start, mut link) = (Instant::now(), Self::connect(config.clone(), endpoint).await?);
+            match (link.test().await, login) {
+                (Err(failure), login) if failure.kind != Kind::LoggedOut || login.is_none() => return Err(failure),
+                (_, Some(login)) => {
+                    let _turn = timeout(2 * start.elapsed() + LOGIN, turns.lock()).await;
+                    link.log_in(&login).await?;
+                }
+                (_, None) => {}
             }
-            link.test().await?;
             // Watches must leave streams for renewals. The server has named its limit by now.
             link.watches.add_permits((link.sender.current_max_send_streams() / 2).min(Semaphore::MAX_PERMITS));
             Ok(link)
@@ -67,9 +91,10 @@ impl Link {
         })
     }
 
-    async fn connect(config: Arc<EtcdConfig>, index: usize) -> Result<Self, Failure> {
-        let member = &config.members[index];
-        let socket = socket::open(&config, member, "h2").await;
+    /// Connects without a login.
+    pub(super) async fn connect(config: Arc<EtcdConfig>, endpoint: Endpoint) -> Result<Self, Failure> {
+        let member = &config.members[endpoint.index];
+        let socket = socket::open(&config, endpoint, "h2").await;
         let socket = socket.map_err(|error| Failure::of_connecting(&member.shown, &error))?;
         let mut builder = Builder::new();
         builder.enable_push(false).initial_window_size(WINDOWS.0).initial_connection_window_size(WINDOWS.1);
@@ -87,7 +112,8 @@ impl Link {
             }
         });
         let server = format!("{}://{}", if config.tls.is_some() { "https" } else { "http" }, member.authority);
-        Ok(Link { config, index, server, sender, token: None, watches: Arc::new(Semaphore::new(0)), retired })
+        let (identity, watches) = (OnceLock::new(), Arc::new(Semaphore::new(0)));
+        Ok(Link { config, endpoint, identity, server, sender, token: None, watches, retired })
     }
 
     async fn log_in(&mut self, login: &Authenticate) -> Result<(), Failure> {
@@ -111,9 +137,23 @@ impl Link {
         }
     }
 
-    /// Sends a request with one reply, once and without a time limit.
+    /// Sends a request with one reply, once and without a time limit. Each reply must come from the client's cluster, because a
+    /// proxy may lead each request to another member.
     pub(crate) async fn call<M: Method>(&self, message: &M) -> Result<M::Reply, Failure> {
-        self.start(message).await?.only().await
+        let reply = self.start(message).await?.only().await?;
+        // Imitations of etcd, such as kine, send no ID.
+        let Some(sender) = M::sender(&reply).filter(|sender| sender.cluster_id != 0) else { return Ok(reply) };
+        self.identity.get_or_init(|| Identity { cluster: sender.cluster_id, member: sender.member_id });
+        match self.config.cluster.get() {
+            Some(own) if *own != sender.cluster_id => {
+                Err(Failure::of_cluster(&self.member().shown, sender.cluster_id, *own))
+            }
+            _ => Ok(reply),
+        }
+    }
+
+    pub(super) fn identity(&self) -> Option<Identity> {
+        self.identity.get().copied()
     }
 
     pub(crate) async fn start<M: Method>(&self, message: &M) -> Result<Call<M>, Failure> {
@@ -130,7 +170,7 @@ impl Link {
     }
 
     pub(crate) fn member(&self) -> &Member {
-        &self.config.members[self.index]
+        &self.config.members[self.endpoint.index]
     }
 
     /// Takes the connection out of use, and closes it soon.

@@ -5,11 +5,14 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tasklock_core::__private::connect::Pauses;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Mutex, Notify, watch},
     time::{sleep, timeout},
 };
 
-use super::link::{Link, within};
+use super::{
+    link::{Link, within},
+    socket::resolve,
+};
 use crate::{
     config::EtcdConfig,
     error::{Failure, Kind},
@@ -58,17 +61,18 @@ pub(super) async fn keep(
 pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -> Found {
     let open = last.filter(|link| !link.is_retired());
     // After a doubt, a second connection to the same member comes last.
-    let first = last.map_or(0, |link| link.index) + usize::from(open.is_some());
+    let first = last.map_or(0, |link| link.endpoint.index) + usize::from(open.is_some());
     let count = config.members.len();
     let new = (first..first + count).map(|index| (index % count, None));
-    let candidates: Vec<_> = open.map(|link| (link.index, Some(link))).into_iter().chain(new).collect();
+    let candidates: Vec<_> = open.map(|link| (link.endpoint.index, Some(link))).into_iter().chain(new).collect();
+    let logins = &Mutex::new(());
     let attempt = |number: usize, pause| {
         let (index, open) = candidates[number];
         async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
             }
-            (number, test(config, index, open).await)
+            (number, test(config, index, open, logins).await)
         }
     };
     let (mut attempts, mut failures, mut waiting) = (FuturesUnordered::new(), BTreeMap::new(), 0..candidates.len());
@@ -85,9 +89,24 @@ pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -
     Err(Failure::of_all(failures.values()))
 }
 
-async fn test(config: &Arc<EtcdConfig>, index: usize, open: Option<&Arc<Link>>) -> Found {
+async fn test(config: &Arc<EtcdConfig>, index: usize, open: Option<&Arc<Link>>, logins: &Mutex<()>) -> Found {
     match open {
         Some(link) => within(config, link.member(), link.test()).await.map(|()| link.clone()),
-        None => Link::open(config.clone(), index).await.map(Arc::new),
+        None => open_host(config, index, logins).await,
+    }
+}
+
+/// Returns the first connection to one of the host's addresses.
+async fn open_host(config: &Arc<EtcdConfig>, index: usize, logins: &Mutex<()>) -> Found {
+    let mut waiting = within(config, &config.members[index], resolve(config, index)).await?.into_iter();
+    let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
+    loop {
+        attempts.extend(waiting.next().map(|endpoint| Link::open(config.clone(), endpoint, logins)));
+        match timeout(HEAD_START, attempts.next()).await {
+            Ok(Some(Ok(link))) => return Ok(Arc::new(link)),
+            Ok(Some(Err(failure))) => failures.push(failure),
+            Ok(None) => return Err(Failure::of_all(failures.iter())),
+            Err(_) => {}
+        }
     }
 }

@@ -1,24 +1,40 @@
 //! Opens a connection to a member, and reads pages of plain HTTP.
 
-use std::{io, sync::Arc, time::SystemTime};
+use std::{io, net::SocketAddr, sync::Arc, time::SystemTime};
 
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
+    net::{TcpStream, lookup_host},
 };
 use tokio_rustls::{TlsConnector, client::TlsStream, rustls::pki_types::ServerName};
 use tokio_util::either::Either;
 
-use crate::config::{EtcdConfig, Member};
+use crate::{config::EtcdConfig, error::Failure};
 
 /// The longest page, in bytes. The metrics of etcd have about 200 kB.
 const LONGEST: u64 = 4 << 20;
 
 pub(super) type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
+/// One address of one host.
+#[derive(Clone, Copy)]
+pub(crate) struct Endpoint {
+    /// The position of the host in the address.
+    pub(crate) index: usize,
+    pub(crate) address: SocketAddr,
+}
+
+/// Returns all addresses of a host. One name may stand for several members.
+pub(crate) async fn resolve(config: &EtcdConfig, index: usize) -> Result<Vec<Endpoint>, Failure> {
+    let member = &config.members[index];
+    let found = lookup_host((member.name.as_str(), member.port)).await;
+    let found = found.map_err(|error| Failure::of_connecting(&member.shown, &error))?;
+    Ok(found.map(|address| Endpoint { index, address }).collect())
+}
+
 /// `protocol` is the name that TLS negotiates.
-pub(super) async fn open(config: &EtcdConfig, member: &Member, protocol: &str) -> io::Result<Socket> {
-    let socket = TcpStream::connect((member.name.as_str(), member.port)).await?;
+pub(super) async fn open(config: &EtcdConfig, endpoint: Endpoint, protocol: &str) -> io::Result<Socket> {
+    let (member, socket) = (&config.members[endpoint.index], TcpStream::connect(endpoint.address).await?);
     socket.set_nodelay(true)?;
     let Some(tls) = &config.tls else { return Ok(Either::Left(socket)) };
     let mut settings = tls.client_config().map_err(io::Error::other)?;
@@ -34,8 +50,9 @@ pub(crate) struct WebPage {
 
 /// Returns `None` unless the member itself has sent the page. Without TLS, etcd takes all HTTP/2 for gRPC. With HTTP/1.0, the body
 /// has no chunks, and ends with the connection.
-pub(crate) async fn get(config: &EtcdConfig, member: &Member, path: &str) -> Option<WebPage> {
-    let mut socket = open(config, member, "http/1.1").await.ok()?;
+pub(crate) async fn get(config: &EtcdConfig, mut endpoint: Endpoint, path: &str) -> Option<WebPage> {
+    endpoint.address.set_port(config.http_port.unwrap_or(endpoint.address.port()));
+    let (member, mut socket) = (&config.members[endpoint.index], open(config, endpoint, "http/1.1").await.ok()?);
     let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\nCache-Control: no-cache\r\n\r\n", member.authority);
     socket.write_all(request.as_bytes()).await.ok()?;
     socket.flush().await.ok()?;

@@ -12,12 +12,21 @@ pub(crate) trait Method: Message {
     const WRITES: bool = false;
     /// Whether the method ends when the client ends its side of the stream.
     const STREAMS: bool = false;
+    /// Whether a member without a leader must refuse the request.
+    const NEEDS_LEADER: bool = true;
+
+    /// Returns who has sent this reply. The default is for replies that never lead to a grant.
+    fn sender(_: &Self::Reply) -> Option<&Header> {
+        None
+    }
 }
 
 #[derive(Message)]
 pub(crate) struct Header {
     #[prost(uint64, tag = 1)]
     pub(crate) cluster_id: u64,
+    #[prost(uint64, tag = 2)]
+    pub(crate) member_id: u64,
     #[prost(int64, tag = 3)]
     pub(crate) revision: i64,
 }
@@ -58,6 +67,10 @@ pub(crate) struct RangeReply {
 impl Method for Range {
     type Reply = RangeReply;
     const PATH: &'static str = "/etcdserverpb.KV/Range";
+
+    fn sender(reply: &RangeReply) -> Option<&Header> {
+        Some(&reply.header)
+    }
 }
 
 #[derive(Message)]
@@ -132,6 +145,10 @@ impl Method for Txn {
     type Reply = TxnReply;
     const PATH: &'static str = "/etcdserverpb.KV/Txn";
     const WRITES: bool = true;
+
+    fn sender(reply: &TxnReply) -> Option<&Header> {
+        Some(&reply.header)
+    }
 }
 
 #[derive(Message)]
@@ -185,6 +202,8 @@ pub(crate) struct Authenticate {
 #[derive(Message)]
 #[prost(skip_debug)]
 pub(crate) struct AuthenticateReply {
+    #[prost(message, required, tag = 1)]
+    pub(crate) header: Header,
     #[prost(string, tag = 2)]
     pub(crate) token: String,
 }
@@ -192,6 +211,10 @@ pub(crate) struct AuthenticateReply {
 impl Method for Authenticate {
     type Reply = AuthenticateReply;
     const PATH: &'static str = "/etcdserverpb.Auth/Authenticate";
+
+    fn sender(reply: &AuthenticateReply) -> Option<&Header> {
+        Some(&reply.header)
+    }
 }
 
 #[derive(Message)]
@@ -214,4 +237,9 @@ pub(crate) struct StatusReply {
 impl Method for Status {
     type Reply = StatusReply;
     const PATH: &'static str = "/etcdserverpb.Maintenance/Status";
+    const NEEDS_LEADER: bool = false;
+
+    fn sender(reply: &StatusReply) -> Option<&Header> {
+        Some(&reply.header)
+    }
 }

@@ -1,6 +1,7 @@
 //! The common tests on etcd, and its keys, watches, time and findings.
 
 mod cluster;
+mod members;
 mod security;
 
 use std::{
@@ -17,7 +18,7 @@ use tasklock::{
 };
 use tasklock_tests::{
     Scene, eventually,
-    servers::{Proxy, Remote as _, Server as _, etcd::Etcd, free_port},
+    servers::{Proxy, Remote as _, Server as _, etcd::Etcd},
     shared_tests, soon, text,
 };
 use tokio::{
@@ -154,10 +155,6 @@ async fn a_revision_that_is_used_again_is_another_version() {
     assert_eq!(first.revision(), second.revision());
     let reply = after.replace(&Record::new("job"), &old).await.unwrap();
     assert!(matches!(reply.value, Write::Conflict(Some(_))), "{reply:?}");
-
-    let both = format!("{},127.0.0.1:{},127.0.0.1:{}", first.url(), second.port(), free_port());
-    let findings = findings(&store(&both).await).await;
-    assert!(findings.contains("belong to 2 clusters") && findings.contains("cannot connect"), "{findings}");
 }
 
 #[tokio::test]
@@ -220,7 +217,9 @@ async fn locks_work_on_a_port_that_has_only_grpc() {
         second.acquire(&*key).await.unwrap().release().await.unwrap();
         if !is_silent {
             let findings = findings(&store(&url).await).await;
-            assert!(findings.contains("no `Date`"), "{findings}");
+            assert!(findings.contains("no `Date`") && findings.contains("`http_port=`"), "{findings}");
+            let with_port = store(&format!("{url}?http_port={}", server.port())).await;
+            assert!(with_port.time().await.unwrap().is_some());
         }
     };
     tokio::join!(check(false), check(true));
@@ -248,6 +247,27 @@ async fn doctor_finds_a_full_database() {
 
     let shown = text(&Scene::on(&server).show("doctor").await.stdout);
     assert!(shown.contains("alarm NOSPACE") && shown.contains("its quota is 976 KiB"), "{shown}");
+}
+
+#[tokio::test]
+async fn idle_keys_go_after_a_short_command_and_at_a_sweep() {
+    let (server, folder) = (Etcd::shared().await, LeaseId::fresh());
+    let url = format!("{}/{folder}", server.url());
+    let (store, scene) = (store(&url).await, Scene::on(server).at(&url));
+    let create_old = async |key| {
+        let text = Record::new(key).encode().replace(r#""written":0"#, r#""written":1"#);
+        store.create(&Record::decode(text.as_bytes()).unwrap()).await.unwrap();
+    };
+    let is_gone = async |key| store.read(key).await.unwrap().value.is_none();
+    create_old("old").await;
+    let is_swept = async || {
+        server.ctl(&format!("del --prefix /{folder}/tasklock"));
+        scene.run("run job", "true").await.status.success() && is_gone("old").await
+    };
+    eventually("a command sweeps within its second", is_swept).await;
+    create_old("older").await;
+    assert_eq!(text(&scene.show("sweep").await.stdout), "deleted 1 idle record\n");
+    assert!(is_gone("older").await);
 }
 
 #[tokio::test]
