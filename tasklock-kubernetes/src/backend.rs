@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use tasklock_core::{
     __private::connect::warn,
     LockError,
-    backend::{Advice, BackendError, StepResult},
+    backend::{Advice, BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, Stored, Write};
 use tokio::time::timeout;
@@ -20,6 +20,8 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A webhook that hangs must not stop a reader.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Checks name this Lease, and never store it.
 const PROBE: &str = "tasklock-probe";
 /// What each right is for.
@@ -42,26 +44,26 @@ pub struct KubernetesStore {
 }
 
 impl KubernetesConfig {
-    /// Connects, and checks that the namespace exists. A user with only the right to read gets a warning.
+    /// Connects, and checks that the namespace exists. If the server answers reads and no writes, the user gets a warning.
     ///
     /// If the program has installed no default provider for `rustls`, this call installs `ring`.
     ///
     /// # Errors
     ///
     /// [`LockError::InvalidOption`] if a name is invalid. [`LockError::Backend`] if no cluster is found, the server cannot be
-    /// reached, the namespace is missing, or the user may not read Leases.
+    /// reached, the namespace is missing, or the user may not read Leases. Also if the kubeconfig's login program fails, or takes
+    /// more than 25 s without a terminal.
     pub async fn connect(self) -> Result<KubernetesLock, LockError> {
         self.check()?;
         let leases = Arc::new(Leases::new(Connection::new(&self).await?));
         let store = KubernetesStore { leases, names: Arc::new(Names { exact: self.exact_names }) };
-        let checks = async {
-            store.ping().await?;
-            store.leases.try_write(store.probe()).await
-        };
         let server = &store.leases.connection.place.server;
-        let silent =
-            |_| BackendError::transient(format!("kubernetes at {server} has not answered within {CONNECT_TIMEOUT:?}"));
-        if let Some(refusal) = timeout(CONNECT_TIMEOUT, checks).await.map_err(silent)?? {
+        let silent = |request, limit: Duration| {
+            BackendError::transient(format!("kubernetes at {server} has not answered {request} within {limit:?}"))
+        };
+        timeout(CONNECT_TIMEOUT, store.ping()).await.map_err(|_| silent("a read", CONNECT_TIMEOUT))??;
+        let tried = timeout(WRITE_TIMEOUT, store.leases.try_write(store.probe())).await;
+        if let Some(refusal) = tried.unwrap_or_else(|_| Ok(Some(silent("a write", WRITE_TIMEOUT))))? {
             warn(format_args!("this user may be unable to acquire locks: {refusal}"));
         }
         store.leases.connection.trust_settings();
@@ -113,21 +115,32 @@ impl RecordStore for KubernetesStore {
     }
 
     async fn advice(&self) -> StepResult<Vec<Advice>> {
-        let (connection, mut advice) = (&self.leases.connection, Vec::new());
+        Ok(self.findings().await?.advice)
+    }
+
+    async fn findings(&self) -> StepResult<Findings> {
+        let (connection, mut findings) = (&self.leases.connection, Findings::default());
         if !connection.is_secure {
             let change = "use `https://` and `certificate-authority`, and remove `insecure-skip-tls-verify`: otherwise another \
                           machine can pose as the API server";
-            advice.push(Advice::new("the kubeconfig does not verify the server", change));
+            findings.advise("the kubeconfig does not verify the server", change);
         }
         for (verb, effect) in RIGHTS {
             // A list names no Lease.
             let name = if verb == Verb::List { "" } else { self.probe() };
-            if self.leases.may(verb, name).await? == Some(false) {
-                let change = format!("{}: otherwise {effect}", connection.place.repair(verb));
-                advice.push(Advice::new(format!("no right to {} Leases", verb.name()), change));
+            let right = format!("right to {} Leases", verb.name());
+            match self.leases.may(verb, name).await? {
+                Some(true) => {}
+                Some(false) => {
+                    findings.advise(
+                        format!("no {right}"),
+                        format!("{}: otherwise {effect}", connection.place.repair(verb)),
+                    );
+                }
+                None => findings.skip(format!("the {right}"), "the right to create `selfsubjectaccessreviews`"),
             }
         }
-        Ok(advice)
+        Ok(findings)
     }
 
     async fn ping(&self) -> StepResult<()> {

@@ -1,6 +1,9 @@
-//! [`Connection`]: sends requests, and replaces its client if credentials or connections have gone stale.
+//! [`Connection`]: sends requests, and notices that credentials or connections have gone stale.
 
+mod clients;
 mod cluster;
+mod login;
+mod throttle;
 
 use std::{
     mem,
@@ -13,20 +16,21 @@ use std::{
 
 use http::{Method, Request, Response, StatusCode, header};
 use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
-use kube::{Client, Config, client::Body};
+use kube::client::Body;
 use serde_json::Value;
 use tasklock_core::{
-    __private::{
-        connect::{warn, when_overdue},
-        lock,
-    },
+    __private::{connect::when_overdue, lock},
     LockError,
     backend::{BackendError, StepResult},
 };
 use tasklock_record::StoreTime;
 use tokio::runtime::Handle;
 
-use self::cluster::Source;
+use self::{
+    clients::{Clients, blocking},
+    cluster::Source,
+    throttle::Throttle,
+};
 use crate::{
     config::{KubernetesConfig, check_namespace},
     error::{Place, Verb, setup},
@@ -35,57 +39,47 @@ use crate::{
 
 /// A request that is dropped or overdue after this time may have had a dead connection.
 const SILENCE: Duration = Duration::from_secs(1);
-/// The least time between two new clients. Each may run a login program.
-const BETWEEN_CLIENTS: Duration = Duration::from_secs(5);
+/// The repeats of a request that the server has throttled.
+const REPEATS: u32 = 2;
 
 pub(crate) struct Connection {
     pub(crate) place: Place,
     /// Whether the client checks the certificate of the server.
     pub(crate) is_secure: bool,
     is_trusted: AtomicBool,
-    /// `None` after `close`.
-    client: Arc<Mutex<Option<Client>>>,
+    clients: Arc<Clients>,
+    throttle: Throttle,
     /// When the last overdue request got its reply.
     answered_late: Mutex<Option<Instant>>,
-    /// Locked while a new client is made.
-    settings: Arc<tokio::sync::Mutex<Settings>>,
-}
-
-struct Settings {
-    source: Source,
-    config: Config,
-    replaced: Option<Instant>,
 }
 
 /// A whole reply.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
-    /// `Null` if the reply is no JSON.
+    /// A text if the reply is no JSON.
     pub(crate) body: Value,
     pub(crate) time: Option<StoreTime>,
 }
 
 impl Connection {
-    /// Reads the settings, and sends nothing.
+    /// Reads the settings, runs a login program, and sends nothing.
     pub(crate) async fn new(config: &KubernetesConfig) -> Result<Self, LockError> {
-        let (runtime, config) = (Handle::try_current().map_err(|_| LockError::NoRuntime)?, config.clone());
-        let opening = runtime.spawn_blocking(move || {
-            let mut source = Source::of(&config)?;
-            let read = source.read()?;
-            let namespace = config.namespace.unwrap_or_else(|| read.default_namespace.clone());
-            check_namespace(&namespace)?;
-            let url = &read.cluster_url;
-            let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
-            Ok(Connection {
-                place: Place { server: format!("{}{port}", url.host().unwrap_or_default()), namespace },
-                is_secure: url.scheme_str() == Some("https") && !read.accept_invalid_certs,
-                is_trusted: AtomicBool::new(false),
-                client: Arc::new(Mutex::new(Some(cluster::client(read.clone())?))),
-                answered_late: Mutex::default(),
-                settings: Arc::new(Settings { source, config: read, replaced: None }.into()),
-            })
-        });
-        opening.await.map_err(|_| setup("no client can be made: check the kubeconfig with `kubectl auth whoami`"))?
+        Handle::try_current().map_err(|_| LockError::NoRuntime)?;
+        let own = config.clone();
+        let read = move || Source::of(&own).and_then(|mut source| Ok((source.read()?, source)));
+        let (read, source) = blocking(read).await??;
+        let namespace = config.namespace.clone().unwrap_or_else(|| read.default_namespace.clone());
+        check_namespace(&namespace)?;
+        let url = &read.cluster_url;
+        let port = url.port().map(|port| format!(":{port}")).unwrap_or_default();
+        Ok(Connection {
+            place: Place { server: format!("{}{port}", url.host().unwrap_or_default()), namespace },
+            is_secure: url.scheme_str() == Some("https") && !read.accept_invalid_certs,
+            is_trusted: AtomicBool::new(false),
+            clients: Clients::new(source, read).await?,
+            throttle: Throttle::default(),
+            answered_late: Mutex::default(),
+        })
     }
 
     /// Notes that the server has accepted the settings. A later failure of login or TLS is then temporary: the files may be in
@@ -106,13 +100,19 @@ impl Connection {
 
     /// Sends a request a second time only after a refusal whose cause may have passed.
     async fn request(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
-        let mut reply = self.send(verb, path, body).await?;
+        let (mut reply, mut repeats) = (self.send(verb, path, body).await?, 0..REPEATS);
+        while reply.status() == StatusCode::TOO_MANY_REQUESTS && self.throttle.note(reply.headers()) {
+            if repeats.next().is_none() || self.throttle.wait().await.is_err() {
+                break;
+            }
+            reply = self.send(verb, path, body).await?;
+        }
         if reply.status() == StatusCode::FORBIDDEN {
             self.check_readiness(verb, &self.finish(verb, reply).await?).await?;
             reply = self.send(verb, path, body).await?;
         } else if reply.status() == StatusCode::UNAUTHORIZED && self.is_trusted.load(Relaxed) {
-            self.replace_client();
-            drop(self.settings.lock().await);
+            self.clients.start_login(true);
+            self.clients.logged_in().await;
             reply = self.send(verb, path, body).await?;
         }
         match reply.status() {
@@ -133,7 +133,8 @@ impl Connection {
 
     /// Returns as soon as the head of the reply has arrived.
     async fn send(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
-        let client = lock(&self.client).clone().ok_or_else(|| setup("the client is closed"))?;
+        self.throttle.wait().await.map_err(|left| self.place.throttled(left))?;
+        let present = self.clients.get()?;
         let method = match verb {
             Verb::Get | Verb::List | Verb::Watch => Method::GET,
             Verb::Create => Method::POST,
@@ -149,11 +150,11 @@ impl Connection {
             .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
             .map_err(|error| setup(format!("a request is invalid: {error}")))?;
         let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
-        let reply = when_overdue(client.send(request), || drop(unanswered.take())).await;
+        let reply = when_overdue(present.client.send(request), || drop(unanswered.take())).await;
         // The server is only slow, and a new connection would be slow to open.
         if unanswered.is_none() && reply.as_ref().is_ok_and(|reply| reply.status().is_success()) {
             *lock(&self.answered_late) = Some(Instant::now());
-            lock(&self.client).iter_mut().for_each(|present| *present = client.clone());
+            self.clients.use_connections(present);
         }
         mem::forget(unanswered);
         reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
@@ -164,7 +165,7 @@ impl Connection {
         if error.is_retryable() || !self.is_trusted.load(Relaxed) {
             return error;
         }
-        self.replace_client();
+        self.clients.start_login(true);
         BackendError::transient(error.to_string())
     }
 
@@ -175,33 +176,12 @@ impl Connection {
         let time = date.and_then(since_1970).map(|time| StoreTime::new(time, Duration::from_secs(1)));
         let status = reply.status();
         let body = reply.into_body().collect_bytes().await.map_err(|error| self.place.failed(verb, &error))?;
-        Ok(Answer { status, body: serde_json::from_slice(&body).unwrap_or_default(), time })
-    }
-
-    /// Makes a new client in the background. Until then, requests use the old one.
-    fn replace_client(&self) {
-        let Ok(runtime) = Handle::try_current() else { return };
-        let Ok(mut settings) = Arc::clone(&self.settings).try_lock_owned() else { return };
-        if settings.replaced.is_some_and(|last| last.elapsed() < BETWEEN_CLIENTS) {
-            return;
-        }
-        let present = Arc::clone(&self.client);
-        runtime.spawn_blocking(move || {
-            match settings.source.read() {
-                Ok(config) if config.cluster_url == settings.config.cluster_url => settings.config = config,
-                Ok(_) => warn("kubernetes: the kubeconfig now names another server; restart this process to use it"),
-                Err(error) => warn(format_args!("the last valid settings are used: {error}")),
-            }
-            match cluster::client(settings.config.clone()) {
-                Ok(client) => lock(&present).iter_mut().for_each(|present| *present = client.clone()),
-                Err(error) => warn(format_args!("the last valid credentials are used: {error}")),
-            }
-            settings.replaced = Some(Instant::now());
-        });
+        let body = serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
+        Ok(Answer { status, body, time })
     }
 
     pub(crate) fn close(&self) {
-        lock(&self.client).take();
+        self.clients.close();
     }
 }
 
@@ -214,7 +194,7 @@ struct Unanswered<'a> {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if self.since.elapsed() >= SILENCE && *lock(&self.connection.answered_late) < Some(self.since) {
-            self.connection.replace_client();
+            self.connection.clients.reconnect();
         }
     }
 }

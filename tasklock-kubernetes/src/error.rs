@@ -2,7 +2,7 @@
 //!
 //! Several errors of `kube` quote a kubeconfig, a proxy's password or the output of a login program. None becomes a `source`.
 
-use std::{error::Error, iter};
+use std::{error::Error, iter, time::Duration};
 
 use http::StatusCode;
 use kube::{client::AuthError, config::KubeconfigError};
@@ -59,7 +59,10 @@ impl Place {
     /// Converts a reply that the request did not expect.
     pub(crate) fn refused(&self, verb: Verb, status: StatusCode, body: &Value) -> BackendError {
         let Place { server, namespace } = self;
-        let said = body["message"].as_str().unwrap_or("no message").replace(char::is_control, " ");
+        // The server throttles with plain text. The page of a proxy would only fill the log.
+        let plain =
+            body.as_str().map(str::trim).filter(|text| (1..400).contains(&text.len()) && !text.starts_with('<'));
+        let said = body["message"].as_str().or(plain).unwrap_or("no message").replace(char::is_control, " ");
         let text = format!("kubernetes at {server} answers `{}` with {status}: {said}", verb.name());
         match status.as_u16() {
             410 | 429 => BackendError::transient(text),
@@ -77,6 +80,13 @@ impl Place {
             _ if body["kind"] == "Status" => BackendError::fatal(text),
             _ => BackendError::fatal(format!("{text}; check that `server` in the kubeconfig is an API server")),
         }
+    }
+
+    pub(crate) fn throttled(&self, left: Duration) -> BackendError {
+        let server = &self.server;
+        BackendError::transient(format!(
+            "kubernetes at {server} has too many requests, and demands a pause for {left:.0?} more"
+        ))
     }
 
     pub(crate) fn unauthorized(&self) -> BackendError {

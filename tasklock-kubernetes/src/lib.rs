@@ -22,7 +22,8 @@
 //! 2. *Create.* A POST. A Role with `resourceNames` permits no POST, so a PUT without a version follows a refusal.
 //! 3. *Replace.* A PUT with `resourceVersion` and `uid`. Without `uid`, the PUT would create a deleted Lease again.
 //! 4. *Delete.* A DELETE with both as preconditions. Only Leases with the label `hashed` are deleted.
-//! 5. *Wait.* A watch of one name. If the server no longer has the version, the watch begins at the present.
+//! 5. *Wait.* A watch of one name. If the server no longer has the version, the watch begins at the present. After 4 s
+//!    without an event, a read checks that the watch has missed nothing.
 //! 6. *Share with client-go.* If `holderIdentity` does not match the record, another program has written it, and it overrides
 //!    the holders of the record. The spec stays untouched until that holder has released the Lease, or is removed.
 //!
@@ -34,8 +35,10 @@
 //!
 //! - *The API server or its etcd is down*: holders lose their locks at their deadline.
 //! - *The API server starts*: it refuses all users until it has read the Roles. The error is temporary unless `/readyz` succeeds.
-//! - *Credentials expire, or connections go silent*: the client reads the kubeconfig again, and opens new connections. It stays
-//!   with its first context and server, because another cluster has other locks.
+//! - *Credentials expire*: the client reads the kubeconfig again, and runs its login program in the background. It stays with its
+//!   first context and server, because another cluster has other locks.
+//! - *Connections go silent*: the client opens new connections, with the credentials that it has.
+//! - *The server throttles*: the client pauses as `Retry-After` demands. Renewals and releases pause for at most 3 s.
 //! - *A Lease is deleted, or etcd is restored from a backup*: two holders are possible until the first one renews.
 //! - *Two keys have one exact name*: the key that the record does not name gets an error.
 

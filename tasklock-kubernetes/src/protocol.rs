@@ -5,9 +5,9 @@ use std::time::Duration;
 use http::StatusCode;
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
-use tasklock_core::backend::StepResult;
+use tasklock_core::backend::{BackendError, StepResult};
 use tasklock_record::{Reply, Write};
-use tokio::time::timeout;
+use tokio::{sync::watch, time::timeout};
 use url::form_urlencoded::byte_serialize;
 
 use crate::{
@@ -19,6 +19,10 @@ use crate::{
 const PAGE: u32 = 200;
 /// The server ends a watch after this time. A watch that lasts longer has a dead connection.
 const WATCH: Duration = Duration::from_secs(300);
+/// A watch on a dead connection looks like a Lease that does not change. So a read checks a watch that is quiet for this time.
+const QUIET: Duration = Duration::from_secs(4);
+/// A check that takes longer may have a dead connection, too.
+const CHECK_LIMIT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Leases {
     pub(crate) connection: Connection,
@@ -82,7 +86,11 @@ impl Leases {
         since: &Object,
         changed: impl Fn(Object) -> bool + Send + Sync,
     ) -> StepResult<()> {
-        let next = |lease: Object| lease.uid() == since.uid() && (lease.version() == since.version() || changed(lease));
+        let (last, mut events) = watch::channel(since.version().to_owned());
+        let next = |lease: Object| {
+            last.send_replace(lease.version().to_owned());
+            lease.uid() == since.uid() && (lease.version() == since.version() || changed(lease))
+        };
         let watching = async {
             // The server forgets a version after some minutes, even if it is still the present one of its Lease.
             if self.follow(name, since.version(), &next).await? == End::TooOld
@@ -92,7 +100,23 @@ impl Leases {
             }
             Ok(())
         };
-        timeout(WATCH + Duration::from_secs(10), watching).await.unwrap_or(Ok(()))
+        tokio::select! {
+            ended = timeout(WATCH + Duration::from_secs(10), watching) => ended.unwrap_or(Ok(())),
+            () = self.until_missed(name, &mut events) => Ok(()),
+        }
+    }
+
+    /// Returns when a watch, whose versions are `events`, may have missed a change.
+    async fn until_missed(&self, name: &str, events: &mut watch::Receiver<String>) {
+        loop {
+            if timeout(QUIET, events.changed()).await.is_ok() {
+                continue;
+            }
+            let present = timeout(CHECK_LIMIT, self.get(name)).await.ok().and_then(|read| read.ok()?.value);
+            if present.is_none_or(|present| present.version() != *events.borrow()) {
+                return;
+            }
+        }
     }
 
     async fn follow(&self, name: &str, version: &str, next: impl Fn(Object) -> bool + Send + Sync) -> StepResult<End> {
@@ -129,14 +153,13 @@ impl Leases {
 
     /// Tests a write that stores nothing. A PUT of a missing Lease needs the namespace, `update` and `create`.
     ///
-    /// Returns the refusal, if the server forbids the write.
-    pub(crate) async fn try_write(&self, name: &str) -> StepResult<Option<String>> {
+    /// Returns the refusal, which need not concern a reader. The error is a missing namespace.
+    pub(crate) async fn try_write(&self, name: &str) -> StepResult<Option<BackendError>> {
         let path = format!("{}?dryRun=All", self.path_of(name));
-        let answer = self.connection.call(Verb::Update, &path, Some(&empty_lease(name))).await?;
-        match answer.status {
-            _ if exists(&answer) => Ok(None),
-            StatusCode::FORBIDDEN => Ok(self.body(Verb::Update, answer).err().map(|error| error.to_string())),
-            _ => self.body(Verb::Update, answer).map(|_| None),
+        match self.connection.call(Verb::Update, &path, Some(&empty_lease(name))).await {
+            Ok(answer) if exists(&answer) => Ok(None),
+            Ok(answer) if answer.status == StatusCode::NOT_FOUND => self.body(Verb::Update, answer).map(|_| None),
+            answer => Ok(answer.and_then(|answer| self.body(Verb::Update, answer)).err()),
         }
     }
 

@@ -5,6 +5,7 @@ mod connecting;
 mod deployment;
 mod jobs;
 mod leases;
+mod logins;
 mod replies;
 mod rights;
 mod webhooks;

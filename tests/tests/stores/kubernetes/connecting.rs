@@ -3,9 +3,12 @@
 use std::{fs, time::Duration};
 
 use serde_json::{Value, json};
-use tasklock::{kubernetes::KubernetesConfig, record::RecordStore as _};
+use tasklock::{
+    kubernetes::KubernetesConfig,
+    record::{Record, RecordStore as _},
+};
 use tasklock_tests::{
-    Scene, eventually, logged, secrets,
+    Scene, eventually, logged, name, secrets,
     servers::{
         Folder, Proxy, Records as _, Remote as _, Server as _, free_port,
         kubernetes::{ADMIN, Kubernetes, address},
@@ -13,7 +16,7 @@ use tasklock_tests::{
     },
     soon, status, text,
 };
-use tokio::time::timeout;
+use tokio::{sync::Notify, time::timeout};
 
 /// Runs `tasklock run job` in a home of its own, and with only these variables of Kubernetes.
 async fn run(url: &str, home: &Folder, variables: &[(&str, String)]) -> (i32, String) {
@@ -195,4 +198,22 @@ async fn one_silent_connection_ends_all_idle_ones() {
     }
     assert!(silent < idle, "all {idle} connections were tried");
     store.ping().await.unwrap();
+}
+
+/// Without its check, the watch would last for minutes.
+#[tokio::test]
+async fn a_watch_on_a_dead_connection_ends() {
+    let server = Kubernetes::shared().await;
+    let proxy = Proxy::to(server.port()).await;
+    let (store, key) = (server.connect(&server.url_at(proxy.port())).await.store().clone(), name("watched"));
+    store.create(&Record::new(&key)).await.unwrap();
+    let (version, changes) = (store.read(&key).await.unwrap().value.unwrap().version, Notify::new());
+    let freeze = async {
+        server.client().await.store().replace(&Record::new(&key), &version).await.unwrap();
+        changes.notified().await;
+        proxy.freeze();
+    };
+    let note = |_| changes.notify_one();
+    let (ended, ()) = soon("the watch ends", async { tokio::join!(store.watch(&key, &version, &note), freeze) }).await;
+    ended.unwrap();
 }

@@ -20,10 +20,18 @@ use tokio::{
 
 /// Connects to a server that gives these replies after those for `connect`. The list gets the first line of each request.
 async fn scripted(replies: Vec<(u16, Value)>) -> (KubernetesStore, Arc<Mutex<Vec<String>>>) {
+    connected_after((201, lease("1")), replies).await
+}
+
+/// `trial` is the reply to the write of `connect`. A text is sent as it is, and with a 429 it demands a pause of 30 s.
+async fn connected_after(
+    trial: (u16, Value),
+    replies: Vec<(u16, Value)>,
+) -> (KubernetesStore, Arc<Mutex<Vec<String>>>) {
     let (listener, folder) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Folder::new());
     let cluster = json!({ "server": format!("http://{}", listener.local_addr().unwrap()) });
     fs::write(folder.file("config"), kubeconfig(&cluster, &json!({})).to_string()).unwrap();
-    let mut replies: VecDeque<_> = [(200, lease("1")), (201, lease("1"))].into_iter().chain(replies).collect();
+    let mut replies: VecDeque<_> = [(200, lease("1")), trial].into_iter().chain(replies).collect();
     let requests = Arc::new(Mutex::new(Vec::new()));
     let seen = Arc::clone(&requests);
     tokio::spawn(async move {
@@ -33,7 +41,9 @@ async fn scripted(replies: Vec<(u16, Value)>) -> (KubernetesStore, Arc<Mutex<Vec
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
             client.read_exact(&mut vec![0; length.unwrap_or(0)]).await.unwrap();
             seen.lock().unwrap().extend(head.lines().next().map(str::to_owned));
-            let reply = format!("HTTP/1.1 {status} -\r\nconnection: close\r\nretry-after: 0\r\n\r\n{body}\n");
+            let pause = if status == 429 && body.is_string() { 30 } else { 0 };
+            let body = body.as_str().map_or_else(|| body.to_string(), str::to_owned);
+            let reply = format!("HTTP/1.1 {status} -\r\nconnection: close\r\nretry-after: {pause}\r\n\r\n{body}\n");
             client.write_all(reply.as_bytes()).await.unwrap();
         }
     });
@@ -51,6 +61,34 @@ async fn a_write_is_sent_once() {
     let (store, requests) = scripted(vec![(503, json!({})), (201, lease("2"))]).await;
     assert_eq!(store.create(&Record::new("a")).await.unwrap_err().applied(), Applied::Unknown);
     assert_eq!(requests.lock().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn a_failed_write_stops_no_reader() {
+    let webhook = json!({ "kind": "Status", "message": "failed calling webhook" });
+    for status in [400, 500] {
+        let (store, _) = connected_after((status, webhook.clone()), vec![(200, lease("1"))]).await;
+        store.ping().await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn throttling_is_obeyed_and_quoted() {
+    let replies = vec![(429, json!({})), (200, lease("1")), (429, json!("Too many requests.")), (200, lease("1"))];
+    let (store, requests) = scripted(replies).await;
+    store.ping().await.unwrap();
+    for said in ["Too many requests.", "demands a pause"] {
+        let error = store.ping().await.unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains(said), "{error}");
+    }
+    assert_eq!(requests.lock().unwrap().len(), 3);
+}
+
+#[tokio::test]
+async fn rights_that_the_server_does_not_show_are_unchecked() {
+    let (store, _) = scripted(vec![(404, json!({})); 5]).await;
+    let unchecked = store.findings().await.unwrap().unchecked;
+    assert!(unchecked.len() == 5 && unchecked[0].needs.contains("selfsubjectaccessreviews"), "{unchecked:?}");
 }
 
 #[tokio::test]

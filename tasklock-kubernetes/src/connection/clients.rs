@@ -1,0 +1,140 @@
+//! [`Clients`]: the present client of `kube`, and its replacement when credentials or connections have gone stale.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
+};
+
+use jiff::Timestamp;
+use kube::{Client, Config};
+use tasklock_core::{
+    __private::{connect::warn, lock},
+    backend::StepResult,
+};
+use tokio::{runtime::Handle, task::spawn_blocking};
+
+use super::{
+    cluster::{self, Source},
+    login::log_in,
+};
+use crate::error::setup;
+
+/// The least time between two logins, and between two new pools of connections.
+const PAUSE: Duration = Duration::from_secs(5);
+
+pub(super) struct Clients {
+    /// `None` after `close`.
+    present: Mutex<Option<Present>>,
+    /// Locked during a login.
+    settings: Arc<tokio::sync::Mutex<Settings>>,
+    reconnected: Mutex<Option<Instant>>,
+}
+
+#[derive(Clone)]
+pub(super) struct Present {
+    pub(super) client: Client,
+    /// With the credentials of a login program in place of the program.
+    config: Arc<Config>,
+    renew_at: Option<Timestamp>,
+}
+
+struct Settings {
+    source: Source,
+    config: Config,
+    last_login: Option<Instant>,
+}
+
+impl Clients {
+    pub(super) async fn new(source: Source, config: Config) -> StepResult<Arc<Self>> {
+        let present = Mutex::new(Some(Present::new(config.clone(), true).await?));
+        let settings = Arc::new(Settings { source, config, last_login: None }.into());
+        Ok(Arc::new(Clients { present, settings, reconnected: Mutex::default() }))
+    }
+
+    /// Starts a login if the credentials expire soon. They stay in use until that login has succeeded.
+    pub(super) fn get(self: &Arc<Self>) -> StepResult<Present> {
+        let present = lock(&self.present).clone().ok_or_else(|| setup("the client is closed"))?;
+        if present.renew_at.is_some_and(|time| time <= Timestamp::now()) {
+            self.start_login(false);
+        }
+        Ok(present)
+    }
+
+    /// Uses these connections from now on, unless their credentials are outdated.
+    pub(super) fn use_connections(&self, other: Present) {
+        let mut present = lock(&self.present);
+        if let Some(present) = present.as_mut().filter(|present| Arc::ptr_eq(&present.config, &other.config)) {
+            *present = other;
+        }
+    }
+
+    /// Replaces all connections in the background. Until then, requests use the old ones.
+    pub(super) fn reconnect(self: &Arc<Self>) {
+        let (Ok(runtime), Some(present)) = (Handle::try_current(), lock(&self.present).clone()) else { return };
+        let mut last = lock(&self.reconnected);
+        if last.is_some_and(|last| last.elapsed() < PAUSE) {
+            return;
+        }
+        *last = Some(Instant::now());
+        let clients = self.clone();
+        runtime.spawn_blocking(move || match cluster::client(Config::clone(&present.config)) {
+            Ok(client) => clients.use_connections(Present { client, ..present }),
+            Err(error) => warn(format_args!("the old connections are used: {error}")),
+        });
+    }
+
+    /// Reads the settings again and logs in, in the background.
+    pub(super) fn start_login(self: &Arc<Self>, is_urgent: bool) {
+        let Ok(mut settings) = self.settings.clone().try_lock_owned() else { return };
+        if settings.last_login.is_some_and(|last| last.elapsed() < PAUSE) {
+            return;
+        }
+        let clients = self.clone();
+        tokio::spawn(async move {
+            let reading = spawn_blocking(move || {
+                settings.read_again();
+                settings
+            });
+            let Ok(mut settings) = reading.await else { return };
+            match Present::new(settings.config.clone(), is_urgent).await {
+                Ok(new) => lock(&clients.present).iter_mut().for_each(|present| *present = new.clone()),
+                Err(error) => warn(format_args!("the last valid credentials are used: {error}")),
+            }
+            settings.last_login = Some(Instant::now());
+        });
+    }
+
+    /// Waits for the end of a login that is under way.
+    pub(super) async fn logged_in(&self) {
+        drop(self.settings.lock().await);
+    }
+
+    pub(super) fn close(&self) {
+        lock(&self.present).take();
+    }
+}
+
+impl Present {
+    async fn new(mut config: Config, is_urgent: bool) -> StepResult<Self> {
+        let renew_at = log_in(&mut config.auth_info, is_urgent).await?;
+        blocking(move || Ok(Present { client: cluster::client(config.clone())?, config: Arc::new(config), renew_at }))
+            .await?
+    }
+}
+
+impl Settings {
+    fn read_again(&mut self) {
+        match self.source.read() {
+            Ok(config) if config.cluster_url == self.config.cluster_url => self.config = config,
+            Ok(_) => warn("kubernetes: the kubeconfig now names another server; restart this process to use it"),
+            Err(error) => warn(format_args!("the last valid settings are used: {error}")),
+        }
+    }
+}
+
+/// `kube` reads files, and panics at some of their mistakes.
+pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> StepResult<T> {
+    spawn_blocking(work)
+        .await
+        .map_err(|_| setup("no client can be made: check the kubeconfig with `kubectl auth whoami`"))
+}

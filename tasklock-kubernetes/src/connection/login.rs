@@ -1,0 +1,114 @@
+//! Runs the login program of a kubeconfig. `kube` would run it three times, without a time limit, and with the input of this process.
+
+use std::{
+    io::{self, IsTerminal as _},
+    pin::pin,
+    process::{Output, Stdio},
+    time::Duration,
+};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use jiff::{SignedDuration, Timestamp};
+use kube::config::{AuthInfo, ExecConfig, ExecInteractiveMode};
+use serde_json::{Value, json};
+use tasklock_core::{
+    __private::connect::{patience, warn},
+    backend::{BackendError, StepResult},
+};
+use tokio::{process::Command, time::timeout};
+
+use crate::error::setup;
+
+/// After this time, a warning names the program.
+const SLOW: Duration = Duration::from_secs(3);
+/// The time limit without a terminal. An impatient caller can lower it to the first value.
+const LIMITS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(25));
+/// Credentials are renewed this long before their expiry, or else after half of their time.
+const EARLY: SignedDuration = SignedDuration::from_secs(60);
+const REPAIR: &str = "check the kubeconfig's user with `kubectl auth whoami`";
+
+/// Replaces the user's login program by the credentials that it prints, and returns when to renew them. Only an `is_urgent` login
+/// may prompt, because the terminal may be in other use.
+pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<Option<Timestamp>> {
+    let has_password = user.username.is_some() && user.password.is_some();
+    let has_other = user.auth_provider.is_some() || has_password || user.token.is_some() || user.token_file.is_some();
+    let Some(program) = user.exec.take().filter(|_| !has_other) else { return Ok(None) };
+    let name = program.command.as_deref().ok_or_else(|| setup(format!("`exec` has no `command`: {REPAIR}")))?;
+    let output = run(name, &program, is_urgent).await?;
+    if !output.status.success() {
+        // The program often needs the network.
+        let status = output.status;
+        return Err(BackendError::transient(format!(
+            "kubernetes: the login program {name:?} failed ({status}): {REPAIR}"
+        )));
+    }
+    let invalid = || setup(format!("the login program {name:?} has printed no valid credentials: {REPAIR}"));
+    // `kubectl` also accepts YAML. The parser's message would quote the token.
+    let status = &serde_saphyr::from_slice::<Value>(&output.stdout).map_err(|_| invalid())?["status"];
+    let field = |name: &str| status[name].as_str().map(str::trim).filter(|text| !text.is_empty());
+    let (token, identity) = (field("token"), field("clientCertificateData").zip(field("clientKeyData")));
+    if token.map_or(identity.is_none(), |token| token.contains(char::is_control)) {
+        return Err(invalid());
+    }
+    user.token = token.map(Into::into);
+    if let Some((certificate, key)) = identity {
+        user.client_certificate_data = Some(BASE64_STANDARD.encode(format!("{certificate}\n")));
+        user.client_key_data = Some(BASE64_STANDARD.encode(format!("{key}\n")).into());
+    }
+    let expires = field("expirationTimestamp").map(str::parse::<Timestamp>).transpose().map_err(|_| invalid())?;
+    Ok(expires.and_then(|expires| expires.checked_sub(EARLY.min(expires.duration_since(Timestamp::now()) / 2)).ok()))
+}
+
+async fn run(name: &str, program: &ExecConfig, is_urgent: bool) -> StepResult<Output> {
+    let has_person = is_urgent && (io::stdin().is_terminal() || io::stderr().is_terminal());
+    let may_prompt =
+        is_urgent && io::stdin().is_terminal() && program.interactive_mode != Some(ExecInteractiveMode::Never);
+    let mut command = command(name, program, may_prompt);
+    // Only the terminal's process group may use the terminal.
+    #[cfg(unix)]
+    if !has_person {
+        command.process_group(0);
+    }
+    let failed = |error: io::Error| {
+        let hint = program.install_hint.as_deref().unwrap_or(REPAIR);
+        setup(format!("the login program {name:?} cannot be started ({error}): {hint}"))
+    };
+    let child = command.spawn().map_err(failed)?;
+    let (mut group, mut output) = (Group(child.id().filter(|_| !has_person)), pin!(child.wait_with_output()));
+    let limit = patience().unwrap_or(LIMITS.1).clamp(LIMITS.0, LIMITS.1);
+    let mut ended = timeout(SLOW, &mut output).await;
+    if ended.is_err() {
+        warn(format_args!("kubernetes: waiting for the login program {name:?} of the kubeconfig"));
+        ended = timeout(if has_person { Duration::MAX } else { limit - SLOW }, output).await;
+    }
+    let late = |_| format!("kubernetes: the login program {name:?} has not ended within {limit:.0?}: {REPAIR}");
+    let output = ended.map_err(late).map_err(BackendError::transient)?;
+    // The program may have started an agent that must stay.
+    group.0 = None;
+    output.map_err(failed)
+}
+
+fn command(name: &str, program: &ExecConfig, may_prompt: bool) -> Command {
+    let mut spec = json!({ "interactive": may_prompt });
+    if program.provide_cluster_info {
+        spec["cluster"] = json!(program.cluster);
+    }
+    let request = json!({ "apiVersion": program.api_version, "kind": "ExecCredential", "spec": spec });
+    let variables = program.env.iter().flatten().filter_map(|pair| pair.get("name").zip(pair.get("value")));
+    let mut command = Command::new(name);
+    command.args(program.args.iter().flatten()).envs(variables).env("KUBERNETES_EXEC_INFO", request.to_string());
+    command.stdin(if may_prompt { Stdio::inherit() } else { Stdio::null() }).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+/// Ends the children of a program that hangs. They would keep the output of this process open.
+struct Group(Option<u32>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        #[cfg(unix)]
+        if let Some(leader) = self.0.and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?)) {
+            _ = rustix::process::kill_process_group(leader, rustix::process::Signal::KILL);
+        }
+    }
+}
