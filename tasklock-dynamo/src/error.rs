@@ -7,7 +7,7 @@ use aws_sdk_dynamodb::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
-use tasklock_core::{LockError, backend::BackendError, errors::InvalidOption};
+use tasklock_core::{__private::connect::tls_failure, LockError, backend::BackendError, errors::InvalidOption};
 
 /// Why a request to DynamoDB failed. This is the source of the [`BackendError`] in a [`LockError`].
 #[derive(Clone, Debug, thiserror::Error)]
@@ -150,6 +150,11 @@ impl DynamoError {
             SdkError::ConstructionFailure(_) => Self::NotSent { action, message: with_causes(error), passing: false },
             SdkError::DispatchFailure(failure) if failure.is_user() => {
                 Self::NotSent { action, message: with_causes(error), passing: false }
+            }
+            SdkError::DispatchFailure(_) if tls_failure(error).is_some() && !is_failed_refresh(error) => {
+                let why = tls_failure(error).unwrap_or_default();
+                let message = format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE");
+                Self::NotSent { action, message, passing: false }
             }
             SdkError::DispatchFailure(_) if is_failed_refresh(error) => {
                 Self::NotSent { action, message: with_causes(error), passing: true }

@@ -7,8 +7,9 @@ use tasklock_tests::{
     eventually,
     processes::Worker,
     servers::{
-        Folder,
+        Folder, Proxy,
         dynamodb::{ARN, Emulator, Fault, Kind, REGION, TABLE},
+        make_own_authority, make_signed,
     },
     soon,
 };
@@ -44,6 +45,27 @@ async fn connect_repeats_temporary_errors() {
     let emulator = Emulator::start().await;
     TEMPORARY.into_iter().for_each(|fault| emulator.proxy().next(Kind::Check, fault));
     Worker::ready(worker(&url(&emulator, "30s"))).await.finish().await;
+}
+
+#[tokio::test]
+async fn a_private_authority_comes_from_the_bundle() {
+    let (emulator, folder) = (Emulator::start().await, Folder::new());
+    make_own_authority(&folder, "ca", "tests");
+    make_signed(&folder, "server", "dynamodb", Some("subjectAltName=IP:127.0.0.1"));
+    fs::write(folder.file("broken.pem"), "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n").unwrap();
+    let encrypted = Proxy::with_tls(emulator.address().port(), &folder).await;
+    let trusting = |file: &str| {
+        let mut command =
+            worker(&format!("dynamodb://{TABLE}?region={REGION}&endpoint=https://127.0.0.1:{}", encrypted.port()));
+        command.env("AWS_CA_BUNDLE", folder.file(file));
+        command
+    };
+    let said = Worker::spawn(trusting("broken.pem")).answer().await;
+    assert!(
+        said.starts_with("failed false") && said.contains("no trusted authority") && said.contains("AWS_CA_BUNDLE"),
+        "{said}"
+    );
+    Worker::ready(trusting("ca.pem")).await.finish().await;
 }
 
 #[tokio::test]
