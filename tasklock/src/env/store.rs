@@ -46,6 +46,12 @@ pub(super) fn address(variables: &Variables) -> Result<(String, Origin), LockErr
     }
 }
 
+/// Returns whether only `REDIS_HOST` names a port other than the default.
+pub(super) fn has_port_only_in_host(variables: &Variables) -> bool {
+    let port = variables.given(HOST).ok().flatten().and_then(|text| host(&text).ok()?.port);
+    !variables.has(PORT) && port.is_some_and(|port| port != 6379)
+}
+
 fn redis(variables: &Variables) -> Result<String, LockError> {
     let mut host = host(variables.given(HOST)?.as_deref().unwrap_or("localhost"))?;
     if let Some(text) = variables.given(PORT)? {

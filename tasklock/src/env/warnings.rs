@@ -9,7 +9,7 @@ use tasklock_core::{
 };
 
 use super::{
-    store::{Origin, PASSWORD, URL, USERNAME},
+    store::{self, Origin, PASSWORD, URL, USERNAME},
     variables::Variables,
 };
 
@@ -51,6 +51,13 @@ pub(super) fn of(variables: &Variables, origin: Origin) -> Vec<String> {
         Origin::Redis => {
             if let Some((name, advice)) = shared_store(variables, false).filter(|_| !variables.has("REDIS_HOST")) {
                 warnings.push(format!("the locks are in Redis on localhost, although {name} is set: {advice}"));
+            }
+            if store::has_port_only_in_host(variables) {
+                warnings.push(
+                    "REDIS_HOST has a port. The first release of tasklock used port 6379 instead, and so other locks: set \
+                     REDIS_PORT, too"
+                        .to_owned(),
+                );
             }
             if variables.has(USERNAME) && !variables.has(PASSWORD) {
                 warnings.push(format!("{USERNAME} is not used without {PASSWORD}"));
@@ -152,6 +159,15 @@ mod tests {
             assert_eq!(warnings(&[(name, value)], Origin::Url), "");
         }
         assert!(!warnings(&[("DATABASE_URL", "sqlite://shop.db")], Origin::Default).contains("DATABASE_URL"));
+    }
+
+    #[test]
+    fn a_port_that_an_old_client_ignores_is_named() {
+        let variables = [("REDIS_HOST", "cache:6380"), ("REDIS_PORT", "6380")];
+        assert!(warnings(&variables[..1], Origin::Redis).contains("set REDIS_PORT"));
+        for silent in [&variables[..], &[("REDIS_HOST", "cache:6379")], &[("REDIS_HOST", "::1")]] {
+            assert_eq!(warnings(silent, Origin::Redis), "");
+        }
     }
 
     #[test]
