@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use tasklock_core::{
     __private::connect::{Shown, warn},
     LockError,
-    backend::{Advice, BackendError, StepResult},
+    backend::{Advice, BackendError, Findings, StepResult},
 };
 use tasklock_record::{Page, Record, RecordLock, RecordStore, Reply, Stored, Write};
 use tokio::runtime::Handle;
@@ -95,7 +95,12 @@ impl MySqlStore {
     async fn create_table(&self) -> Result<bool, Failure> {
         match self.check_table().await {
             Err(Failure { kind: Kind::MissingTable | Kind::MissingRight, .. }) => {
-                self.pool.query(&Request::plain(self.table.definition())).await.map(|_| true)
+                // A user with only `CREATE` cannot see the table, and `IF NOT EXISTS` would hide whether it was there.
+                match self.pool.query(&Request::plain(self.table.definition().replacen(" IF NOT EXISTS", "", 1))).await
+                {
+                    Err(Failure { kind: Kind::TableExists, .. }) => Ok(false),
+                    created => created.map(|_| true),
+                }
             }
             checked => checked.map(|()| false),
         }
@@ -179,7 +184,11 @@ impl RecordStore for MySqlStore {
     }
 
     async fn advice(&self) -> StepResult<Vec<Advice>> {
-        checkup::advice(&self.pool, &self.table).await.map_err(|failure| self.error(&failure))
+        Ok(self.findings().await?.advice)
+    }
+
+    async fn findings(&self) -> StepResult<Findings> {
+        checkup::findings(&self.pool, &self.table).await.map_err(|failure| self.error(&failure))
     }
 
     async fn close(&self) {

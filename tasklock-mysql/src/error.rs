@@ -24,6 +24,7 @@ pub(crate) enum Kind {
     Fatal,
     MissingRight,
     MissingTable,
+    TableExists,
     /// The server has no TLS.
     NoTls,
     /// The handshake of TLS has failed for good.
@@ -104,6 +105,16 @@ impl Failure {
             1130 => (Kind::Fatal, format!("{quoted}: create the user for this host")),
             1820 | 1862 => (Kind::Fatal, "the password has expired: set a new one".to_owned()),
             3118 | 4151 => (Kind::Fatal, "the account is locked: unlock it with `ALTER USER`".to_owned()),
+            3955 => (
+                Kind::Fatal,
+                "wrong passwords have blocked the account: correct the client that sends them, and run `ALTER USER … ACCOUNT UNLOCK`"
+                    .to_owned(),
+            ),
+            4150 => (
+                Kind::Fatal,
+                "wrong passwords have blocked the account: correct the client that sends them, and run `FLUSH PRIVILEGES`".to_owned(),
+            ),
+            1050 => (Kind::TableExists, quoted.to_owned()),
             3159 => (Kind::Fatal, "the server demands TLS: set `ssl-mode=REQUIRED` or `VERIFY_IDENTITY`".to_owned()),
             1142 | 1143 => (Kind::MissingRight, format!("the table is missing, or a right on it: {GRANT}")),
             1146 => (Kind::MissingTable, format!("the table is missing: {MIGRATE}")),

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use tasklock_core::backend::Advice;
+use tasklock_core::backend::{Advice, Findings};
 
 use crate::{
     connection::pool::Pool,
@@ -38,25 +38,40 @@ pub(crate) async fn missing(pool: &Pool, table: &Table, rights: &[&str]) -> Resu
     Ok((!missing.is_empty()).then(|| missing.join(", ")))
 }
 
-pub(crate) async fn advice(pool: &Pool, table: &Table) -> Result<Vec<Advice>, Failure> {
+pub(crate) async fn findings(pool: &Pool, table: &Table) -> Result<Findings, Failure> {
     let engine = format!(
         "SELECT 'engine', ENGINE FROM information_schema.TABLES WHERE TABLE_SCHEMA = DATABASE() AND TABLE_NAME = '{}'",
         table.name()
     );
     let rows = pool.query(&Request::plain(format!("{SETTINGS}; {REPLICAS}; {engine}"))).await?.rows;
     let settings: HashMap<_, _> = rows.iter().map(|row| (text(row, 0).to_lowercase(), text(row, 1))).collect();
-    let mut advice = of_settings(&settings, table);
+    let mut findings = Findings::from(of_settings(&settings, table));
+    let may_hide_replicas =
+        !settings.contains_key("slaves_connected") && settings.get("log_bin").is_some_and(|value| value == "ON");
+    if may_hide_replicas && !sees_sessions(pool).await? {
+        findings.skip("asynchronous replicas", "the right PROCESS");
+    }
     // A read-only server refuses the statements that test rights.
     if settings.get("read_only").is_none_or(|value| value == "OFF") {
-        advice.extend(missing(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
+        findings.advice.extend(missing(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
             let effect = if rights == "DELETE" { "the rows of unused locks stay" } else { "no lock can be acquired" };
             Advice::new(
                 format!("the user lacks {rights}"),
                 format!("{effect}: run {}, with this user in place of 'service'", table.grant()),
             )
         }));
+    } else {
+        findings.skip("the rights INSERT, UPDATE and DELETE", "the primary server");
     }
-    Ok(advice)
+    Ok(findings)
+}
+
+/// Without `PROCESS`, the list of sessions is only shorter. This statement fails.
+async fn sees_sessions(pool: &Pool) -> Result<bool, Failure> {
+    match pool.query(&Request::plain("SHOW ENGINE INNODB MUTEX".to_owned())).await {
+        Err(failure) if failure.is_permanent() => Ok(false),
+        shown => shown.map(|_| true),
+    }
 }
 
 fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice> {

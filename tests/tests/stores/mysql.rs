@@ -146,4 +146,10 @@ async fn the_command_prints_and_applies_the_schema() {
     assert_eq!(show("schema --apply").await, "created the table\n");
     assert_eq!(show("schema --apply").await, "nothing to do: the table exists\n");
     assert_eq!(show("run job -- echo ran").await, "ran\n");
+
+    // This user cannot see the columns of a table.
+    let creator = Scene::on(server).at(format!("{}?table=created", server.user("creator", "CREATE ON shop.*")));
+    for said in ["created the table\n", "nothing to do: the table exists\n"] {
+        assert_eq!(text(&creator.show("schema --apply").await.stdout), said);
+    }
 }

@@ -196,6 +196,7 @@ async fn a_careless_primary_works_is_reported_and_is_left_after_a_failover() {
     let (reader, administrator) = (store(&primary, &primary.url()).await, store(&primary, &root).await);
     primary.admin("SET GLOBAL read_only = 1");
     assert_says(&found(&lock).await.join("; "), "read_only = ON");
+    assert_says(&format!("{:?}", lock.findings().await.unwrap().unchecked), "the rights INSERT");
     assert!(reader.read("job").await.unwrap_err().is_retryable());
     replica.admin("STOP REPLICA; SET GLOBAL read_only = 0");
     // `read_only` does not stop this user.

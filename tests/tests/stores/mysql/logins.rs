@@ -63,6 +63,13 @@ async fn each_new_connection_gets_the_present_password() {
 }
 
 #[tokio::test]
+async fn a_blocked_account_is_no_outage() {
+    let server = MySql::with(Folder::new(), &["--max-password-errors=1"]);
+    assert_says(&refusal(&server.url().replace("secret", "wrong")).await, "access denied");
+    assert_says(&refusal(&server.url()).await, "wrong passwords have blocked the account");
+}
+
+#[tokio::test]
 async fn a_socket_replaces_the_host() {
     let socket = MySql::shared().await.folder().file("socket");
     let lock = tasklock::connect(format!("mysql://service:secret@/shop?socket={}", socket.display())).await.unwrap();
