@@ -69,6 +69,11 @@ pub(crate) enum Task {
         #[command(flatten)]
         output: Output,
     },
+    /// Delete the idle records of all prefixes now. Clients also do that by themselves
+    Sweep {
+        #[command(flatten)]
+        output: Output,
+    },
     /// Print the SQL script that creates or upgrades the schema in PostgreSQL, or the table if the address is MySQL
     Schema {
         /// Run the script on the store instead. Locks may be in use meanwhile

@@ -3,7 +3,10 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
-use tasklock::{Fencing, FencingToken, LockError, Locker, Reach};
+use tasklock::{
+    Fencing, FencingToken, LockError, Locker, Reach,
+    inspect::{Findings, Unchecked},
+};
 use tokio::{join, time::sleep};
 
 use crate::{
@@ -30,15 +33,21 @@ struct Finding {
     result: String,
     /// What to change, if anything.
     advice: Option<String>,
+    /// What the check needs, if the store has refused it.
+    unchecked: Option<String>,
 }
 
 impl Finding {
     fn good(check: &'static str, result: impl Into<String>) -> Self {
-        Finding { check, result: result.into(), advice: None }
+        Finding { check, result: result.into(), advice: None, unchecked: None }
     }
 
     fn bad(check: &'static str, result: impl Into<String>, advice: impl Into<String>) -> Self {
-        Finding { check, result: result.into(), advice: Some(advice.into()) }
+        Finding { check, result: result.into(), advice: Some(advice.into()), unchecked: None }
+    }
+
+    fn unchecked(Unchecked { subject, needs, .. }: Unchecked) -> Self {
+        Finding { unchecked: Some(needs), ..Self::good("settings", format!("not checked: {subject}")) }
     }
 
     fn failed(check: &'static str, error: impl Into<Failure>, advice: &str) -> Self {
@@ -62,13 +71,19 @@ pub(crate) async fn check(cli: &Cli, as_json: bool) -> Result<u8, Failure> {
         Err(failure) => return Err(failure),
     };
     let line = |finding: &Finding| {
-        let Finding { check, advice, result } = finding;
+        let Finding { check, advice, result, unchecked } = finding;
         if as_json {
-            return format!("{}\n", json!({ "check": check, "result": result, "advice": advice }));
+            return format!(
+                "{}\n",
+                json!({ "check": check, "result": result, "advice": advice, "unchecked": unchecked })
+            );
         }
-        let mark = if advice.is_some() { "!!" } else { "ok" };
-        let advice = advice.as_ref().map_or_else(String::new, |advice| format!("\n              -> {advice}"));
-        format!("{mark}  {check:<9} {result}{advice}\n")
+        let (mark, next_line) = match (advice, unchecked) {
+            (Some(advice), _) => ("!!", format!("\n              -> {advice}")),
+            (None, Some(needs)) => ("??", format!("\n              -> the check needs {needs}")),
+            (None, None) => ("ok", String::new()),
+        };
+        format!("{mark}  {check:<9} {result}{next_line}\n")
     };
     print(&findings.iter().map(line).collect::<String>())?;
     Ok(if findings.iter().any(|finding| finding.advice.is_some()) { 1 } else { 0 })
@@ -102,9 +117,10 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
         Err(LockError::Unsupported { .. }) => {}
         Err(error) => findings.push(Finding::failed("list", error, "allow the user to list keys, for `tasklock ls`")),
     }
-    match lock.advice().await {
-        Ok(advice) => {
+    match lock.findings().await {
+        Ok(Findings { advice, unchecked, .. }) => {
             findings.extend(advice.into_iter().map(|advice| Finding::bad("settings", advice.found, advice.change)));
+            findings.extend(unchecked.into_iter().map(Finding::unchecked));
         }
         Err(error) => findings.push(Finding::failed("settings", error, "allow the user to read the settings")),
     }
@@ -119,7 +135,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
                 let result = format!("{apart:.1?} apart from this machine");
                 let is_wrong = apart > CLOCK_DIFFERENCE;
                 let advice = is_wrong.then(|| "synchronize the clocks with NTP".to_owned());
-                findings.push(Finding { check: "clock", result, advice });
+                findings.push(Finding { advice, ..Finding::good("clock", result) });
             }
             if capabilities.notifies {
                 findings.push(match notification(cli, lock, &key).await {

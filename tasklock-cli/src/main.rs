@@ -16,6 +16,7 @@
 //! | `output` | writes tables and JSON, without control characters |
 //! | `messages` | writes to stderr without blocking |
 //! | `doctor` | checks a store |
+//! | `sweep` | deletes idle records |
 //! | `schema` | prints and applies the schema of PostgreSQL or MySQL: `schema` |
 //! | `warnings` | prints the library's warnings about the set-up |
 //! | `exit` | failures and their exit status |
@@ -41,6 +42,7 @@ mod schema;
 mod show;
 mod store;
 mod supervisor;
+mod sweep;
 mod terminal;
 mod tick;
 mod warnings;
@@ -168,6 +170,7 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Jobs(jobs) => history::list(lock, jobs).await,
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
+        Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,
         Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } | Task::Next(_) => Ok(0),
     }
 }

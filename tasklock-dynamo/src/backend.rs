@@ -11,8 +11,8 @@ use tasklock_core::{
     Fencing, LockError, Locker, LockerBuilder, Reach, Ttl,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup,
-        Claim, Expiry, Extensions, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke, StepResult,
-        ValueChange, ValueStore,
+        Claim, Expiry, Extensions, Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke,
+        StepResult, ValueChange, ValueStore,
     },
     inspect::LockState,
     keys::Key,
@@ -203,7 +203,11 @@ impl LockList for DynamoLock {
 
 impl Checkup for DynamoLock {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(async move { Ok(self.connection().advice().await?) })
+        Box::pin(async { Ok(self.findings().await?.advice) })
+    }
+
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
+        Box::pin(async move { Ok(self.connection().findings().await?) })
     }
 }
 

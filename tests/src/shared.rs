@@ -78,6 +78,7 @@ macro_rules! shared_tests {
                 command::run_try_replaces_a_crashed_command
                 command::leader_passes_to_the_standby
                 command::doctor_finds_that_locks_work
+                command::sweep_leaves_a_held_lock
             }
             $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
             $crate::shared_tests! { @if [$processes $queue] $server $type:

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use tasklock_tests::servers::{RedisQuorum, RedisServer};
+use tasklock_tests::servers::{RedisQuorum, RedisServer, RedisSettings};
 
 use super::{Shell, status, text};
 
@@ -81,6 +81,22 @@ async fn a_store_is_checked() {
     let sick = Shell::new(forgetful.url()).show("doctor").await;
     assert_eq!(status(&sick), 1);
     assert!(text(&sick.stdout).contains("a restart forgets locks"), "{sick:?}");
+}
+
+#[tokio::test]
+async fn a_check_without_a_result_is_named_and_is_no_fault() {
+    let arguments = ["--rename-command", "INFO", ""].map(str::to_owned).into();
+    let server = RedisServer::with(RedisSettings { arguments, ..RedisSettings::default() });
+    let shell = Shell::new(server.url());
+    let output = shell.show("doctor").await;
+    assert!(status(&output) == 0 && text(&output.stdout).contains("??  settings  not checked: eviction"), "{output:?}");
+    let report = text(&shell.show("doctor --json").await.stdout);
+    let lines = report.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
+    let unchecked: Vec<_> = lines.filter(|line| !line["unchecked"].is_null()).collect();
+    assert!(
+        matches!(&unchecked[..], [one] if one["advice"].is_null() && one["unchecked"] == "a server with the command INFO"),
+        "{report}"
+    );
 }
 
 /// The other checks still run.

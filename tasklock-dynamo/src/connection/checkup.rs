@@ -1,7 +1,7 @@
 //! Finds settings of the table, and missing rights, that endanger locks.
 
 use aws_sdk_dynamodb::types::{MultiRegionConsistency, ReturnValue, TableDescription, TimeToLiveStatus};
-use tasklock_core::backend::Advice;
+use tasklock_core::backend::{Advice, Findings};
 
 use super::Connection;
 use crate::{
@@ -10,13 +10,18 @@ use crate::{
 };
 
 impl Connection {
-    /// Leaves out each check that the credentials do not allow.
-    pub(crate) async fn advice(&self) -> Result<Vec<Advice>, DynamoError> {
-        let (table, write) = (unless_refused(self.describe().await)?.flatten(), self.check_write().await?);
-        let replicas = table.as_ref().and_then(|table| self.check_replicas(table));
+    pub(crate) async fn findings(&self) -> Result<Findings, DynamoError> {
+        let mut findings = Findings::default();
+        let table = unless_refused(self.describe().await, "replicas of the table", &mut findings)?.flatten();
+        findings.advice.extend(self.check_write().await?);
+        findings.advice.extend(table.as_ref().and_then(|table| self.check_replicas(table)));
         // Such a table cannot have a time to live.
-        let expiry = if table.is_some_and(|table| is_strong(&table)) { None } else { self.check_expiry().await? };
-        Ok([write, replicas, expiry].into_iter().flatten().collect())
+        if !table.is_some_and(|table| is_strong(&table)) {
+            let attribute =
+                unless_refused(self.expiry_attribute().await, "the time to live of the table", &mut findings)?;
+            findings.advice.extend(attribute.and_then(|attribute| self.check_expiry(attribute.as_deref())));
+        }
+        Ok(findings)
     }
 
     /// Checks the right to write, with a write that changes nothing.
@@ -47,8 +52,7 @@ impl Connection {
             .and_then(|expiry| expiry.attribute_name))
     }
 
-    async fn check_expiry(&self) -> Result<Option<Advice>, DynamoError> {
-        let Some(attribute) = unless_refused(self.expiry_attribute().await)? else { return Ok(None) };
+    fn check_expiry(&self, attribute: Option<&str>) -> Option<Advice> {
         let table = &self.table;
         let set = |enabled: bool, attribute: &str| {
             format!(
@@ -58,14 +62,14 @@ impl Connection {
         };
         let enable =
             format!("{}: otherwise the table keeps an item for each key that was ever locked", set(true, PURGE_AT));
-        Ok(match attribute.as_deref() {
+        match attribute {
             Some(PURGE_AT) => None,
             Some(other) => Some(Advice::new(
                 format!("the time to live of the table uses `{other}`, not `{PURGE_AT}`"),
                 format!("run {}, and an hour later {enable}", set(false, other)),
             )),
             None => Some(Advice::new("the table has no time to live", format!("run {enable}"))),
-        })
+        }
     }
 
     fn check_replicas(&self, table: &TableDescription) -> Option<Advice> {
@@ -100,10 +104,16 @@ fn is_strong(table: &TableDescription) -> bool {
     table.multi_region_consistency == Some(MultiRegionConsistency::Strong)
 }
 
-/// Returns `None` if the right is missing, or if an emulator lacks the operation.
-fn unless_refused<T>(reply: Result<T, DynamoError>) -> Result<Option<T>, DynamoError> {
+/// Notes an unchecked subject if the right is missing, or if an emulator lacks the operation.
+fn unless_refused<T>(
+    reply: Result<T, DynamoError>,
+    subject: &str,
+    findings: &mut Findings,
+) -> Result<Option<T>, DynamoError> {
     match reply {
-        Err(DynamoError::Denied { .. } | DynamoError::Refused { .. }) => Ok(None),
-        reply => reply.map(Some),
+        Err(DynamoError::Denied { action, .. }) => findings.skip(subject, format!("the right dynamodb:{action}")),
+        Err(DynamoError::Refused { action, .. }) => findings.skip(subject, format!("a server with {action}")),
+        reply => return reply.map(Some),
     }
+    Ok(None)
 }

@@ -7,8 +7,8 @@ use tasklock_core::{
     Fencing, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
-        Checkup, Claim, Clock, Event, Expiry, Extensions, Grant, Intent, Keys, LeaseId, LockList, Mono, ReleaseReply,
-        RenewReply, Request, Revoke, StepResult, Validity, ValueChange, ValueStore, WaitReply,
+        Checkup, Claim, Clock, Event, Expiry, Extensions, Findings, Grant, Intent, Keys, LeaseId, LockList, Mono,
+        ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Validity, ValueChange, ValueStore, WaitReply,
     },
     inspect::LockState,
     keys::Key,
@@ -55,7 +55,7 @@ const HAS_BATCHES: u32 = 4;
 /// The acquisitions under way for each connection, with batches and without.
 const IN_FLIGHT: (usize, usize) = (24, 4);
 /// A removal of this many rows has left some.
-const SWEPT: &str = "500";
+const SWEPT: u64 = 500;
 
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
@@ -174,12 +174,20 @@ async fn sweep(pool: Arc<dyn Pool>) {
         // The clients of one server do not sweep at one moment.
         let share = (LeaseId::fresh().as_u128() % 1000) as u32;
         sleep(SWEEP / 2 + SWEEP * share / 1000).await;
-        while pool
-            .query("SELECT tasklock.sweep()")
-            .await
-            .and_then(single)
-            .is_ok_and(|removed| removed.as_deref() == Some(SWEPT))
-        {}
+        // The next sweep makes up for a failure.
+        _ = sweep_once(&*pool).await;
+    }
+}
+
+/// Returns the number of removed rows.
+async fn sweep_once(pool: &dyn Pool) -> StepResult<u64> {
+    let mut rows = 0;
+    loop {
+        let removed = single(pool.query("SELECT tasklock.sweep()").await?)?.and_then(|count| count.parse().ok());
+        rows += removed.unwrap_or(0);
+        if removed != Some(SWEPT) {
+            return Ok(rows);
+        }
     }
 }
 
@@ -273,6 +281,7 @@ impl AsyncLock for PostgresLock {
             .with_values(self)
             .with_list(self)
             .with_checkup(self)
+            .with_sweep(self)
     }
 }
 
@@ -358,9 +367,19 @@ impl LockList for PostgresLock {
     }
 }
 
+impl Sweep for PostgresLock {
+    fn sweep(&self) -> BoxFuture<'_, StepResult<u64>> {
+        Box::pin(sweep_once(&*self.pool))
+    }
+}
+
 impl Checkup for PostgresLock {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
-        Box::pin(checkup::advice(&*self.pool, self.listener.advice()))
+        Box::pin(async { Ok(self.findings().await?.advice) })
+    }
+
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
+        Box::pin(checkup::findings(&*self.pool, self.listener.advice()))
     }
 }
 

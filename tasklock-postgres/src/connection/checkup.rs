@@ -1,6 +1,6 @@
 //! The settings that would break a promise, for `doctor`. Every role may read what these checks read.
 
-use tasklock_core::backend::{Advice, StepResult};
+use tasklock_core::backend::{Advice, Findings, StepResult};
 
 use crate::{
     layout::schema,
@@ -10,35 +10,40 @@ use crate::{
 /// Physical replicas. A logical one has a database, and the two programs only copy files.
 const REPLICAS: &str = "pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
     WHERE a.datid IS NULL AND r.application_name NOT IN ('pg_basebackup', 'pg_receivewal')";
+const IS_SYNCHRONOUS: &str = "current_setting('synchronous_standby_names') <> ''";
 /// From this revision on, a grant waits for synchronous standbys at every setting.
 const RAISES_LOCAL: u32 = 3;
 
-/// Returns the advice for this server. `polling` says why waiters poll.
-pub(crate) async fn advice(pool: &dyn Pool, polling: Option<Advice>) -> StepResult<Vec<Advice>> {
-    let revision = schema::installed(pool).await?.unwrap_or_default();
-    let mut found = Vec::new();
-    for (query, advise) in checks(revision) {
-        match pool.query(&format!("SELECT ({query})")).await.and_then(single) {
-            Ok(finding) => found.extend(finding.as_deref().map(advise)),
+/// Checks this server. `polling` says why waiters poll.
+pub(crate) async fn findings(pool: &dyn Pool, polling: Option<Advice>) -> StepResult<Findings> {
+    let (revision, mut findings) = (schema::installed(pool).await?.unwrap_or_default(), Findings::default());
+    let ask = async |query: &str| pool.query(&format!("SELECT ({query})")).await.and_then(single);
+    for (subject, query, advise) in checks(revision) {
+        match ask(&query).await {
+            Ok(found) => findings.advice.extend(found.as_deref().map(advise)),
             Err(error) if error.is_retryable() => return Err(error),
             // An administrator has taken the right away.
-            Err(_) => {}
+            Err(error) => findings.skip(subject, format!("a right that every role has by default ({error})")),
         }
     }
-    let has_full_queue = found.iter().any(|advice| advice.found.starts_with("the queue"));
-    found.extend(polling.filter(|_| !has_full_queue));
-    Ok(found)
+    let hidden = format!("SELECT 1 FROM {REPLICAS} AND {IS_SYNCHRONOUS} AND r.sync_state IS NULL LIMIT 1");
+    if ask(&hidden).await.is_ok_and(|found| found.is_some()) {
+        findings.skip("whether each replica is synchronous", "the role pg_monitor");
+    }
+    let has_full_queue = findings.advice.iter().any(|advice| advice.found.starts_with("the queue"));
+    findings.advice.extend(polling.filter(|_| !has_full_queue));
+    Ok(findings)
 }
 
-/// A query that returns one text if something is wrong, and the advice for this text.
-type Check = (String, fn(&str) -> Advice);
+/// The subject, a query that returns one text if something is wrong, and the advice for this text.
+type Check = (&'static str, String, fn(&str) -> Advice);
 
 fn checks(revision: u32) -> [Check; 9] {
-    let is_synchronous = "current_setting('synchronous_standby_names') <> ''";
     let of_the_schema = "pg_class WHERE relnamespace = 'tasklock'::regnamespace";
     [
         // Neon keeps its log on other machines.
         (
+            "fsync",
             "SELECT 1 WHERE current_setting('fsync') = 'off' AND current_setting('neon.timeline_id', true) IS NULL".into(),
             |_| {
                 Advice::new(
@@ -50,9 +55,10 @@ fn checks(revision: u32) -> [Check; 9] {
         ),
         // Only members of `pg_monitor` see the state of a replica.
         (
+            "asynchronous replicas",
             format!(
                 "SELECT string_agg(DISTINCT r.application_name, ', ') FROM {REPLICAS} \
-                 AND (NOT {is_synchronous} OR r.sync_state = 'async')"
+                 AND (NOT {IS_SYNCHRONOUS} OR r.sync_state = 'async')"
             ),
             |names| {
                 Advice::new(
@@ -64,8 +70,9 @@ fn checks(revision: u32) -> [Check; 9] {
             },
         ),
         (
+            "synchronous standbys",
             format!(
-                "SELECT current_setting('synchronous_standby_names') WHERE {is_synchronous} \
+                "SELECT current_setting('synchronous_standby_names') WHERE {IS_SYNCHRONOUS} \
                  AND NOT EXISTS (SELECT FROM pg_stat_replication)"
             ),
             |names| {
@@ -76,8 +83,9 @@ fn checks(revision: u32) -> [Check; 9] {
             },
         ),
         (
+            "synchronous_commit",
             format!(
-                "SELECT quote_ident(current_user) WHERE {revision} < {RAISES_LOCAL} AND {is_synchronous} \
+                "SELECT quote_ident(current_user) WHERE {revision} < {RAISES_LOCAL} AND {IS_SYNCHRONOUS} \
                  AND current_setting('synchronous_commit') = 'local'"
             ),
             |role| {
@@ -91,6 +99,7 @@ fn checks(revision: u32) -> [Check; 9] {
             },
         ),
         (
+            "the rights on the functions",
             "SELECT string_agg('tasklock.' || proname, ', ' ORDER BY proname) || ' TO ' || quote_ident(current_user) FROM pg_proc \
              WHERE pronamespace = 'tasklock'::regnamespace AND prosecdef AND proname <> 'check' \
              AND NOT has_function_privilege(oid, 'EXECUTE')"
@@ -103,6 +112,7 @@ fn checks(revision: u32) -> [Check; 9] {
             },
         ),
         (
+            "unlogged tables",
             format!(
                 "SELECT string_agg(format('ALTER %s tasklock.%I SET LOGGED', \
                  CASE relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'TABLE' END, relname), '; ') \
@@ -116,6 +126,7 @@ fn checks(revision: u32) -> [Check; 9] {
             },
         ),
         (
+            "the cache of the tokens",
             format!("SELECT seqcache FROM pg_sequence WHERE seqcache > 1 AND seqrelid IN (SELECT oid FROM {of_the_schema})"),
             |cache| {
                 Advice::new(
@@ -124,14 +135,18 @@ fn checks(revision: u32) -> [Check; 9] {
                 )
             },
         ),
-        ("SELECT 1 WHERE current_setting('autovacuum') = 'off' OR current_setting('track_counts') = 'off'".into(), |_| {
+        (
+            "autovacuum",
+            "SELECT 1 WHERE current_setting('autovacuum') = 'off' OR current_setting('track_counts') = 'off'".into(), |_| {
             Advice::new(
                 "autovacuum off",
                 "turn autovacuum and track_counts on, with `ALTER SYSTEM` or in your provider's settings: the table of locks \
                  grows without end",
             )
         }),
-        ("SELECT floor(100 * usage) FROM pg_notification_queue_usage() usage WHERE usage >= 0.5".into(), |percent| {
+        (
+            "the queue of notifications",
+            "SELECT floor(100 * usage) FROM pg_notification_queue_usage() usage WHERE usage >= 0.5".into(), |percent| {
             Advice::new(
                 format!("the queue of notifications is {percent} % full"),
                 "end the long transaction of a session that listens, with `SELECT pg_terminate_backend(pid)`; the server's log \

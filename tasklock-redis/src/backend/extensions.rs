@@ -3,8 +3,8 @@
 use tasklock_core::{
     Ttl, When,
     backend::{
-        AcquireAll, AcquireAllReply, Advice, BackendError, BoxFuture, Checkup, Claim, Keys, LeaseId, LockList,
-        RenewReply, Request, Revoke, StepResult, ValueChange, ValueStore,
+        AcquireAll, AcquireAllReply, Advice, BackendError, BoxFuture, Checkup, Claim, Findings, Keys, LeaseId,
+        LockList, RenewReply, Request, Revoke, StepResult, ValueChange, ValueStore,
     },
     keys::Key,
 };
@@ -116,14 +116,23 @@ impl LockList for RedisLock {
 
 impl Checkup for RedisLock {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
+        Box::pin(async { Ok(self.findings().await?.advice) })
+    }
+
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async {
-            let mut advice = self.nodes.advice().await?;
-            advice.extend(self.format.advice(|marker| self.nodes.read_marker(marker)).await?);
-            if let Some(marker) = self.format.readable_marker() {
-                let answer = self.nodes.command(&marker, &rights::question(&marker)).await;
-                advice.extend(answer.ok().as_ref().and_then(rights::advice));
+            let mut findings = self.nodes.findings().await?;
+            findings.advice.extend(self.format.advice(|marker| self.nodes.read_marker(marker)).await?);
+            let subject = "the ACL rules of this user";
+            let Some(marker) = self.format.readable_marker() else {
+                findings.skip(subject, "the right to read the keys of the prefix");
+                return Ok(findings);
+            };
+            match self.nodes.command(&marker, &rights::question(&marker)).await {
+                Ok(answer) => findings.advice.extend(rights::advice(&answer)),
+                Err(_) => findings.skip(subject, "Redis 7.0 or later, and the ACL rule `+eval`"),
             }
-            Ok(advice)
+            Ok(findings)
         })
     }
 }

@@ -3,7 +3,7 @@
 use redis::{RedisError, Value};
 use tasklock_core::{
     __private::connect::warn,
-    backend::{Advice, BackendError, StepResult},
+    backend::{Advice, BackendError, Findings, StepResult},
 };
 
 use crate::{
@@ -18,26 +18,31 @@ const OLDEST: (u32, u32) = (6, 2);
 /// Returns the error if a script cannot read the clock.
 const READ_CLOCK: &str = "return redis.pcall('TIME').err or 0";
 
+/// The subjects of the checks that need `INFO`.
+pub(crate) const SETTINGS: &str = "eviction, persistence, replicas and version";
 /// What a restart costs without an append-only file.
 pub(crate) const FORGETS: &str = "set it to yes, or turn on the persistence of a hosted server: otherwise, a restart forgets locks, values and which jobs are done";
 
 /// Returns which settings of this server endanger locks. `persist` says why the server needs an append-only file, if it does.
-pub(crate) async fn advice(link: &Link, persist: Option<&str>) -> StepResult<Vec<Advice>> {
-    let mut advice = match Info::read(link).await {
-        Ok(info) => info.advice(persist, link.server.role),
+pub(crate) async fn findings(link: &Link, persist: Option<&str>) -> StepResult<Findings> {
+    let mut findings = Findings::default();
+    match Info::read(link).await {
+        Ok(info) => findings = info.findings(persist, link.server.role),
         Err(error) if error::source(&error).and_then(RedisError::code) == Some("NOPERM") => {
-            vec![Advice::new("cannot be read by this user", "add the ACL rule `+info` to the user")]
+            // `connect` needs this documented right for its warnings, too.
+            findings.advise("cannot be read by this user", "add the ACL rule `+info` to the user");
+            findings.skip(SETTINGS, "the ACL rule `+info`");
         }
         // No user can change that a hosted server or a proxy lacks the command.
-        Err(error) if !error.is_retryable() => Vec::new(),
+        Err(error) if !error.is_retryable() => findings.skip(SETTINGS, "a server with the command INFO"),
         Err(error) => return Err(error),
-    };
-    advice.extend(link.deafness().map(|deafness| deafness.advice()));
+    }
+    findings.advice.extend(link.deafness().map(|deafness| deafness.advice()));
     if link.has_slots() {
         let change = "write `redis-cluster://`: otherwise, the client follows neither a failover nor a slot that moves";
-        advice.push(Advice::new("the server belongs to a cluster", change));
+        findings.advise("the server belongs to a cluster", change);
     }
-    Ok(advice)
+    Ok(findings)
 }
 
 /// Fails if the scripts cannot run, and warns of the most dangerous settings. A check that the server refuses is left out.
@@ -79,9 +84,12 @@ async fn check_clock(link: &Link) -> StepResult<()> {
 }
 
 /// Adds the address, so that an operator finds the server among several ones.
-pub(crate) fn with_address(advice: Vec<Advice>, link: &Link) -> Vec<Advice> {
-    let at = |Advice { found, change, .. }| Advice::new(format!("{found} at {}", link.address()), change);
-    advice.into_iter().map(at).collect()
+pub(crate) fn with_address(mut findings: Findings, link: &Link) -> Findings {
+    let found = findings.advice.iter_mut().map(|advice| &mut advice.found);
+    for text in found.chain(findings.unchecked.iter_mut().map(|unchecked| &mut unchecked.subject)) {
+        *text = format!("{text} at {}", link.address());
+    }
+    findings
 }
 
 /// An answer to `INFO`.
@@ -103,6 +111,18 @@ impl Info {
     /// Returns the eviction policy, if it can drop locks. Locks expire, so the policies `volatile-…` drop them, too.
     fn evicts(&self) -> Option<&str> {
         self.field("maxmemory_policy").filter(|policy| *policy != "noeviction")
+    }
+
+    /// Hosted servers and proxies leave out fields.
+    fn findings(&self, persist: Option<&str>, role: Role) -> Findings {
+        let mut findings = Findings::from(self.advice(persist, role));
+        let persistence = persist.map(|_| ("persistence", "aof_enabled"));
+        let others =
+            [("eviction", "maxmemory_policy"), ("replicas", "connected_slaves"), ("the version", "redis_version")];
+        for (subject, field) in others.into_iter().chain(persistence).filter(|(_, field)| self.field(field).is_none()) {
+            findings.skip(subject, format!("a server whose INFO has `{field}`"));
+        }
+        findings
     }
 
     fn advice(&self, persist: Option<&str>, role: Role) -> Vec<Advice> {
@@ -152,6 +172,13 @@ mod tests {
     fn found(info: &str, persist: Option<&str>) -> String {
         let advice = Info(info.replace(' ', "\r\n")).advice(persist, Role::Single);
         advice.into_iter().map(|advice| advice.found).collect::<Vec<_>>().join(", ")
+    }
+
+    #[test]
+    fn a_missing_field_is_no_good_setting() {
+        let info = Info("redis_version:7.2.0\r\nconnected_slaves:0".to_owned());
+        let unchecked = info.findings(Some(FORGETS), Role::Single).unchecked;
+        assert_eq!(unchecked.iter().map(|it| &it.subject).collect::<Vec<_>>(), ["eviction", "persistence"]);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::{slice, sync::Arc};
 
 use redis::{Cmd, Value};
-use tasklock_core::backend::{Advice, BackendError, Keys, StepResult};
+use tasklock_core::backend::{BackendError, Findings, Keys, StepResult};
 
 use crate::{
     connection::{checkup, cluster::Cluster, node::Node},
@@ -97,10 +97,10 @@ impl Nodes {
     }
 
     /// Returns which settings of the servers endanger locks.
-    pub(crate) async fn advice(&self) -> StepResult<Vec<Advice>> {
+    pub(crate) async fn findings(&self) -> StepResult<Findings> {
         match self {
-            Nodes::One(node) => checkup::advice(&node.link, Some(checkup::FORGETS)).await,
-            Nodes::Cluster(cluster) => cluster.advice().await,
+            Nodes::One(node) => checkup::findings(&node.link, Some(checkup::FORGETS)).await,
+            Nodes::Cluster(cluster) => cluster.findings().await,
         }
     }
 

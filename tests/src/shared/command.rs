@@ -127,6 +127,17 @@ pub async fn doctor_finds_that_locks_work(server: &dyn Server) {
     }
 }
 
+/// One cron line fits every store.
+pub async fn sweep_leaves_a_held_lock(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let guard = scene.locker().await.acquire("job").await.unwrap();
+    let output = scene.show("sweep --json").await;
+    let deleted = serde_json::from_slice::<Value>(&output.stdout).map(|report| report["deleted"].is_u64());
+    assert_eq!(deleted.ok(), Some(scene.backend().await.extensions().sweep.is_some()), "{output:?}");
+    assert_eq!((status(&output), status(&scene.run("run job --try", "true").await)), (0, 75));
+    drop(guard);
+}
+
 /// Without a queue, the store does not know of the waiter. The test then continues at once.
 async fn until_one_waits(scene: &Scene<'_>, key: &str) {
     if Has::of(&scene.backend().await).queue {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tasklock_core::{
-    backend::{Advice, BackendError, BoxFuture, Checkup, Keys, LeaseId, LockList, Revoke, StepResult},
+    backend::{Advice, BackendError, BoxFuture, Checkup, Findings, Keys, LeaseId, LockList, Revoke, StepResult},
     keys::Key,
 };
 
@@ -12,6 +12,7 @@ use super::{
     round::Round,
     tally::{Tally, majority},
 };
+use crate::connection::checkup::SETTINGS;
 use crate::protocol::quorum::{StepKind, VoteKey};
 
 /// The position of a node that has no more keys.
@@ -65,18 +66,28 @@ impl LockList for QuorumLock {
     }
 }
 
-/// The advice does not cover nodes that do not answer.
 impl Checkup for QuorumLock {
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>> {
+        Box::pin(async { Ok(self.findings().await?.advice) })
+    }
+
+    fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async move {
-            let mut advice = self.format.advice(|marker| self.read_marker(marker, Duration::ZERO)).await?;
-            self.round(|node| node.advice(self.rules.durable))
-                .receive(self.timeout, |_, of_node| {
-                    advice.extend(of_node.unwrap_or_default());
+            let advice = self.format.advice(|marker| self.read_marker(marker, Duration::ZERO)).await?;
+            let (mut findings, mut of_nodes) = (Findings::from(advice), vec![None; self.nodes.len()]);
+            self.round(|node| node.findings(self.rules.durable))
+                .receive(self.timeout, |position, found| {
+                    of_nodes[position] = found.ok();
                     false
                 })
                 .await;
-            Ok(advice)
+            for (node, found) in self.nodes.iter().zip(of_nodes) {
+                match found {
+                    Some(found) => findings.append(found),
+                    None => findings.skip(format!("{SETTINGS} at {}", node.address()), "an answer of this node"),
+                }
+            }
+            Ok(findings)
         })
     }
 }

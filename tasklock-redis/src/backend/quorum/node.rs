@@ -8,7 +8,7 @@ use std::{
 
 use tasklock_core::{
     __private::{connect::Pauses, lock},
-    backend::{Advice, BackendError, BoxFuture, Keys, StepResult},
+    backend::{BackendError, BoxFuture, Findings, Keys, StepResult},
 };
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
 
@@ -106,12 +106,12 @@ impl Node {
     }
 
     /// Returns which settings of this node endanger locks. A node that is not `durable` may lose its votes in a restart.
-    pub(super) fn advice(&self, durable: bool) -> BoxFuture<'static, StepResult<Vec<Advice>>> {
+    pub(super) fn findings(&self, durable: bool) -> BoxFuture<'static, StepResult<Findings>> {
         let link = open(&self.connection).map(|(link, _)| link);
         Box::pin(async move {
             let link = link?;
             let persist = "set it to yes, or remove `durable=true`: otherwise, a restart can lead to two holders";
-            Ok(checkup::with_address(checkup::advice(&link, durable.then_some(persist)).await?, &link))
+            Ok(checkup::with_address(checkup::findings(&link, durable.then_some(persist)).await?, &link))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tasklock_core::backend::{Advice, BackendError, Keys, StepResult};
+use tasklock_core::backend::{BackendError, Findings, Keys, StepResult};
 use tokio::task::JoinSet;
 
 use super::routing::{Cluster, no_master};
@@ -36,20 +36,20 @@ impl Cluster {
         Ok(page)
     }
 
-    /// Returns advice about each master.
-    pub(crate) async fn advice(&self) -> StepResult<Vec<Advice>> {
+    /// Checks each master.
+    pub(crate) async fn findings(&self) -> StepResult<Findings> {
         self.read_map().await?;
-        let (mut advice, masters) = (Vec::new(), self.table().map.masters());
+        let (mut findings, masters) = (Findings::default(), self.table().map.masters());
         for (_, slot) in masters {
             let ask = |node: Arc<Node>, _| async move {
                 // A node shows only at a subscription that it refuses the channels.
                 node.link.bind(slot, &self.client.inbox_of(slot)).await?;
-                let advice = checkup::advice(&node.link, Some(checkup::FORGETS)).await?;
-                Ok(checkup::with_address(advice, &node.link))
+                let found = checkup::findings(&node.link, Some(checkup::FORGETS)).await?;
+                Ok(checkup::with_address(found, &node.link))
             };
-            advice.extend(self.follow(slot, ask).await?);
+            findings.append(self.follow(slot, ask).await?);
         }
-        Ok(advice)
+        Ok(findings)
     }
 
     pub(crate) async fn ping(&self) -> StepResult<()> {

@@ -40,6 +40,9 @@ async fn a_missing_right_to_write_is_named_and_other_rights_are_optional() {
     }
     let found = advice(emulator.store()).await;
     assert!(matches!(&found[..], [only] if only.contains("allow dynamodb:UpdateItem")), "{found:?}");
+    let unchecked = Locker::new(emulator.store()).unwrap().findings().await.unwrap().unchecked;
+    let needs: Vec<_> = unchecked.iter().map(|check| &check.needs).collect();
+    assert_eq!(needs, ["the right dynamodb:DescribeTable", "the right dynamodb:DescribeTimeToLive"]);
 }
 
 /// The emulator has no global tables, so this test makes up the replies.

@@ -10,6 +10,10 @@ async fn advice(url: &str) -> Vec<String> {
     advice.iter().map(|advice| format!("{}: {}", advice.found, advice.change)).collect()
 }
 
+async fn unchecked(url: &str) -> Vec<String> {
+    locker(url).await.findings().await.unwrap().unchecked.into_iter().map(|check| check.subject).collect()
+}
+
 /// Checks that there is one advice, and returns its first statement.
 async fn the_advice(url: &str, finding: &str) -> String {
     let advice = advice(url).await;
@@ -37,9 +41,10 @@ async fn each_printed_statement_repairs_its_finding() {
         the_advice(&server.url(), &format!("{setting} off")).await;
         server.set(setting, "on").await;
     }
-    // A check without its right is left out.
+    assert_eq!(unchecked(&server.url()).await, [""; 0]);
     server.admin("REVOKE SELECT ON pg_stat_replication FROM PUBLIC").await;
     assert_eq!(advice(&server.url()).await, [""; 0]);
+    assert_eq!(unchecked(&server.url()).await, ["asynchronous replicas", "synchronous standbys"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,6 +65,7 @@ async fn replicas_that_can_lose_a_grant_are_found() {
     server.set("synchronous_standby_names", "*").await;
     server.admin(&the_advice(&server.url(), "synchronous_commit local").await).await;
     assert_eq!(advice(&server.url()).await, [""; 0]);
+    assert_eq!(unchecked(&server.url()).await, ["whether each replica is synchronous"]);
 
     replica.stop();
     replicas(0).await;
