@@ -43,6 +43,24 @@ impl Releasable for Guard {
     }
 }
 
+/// A guard that goes to a detached body.
+pub(crate) trait Detach {
+    /// Lets a shutdown spare the leases, even if it begins before the task of the body does.
+    fn detach(&self);
+}
+
+impl<G: Releasable> Detach for G {
+    fn detach(&self) {
+        self.lease().0.detach();
+    }
+}
+
+impl Detach for Guards {
+    fn detach(&self) {
+        self.iter().for_each(|guard| guard.lease().0.detach());
+    }
+}
+
 /// Runs `body` under `guard`, then releases the lock.
 pub(crate) async fn run<G, F, Fut>(
     guard: G,
@@ -270,6 +288,7 @@ macro_rules! synchronized {
     (@detach $this:ident, $run:path, $guard:ident, $body:ident) => {{
         use $crate::locker::detached;
         let driver = $this.locker()?.driver();
+        $crate::locker::running::Detach::detach(&$guard);
         let (own, body) = (driver.clone(), Box::new($body));
         // Boxed, because each future around the body would hold another copy of it.
         let caught = move |lease| detached::caught(own, move || Box::pin(body(lease)));

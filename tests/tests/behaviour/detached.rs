@@ -209,3 +209,13 @@ fn without_a_runtime_of_the_caller_the_body_runs_in_that_of_the_locker() {
     futures_executor::block_on(lock.synchronized_detached("job", body)).unwrap();
     assert!(has_ended.load(SeqCst));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_spares_a_body_whose_task_has_not_started() {
+    let (lock, (ended, has_ended)) = (tasklock::connect("memory:").await.unwrap(), tokio::sync::oneshot::channel());
+    let mut call = Box::pin(lock.synchronized_detached("job", async { ended.send(()) }));
+    assert!(!tasklock_tests::poll_once(call.as_mut()));
+    drop(call);
+    assert_eq!(lock.shutdown().await.lost, 0);
+    has_ended.await.unwrap();
+}

@@ -26,6 +26,9 @@ const REMEMBERED: usize = 16;
 /// The driver and the hash of a held key, and the ID of a wait.
 type Entry = (usize, u64, LeaseId);
 
+/// The hash of each key in a cycle, with its holder.
+type Locks = Vec<(u64, String)>;
+
 /// One table for all lockers, because a body may wait for a lock of another locker.
 static WAITS: Mutex<BTreeMap<Entry, Arc<Wait>>> = Mutex::new(BTreeMap::new());
 
@@ -39,8 +42,7 @@ pub(super) struct Wait {
     pub(super) count: AtomicU64,
     /// Ends the wait with this cycle. The channel is closed when the wait is over.
     pub(super) verdict: watch::Sender<Option<Arc<[Blocked]>>>,
-    /// The hashes of the keys in each cycle.
-    reported: Mutex<VecDeque<Vec<u64>>>,
+    reported: Mutex<VecDeque<Locks>>,
 }
 
 /// The wait is in the table until this is dropped.
@@ -73,7 +75,7 @@ impl Wait {
 }
 
 /// Returns true once for each cycle of locks, although a body may wait several times at once. `waits` are those of its bodies.
-pub(super) fn is_news(waits: &[Arc<Wait>], mut locks: Vec<u64>) -> bool {
+pub(super) fn is_news(waits: &[Arc<Wait>], mut locks: Locks) -> bool {
     locks.sort_unstable();
     // Several watchers may find the cycle at one moment.
     let _table = lock(&WAITS);

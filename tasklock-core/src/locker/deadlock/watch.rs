@@ -145,12 +145,14 @@ async fn while_waiting<T>(wait: &Wait, future: impl Future<Output = T>) -> Optio
 /// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
 fn conclude(finder: &Wait, cycle: &[Step]) {
     let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
-    let beside = cycle
-        .iter()
-        .filter(|step| step.local.is_some())
-        .flat_map(|step| waits::under(&step.locker, &step.edge.blocked.holds));
-    let locks = cycle.iter().map(|step| step.edge.blocked.holds.hash64());
-    if waits::is_news(&beside.map(|(wait, _)| wait).collect::<Vec<_>>(), locks.collect()) {
+    let mut local = Vec::new();
+    for Step { edge, locker, local: wait, .. } in cycle.iter().filter(|step| step.local.is_some()) {
+        local.extend(
+            waits::under(locker, &edge.blocked.holds).into_iter().map(|(beside, _)| beside).chain(wait.clone()),
+        );
+    }
+    let locks = cycle.iter().map(|Step { edge, .. }| (edge.blocked.holds.hash64(), edge.blocked.holder.clone()));
+    if waits::is_news(&local, locks.collect()) {
         finder.locker.driver().report(&finder.wanted, Report::Deadlock { cycle: blocked() });
     }
     let chosen = cycle.iter().enumerate().filter(|(_, step)| step.edge.may_fail).max_by_key(|(_, step)| step.edge.wait);
