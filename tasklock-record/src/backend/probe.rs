@@ -1,6 +1,6 @@
 //! The check of a store's conditional writes: one must succeed, and two must fail.
 
-use std::time::Duration;
+use std::{mem, time::Duration};
 
 use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::sleep;
@@ -43,11 +43,11 @@ impl<S: RecordStore> Probe<'_, S> {
     async fn check(&self) -> StepResult<()> {
         let stale = self.outdate_a_version().await?;
         sleep(self.pace).await;
-        if self.write(Some(&stale)).await? {
+        if self.write(&self.record(), Some(&stale)).await? {
             return Err(ignored("a write with an old version"));
         }
         sleep(self.pace).await;
-        if self.write(None).await? { Err(ignored("a second create of one record")) } else { Ok(()) }
+        if self.write(&self.record(), None).await? { Err(ignored("a second create of one record")) } else { Ok(()) }
     }
 
     /// Replaces the record, and returns the version that it had.
@@ -55,19 +55,24 @@ impl<S: RecordStore> Probe<'_, S> {
         let mut stored = match self.client.read(&self.key).await? {
             Some(stored) => stored,
             None => {
-                self.write(None).await?;
+                self.write(&self.record(), None).await?;
                 sleep(self.pace).await;
                 self.read().await?
             }
         };
         let first = stored.record.write;
         for tries in 1..=TRIES {
-            if self.write(Some(&stored.version)).await? {
+            let record = self.record();
+            if self.write(&record, Some(&stored.version)).await? {
                 return Ok(stored.version);
             }
             // S3 may refuse two overlapping writes and apply neither.
             sleep(self.pace + Duration::from_millis(fastrand::u64(..50 * u64::from(tries)))).await;
-            stored = self.read().await?;
+            let before = mem::replace(&mut stored, self.read().await?);
+            // A proxy has sent the write twice.
+            if stored.record.write == record.write {
+                return Ok(before.version);
+            }
         }
         if stored.record.write == first {
             return Err(groundless());
@@ -82,13 +87,18 @@ impl<S: RecordStore> Probe<'_, S> {
         self.client.read(&self.key).await?.ok_or_else(lost)
     }
 
+    fn record(&self) -> Record {
+        let mut record = Record::new(&self.key);
+        record.written = self.client.now().latest;
+        record
+    }
+
     /// Returns whether the store has accepted the write. Without a version, the write is a create.
-    async fn write(&self, version: Option<&S::Version>) -> StepResult<bool> {
-        let (client, mut record) = (self.client, Record::new(&self.key));
-        record.written = client.now().latest;
+    async fn write(&self, record: &Record, version: Option<&S::Version>) -> StepResult<bool> {
+        let client = self.client;
         let (write, _) = match version {
-            Some(version) => client.send(client.store.replace(&record, version)).await?,
-            None => client.send(client.store.create(&record)).await?,
+            Some(version) => client.send(client.store.replace(record, version)).await?,
+            None => client.send(client.store.create(record)).await?,
         };
         Ok(matches!(write, Write::Written(_)))
     }

@@ -112,7 +112,7 @@ impl Network {
     async fn write(&self, record: &Record, version: Option<&Record>) -> StepResult<Reply<Write<Record>>> {
         let (record, version, shows_record) = (record.clone(), version.cloned(), chance(0.5));
         let write = move |table: &mut Table| match table.write(&record, version.as_ref()) {
-            Write::Conflict(_) if shows_record => Write::Conflict(table.read(KEY)),
+            Write::Conflict(_) if shows_record => Write::Conflict(table.read(record.key())),
             write => write,
         };
         self.send(write).await
@@ -143,6 +143,6 @@ impl RecordStore for Network {
 
     async fn delete(&self, _: &str, version: &Record) -> StepResult<bool> {
         let version = version.clone();
-        Ok(self.send(move |table| table.delete(KEY, &version)).await?.value)
+        Ok(self.send(move |table| table.delete(version.key(), &version)).await?.value)
     }
 }
