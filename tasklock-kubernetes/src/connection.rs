@@ -19,12 +19,15 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::client::Body;
 use serde_json::Value;
 use tasklock_core::{
-    __private::{connect::when_overdue, lock},
+    __private::{
+        connect::{CallContext, Priority, when_overdue},
+        lock,
+    },
     LockError,
     backend::{BackendError, StepResult},
 };
 use tasklock_record::StoreTime;
-use tokio::runtime::Handle;
+use tokio::{runtime::Handle, time::sleep};
 
 use self::{
     clients::{Clients, blocking},
@@ -39,6 +42,8 @@ use crate::{
 
 /// A request that is dropped or overdue after this time may have had a dead connection.
 const SILENCE: Duration = Duration::from_secs(1);
+/// The command waits only 2 s for its last release.
+const BEFORE_COPY: Duration = Duration::from_millis(500);
 /// The repeats of a request that the server has throttled.
 const REPEATS: u32 = 2;
 
@@ -135,22 +140,15 @@ impl Connection {
     async fn send(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
         self.throttle.wait().await.map_err(|left| self.place.throttled(left))?;
         let present = self.clients.get()?;
-        let method = match verb {
-            Verb::Get | Verb::List | Verb::Watch => Method::GET,
-            Verb::Create => Method::POST,
-            Verb::Update => Method::PUT,
-            Verb::Delete => Method::DELETE,
-        };
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::ACCEPT, "application/json")
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
-            .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
-            .map_err(|error| setup(format!("a request is invalid: {error}")))?;
+        let request = build(verb, path, body)?;
         let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
-        let reply = when_overdue(present.client.send(request), || drop(unanswered.take())).await;
+        let is_release =
+            CallContext::current().priority() == Priority::Ending && matches!(verb, Verb::Get | Verb::Update);
+        let reply = tokio::select! {
+            biased;
+            reply = when_overdue(present.client.send(request), || drop(unanswered.take())) => reply,
+            Some(reply) = Box::pin(self.send_copy(verb, path, body)), if is_release => Ok(reply),
+        };
         // The server is only slow, and a new connection would be slow to open.
         if unanswered.is_none() && reply.as_ref().is_ok_and(|reply| reply.status().is_success()) {
             *lock(&self.answered_late) = Some(Instant::now());
@@ -158,6 +156,20 @@ impl Connection {
         }
         mem::forget(unanswered);
         reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
+    }
+
+    /// Sends a slow request of a release once more, on a new connection. A process that stops has no time to find out that its
+    /// connection is dead. At most one copy can match the version, and the backend recognizes its own write after a conflict.
+    async fn send_copy(&self, verb: Verb, path: &str, body: Option<&Value>) -> Option<Response<Body>> {
+        sleep(BEFORE_COPY).await;
+        let spare = self.clients.spare().await?;
+        let reply = spare.client.send(build(verb, path, body).ok()?).await.ok()?;
+        // Any other refusal says nothing about the first copy.
+        if !reply.status().is_success() && reply.status() != StatusCode::CONFLICT {
+            return None;
+        }
+        self.clients.use_connections(spare);
+        Some(reply)
     }
 
     /// Treats a fatal error of login or TLS as temporary, if these settings have worked before.
@@ -183,6 +195,23 @@ impl Connection {
     pub(crate) fn close(&self) {
         self.clients.close();
     }
+}
+
+fn build(verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Request<Body>> {
+    let method = match verb {
+        Verb::Get | Verb::List | Verb::Watch => Method::GET,
+        Verb::Create => Method::POST,
+        Verb::Update => Method::PUT,
+        Verb::Delete => Method::DELETE,
+    };
+    Request::builder()
+        .method(method)
+        .uri(path)
+        .header(header::ACCEPT, "application/json")
+        .header(header::CONTENT_TYPE, "application/json")
+        .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
+        .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
+        .map_err(|error| setup(format!("a request is invalid: {error}")))
 }
 
 /// If the network has forgotten one connection, each idle connection would cost a request its whole time limit.

@@ -28,6 +28,8 @@ pub(super) struct Clients {
     /// Locked during a login.
     settings: Arc<tokio::sync::Mutex<Settings>>,
     reconnected: Mutex<Option<Instant>>,
+    /// With the time of its creation.
+    spare: tokio::sync::Mutex<Option<(Present, Instant)>>,
 }
 
 #[derive(Clone)]
@@ -48,7 +50,7 @@ impl Clients {
     pub(super) async fn new(source: Source, config: Config) -> StepResult<Arc<Self>> {
         let present = Mutex::new(Some(Present::new(config.clone(), true).await?));
         let settings = Arc::new(Settings { source, config, last_login: None }.into());
-        Ok(Arc::new(Clients { present, settings, reconnected: Mutex::default() }))
+        Ok(Arc::new(Clients { present, settings, reconnected: Mutex::default(), spare: None.into() }))
     }
 
     /// Starts a login if the credentials expire soon. They stay in use until that login has succeeded.
@@ -83,6 +85,19 @@ impl Clients {
         });
     }
 
+    /// Returns a client whose connections are new.
+    pub(super) async fn spare(&self) -> Option<Present> {
+        let mut spare = self.spare.lock().await;
+        if spare.as_ref().is_none_or(|(_, made)| made.elapsed() >= PAUSE) {
+            let present = lock(&self.present).clone()?;
+            let made = blocking(move || {
+                cluster::client(Config::clone(&present.config)).map(|client| Present { client, ..present })
+            });
+            *spare = Some((made.await.ok()?.ok()?, Instant::now()));
+        }
+        spare.as_ref().map(|(spare, _)| spare.clone())
+    }
+
     /// Reads the settings again and logs in, in the background.
     pub(super) fn start_login(self: &Arc<Self>, is_urgent: bool) {
         let Ok(mut settings) = self.settings.clone().try_lock_owned() else { return };
@@ -111,6 +126,7 @@ impl Clients {
 
     pub(super) fn close(&self) {
         lock(&self.present).take();
+        _ = self.spare.try_lock().map(|mut spare| spare.take());
     }
 }
 

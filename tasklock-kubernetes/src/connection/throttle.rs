@@ -29,11 +29,11 @@ impl Throttle {
         until.is_some()
     }
 
-    /// Waits for the end of a short pause, or returns the rest of a long one. A held lock is worth an early request.
+    /// Waits for the end of a short pause, or returns the rest of a long one. A renewal or a release is worth an early request.
     pub(super) async fn wait(&self) -> Result<(), Duration> {
         let left = lock(&self.until).map(|until| until.saturating_duration_since(Instant::now()));
         let Some(left) = left.filter(|left| !left.is_zero()) else { return Ok(()) };
-        if left > LONGEST_WAIT && CallContext::current().priority() != Priority::Held {
+        if left > LONGEST_WAIT && !matches!(CallContext::current().priority(), Priority::Held | Priority::Ending) {
             return Err(left);
         }
         sleep(left.min(LONGEST_WAIT)).await;

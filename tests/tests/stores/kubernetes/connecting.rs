@@ -200,7 +200,7 @@ async fn one_silent_connection_ends_all_idle_ones() {
     store.ping().await.unwrap();
 }
 
-/// Without its check, the watch would last for minutes.
+/// Without its check, the watch would miss the second change for minutes.
 #[tokio::test]
 async fn a_watch_on_a_dead_connection_ends() {
     let server = Kubernetes::shared().await;
@@ -209,11 +209,25 @@ async fn a_watch_on_a_dead_connection_ends() {
     store.create(&Record::new(&key)).await.unwrap();
     let (version, changes) = (store.read(&key).await.unwrap().value.unwrap().version, Notify::new());
     let freeze = async {
-        server.client().await.store().replace(&Record::new(&key), &version).await.unwrap();
+        let other = server.client().await.store().clone();
+        other.replace(&Record::new(&key), &version).await.unwrap();
         changes.notified().await;
         proxy.freeze();
+        other.replace(&Record::new(&key), &other.read(&key).await.unwrap().value.unwrap().version).await.unwrap();
     };
     let note = |_| changes.notify_one();
     let (ended, ()) = soon("the watch ends", async { tokio::join!(store.watch(&key, &version, &note), freeze) }).await;
     ended.unwrap();
+}
+
+/// The first request never ends, so only its copy can release the lock.
+#[tokio::test]
+async fn a_release_passes_a_dead_connection() {
+    let server = Kubernetes::shared().await;
+    let (proxy, scene) = (Proxy::to(server.port()).await, Scene::on(server));
+    let lock = scene.locker_at(&server.url_at(proxy.port())).await;
+    let guard = lock.key("leader").ttl(Duration::from_secs(3600)).acquire().await.unwrap();
+    proxy.freeze();
+    assert_eq!(guard.release().await.unwrap(), tasklock::locks::ReleaseOutcome::Released);
+    assert!(scene.locker().await.try_acquire("leader").await.unwrap().is_some());
 }
