@@ -45,11 +45,15 @@ impl S3Config {
         let variables = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let keys = self.key_source(&variables)?;
         let region = if let KeySource::Profile(name) = &keys { profile::region(name).await } else { None };
+        let has_profile = matches!(keys, KeySource::Profile(_));
         let settings = self.settings(keys, region, &variables)?;
         let (may_be_own_host, connection) = (settings.may_be_own_host, Connection::new(settings)?);
+        // A profile's program may wait for a person, which is no silence of the server.
+        if has_profile {
+            connection.load_keys().await?;
+        }
         let first_replies = async {
-            connection.read(MISSING).await?;
-            if may_be_own_host { connection.check_host().await } else { Ok(()) }
+            if may_be_own_host { connection.check_host().await } else { connection.read(MISSING).await.map(drop) }
         };
         let silent = |_| BackendError::transient(format!("S3 at {} does not answer", connection.subject.host));
         timeout(FIRST_REPLY, first_replies).await.map_err(silent)??;

@@ -219,7 +219,7 @@ impl S3Config {
             bucket: self.bucket.clone(),
             folder: self.folder.clone(),
             bucket_url: hosts::of_bucket(&self.bucket, (name, &endpoint), self.style)?,
-            may_be_own_host: self.style == AddressingStyle::Path && hosts::may_be_of_bucket(&endpoint, &self.bucket),
+            may_be_own_host: hosts::may_be_of_bucket(&endpoint, &self.bucket),
             expects_throttling: self.options == self.options.clone().queue(false),
             encryption: self.encryption.settings()?,
             keys: keys.in_region(&region),

@@ -17,7 +17,7 @@ use url::Position;
 use self::{keys::Keys, transport::Transport};
 use crate::{
     config::{Settings, keys::KeySource},
-    error::{Failure, Subject},
+    error::{Action, Failure, Subject},
     layout::Folder,
 };
 
@@ -80,6 +80,11 @@ impl Connection {
             bucket_url,
             region,
         })
+    }
+
+    pub(crate) async fn load_keys(&self) -> StepResult<()> {
+        let loaded = self.objects.credentials().get_credential().await;
+        loaded.map(drop).map_err(|error| self.subject.explain(Action::Read, Failure::of(&error)))
     }
 
     /// Returns a setting of the bucket as XML, such as `lifecycle`. `object_store` has no such requests.

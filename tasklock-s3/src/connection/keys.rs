@@ -35,6 +35,8 @@ const FRESH: Duration = Duration::from_secs(5);
 /// `object_store` returns keys from its cache only while they are valid for five more minutes.
 const USABLE: Duration = Duration::from_secs(240);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
+/// A profile may run a program that waits for a person.
+const PROFILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) enum Keys {
     Login(Login),
@@ -110,7 +112,8 @@ impl Role {
                 Some(keys) => return Ok(keys),
                 None => younger(USABLE),
             };
-            let load = loading.get_or_insert_with(|| tokio::spawn(load(self.source.clone())));
+            let limit = if self.name == PROFILE { PROFILE_TIMEOUT } else { LOAD_TIMEOUT };
+            let load = loading.get_or_insert_with(|| tokio::spawn(load(self.source.clone(), limit)));
             if let (Some(keys), false) = (&usable, load.is_finished()) {
                 return Ok(keys.clone());
             }
@@ -141,9 +144,9 @@ impl Role {
     }
 }
 
-async fn load(source: AwsCredentialProvider) -> Result<Loaded, Failure> {
-    let late = |_| Failure::Unreachable(format!("no answer within {LOAD_TIMEOUT:?}"));
-    let keys = timeout(LOAD_TIMEOUT, source.get_credential()).await.map_err(late)?;
+async fn load(source: AwsCredentialProvider, limit: Duration) -> Result<Loaded, Failure> {
+    let late = |_| Failure::Unreachable(format!("no answer within {limit:?}"));
+    let keys = timeout(limit, source.get_credential()).await.map_err(late)?;
     // Without a failed request, a file is missing or the reply has no keys.
     let invalid = |error: &object_store::Error| Failure::Explained(BackendError::fatal(printable(&error.to_string())));
     Ok((keys.map_err(|error| Failure::among(&error).unwrap_or_else(|| invalid(&error)))?, Instant::now()))

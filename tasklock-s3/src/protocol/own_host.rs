@@ -13,12 +13,19 @@ use super::repeated;
 use crate::{
     connection::Connection,
     error::{Action, Failure},
-    layout::PROBE,
+    layout::{MISSING, PROBE},
 };
 
 impl Connection {
     /// Refuses the bucket's own host if other clients use the usual place, and warns otherwise.
     pub(crate) async fn check_host(&self) -> StepResult<()> {
+        // With the right endpoint, a narrow policy would allow this read.
+        self.read(MISSING).await.map_err(|error| match error.is_retryable() {
+            true => error,
+            false => BackendError::fatal(format!(
+                "{error}. The host of `endpoint` begins with the bucket's name: if it is the bucket's own host, remove that name"
+            )),
+        })?;
         if !self.is_own_host().await? {
             return Ok(());
         }
@@ -45,12 +52,12 @@ impl Connection {
         match self.has(&self.objects, &probe).await? {
             Some(true) => findings.advise(
                 format!("a client with the bucket's own host as its endpoint has locked in {doubled}"),
-                "correct the endpoint of that client, and then delete those objects: two processes can hold one lock",
+                "correct the endpoint of that client, and then remove those objects: two processes can hold one lock",
             ),
             Some(false) => {}
             None => findings.skip(
                 "clients with the bucket's own host as their endpoint",
-                format!("the right s3:GetObject on {doubled}, and s3:ListBucket"),
+                format!("the right s3:GetObject on {doubled}"),
             ),
         }
         Ok(false)

@@ -28,7 +28,7 @@ pub(super) enum Issuer {
 }
 
 /// Keys, and their expiry.
-pub(super) type Issued = (AwsCredential, Option<SystemTime>);
+type Issued = (AwsCredential, Option<SystemTime>);
 
 pub(super) struct Cached {
     issuer: Issuer,

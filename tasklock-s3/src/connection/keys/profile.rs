@@ -1,5 +1,7 @@
 //! Reads a profile in `~/.aws`: fixed keys, a program, a role or single sign-on.
 
+use std::time::SystemTime;
+
 use aws_config::{
     Region,
     meta::region::ProvideRegion as _,
@@ -15,7 +17,6 @@ use aws_smithy_http_client::{
 use object_store::aws::AwsCredential;
 use tasklock_core::backend::BackendError;
 
-use super::issuers::Issued;
 use crate::error::{Failure, causes, printable};
 
 pub(crate) async fn region(name: &str) -> Option<String> {
@@ -23,8 +24,8 @@ pub(crate) async fn region(name: &str) -> Option<String> {
     provider.region().await.map(|region| region.to_string())
 }
 
-/// Reads the files anew, because other programs renew the keys in them.
-pub(super) async fn keys(name: &str, region: &str) -> Result<Issued, Failure> {
+/// Returns the keys and their expiry. Reads the files anew, because other programs renew the keys in them.
+pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Option<SystemTime>), Failure> {
     let http = aws_smithy_http_client::Builder::new().build_with_connector_fn(|_, _| {
         let connector = Connector::builder().proxy_config(ProxyConfig::from_env());
         connector.tls_provider(Provider::rustls(CryptoMode::Ring)).build()

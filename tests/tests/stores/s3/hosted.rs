@@ -153,6 +153,7 @@ async fn the_own_host_of_a_bucket_keeps_its_objects_and_is_refused_beside_the_us
     let usual = server.connect(&at_host(&bucket, DOMAIN, server.port())).await;
     assert!(usual.store().advice().await.unwrap()[0].found.contains("a client with the bucket's own host"));
     assert_refused(&own, "two processes could hold one lock").await;
+    assert_refused(&format!("{own}&addressing_style=virtual"), "begins with the bucket's name").await;
 }
 
 #[tokio::test]

@@ -39,7 +39,8 @@ async fn a_named_profile_gives_the_keys() {
     )
     .unwrap();
     let printed = format!(r#"{{"Version":1,"AccessKeyId":"{KEY}","SecretAccessKey":"{SECRET}"}}"#);
-    let program = format!("[profile program]\ncredential_process = echo >>calls; echo '{printed}'\n");
+    // The program takes longer than the first reply of the server may.
+    let program = format!("[profile program]\ncredential_process = echo >>calls; sleep 16; echo '{printed}'\n");
     fs::write(scene.folder.file(".aws/config"), program).unwrap();
 
     for profile in ["work", "program"] {
