@@ -170,7 +170,7 @@ impl RecordStore for EtcdStore {
         if self.time().await?.is_none() {
             findings.advise(
                 "no `Date` from `GET /version`",
-                "let HTTP/1 reach the client port, or name the port of `--listen-client-http-urls` in `http_port=`; without \
+                "let HTTP/1.0 reach the client port, or name the port of `--listen-client-http-urls` in `http_port=`; without \
                  the store's time, a process must observe a dead holder for a whole ttl, and unused records stay",
             );
         }

@@ -175,7 +175,9 @@ fn members(address: &mut Address) -> Result<Vec<Member>, InvalidUrl> {
 /// etcd logs the ID with up to 16 hexadecimal digits, and `etcdctl` prints it as a longer decimal number.
 fn cluster_id(address: &mut Address) -> Result<Option<u64>, InvalidUrl> {
     let Some(text) = address.take("cluster_id") else { return Ok(None) };
-    let id = u64::from_str_radix(&text, if text.len() > 16 { 10 } else { 16 }).ok().filter(|id| *id != 0);
+    let (digits, base) =
+        text.strip_prefix("0x").map_or((&*text, if text.len() > 16 { 10 } else { 16 }), |digits| (digits, 16));
+    let id = u64::from_str_radix(digits, base).ok().filter(|id| *id != 0);
     let reason = "`cluster_id`: write the `ClusterID` of `etcdctl endpoint status --write-out=fields`";
     id.map(Some).ok_or_else(|| address.wrong(reason))
 }
@@ -234,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_cluster_id_is_hexadecimal_or_decimal() {
-        for id in ["cdf818194e3a8c32", "14841639068965178418"] {
+        for id in ["cdf818194e3a8c32", "0xcdf818194e3a8c32", "14841639068965178418"] {
             let config = EtcdConfig::from_url(&format!("etcd://a?cluster_id={id}")).unwrap();
             assert_eq!(config.cluster.get(), Some(&0xcdf8_1819_4e3a_8c32));
         }

@@ -7,6 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tasklock_core::__private::connect::warn;
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout, timeout_at},
@@ -49,6 +50,12 @@ pub(super) async fn decide(config: &Arc<EtcdConfig>, first: &Link) -> Result<Opt
     let most = votes.values().map(BTreeSet::len).max();
     votes.retain(|_, members| Some(members.len()) == most);
     if votes.len() == 1 {
+        if most.is_some_and(|most| 2 * most < config.members.len()) {
+            warn(format_args!(
+                "etcd at {}: most hosts have not confirmed the cluster of this client: check them, or set `cluster_id=`",
+                config.shown
+            ));
+        }
         return Ok(votes.into_keys().next());
     }
     let clusters: Vec<_> = votes.keys().map(|id| format!("{id:x}")).collect();

@@ -56,6 +56,10 @@ async fn a_tie_is_refused_unless_the_address_names_the_cluster() {
     };
     eventually("the tie is refused", is_refused).await;
 
+    let (log, _gathering) = logged();
+    store(&url(&[first.port(), free_port(), free_port()])).await;
+    assert_eq!(log.count("most hosts have not confirmed"), 1, "{log:?}");
+
     let fields = second.ctl("endpoint status --write-out=fields");
     let id: u64 = fields.lines().find_map(|line| line.strip_prefix(r#""ClusterID" : "#)).unwrap().parse().unwrap();
     let pinned = store(&format!("{both},127.0.0.1:{}?cluster_id={id:x}", free_port())).await;
