@@ -430,6 +430,23 @@ async fn a_late_write_of_an_ended_wait_proves_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_wait_that_ends_during_a_search_reports_nothing_more() {
+    for end in 1..20 {
+        let (store, seen) = (MemoryLock::new(), Seen::default());
+        let (backend, faults) = Faulty::new(store.clone());
+        let one = Locker::builder(backend).observer(seen.clone()).build().unwrap();
+        let tasks = [nest(&one, "a", "b"), nest(&Locker::new(store).unwrap(), "b", "a")];
+        sleep(S(20)).await;
+        faults.always(Op::Value, Fault::DelayReply(S(2)));
+        sleep(S(end)).await;
+        // A search goes on without the lock `a`, and finds the value of its own wait at the store.
+        tasks[0].abort();
+        sleep(S(20)).await;
+        assert_eq!(seen.count("Deadlock"), 1, "{end}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_log_obeys_redact_keys() {
     let (log, _gathering) = logged();
     let (lock, seen) = Counted::default().process("web\n", |builder| fails(builder).redact_keys());

@@ -123,7 +123,8 @@ impl Watcher {
             self.written.write(wait, self.pause + MARGIN).await?;
             found = search(wait, Within::Store).await?;
         }
-        let Found::Cycle(cycle) = found else { return Ok(()) };
+        // A wait that has ended during the search may have found its own value, which is still at the store.
+        let (Found::Cycle(cycle), false) = (found, wait.verdict.is_closed()) else { return Ok(()) };
         if self.suspicion.is_proven_by(cycle.iter().map(|step| (&step.edge, step.local.is_none()))) {
             conclude(wait, &cycle);
         } else {
@@ -143,9 +144,9 @@ async fn while_waiting<T>(wait: &Wait, future: impl Future<Output = T>) -> Optio
 }
 
 /// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
-fn conclude(finder: &Wait, cycle: &[Step]) {
+fn conclude(finder: &Arc<Wait>, cycle: &[Step]) {
     let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
-    let mut local = Vec::new();
+    let mut local = vec![finder.clone()];
     for Step { edge, locker, local: wait, .. } in cycle.iter().filter(|step| step.local.is_some()) {
         local.extend(
             waits::under(locker, &edge.blocked.holds).into_iter().map(|(beside, _)| beside).chain(wait.clone()),
