@@ -76,8 +76,8 @@ async fn a_waiter_writes_once_a_minute_and_keeps_its_position() {
     requests(&store);
     sleep(HOUR).await;
     let (reads, writes) = requests(&store);
-    // The sweep adds two writes.
-    assert!((30..=62).contains(&writes) && reads <= 130, "{reads} reads, {writes} writes");
+    // The sweep and its marker add a few writes.
+    assert!((30..=66).contains(&writes) && reads <= 130, "{reads} reads, {writes} writes");
     let released = Instant::now();
     holder.release().await.unwrap();
     assert!(!is_granted(&client(&store), &request(Intent::Try)).await, "a try has overtaken the waiter");
