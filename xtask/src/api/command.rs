@@ -13,8 +13,16 @@ use crate::{Failure, cargo, target};
 
 /// Each subcommand that has `--json`, with arguments that make it print all fields while the job `job` runs,
 /// after a failed and a successful run.
-const JSON: &[&[&str]] =
-    &[&["ls"], &["who", "job"], &["jobs"], &["forget", "job"], &["break", "other"], &["doctor"], &["next", "@daily"]];
+const JSON: &[&[&str]] = &[
+    &["ls"],
+    &["who", "job"],
+    &["jobs"],
+    &["forget", "job"],
+    &["break", "other"],
+    &["doctor"],
+    &["sweep"],
+    &["next", "@daily"],
+];
 
 pub(super) fn entries() -> Result<Entries, Failure> {
     cargo::build_command()?;
