@@ -69,7 +69,8 @@ async fn a_user_who_may_only_read_can_inspect() {
 
 #[tokio::test]
 async fn an_expired_token_is_replaced_for_writes_and_watches() {
-    let server = Etcd::with("--auth-token-ttl=2");
+    // Since 3.5, etcd logs an expiry only at this level.
+    let server = Etcd::with("--auth-token-ttl=2 --log-level=debug");
     server.demand_login("readwrite");
     let logins = Arc::new(AtomicUsize::new(0));
     let count = Arc::clone(&logins);
