@@ -8,7 +8,7 @@ use super::{
     ids::TaskId,
     key_state::{FailedAttempts, KeyState},
     lease::{CallUnderWay, FoundHeld, Phase, StoreLease},
-    policy::{LONGEST_PAUSE, POLLS_OF_BUSY_LOCK, SHORTEST_PAUSE, SLOW_ATTEMPT, TOO_SLOW, polls_after_miss},
+    policy::{LONGEST_PAUSE, SHORTEST_PAUSE, SLOW_ATTEMPT, TOO_SLOW, polls_after_miss, step_after_new_holder},
 };
 use crate::{
     backend::{Grant, Validity},
@@ -105,19 +105,16 @@ impl KeyState {
         lease.phase = Phase::Requested { busy: true };
         lease.failures = 0;
         let Some(front) = self.queue.front() else { return };
-        let (attempts, before) = match &lease.found_held {
-            Some(found) if found.first_waiter == front.task => (found.attempts + 1, found.holder),
-            Some(found) => (1, found.holder),
-            None => (1, None),
+        let (attempts, step, changes) = match lease.found_held.as_ref().filter(|found| found.first_waiter == front.task)
+        {
+            Some(found) if found.holder == holder => (found.attempts + 1, found.step + 1, found.changes),
+            Some(found) => (found.attempts + 1, step_after_new_holder(found.changes), found.changes + 1),
+            None => (1, 1, 0),
         };
-        lease.found_held = Some(Box::new(FoundHeld { first_waiter: front.task, attempts, holder }));
-        let latest = retry_in.unwrap_or(Duration::MAX);
+        lease.found_held = Some(Box::new(FoundHeld { first_waiter: front.task, attempts, step, changes, holder }));
         let pause = match cx.policy.notifies {
             true => retry_in.unwrap_or(LONGEST_PAUSE),
-            false if before.is_some() && before != holder => {
-                cx.effects.pause(&front.options.retry, POLLS_OF_BUSY_LOCK).min(latest)
-            }
-            false => cx.effects.pause(&front.options.retry, attempts).min(latest),
+            false => cx.effects.pause(&front.options.retry, step).min(retry_in.unwrap_or(Duration::MAX)),
         };
         lease.next_call = ended.sent.after(pause).max(cx.now.after(SHORTEST_PAUSE));
         let round_trip = cx.now.since(ended.sent);

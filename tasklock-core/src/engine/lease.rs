@@ -73,6 +73,10 @@ pub(super) struct StoreLease {
 pub(super) struct FoundHeld {
     pub(super) first_waiter: TaskId,
     pub(super) attempts: u32,
+    /// The step of the last pause. Unlike `attempts`, it falls when the holder changes.
+    pub(super) step: u32,
+    /// How often the holder has changed.
+    pub(super) changes: u32,
     /// The token of the holder at the last attempt.
     pub(super) holder: Option<FencingToken>,
 }

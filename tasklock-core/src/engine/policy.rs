@@ -48,8 +48,6 @@ pub(super) const POLL_OWN_LEASE: Duration = Duration::from_secs(10);
 pub(super) const LONGEST_TURN: Duration = Duration::from_secs(1);
 /// How long other processes poll first.
 pub(super) const TURN_PAUSE: Duration = Duration::from_millis(100);
-/// If the holder has changed, the lock may soon be free again. The waiter then uses the pause for this attempt number.
-pub(super) const POLLS_OF_BUSY_LOCK: u32 = 9;
 /// An attempt that takes this long after a notification may have missed a provisional grant.
 pub(super) const SLOW_ATTEMPT: Duration = Duration::from_millis(500);
 /// With this round trip, the answer to a notification arrives after the provisional grant has ended.
@@ -105,6 +103,12 @@ pub(super) fn next_renewal(last: Mono, period: Duration) -> Mono {
     let interval = (nanos(period) / 16).clamp(1, 20_000_000);
     let due = last.after(period);
     due.before(Duration::from_nanos(due.as_nanos() % interval))
+}
+
+/// If the holder has changed, the lock may soon be free again. The waiter's pauses then begin anew at this step: 50 ms by default.
+/// After many changes, many processes want the lock, and faster polls would only cost more: the pause then grows to 256 ms.
+pub(super) fn step_after_new_holder(changes: u32) -> u32 {
+    (5 + changes / 4).min(9)
 }
 
 /// The pauses of a waiter that has missed its turn, so that a poll reaches the store during the next turn. They vary by much of

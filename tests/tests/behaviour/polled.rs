@@ -165,10 +165,24 @@ async fn a_lock_that_changes_hands_is_polled_more_often() {
     assert!(faults.count(Op::TryAcquire) > 100, "{}", faults.count(Op::TryAcquire));
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_pauses_begin_anew_when_the_holder_changes() {
+    let store = MemoryLock::new();
+    let (first, (lock, faults)) = (other(&store).acquire("job").await.unwrap(), polled(&store));
+    let next = other(&store);
+    let (second, _waiter) = (tokio::spawn(async move { next.acquire("job").await }), waiter(&lock));
+    sleep(Duration::from_secs(20)).await;
+    let before = faults.count(Op::TryAcquire);
+    drop(first);
+    sleep(Duration::from_secs(3)).await;
+    // The next poll comes within 1.5 s. The pauses after it are about 50, 75, 115, 170 and 255 ms.
+    assert!(second.is_finished() && faults.count(Op::TryAcquire) - before >= 6);
+}
+
 /// Four processes of eight tasks each take the lock again and again, for four minutes: at a store that answers after 3 ms, and
 /// at one that answers at once, as files do.
 #[tokio::test(start_paused = true)]
-async fn processes_take_turns_for_two_and_a_half_requests_a_grant() {
+async fn processes_take_turns_for_three_requests_a_grant() {
     for delay in [3, 0] {
         take_turns(Duration::from_millis(delay)).await;
     }
@@ -203,6 +217,6 @@ async fn take_turns(delay: Duration) {
     let sent = |faults: &Faults| faults.count(Op::TryAcquire) + faults.count(Op::Release);
     let requests: usize = processes.iter().map(|(_, faults)| sent(faults)).sum();
     let per_grant = requests as f64 / grants.iter().sum::<usize>() as f64;
-    assert!(per_grant <= 2.5, "{per_grant}");
+    assert!(per_grant <= 3.0, "{per_grant}");
     assert!(fewest * 3 >= *most, "{grants:?}");
 }
