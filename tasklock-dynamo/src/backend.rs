@@ -33,8 +33,12 @@ pub struct DynamoLock {
     locks: Arc<Locks>,
 }
 
-const CAPABILITIES: Capabilities =
-    Capabilities::new("dynamodb").fencing(Fencing::Strong).expiry(Expiry::Server).reach(Reach::Cluster);
+const CAPABILITIES: Capabilities = Capabilities::new("dynamodb")
+    .fencing(Fencing::Strong)
+    .expiry(Expiry::Server)
+    .shared(true)
+    .permits(true)
+    .reach(Reach::Cluster);
 
 impl DynamoBuilder {
     /// Creates the client without a request to DynamoDB. To also check the table, use

@@ -1,6 +1,8 @@
 //! The attributes of a lock's item, and the expressions that change them. Clients of different versions share a table,
 //! so this format is frozen.
 
+mod draft;
+pub(crate) mod group;
 pub(crate) mod value;
 
 use std::{collections::HashMap, time::Duration};
@@ -8,10 +10,14 @@ use std::{collections::HashMap, time::Duration};
 use aws_sdk_dynamodb::types::AttributeValue;
 use tasklock_core::{
     FencingToken,
-    backend::{LeaseId, wall_micros},
+    backend::{LeaseId, Request, wall_micros},
     inspect::{Holder, Owner},
 };
 
+use self::{
+    draft::Draft,
+    group::{GROUP, Group, WRITER, WaitingWriter},
+};
 use crate::error::DynamoError;
 
 /// The format that this version writes. It reads no other.
@@ -64,16 +70,20 @@ pub(crate) struct Change {
 /// A lock, as its item describes it.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct StoredLock {
+    /// The only holder, or the stand-in of the group.
     pub(crate) lease: Option<StoredLease>,
+    pub(crate) group: Option<Group>,
+    pub(crate) writer: Option<WaitingWriter>,
     /// The token of the last grant.
     pub(crate) last_token: u64,
     withdrawn: Vec<String>,
 }
 
-/// The lease of the present holder.
+/// The lease of a holder.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct StoredLease {
     pub(crate) heartbeat: Heartbeat,
+    pub(crate) token: u64,
     /// `None` if the lease never expires.
     pub(crate) ttl: Option<Duration>,
     owner: Owner,
@@ -92,48 +102,18 @@ pub(crate) struct Heartbeat {
 
 impl Change {
     /// Acquires the lock if it is free, or if `stale` is still the last heartbeat of its holder.
-    pub(crate) fn acquire(lease_id: LeaseId, ttl: Option<Duration>, owner: &Owner, stale: Option<Heartbeat>) -> Self {
-        let now = wall_micros();
-        let details = HashMap::from([
-            ("name".to_owned(), text(shorten(owner.name()))),
-            ("host".to_owned(), text(shorten(owner.host()))),
-            ("pid".to_owned(), number(owner.pid())),
-            ("app".to_owned(), text(shorten(owner.application()))),
-            ("since".to_owned(), number(now / 1_000_000)),
-        ]);
-        let mut values = values([
-            (":me", text(lease_id.to_string())),
-            (":fmt", number(FORMAT)),
-            (":zero", number(0)),
-            (":most", number(MAX_NUMBER)),
-            (":one", number(1)),
-            (":seed", number(now)),
-            (":holder", AttributeValue::M(details)),
-        ]);
-        let set = "own = :me, hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, \
-                   fmt = :fmt, holder = :holder";
-        let update = format!("SET {set}{}", store_ttl(ttl, &mut values));
-        let free = if let Some(stale) = stale {
-            values.extend([
-                (":seen".to_owned(), text(stale.lease_id.to_string())),
-                (":beat".to_owned(), number(stale.count)),
-            ]);
-            "(attribute_not_exists(own) OR (own = :seen AND hb = :beat))"
-        } else {
-            "attribute_not_exists(own)"
-        };
-        Change {
-            update,
-            condition: format!("{free} AND {NOT_WITHDRAWN} AND {FORMAT_IS_KNOWN} AND {NUMBERS_ARE_VALID}"),
-            values,
-        }
+    pub(crate) fn acquire(request: &Request, stale: Option<Heartbeat>) -> Self {
+        let mut draft = Draft::default();
+        draft.set("own = :me").take_lock(request, stale).remove(GROUP).remove(WRITER);
+        draft.finish()
     }
 
     /// Renews a lease. Waiters see the new heartbeat, and count the ttl anew.
     pub(crate) fn renew(lease_id: LeaseId, ttl: Option<Duration>) -> Self {
-        let mut values = values([(":me", text(lease_id.to_string())), (":one", number(1))]);
-        let update = format!("SET hb = hb + :one{}", store_ttl(ttl, &mut values));
-        Change { update, condition: "own = :me".to_owned(), values }
+        let mut draft = Draft::default();
+        draft.set("hb = hb + :one").store_ttl(ttl).require("own = :me");
+        draft.value(":me", text(lease_id.to_string())).value(":one", number(1));
+        draft.finish()
     }
 
     /// Releases the lock. The item keeps the last token.
@@ -179,7 +159,38 @@ impl Change {
             values.insert(":seen".to_owned(), text(seen.to_string()));
             condition.push_str(" AND own = :seen");
         }
-        Change { update: format!("SET {PURGE_AT} = :purge REMOVE own"), condition, values }
+        Change { update: format!("SET {PURGE_AT} = :purge REMOVE own, {GROUP}"), condition, values }
+    }
+}
+
+impl Draft {
+    /// The part of an acquisition that a single holder and a new group have in common.
+    fn take_lock(&mut self, request: &Request, stale: Option<Heartbeat>) -> &mut Self {
+        self.set("hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, fmt = :fmt, holder = :holder");
+        self.value(":one", number(1)).value(":seed", number(wall_micros()));
+        self.value(":holder", AttributeValue::M(details(&request.owner)));
+        if let Some(stale) = stale {
+            self.require("(attribute_not_exists(own) OR (own = :seen AND hb = :beat))");
+            self.value(":seen", text(stale.lease_id.to_string())).value(":beat", number(stale.count));
+        } else {
+            self.require("attribute_not_exists(own)");
+        }
+        self.may_grant(request.lease_id).store_ttl(request.ttl.duration())
+    }
+
+    fn may_grant(&mut self, lease_id: LeaseId) -> &mut Self {
+        self.require(NOT_WITHDRAWN).value(":me", text(lease_id.to_string()));
+        self.require(FORMAT_IS_KNOWN).value(":fmt", number(FORMAT));
+        self.require(NUMBERS_ARE_VALID).value(":zero", number(0)).value(":most", number(MAX_NUMBER))
+    }
+
+    /// Stores the ttl and the purge time.
+    fn store_ttl(&mut self, ttl: Option<Duration>) -> &mut Self {
+        match ttl {
+            Some(ttl) => self.set("ld = :ld").value(":ld", number(millis(ttl))).value(":purge", purge_at()),
+            None => self.remove("ld").value(":purge", number(YEAR_9999)),
+        };
+        self.set(format!("{PURGE_AT} = :purge"))
     }
 }
 
@@ -195,7 +206,8 @@ impl StoredLock {
         // Only a check: with another type, the conditions of all withdrawals would fail.
         number("gone_at")?;
         let withdrawn = WITHDRAWN.iter().filter_map(|name| item.get(*name)?.as_ss().ok()).flatten().cloned().collect();
-        let Some(own) = item.get("own") else { return Ok(StoredLock { lease: None, last_token, withdrawn }) };
+        let free = StoredLock { lease: None, group: None, writer: WaitingWriter::read(item), last_token, withdrawn };
+        let Some(own) = item.get("own") else { return Ok(free) };
         let lease_id = own.as_s().ok().and_then(|own| parse_lease_id(own));
         let lease_id = lease_id.ok_or_else(|| damaged("`own` is not 32 hexadecimal digits".to_owned()))?;
         let count = count.ok_or_else(|| damaged("`hb` is missing".to_owned()))?;
@@ -205,8 +217,18 @@ impl StoredLock {
         let ttl = number("ld")?.map(Duration::from_millis);
         let (owner, acquired_at) = read_owner(item.get("holder"));
         let written_at = number(PURGE_AT).ok().flatten().unwrap_or(0).saturating_sub(ITEM_LIFETIME.as_secs());
-        let lease = StoredLease { heartbeat: Heartbeat { lease_id, count }, ttl, owner, acquired_at, written_at };
-        Ok(StoredLock { lease: Some(lease), last_token, withdrawn })
+        let heartbeat = Heartbeat { lease_id, count };
+        let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at };
+        Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, ..free })
+    }
+
+    /// Returns the only holder, or the members of the group.
+    pub(crate) fn holders(&self) -> &[StoredLease] {
+        self.group.as_ref().map_or(self.lease.as_slice(), |group| &group.members)
+    }
+
+    pub(crate) fn holder(&self, lease_id: LeaseId) -> Option<&StoredLease> {
+        self.holders().iter().find(|holder| holder.heartbeat.lease_id == lease_id)
     }
 
     pub(crate) fn is_withdrawn(&self, lease_id: LeaseId) -> bool {
@@ -219,12 +241,17 @@ impl StoredLock {
 }
 
 impl StoredLease {
+    /// Whether the last write is older than the ttl, by the clocks of two machines.
+    pub(crate) fn is_overdue(&self) -> bool {
+        let silent = Duration::from_micros(wall_micros()).saturating_sub(Duration::from_secs(self.written_at));
+        self.ttl.is_some_and(|ttl| silent > ttl)
+    }
+
     /// Describes the holder for errors and logs. Its times are wrong by the difference between the clocks of the two
     /// machines.
-    pub(crate) fn describe_holder(&self, token: u64, left: Option<Duration>) -> Holder {
-        let silent = Duration::from_micros(wall_micros()).saturating_sub(Duration::from_secs(self.written_at));
-        let overdue = self.ttl.is_some_and(|ttl| silent > ttl);
-        let holder = Holder::new(self.owner.clone()).remaining(left).token(FencingToken::new(token)).overdue(overdue);
+    pub(crate) fn describe_holder(&self, left: Option<Duration>) -> Holder {
+        let holder = Holder::new(self.owner.clone()).remaining(left).token(FencingToken::new(self.token));
+        let holder = holder.overdue(self.is_overdue());
         match self.acquired_at {
             Some(start) => holder.held(Duration::from_secs((wall_micros() / 1_000_000).saturating_sub(start))),
             None => holder,
@@ -251,13 +278,19 @@ fn damaged(table: &str, key: &str, what: String) -> DynamoError {
     DynamoError::Damaged { table: table.to_owned(), key: key.to_owned(), what }
 }
 
-/// Returns the part of an update that stores the ttl and the purge time.
-fn store_ttl(ttl: Option<Duration>, values: &mut Item) -> String {
-    let purge = if ttl.is_some() { purge_at() } else { number(YEAR_9999) };
-    values.insert(":purge".to_owned(), purge);
-    let Some(ttl) = ttl else { return format!(", {PURGE_AT} = :purge REMOVE ld") };
-    values.insert(":ld".to_owned(), number(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)));
-    format!(", ld = :ld, {PURGE_AT} = :purge")
+/// Describes a holder that acquires a lock now.
+fn details(owner: &Owner) -> Item {
+    values([
+        ("name", text(shorten(owner.name()))),
+        ("host", text(shorten(owner.host()))),
+        ("pid", number(owner.pid())),
+        ("app", text(shorten(owner.application()))),
+        ("since", number(wall_micros() / 1_000_000)),
+    ])
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn withdrawal_values(lease_id: LeaseId) -> Item {
@@ -305,7 +338,11 @@ fn read_owner(details: Option<&AttributeValue>) -> (Owner, Option<u64>) {
     let text = |name: &str| details.get(name).and_then(|v| v.as_s().ok()).map_or("unknown", String::as_str);
     let count = |name: &str| details.get(name).and_then(|v| v.as_n().ok()).and_then(|n| n.parse::<u64>().ok());
     let pid = count("pid").and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-    (Owner::recorded(text("name"), text("host"), pid, text("app")), count("since"))
+    let name = match details.contains_key("name") || details.is_empty() {
+        true => text("name").to_owned(),
+        false => format!("{}@{}:{pid}", text("app"), text("host")),
+    };
+    (Owner::recorded(name, text("host"), pid, text("app")), count("since"))
 }
 
 fn shorten(detail: &str) -> &str {

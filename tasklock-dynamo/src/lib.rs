@@ -17,6 +17,17 @@
 //! | `fmt` (N) | format: 1 |
 //! | `purge_at` (N) | time of deletion by DynamoDB: 30 days after the last use; the year 9999 if the lease never expires |
 //!
+//! The readers or the permits of a lock are a *group*. Clients that know no groups see one holder, and keep these attributes:
+//!
+//! | attribute | content |
+//! |---|---|
+//! | `grp` (S) | a random stand-in, which is also in `own`. The group exists only while both are equal. |
+//! | `gm` (S) | `shared` or `permit` |
+//! | `gt` (N) | the token at the start of the group |
+//! | `hs` (M) | for `m` and the lease ID of each member: its writes `b`, its ttl `ld` or 0, the time `wt` of its last write, and the fields of `holder` |
+//! | `ht` (M) | for each member: its token, or 0 for `gt` |
+//! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members out, and its lease ID |
+//!
 //! Each value beside a lock is another item. Its key is the key of the lock, the character U+0001 and `value`.
 //!
 //! | attribute | content |
@@ -52,11 +63,26 @@
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
 //!
+//! A member of a group chooses its write by the last item that its client has seen. A refusal returns the item, and it chooses again.
+//!
+//! | step | condition | change |
+//! |---|---|---|
+//! | open | as in steps 1 and 3; no writer waits | as in step 1, with a new stand-in and one member |
+//! | join | the group exists, has the mode, and has room; no writer waits; the lease ID is new and not withdrawn | adds the member; raises `tok` and `hb` |
+//! | renew | the lease ID is a member | raises its `b`, and `hb` |
+//! | leave | the lease ID is a member, and it is or is not the last one | removes the member, or else `own` and the group |
+//! | downgrade | `own` is the lease ID | a new stand-in, with this one member; raises `hb` |
+//! | wait as a writer | the group exists | sets `ww` to 4 s from now |
+//!
+//! `ld` never falls within a group. A member is dead if a client has seen its `b` and its token unchanged for its ttl. A join or a
+//! renewal also removes dead members, on condition that they are still unchanged. If all members are dead, step 3 replaces the group.
+//!
 //! # Cost
 //!
 //! | operation | requests |
 //! |---|---|
 //! | acquire, renew, release | 1 write each |
+//! | the same as a member of a group | 1 write each; 2 or more if another client has changed the group |
 //! | poll a lock of another process | 1 read; the first attempt is a rejected write |
 //! | withdraw | 1 to 3 writes |
 //! | acquire *n* locks together | *n* writes at double price, *n* reads |

@@ -1,5 +1,6 @@
 //! The steps of the protocol that the [crate] describes. Each step reads and writes items of the table.
 
+mod attempt;
 mod observations;
 mod transaction;
 mod values;
@@ -12,10 +13,8 @@ use std::{
 use aws_sdk_dynamodb::types::ReturnValue;
 use tasklock_core::{
     __private::connect::reply_within,
-    backend::{
-        AcquireReply, Busy, Claim, Clock, Grant, Intent, Keys, LeaseId, Mode, Mono, ReleaseReply, RenewReply, Request,
-        StepResult, Validity,
-    },
+    FencingToken,
+    backend::{Claim, Clock, Keys, LeaseId, Mode, Mono, ReleaseReply, RenewReply, StepResult, Validity},
     inspect::LockState,
     keys::Key,
 };
@@ -23,10 +22,10 @@ use tasklock_core::{
 use crate::{
     connection::{Connection, Written},
     error::DynamoError,
-    layout::{Change, Heartbeat, Item, StoredLock},
+    layout::{Change, Item, StoredLock, group::MOST_REMOVED},
 };
 
-use self::observations::Observations;
+use self::observations::{Observation, Observations};
 
 /// The largest number of locks in one transaction of DynamoDB.
 pub(crate) const MAX_TRANSACTION: usize = 100;
@@ -36,23 +35,15 @@ pub(crate) const MAX_CONCURRENT: usize = 64;
 /// together, so one slow renewal delays the others.
 const RENEWAL_PART: u32 = 8;
 const MAX_RENEWAL_TIME: Duration = Duration::from_secs(4);
+/// The write of a member depends on the last item seen. A refusal shows the present item, and the step chooses again, at most this often.
+const MOST_WRITES: usize = 8;
+const CONFLICT: DynamoError = DynamoError::Conflict { action: "UpdateItem" };
 
 /// The locks of a table, and the heartbeats that this client has seen of other holders.
 pub(crate) struct Locks {
     pub(crate) connection: Connection,
     clock: OnceLock<Clock>,
     observations: Observations,
-}
-
-/// The state of a lock, from the view of one request.
-enum Status {
-    Free,
-    /// The request already has the lock, from an earlier attempt.
-    Granted(Grant),
-    /// Another holder has the lock, but has not renewed it for a whole ttl.
-    Stale(Heartbeat),
-    /// Another holder has the lock.
-    Busy(Busy),
 }
 
 impl Locks {
@@ -65,129 +56,120 @@ impl Locks {
         self.observations.len()
     }
 
-    pub(crate) async fn try_acquire(&self, request: &Request) -> Result<AcquireReply, DynamoError> {
-        if request.mode != Mode::Exclusive {
-            return Err(DynamoError::Unsupported { what: format!("a lock in mode {:?}", request.mode) });
-        }
-        let mut stale = None;
-        if let Intent::Poll { .. } = request.intent {
-            let item = self.connection.read(request.key.as_str()).await?;
-            match self.status(request, item.as_ref())? {
-                Status::Granted(grant) => return Ok(AcquireReply::Granted(grant)),
-                Status::Busy(busy) => return Ok(AcquireReply::Busy(busy)),
-                Status::Stale(heartbeat) => stale = Some(heartbeat),
-                Status::Free => {}
-            }
-        } else {
-            stale = self.stale_heartbeat(&request.key);
-        }
-        let sent = self.now();
-        let change = Change::acquire(request.lease_id, request.ttl.duration(), &request.owner, stale);
-        let item = match self.connection.write(request.key.as_str(), change, ReturnValue::AllNew).await? {
-            Written::Done(item) => {
-                self.observations.forget(&request.key);
-                let token = self.stored_lock(&request.key, item.as_ref())?.token();
-                let grant = Grant::new(Some(token), Validity::Until(request.until(sent)));
-                return Ok(AcquireReply::Granted(grant));
-            }
-            Written::Refused(Some(item)) => Some(item),
-            // Some emulators do not return the item.
-            Written::Refused(None) => self.connection.read(request.key.as_str()).await?,
-        };
-        match self.status(request, item.as_ref())? {
-            Status::Granted(grant) => Ok(AcquireReply::Granted(grant)),
-            Status::Busy(busy) => Ok(AcquireReply::Busy(busy)),
-            Status::Stale(_) => Ok(AcquireReply::Busy(Busy::new(None, Some(Duration::ZERO)))),
-            Status::Free => Err(DynamoError::Conflict { action: "UpdateItem" }),
-        }
-    }
-
-    /// Returns what an item means for this request. Records the heartbeat of another holder for later requests.
-    fn status(&self, request: &Request, item: Option<&Item>) -> Result<Status, DynamoError> {
-        let (key, observations) = (&request.key, &self.observations);
-        let lock = self.stored_lock(key, item)?;
-        if lock.is_withdrawn(request.lease_id) {
-            return Err(DynamoError::Withdrawn);
-        }
-        let Some(lease) = &lock.lease else {
-            observations.forget(key);
-            return Ok(Status::Free);
-        };
-        if lease.heartbeat.lease_id == request.lease_id {
-            observations.forget(key);
-            // An earlier attempt got the lease. It cannot have begun before the first attempt was sent.
-            let until = Validity::Until(request.until(request.first_sent));
-            let grant = Grant::new(Some(lock.token()), until).provisional();
-            return Ok(Status::Granted(grant));
-        }
-        let left = observations.record(key, lease.heartbeat, lease.ttl, self.now());
-        if left == Some(Duration::ZERO) {
-            return Ok(Status::Stale(lease.heartbeat));
-        }
-        Ok(Status::Busy(Busy::new(Some(Arc::new(lease.describe_holder(lock.last_token, left))), left)))
-    }
-
     pub(crate) async fn renew(&self, claim: &Claim) -> StepResult<RenewReply> {
-        let ttl = claim.ttl.duration();
-        let limit = ttl.map_or(MAX_RENEWAL_TIME, |ttl| (ttl / RENEWAL_PART).min(MAX_RENEWAL_TIME));
-        let until = ttl.map_or(Mono::NEVER, |ttl| self.now().after(ttl));
-        let change = Change::renew(claim.lease_id, ttl);
-        match reply_within(limit, self.connection.write(claim.key.as_str(), change, ReturnValue::None)).await {
-            Some(Ok(Written::Done(_))) => Ok(RenewReply::held(Validity::Until(until), None)),
-            Some(Ok(Written::Refused(_))) => Ok(RenewReply::NotHeld),
-            Some(Err(error)) => Err(self.connection.backend_error(error)),
-            None => Err(DynamoError::unanswered_write(limit).into()),
+        let limit = claim.ttl.duration().map_or(MAX_RENEWAL_TIME, |ttl| (ttl / RENEWAL_PART).min(MAX_RENEWAL_TIME));
+        let mut change = self.first_renewal(claim);
+        for _ in 0..MOST_WRITES {
+            let until = Validity::Until(claim.ttl.duration().map_or(Mono::NEVER, |ttl| self.now().after(ttl)));
+            // A member learns which other members are dead.
+            let reply = if claim.mode == Mode::Exclusive { ReturnValue::None } else { ReturnValue::AllNew };
+            let written = reply_within(limit, self.connection.write(claim.key.as_str(), change, reply)).await;
+            let written = written.ok_or_else(|| DynamoError::unanswered_write(limit))?;
+            let next = match written.map_err(|error| self.connection.backend_error(error))? {
+                Written::Done(None) => return Ok(RenewReply::held(until, None)),
+                Written::Done(item) => {
+                    let seen = self.observe(&claim.key, item.as_ref())?;
+                    let token = seen.lock.holder(claim.lease_id).map(|holder| FencingToken::new(holder.token));
+                    return Ok(RenewReply::held(until, token));
+                }
+                Written::Refused(item) => self.next_renewal(claim, item).await,
+            };
+            let Some(next) = next.map_err(|error| self.connection.backend_error(error))? else {
+                return Ok(RenewReply::NotHeld);
+            };
+            change = next;
         }
+        Err(self.connection.backend_error(CONFLICT))
+    }
+
+    /// Returns the write that probably renews this lease.
+    fn first_renewal(&self, claim: &Claim) -> Change {
+        let (lease_id, ttl) = (claim.lease_id, claim.ttl.duration());
+        if claim.mode == Mode::Exclusive {
+            return Change::renew(lease_id, ttl);
+        }
+        let seen = self.observations.last(&claim.key);
+        seen.and_then(|seen| renewal(claim, &seen)).unwrap_or_else(|| Change::renew_member(lease_id, ttl, None))
+    }
+
+    /// Returns the write to try after a refusal, or `None` if the lease is lost.
+    async fn next_renewal(&self, claim: &Claim, item: Option<Item>) -> Result<Option<Change>, DynamoError> {
+        Ok(self.refusal(claim, item).await?.and_then(|seen| renewal(claim, &seen)))
+    }
+
+    /// Returns the item that has refused a write of this claim. `None` if this version cannot read it: then it has no lease of
+    /// this version.
+    async fn refusal(&self, claim: &Claim, item: Option<Item>) -> Result<Option<Arc<Observation>>, DynamoError> {
+        let item = match item {
+            // Some emulators do not return the item.
+            None if claim.mode != Mode::Exclusive => self.connection.read(claim.key.as_str()).await?,
+            item => item,
+        };
+        Ok(self.observe(&claim.key, item.as_ref()).ok())
     }
 
     pub(crate) async fn release(&self, claim: &Claim) -> Result<ReleaseReply, DynamoError> {
+        let mut seen = self.observations.last(&claim.key).filter(|seen| seen.lock.holder(claim.lease_id).is_some());
         if claim.in_doubt {
             // This comes first. Otherwise an attempt that arrives after the release would acquire the lock.
-            let lease = self.withdraw(claim).await?.lease;
-            if lease.is_none_or(|lease| lease.heartbeat.lease_id != claim.lease_id) {
+            seen = Some(self.withdraw(claim).await?);
+        }
+        for _ in 0..MOST_WRITES {
+            let change = match seen.as_ref().map(|seen| &seen.lock) {
+                None if claim.mode == Mode::Exclusive => Change::release(claim.lease_id),
+                None => Change::leave(claim.lease_id, true),
+                Some(lock) if lock.holder(claim.lease_id).is_none() => return self.without_lease(claim, lock).await,
+                Some(lock) if lock.group.is_none() => Change::release(claim.lease_id),
+                Some(lock) => Change::leave(claim.lease_id, lock.holders().len() == 1),
+            };
+            let reply = if claim.mode == Mode::Exclusive { ReturnValue::None } else { ReturnValue::AllNew };
+            match self.connection.write(claim.key.as_str(), change, reply).await? {
+                Written::Done(item) => return self.observe(&claim.key, item.as_ref()).map(|_| ReleaseReply::Released),
+                Written::Refused(item) => seen = self.refusal(claim, item).await?,
+            }
+            if seen.is_none() {
                 return Ok(ReleaseReply::NotHeld);
             }
         }
-        let change = Change::release(claim.lease_id);
-        Ok(match self.connection.write(claim.key.as_str(), change, ReturnValue::None).await? {
-            Written::Done(_) => ReleaseReply::Released,
-            Written::Refused(item) if self.connection.repeats && self.was_released(claim, item.as_ref())? => {
-                ReleaseReply::Released
-            }
-            Written::Refused(_) => ReleaseReply::NotHeld,
-        })
+        Err(CONFLICT)
+    }
+
+    /// Ends the release of a lease ID that is no holder of this lock.
+    async fn without_lease(&self, claim: &Claim, lock: &StoredLock) -> Result<ReleaseReply, DynamoError> {
+        if lock.writer.is_some_and(|writer| writer.lease_id == claim.lease_id) {
+            self.connection.write(claim.key.as_str(), Change::unmark_writer(claim.lease_id), ReturnValue::None).await?;
+        }
+        // The client may have sent the release twice. The first one has succeeded if no later holder or group has come.
+        let is_last = |token: FencingToken| match &lock.group {
+            Some(group) => group.began_by(token.get()),
+            None => lock.lease.is_none() && (token == lock.token() || claim.mode != Mode::Exclusive),
+        };
+        let was_released = self.connection.repeats && !claim.in_doubt && claim.token.is_some_and(is_last);
+        Ok(if was_released { ReleaseReply::Released } else { ReleaseReply::NotHeld })
     }
 
     /// Makes sure that no later attempt with this lease ID acquires the lock. Returns the lock after this write.
-    async fn withdraw(&self, claim: &Claim) -> Result<StoredLock, DynamoError> {
+    async fn withdraw(&self, claim: &Claim) -> Result<Arc<Observation>, DynamoError> {
         for change in [Change::withdraw_first(claim.lease_id), Change::withdraw_another(claim.lease_id)] {
             let written = self.connection.write(claim.key.as_str(), change, ReturnValue::AllNew).await?;
             let (Written::Done(item) | Written::Refused(item)) = &written;
             // Fails if the item has a later format.
-            let lock = self.stored_lock(&claim.key, item.as_ref())?;
+            let seen = self.observe(&claim.key, item.as_ref())?;
             if let Written::Done(_) = written {
-                return Ok(lock);
+                return Ok(seen);
             }
         }
         // A new period has begun between the two writes.
-        Err(DynamoError::Conflict { action: "UpdateItem" })
-    }
-
-    /// The client may have sent the release twice. Returns whether the first request released the lock: it is free, and had
-    /// no later holder.
-    fn was_released(&self, claim: &Claim, item: Option<&Item>) -> Result<bool, DynamoError> {
-        let lock = self.stored_lock(&claim.key, item)?;
-        Ok(lock.lease.is_none() && claim.token.is_some_and(|token| token == lock.token()))
+        Err(CONFLICT)
     }
 
     pub(crate) async fn inspect(&self, key: &Key) -> Result<LockState, DynamoError> {
         let item = self.connection.repeat(|| self.connection.read(key.as_str())).await?;
-        let lock = self.stored_lock(key, item.as_ref())?;
-        let Some(lease) = &lock.lease else { return Ok(LockState::new(None, None)) };
-        let left = self.observations.record(key, lease.heartbeat, lease.ttl, self.now());
-        // A stale lock counts as free, because the next request acquires it.
-        let holder = (left != Some(Duration::ZERO)).then(|| Arc::new(lease.describe_holder(lock.last_token, left)));
-        Ok(LockState::new(holder, None))
+        let seen = self.observe(key, item.as_ref())?;
+        // A dead holder does not count, because the next request replaces it.
+        let living = seen.holders(self.now()).filter(|(_, left)| *left != Some(Duration::ZERO));
+        let mut holders = living.map(|(holder, left)| Arc::new(holder.describe_holder(left)));
+        Ok(LockState::new(holders.next(), None).shared_with(holders.collect()))
     }
 
     /// Ends the lease with the ID `seen`, or any lease if it is `None`. Returns whether there was such a lease.
@@ -196,8 +178,9 @@ impl Locks {
             Written::Done(_) => Ok(true),
             Written::Refused(item) => {
                 // Fails if the item has a later format.
-                self.stored_lock(key, item.as_ref())?;
-                Ok(false)
+                let lock = self.stored_lock(key, item.as_ref())?;
+                let Some(member) = seen.filter(|seen| lock.holder(*seen).is_some()) else { return Ok(false) };
+                Ok(self.release(&Claim::for_release(key.clone(), member)).await? == ReleaseReply::Released)
             }
         }
     }
@@ -213,11 +196,27 @@ impl Locks {
         StoredLock::read(&self.connection.table, key.as_str(), item)
     }
 
-    fn stale_heartbeat(&self, key: &Key) -> Option<Heartbeat> {
-        self.observations.stale_heartbeat(key, self.now())
+    /// Reads the item of a reply, and records its holders for later calls.
+    fn observe(&self, key: &Key, item: Option<&Item>) -> Result<Arc<Observation>, DynamoError> {
+        Ok(self.observations.record(key, self.stored_lock(key, item)?, self.now()))
     }
 
     fn now(&self) -> Mono {
         self.clock.get_or_init(Clock::current).now()
     }
+}
+
+/// Returns the write that renews a lease in this item, or `None` if the item lacks the lease.
+fn renewal(claim: &Claim, seen: &Observation) -> Option<Change> {
+    let (lease_id, ttl) = (claim.lease_id, claim.ttl.duration());
+    let holder = seen.lock.holder(lease_id)?;
+    Some(match &seen.lock.group {
+        Some(group) => {
+            let dead: Vec<_> =
+                seen.dead().filter(|dead| dead.heartbeat.lease_id != lease_id).take(MOST_REMOVED).collect();
+            Change::renew_member(lease_id, ttl, Some((group, &dead)))
+        }
+        None if claim.mode == Mode::Shared => Change::downgrade(holder, ttl),
+        None => Change::renew(lease_id, ttl),
+    })
 }

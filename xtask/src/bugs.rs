@@ -11,6 +11,8 @@ use crate::{Failure, cargo, target, workspace};
 const WORLDS: &str = "20000";
 /// The backend with a simulation of its own.
 const RECORD: &str = "tasklock-record";
+/// The backend whose readers and permits have random tests of their own.
+const DYNAMO: &str = "tasklock-dynamo";
 /// The names of the bugs that the sweep of faults must find begin like this.
 const SWEEP: &str = "sweep";
 
@@ -42,6 +44,8 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
             found_by_test(&copy, &["test", "--package", "tasklock-tests", "--test", "behaviour", SWEEP], "violation ")
         } else if bug.file.starts_with(RECORD) {
             found_by_test(&copy, &["test", "--package", RECORD, "--lib", "simulation"], "the world ")
+        } else if bug.file.starts_with(DYNAMO) {
+            found_by_test(&copy, &["test", "--package", DYNAMO, "--test", "groups"], "---- ")
         } else {
             found_by(&copy)
         };
@@ -104,7 +108,7 @@ fn in_copy(copy: &Path, arguments: &[&str]) -> Result<Output, Failure> {
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members = ["tasklock-core", "simulator", RECORD, "tests"];
+    let members = ["tasklock-core", "simulator", RECORD, DYNAMO, "tests"];
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;

@@ -1,32 +1,36 @@
-//! The last heartbeats of other holders, and since when each has not changed.
+//! The last item of each lock that this client has seen, and since when each of its holders has not renewed its lease.
 
-use std::{collections::HashMap, sync::Mutex, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use tasklock_core::{__private::lock, backend::Mono, keys::Key};
 
-use crate::layout::Heartbeat;
+use crate::layout::{Heartbeat, StoredLease, StoredLock};
 
-/// The last heartbeat of each lock that another client holds, as this client has seen it.
+/// The locks that other clients hold, and the groups that this client has met.
 ///
-/// A lock is stale if its heartbeat has not changed for the holder's whole ttl, by the clock of this client. All calls
-/// share these observations. So a call that does not wait can replace a dead holder that an earlier call has observed.
+/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client. A lock is *stale* if all its
+/// holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder that an earlier call
+/// has observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    observations: HashMap<Key, Observation>,
+    observations: HashMap<Key, Arc<Observation>>,
     /// The number of observations that starts the next cleanup.
     cleanup_at: usize,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct Observation {
-    heartbeat: Heartbeat,
-    ttl: Option<Duration>,
-    /// When the first reply with this heartbeat had arrived.
-    first_seen: Mono,
-    /// When the last reply with this heartbeat had arrived.
+#[derive(Debug)]
+pub(crate) struct Observation {
+    pub(crate) lock: StoredLock,
+    /// For each holder: when the first reply with its heartbeat had arrived.
+    first_seen: Vec<Mono>,
+    /// When the reply with this item had arrived.
     last_seen: Mono,
 }
 
@@ -37,33 +41,29 @@ const MAX_COUNT: usize = 65_536;
 const SMALL_COUNT: usize = 1_024;
 
 impl Observations {
-    /// Records the heartbeat in a reply that arrived before `now`. Returns the time until the lock is stale, or `None`
-    /// if its lease never expires.
-    pub(crate) fn record(&self, key: &Key, heartbeat: Heartbeat, ttl: Option<Duration>, now: Mono) -> Option<Duration> {
-        let mut table = lock(&self.0);
-        let new = Observation { heartbeat, ttl, first_seen: now, last_seen: now };
-        match table.observations.get_mut(key) {
-            Some(known) if known.heartbeat == heartbeat => {
-                known.last_seen = known.last_seen.max(now);
-                return known.time_left(now);
-            }
-            Some(known) => *known = new,
-            None => {
-                table.make_room(now);
-                table.observations.insert(key.clone(), new);
-            }
+    /// Records the item in a reply that arrived before `now`.
+    pub(crate) fn record(&self, key: &Key, item: StoredLock, now: Mono) -> Arc<Observation> {
+        if item.lease.is_none() {
+            self.forget(key);
+            return Arc::new(Observation { lock: item, first_seen: Vec::new(), last_seen: now });
         }
-        new.time_left(now)
+        let mut table = lock(&self.0);
+        if !table.observations.contains_key(key) {
+            table.make_room(now);
+        }
+        // After a downgrade, a holder counts its renewals anew.
+        let known = table.observations.get(key).filter(|known| known.lock.group.is_some() == item.group.is_some());
+        let first_seen = item.holders().iter().map(|holder| known?.first_seen(holder)).map(|seen| seen.unwrap_or(now));
+        let new = Arc::new(Observation { first_seen: first_seen.collect(), lock: item, last_seen: now });
+        table.observations.insert(key.clone(), new.clone());
+        new
     }
 
-    /// Returns the heartbeat if it has not changed for the holder's whole ttl.
-    pub(crate) fn stale_heartbeat(&self, key: &Key, now: Mono) -> Option<Heartbeat> {
-        let table = lock(&self.0);
-        let known = table.observations.get(key)?;
-        (known.time_left(now) == Some(Duration::ZERO)).then_some(known.heartbeat)
+    pub(crate) fn last(&self, key: &Key) -> Option<Arc<Observation>> {
+        lock(&self.0).observations.get(key).cloned()
     }
 
-    /// Removes an observation, because the lock is free, or this client has it.
+    /// Removes an observation, because the lock is free, or this client holds it alone.
     pub(crate) fn forget(&self, key: &Key) {
         let mut table = lock(&self.0);
         table.observations.remove(key);
@@ -95,19 +95,36 @@ impl Table {
 }
 
 impl Observation {
-    /// Returns the time until the lock is stale, or `None` if its lease never expires.
-    fn time_left(&self, now: Mono) -> Option<Duration> {
-        self.ttl.map(|ttl| ttl.saturating_sub(now.since(self.first_seen)))
+    /// Returns each holder with the time until it is dead, or `None` if its lease never expires.
+    pub(crate) fn holders(&self, now: Mono) -> impl Iterator<Item = (&StoredLease, Option<Duration>)> {
+        let holders = self.lock.holders().iter().zip(&self.first_seen);
+        holders.map(move |(holder, since)| (holder, holder.ttl.map(|ttl| ttl.saturating_sub(now.since(*since)))))
+    }
+
+    /// Returns the holders that were dead when the item was seen.
+    pub(crate) fn dead(&self) -> impl Iterator<Item = &StoredLease> {
+        self.holders(self.last_seen).filter(|(_, left)| *left == Some(Duration::ZERO)).map(|(holder, _)| holder)
+    }
+
+    /// Returns the heartbeat of the lock, if the lock is stale unless that heartbeat has changed.
+    pub(crate) fn stale_heartbeat(&self, now: Mono) -> Option<Heartbeat> {
+        let is_stale = self.holders(now).all(|(_, left)| left == Some(Duration::ZERO));
+        self.lock.lease.as_ref().filter(|_| is_stale).map(|lease| lease.heartbeat)
+    }
+
+    fn first_seen(&self, holder: &StoredLease) -> Option<Mono> {
+        // A member counts its renewals, and gets a new token if a late request adds it again.
+        let is_unchanged = |known: &StoredLease| (known.heartbeat, known.token) == (holder.heartbeat, holder.token);
+        self.first_seen.get(self.lock.holders().iter().position(is_unchanged)?).copied()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tasklock_core::backend::LeaseId;
+    use aws_sdk_dynamodb::types::AttributeValue::{N, S};
 
     use super::*;
-
-    const TTL: Duration = Duration::from_secs(10);
+    use crate::layout::Item;
 
     fn at(seconds: u64) -> Mono {
         Mono::from_nanos(seconds * 1_000_000_000)
@@ -117,46 +134,50 @@ mod tests {
         Key::new(name).unwrap()
     }
 
+    fn held(beat: u64, ttl_seconds: Option<u64>) -> StoredLock {
+        let numbers = [("hb", Some(beat)), ("tok", Some(1)), ("ld", ttl_seconds.map(|seconds| seconds * 1000))];
+        let numbers = numbers.into_iter().filter_map(|(name, value)| Some((name.to_owned(), N(value?.to_string()))));
+        let item: Item = numbers.chain([("own".to_owned(), S("7".repeat(32)))]).collect();
+        StoredLock::read("locks", "job", Some(&item)).unwrap()
+    }
+
+    fn stale_beat(observations: &Observations, key: &Key, now: Mono) -> Option<u64> {
+        Some(observations.last(key)?.stale_heartbeat(now)?.count)
+    }
+
     #[test]
     fn a_lock_is_stale_after_one_ttl_without_a_heartbeat() {
         let (observations, job) = (Observations::default(), key("job"));
-        let heartbeat = |count| Heartbeat { lease_id: LeaseId::from_u128(7), count };
-        assert_eq!(observations.record(&job, heartbeat(1), Some(TTL), at(1)), Some(TTL));
-        assert_eq!(observations.record(&job, heartbeat(1), Some(TTL), at(9)), Some(Duration::from_secs(2)));
-        assert_eq!(
-            observations.record(&job, heartbeat(2), Some(TTL), at(10)),
-            Some(TTL),
-            "a new heartbeat must start the ttl again"
-        );
-        assert_eq!(observations.stale_heartbeat(&job, at(19)), None);
-        assert_eq!(observations.stale_heartbeat(&job, at(20)), Some(heartbeat(2)));
+        let left = |beat, now| observations.record(&job, held(beat, Some(10)), at(now)).holders(at(now)).next()?.1;
+        assert_eq!(left(1, 1), Some(Duration::from_secs(10)));
+        assert_eq!(left(1, 9), Some(Duration::from_secs(2)));
+        assert_eq!(left(2, 10), Some(Duration::from_secs(10)), "a new heartbeat must start the ttl again");
+        assert_eq!(stale_beat(&observations, &job, at(19)), None);
+        assert_eq!(stale_beat(&observations, &job, at(20)), Some(2));
         observations.forget(&job);
-        assert_eq!(observations.stale_heartbeat(&job, at(99)), None);
+        assert_eq!(stale_beat(&observations, &job, at(99)), None);
     }
 
     #[test]
     fn a_lock_that_never_expires_is_never_stale() {
         let (observations, job) = (Observations::default(), key("job"));
-        let heartbeat = Heartbeat { lease_id: LeaseId::from_u128(7), count: 1 };
-        assert_eq!(observations.record(&job, heartbeat, None, at(1)), None);
-        assert_eq!(observations.stale_heartbeat(&job, Mono::NEVER), None);
+        observations.record(&job, held(1, None), at(1));
+        assert_eq!(stale_beat(&observations, &job, Mono::NEVER), None);
     }
 
     #[test]
     fn the_number_of_observations_is_limited() {
-        let observations = Observations::default();
+        let (observations, item) = (Observations::default(), held(1, Some(10)));
         for n in 0..3 * MAX_COUNT as u64 {
-            let heartbeat = Heartbeat { lease_id: LeaseId::from_u128(u128::from(n)), count: 1 };
-            observations.record(&key(&format!("job:{n}")), heartbeat, Some(TTL), Mono::from_nanos(n));
+            observations.record(&key(&format!("job:{n}")), item.clone(), Mono::from_nanos(n));
             assert!(observations.len() <= MAX_COUNT);
         }
-        let last = format!("job:{}", 3 * MAX_COUNT - 1);
-        assert!(observations.stale_heartbeat(&key(&last), at(100)).is_some(), "the latest observation must remain");
+        let last = key(&format!("job:{}", 3 * MAX_COUNT - 1));
+        assert!(observations.last(&last).is_some(), "the latest observation must remain");
         let late = Mono::from_nanos(0).after(MAX_AGE * 2);
         for n in 0..MAX_COUNT as u64 {
-            let heartbeat = Heartbeat { lease_id: LeaseId::from_u128(u128::from(n)), count: 2 };
-            observations.record(&key(&format!("new:{n}")), heartbeat, Some(TTL), late);
+            observations.record(&key(&format!("new:{n}")), item.clone(), late);
         }
-        assert!(observations.stale_heartbeat(&key(&last), late).is_none(), "unused observations must be forgotten");
+        assert!(observations.last(&last).is_none(), "unused observations must be forgotten");
     }
 }

@@ -10,7 +10,7 @@ use aws_sdk_dynamodb::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Request, Validity};
 
-use super::{Locks, MAX_CONCURRENT, MAX_TRANSACTION, Status};
+use super::{Locks, MAX_CONCURRENT, MAX_TRANSACTION, attempt::Status};
 use crate::{
     error::DynamoError,
     layout::{self, Change},
@@ -56,9 +56,7 @@ impl Locks {
     }
 
     fn acquisition(&self, request: &Request) -> Result<TransactWriteItem, DynamoError> {
-        let (ttl, stale) = (request.ttl.duration(), self.stale_heartbeat(&request.key));
-        let change = Change::acquire(request.lease_id, ttl, &request.owner, stale);
-        self.transaction_item(request.key.as_str(), change)
+        self.transaction_item(request.key.as_str(), self.first_attempt(request))
     }
 
     /// Returns one write of a transaction.
@@ -122,8 +120,8 @@ impl Locks {
             match self.status(request, item.as_ref())? {
                 Status::Granted(grant) => granted.push(grant),
                 Status::Busy(held) => busy.push((n, held)),
-                Status::Stale(_) => busy.push((n, Busy::new(None, Some(std::time::Duration::ZERO)))),
-                Status::Free => return Err(DynamoError::Conflict { action: ACTION }),
+                Status::Open { is_free: false, .. } => busy.push((n, Busy::new(None, Some(std::time::Duration::ZERO)))),
+                Status::Open { .. } => return Err(DynamoError::Conflict { action: ACTION }),
             }
         }
         match (granted.len(), busy.is_empty()) {

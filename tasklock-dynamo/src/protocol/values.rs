@@ -1,5 +1,6 @@
 //! Reads and changes the values beside locks.
 
+use aws_sdk_dynamodb::types::CancellationReason;
 use tasklock_core::{
     Ttl,
     backend::{Claim, LeaseId, Mono, RenewReply, Validity, ValueChange},
@@ -46,43 +47,43 @@ impl Locks {
         }
     }
 
+    /// Renews a lease and sets the value in one transaction.
     pub(crate) async fn renew_with_value(
         &self,
         claim: &Claim,
         text: &str,
         keep: Ttl,
     ) -> Result<RenewReply, DynamoError> {
+        let (mut renewal, key) = (self.first_renewal(claim), value::key(&claim.key));
+        // Another client may write one of the items at that moment, for example to try the lock.
+        let is_refused = |key: &str, reason: &CancellationReason| match self.is_refused(key, reason) {
+            Err(DynamoError::Conflict { .. }) => Ok(false),
+            refused => refused,
+        };
         loop {
-            match self.try_renew_with_value(claim, text, keep).await {
-                // Another client wrote one of the items at that moment, for example to try the lock.
-                Err(DynamoError::Conflict { .. }) => {}
-                reply => return reply,
+            let until = claim.ttl.duration().map_or(Mono::NEVER, |ttl| self.now().after(ttl));
+            let writes = vec![
+                self.transaction_item(claim.key.as_str(), renewal.clone())?,
+                self.transaction_item(&key, Change::set_value(text, keep, LeaseId::fresh()))?,
+            ];
+            let mut reasons = match self.send_transaction(writes).await {
+                Ok(Outcome::Committed) => return Ok(RenewReply::held(Validity::Until(until), None)),
+                Ok(Outcome::Cancelled(reasons)) => reasons.into_iter(),
+                Err(DynamoError::Conflict { .. }) => continue,
+                Err(error) => return Err(error),
+            };
+            if let Some(reason) = reasons.next()
+                && is_refused(claim.key.as_str(), &reason)?
+            {
+                let Some(next) = self.next_renewal(claim, reason.item).await? else { return Ok(RenewReply::NotHeld) };
+                renewal = next;
+            } else if let Some(reason) = reasons.next()
+                && is_refused(&key, &reason)?
+            {
+                // Fails, because the value has a later format.
+                self.stored_value(&key).await?;
             }
         }
-    }
-
-    /// Renews a lease and sets the value in one transaction.
-    async fn try_renew_with_value(&self, claim: &Claim, text: &str, keep: Ttl) -> Result<RenewReply, DynamoError> {
-        let (ttl, key) = (claim.ttl.duration(), value::key(&claim.key));
-        let until = ttl.map_or(Mono::NEVER, |ttl| self.now().after(ttl));
-        let renewal = self.transaction_item(claim.key.as_str(), Change::renew(claim.lease_id, ttl))?;
-        let value = self.transaction_item(&key, Change::set_value(text, keep, LeaseId::fresh()))?;
-        let reasons = match self.send_transaction(vec![renewal, value]).await? {
-            Outcome::Committed => return Ok(RenewReply::held(Validity::Until(until), None)),
-            Outcome::Cancelled(reasons) => reasons,
-        };
-        if let Some(reason) = reasons.first()
-            && self.is_refused(claim.key.as_str(), reason)?
-        {
-            return Ok(RenewReply::NotHeld);
-        }
-        if let Some(reason) = reasons.get(1)
-            && self.is_refused(&key, reason)?
-        {
-            // Fails, because the value has a later format.
-            self.stored_value(&key).await?;
-        }
-        Err(DynamoError::Conflict { action: "TransactWriteItems" })
     }
 
     async fn stored_value(&self, key: &str) -> Result<StoredValue, DynamoError> {

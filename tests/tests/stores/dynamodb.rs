@@ -23,7 +23,7 @@ shared_tests!(Emulator {
     ttl: true,
     permanent: true,
     queue: false,
-    readers: false,
+    readers: true,
     jobs: true,
     remote: true,
     durable: false,

@@ -41,7 +41,11 @@ pub(super) const PARTS: &[Part] = &[
         modules: Some(&["postgres"]),
         ..Part::store("postgres", "-p tasklock-postgres -F postgres-pools", &["postgres", "pgbouncer", "openssl"])
     },
-    Part { modules: Some(&["dynamodb"]), ..Part::store("dynamodb", "-p tasklock-dynamo -F dynamodb", &[]) },
+    Part {
+        modules: Some(&["dynamodb"]),
+        targets: "--lib --test stores --test groups",
+        ..Part::store("dynamodb", "-p tasklock-dynamo -F dynamodb", &[])
+    },
     Part {
         modules: Some(&["rabbitmq"]),
         ..Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"])

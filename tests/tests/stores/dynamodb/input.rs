@@ -387,10 +387,10 @@ async fn long_owner_names_are_shortened() {
 #[tokio::test(start_paused = true)]
 async fn unsupported_requests_are_refused() {
     let emulator = Emulator::start().await;
-    let mut shared = request("job", TTL);
-    shared.mode = Mode::Shared;
-    let error = emulator.direct().try_acquire(&shared).await.unwrap_err();
-    assert!(error.to_string().contains("Shared") && !error.is_retryable(), "{error}");
+    let mut member = request("job", TTL);
+    member.mode = Mode::Member;
+    let error = emulator.direct().try_acquire(&member).await.unwrap_err();
+    assert!(error.to_string().contains("Member") && !error.is_retryable(), "{error}");
     assert_eq!(emulator.held(), 0);
     let LockError::InvalidOption(error) = DynamoLock::new(emulator.direct().client().clone(), "x").unwrap_err() else {
         panic!("another error")

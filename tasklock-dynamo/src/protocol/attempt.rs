@@ -1,0 +1,154 @@
+//! One attempt to acquire a lock, alone or as a member of a group.
+
+use std::{sync::Arc, time::Duration};
+
+use aws_sdk_dynamodb::types::ReturnValue;
+use tasklock_core::{
+    FencingToken,
+    backend::{AcquireReply, Busy, Grant, Intent, Mode, Mono, Request, Validity},
+};
+
+use super::{CONFLICT, Locks, MOST_WRITES, observations::Observation};
+use crate::{
+    connection::Written,
+    error::DynamoError,
+    layout::{
+        Change, Heartbeat, Item,
+        group::{MOST_MEMBERS, MOST_REMOVED, WRITER_MARK, room_of},
+    },
+};
+
+/// The state of a lock, from the view of one request.
+pub(super) enum Status {
+    /// The request already has the lock, from an earlier attempt.
+    Granted(Grant),
+    /// This write grants the lock, unless the item changes. The lock is free, is stale, or has a group with room.
+    Open {
+        change: Change,
+        is_free: bool,
+    },
+    Busy(Busy),
+}
+
+impl Locks {
+    pub(crate) async fn try_acquire(&self, request: &Request) -> Result<AcquireReply, DynamoError> {
+        check_mode(request.mode)?;
+        let key = request.key.as_str();
+        let mut status = match request.intent {
+            Intent::Poll { .. } => self.status(request, self.connection.read(key).await?.as_ref())?,
+            _ => Status::Open { change: self.first_attempt(request), is_free: true },
+        };
+        for _ in 0..MOST_WRITES {
+            let change = match status {
+                Status::Granted(grant) => return Ok(AcquireReply::Granted(grant)),
+                Status::Busy(busy) => return self.mark_if_writer(request, busy).await.map(AcquireReply::Busy),
+                Status::Open { change, .. } => change,
+            };
+            let sent = self.now();
+            let item = match self.connection.write(key, change, ReturnValue::AllNew).await? {
+                Written::Done(item) => return self.granted(request, item.as_ref(), sent),
+                Written::Refused(Some(item)) => Some(item),
+                // Some emulators do not return the item.
+                Written::Refused(None) => self.connection.read(key).await?,
+            };
+            status = self.status(request, item.as_ref())?;
+        }
+        Err(CONFLICT)
+    }
+
+    /// Returns the write that probably grants the lock, by the last item seen.
+    pub(super) fn first_attempt(&self, request: &Request) -> Change {
+        let seen = self.observations.last(&request.key);
+        let change = seen.and_then(|seen| admission(request, &seen, self.now()));
+        change.unwrap_or_else(|| take_lock(request, None))
+    }
+
+    fn granted(&self, request: &Request, item: Option<&Item>, sent: Mono) -> Result<AcquireReply, DynamoError> {
+        let lock = self.stored_lock(&request.key, item)?;
+        let grant = Grant::new(Some(lock.token()), Validity::Until(request.until(sent)));
+        match lock.group {
+            Some(_) => drop(self.observations.record(&request.key, lock, self.now())),
+            None => self.observations.forget(&request.key),
+        }
+        Ok(AcquireReply::Granted(grant))
+    }
+
+    /// Returns what an item means for this request.
+    pub(super) fn status(&self, request: &Request, item: Option<&Item>) -> Result<Status, DynamoError> {
+        let (seen, now) = (self.observe(&request.key, item)?, self.now());
+        let lock = &seen.lock;
+        if lock.is_withdrawn(request.lease_id) {
+            return Err(DynamoError::Withdrawn);
+        }
+        if let Some(holder) = lock.holder(request.lease_id) {
+            if lock.group.is_none() {
+                self.observations.forget(&request.key);
+            }
+            // An earlier attempt got the lease. It cannot have begun before the first attempt was sent.
+            let until = Validity::Until(request.until(request.first_sent));
+            return Ok(Status::Granted(Grant::new(Some(FencingToken::new(holder.token)), until).provisional()));
+        }
+        Ok(match admission(request, &seen, now) {
+            Some(change) => Status::Open { change, is_free: lock.lease.is_none() },
+            None => Status::Busy(busy(request.mode, &seen, now)),
+        })
+    }
+
+    /// Lets the group shrink while a writer waits. Otherwise a steady stream of readers would keep the writer out for ever.
+    async fn mark_if_writer(&self, request: &Request, mut busy: Busy) -> Result<Busy, DynamoError> {
+        let waits = request.mode == Mode::Exclusive && request.intent != Intent::Try;
+        let seen = self.observations.last(&request.key).filter(|seen| waits && seen.lock.group.is_some());
+        let Some(seen) = seen else { return Ok(busy) };
+        if seen.lock.writer.is_none_or(|writer| writer.left() < WRITER_MARK / 2) {
+            let mark = Change::mark_writer(request.lease_id);
+            self.connection.write(request.key.as_str(), mark, ReturnValue::None).await?;
+            busy.needs_release = true;
+        }
+        busy.retry_in = Some(busy.retry_in.unwrap_or(Duration::MAX).min(WRITER_MARK / 3));
+        Ok(busy)
+    }
+}
+
+fn check_mode(mode: Mode) -> Result<(), DynamoError> {
+    let what = match mode {
+        Mode::Permit { of } if room_of(mode) > MOST_MEMBERS => {
+            format!("{of} permits: the limit is {MOST_MEMBERS}. Spread them over several keys")
+        }
+        Mode::Exclusive | Mode::Shared | Mode::Permit { .. } => return Ok(()),
+        other => format!("a lock in mode {other:?}"),
+    };
+    Err(DynamoError::Unsupported { what })
+}
+
+fn take_lock(request: &Request, stale: Option<Heartbeat>) -> Change {
+    if request.mode == Mode::Exclusive { Change::acquire(request, stale) } else { Change::open(request, stale) }
+}
+
+/// Returns the write that grants the lock in this state, or `None` if the request must wait.
+fn admission(request: &Request, seen: &Observation, now: Mono) -> Option<Change> {
+    let (lock, stale) = (&seen.lock, seen.stale_heartbeat(now));
+    if request.mode != Mode::Exclusive && lock.writer.is_some_and(|writer| !writer.left().is_zero()) {
+        return None;
+    }
+    if lock.lease.is_none() || stale.is_some() {
+        return Some(take_lock(request, stale));
+    }
+    let (group, dead) = (lock.group.as_ref()?, seen.dead().filter(|dead| dead.heartbeat.lease_id != request.lease_id));
+    let dead: Vec<_> = dead.take(MOST_REMOVED).collect();
+    (group.members.len() - dead.len() < group.room_for(request.mode)).then(|| Change::join(request, group, &dead))
+}
+
+/// Names the holder that the request waits for, and the time until enough holders are dead, unless they renew their leases.
+fn busy(mode: Mode, seen: &Observation, now: Mono) -> Busy {
+    let mut living: Vec<_> = seen.holders(now).filter(|(_, left)| *left != Some(Duration::ZERO)).collect();
+    let newest = living.iter().rfind(|(holder, _)| !holder.is_overdue()).or(living.last()).copied();
+    let room = seen.lock.group.as_ref().map_or(0, |group| group.room_for(mode));
+    // One more holder than this must go. `None`: a waiting writer, or many dead members, keep the request out.
+    let surplus = living.len().checked_sub(room.max(1));
+    living.sort_by_key(|(_, left)| left.unwrap_or(Duration::MAX));
+    let retry_in = surplus.and_then(|surplus| living.get(surplus)?.1);
+    // The option `take_over` waits for the holder that is named, if it seems dead.
+    let overdue = surplus.and_then(|surplus| living.iter().filter(|(holder, _)| holder.is_overdue()).nth(surplus));
+    let holder = overdue.copied().or(newest).map(|(holder, left)| Arc::new(holder.describe_holder(left)));
+    Busy::new(holder, retry_in)
+}

@@ -1,0 +1,271 @@
+//! The rules that random worlds reach too seldom, and the cost of each step.
+
+use std::{num::NonZeroU32, slice};
+
+use tasklock_core::{
+    Locker, Ttl,
+    backend::{AcquireReply, AsyncLock as _, Claim, Intent, LeaseId, Mode, RenewReply, Request, Revoke as _},
+};
+use tasklock_dynamo::DynamoLock;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    released::Released,
+    table::{Fault, KEY, PERMIT, Table, address, request, seconds},
+};
+
+async fn is_granted(client: &DynamoLock, request: &Request) -> bool {
+    matches!(client.try_acquire(request).await.unwrap(), AcquireReply::Granted(_))
+}
+
+async fn hold(client: &DynamoLock, mode: Mode, ttl: impl Into<Ttl>) -> Claim {
+    let request = request(mode, ttl);
+    assert!(is_granted(client, &request).await);
+    Claim::of(&request)
+}
+
+async fn is_renewed(client: &DynamoLock, claim: &Claim) -> bool {
+    matches!(client.renew(slice::from_ref(claim)).await.remove(0).unwrap(), RenewReply::Held { .. })
+}
+
+fn members(table: &Table) -> usize {
+    table.item()["hs"]["M"].as_object().map_or(0, serde_json::Map::len)
+}
+
+fn locker(table: &Table) -> Locker {
+    Locker::builder(table.client()).prefix("").build().unwrap()
+}
+
+/// Dates the last write of each member an hour back.
+fn age(table: &Table) {
+    for name in table.item()["hs"]["M"].as_object().unwrap().keys() {
+        let mut write = address();
+        write["UpdateExpression"] = format!("SET hs.{name}.wt = hs.{name}.wt - :hour").into();
+        write["ExpressionAttributeValues"] = serde_json::json!({":hour": {"N": "3600"}});
+        table.write(write).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_client_waits_for_the_longest_ttl() {
+    for (long_is_first, long) in
+        [(true, seconds(60).into()), (false, seconds(60).into()), (true, Ttl::Never), (false, Ttl::Never)]
+    {
+        let (table, short) = (Table::new(), Ttl::For(seconds(2)));
+        let (here, there, mut old) = (table.client(), table.client(), Released::new(&table));
+        let [first, second] = if long_is_first { [long, short] } else { [short, long] };
+        let claims = [hold(&here, Mode::Shared, first).await, hold(&there, Mode::Shared, second).await];
+        assert!(is_renewed(if long_is_first { &there } else { &here }, &claims[usize::from(long_is_first)]).await);
+        let is_permanent = table.item()["purge_at"]["N"] == "253402300799";
+        let mut tries = Vec::new();
+        for pause in [0, 59, 1] {
+            sleep(seconds(pause)).await;
+            tries.push(old.try_acquire(LeaseId::fresh(), seconds(2)).is_some());
+        }
+        assert_eq!((tries, is_permanent), (vec![false, false, long != Ttl::Never], long == Ttl::Never));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observation_from_before_a_purge_takes_no_group() {
+    let table = Table::new();
+    let (client, mut old) = (table.client(), Released::new(&table));
+    let first = hold(&client, Mode::Shared, seconds(2)).await;
+    assert!(old.try_acquire(LeaseId::fresh(), seconds(2)).is_none());
+    client.release(&first).await.unwrap();
+    sleep(seconds(10)).await;
+    table.purge();
+    hold(&client, Mode::Shared, seconds(2)).await;
+    assert!(old.try_acquire(LeaseId::fresh(), seconds(2)).is_none());
+}
+
+/// A late write removes a member that seemed dead. Meanwhile, that member has renewed its lease, or has joined again.
+#[tokio::test(start_paused = true)]
+async fn a_late_removal_spares_a_member_that_has_changed() {
+    for change in ["renews", "joins again", "opens again"] {
+        let table = Table::new();
+        let (slow, other, wanted) = (table.client(), table.client(), request(PERMIT, seconds(2)));
+        let anchor = if change == "opens again" { None } else { Some(hold(&other, PERMIT, seconds(60)).await) };
+        assert!(is_granted(&slow, &wanted).await);
+        let anchor = if let Some(anchor) = anchor { anchor } else { hold(&other, PERMIT, seconds(60)).await };
+        let third = request(PERMIT, seconds(60));
+        assert!(!is_granted(&other, &third).await);
+        sleep(seconds(2)).await;
+        other.inspect(&third.key).await.unwrap();
+        table.network().next = Some(Fault::Delay);
+        other.try_acquire(&third).await.unwrap_err();
+        if change == "renews" {
+            assert!(is_renewed(&slow, &Claim::of(&wanted)).await);
+        } else {
+            slow.release(&Claim::of(&wanted)).await.unwrap();
+            if change == "opens again" {
+                other.release(&anchor).await.unwrap();
+            }
+            assert!(is_granted(&slow, &wanted).await);
+        }
+        table.deliver(0);
+        assert!(is_renewed(&slow, &Claim::of(&wanted)).await, "{change}");
+    }
+}
+
+/// The client has seen a group with short ttls. Its write arrives when the group has others.
+#[tokio::test(start_paused = true)]
+async fn a_late_write_keeps_the_longest_ttl() {
+    for (seen, own, later, longest) in [(2, 5, 60, "60000"), (60, 5, 2, "2000")] {
+        let table = Table::new();
+        let (slow, other) = (table.client(), table.client());
+        let first = hold(&slow, Mode::Shared, seconds(seen)).await;
+        table.network().next = Some(Fault::Delay);
+        slow.try_acquire(&request(Mode::Shared, seconds(own))).await.unwrap_err();
+        other.release(&first).await.unwrap();
+        hold(&other, Mode::Shared, seconds(later)).await;
+        table.deliver(0);
+        assert_eq!((members(&table), table.item()["ld"]["N"].as_str()), (1, Some(longest)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_join_has_no_effect_after_its_grant_or_its_withdrawal() {
+    let table = Table::new();
+    let client = table.client();
+    hold(&client, Mode::Shared, seconds(30)).await;
+    for fault in [Fault::Repeat, Fault::Delay] {
+        let request = request(Mode::Shared, seconds(30));
+        table.network().next = Some(fault);
+        if client.try_acquire(&request).await.is_err() {
+            let mut claim = Claim::of(&request);
+            claim.in_doubt = true;
+            client.release(&claim).await.unwrap();
+        }
+        let before = table.item();
+        table.deliver(0);
+        assert_eq!(table.item(), before);
+    }
+}
+
+/// Each of these steps comes just before an observer would replace the holder.
+#[tokio::test(start_paused = true)]
+async fn a_join_and_a_renewal_are_signs_of_life() {
+    for step in ["join", "renewal", "new grant"] {
+        let table = Table::new();
+        let (holder, new, mut old) = (table.client(), table.client(), Released::new(&table));
+        let (reader, writer) = (request(Mode::Shared, seconds(10)), request(Mode::Exclusive, seconds(2)));
+        assert!(is_granted(&holder, &reader).await);
+        assert!(!is_granted(&new, &writer).await && old.try_acquire(writer.lease_id, seconds(2)).is_none());
+        sleep(seconds(9)).await;
+        match step {
+            "join" => drop(hold(&holder, Mode::Shared, seconds(10)).await),
+            "renewal" => assert!(is_renewed(&holder, &Claim::of(&reader)).await),
+            _ => assert!(holder.release(&Claim::of(&reader)).await.is_ok() && is_granted(&holder, &reader).await),
+        }
+        sleep(seconds(9)).await;
+        assert!(!is_granted(&new, &writer).await && old.try_acquire(writer.lease_id, seconds(2)).is_none(), "{step}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_downgrade_is_a_sign_of_life() {
+    let table = Table::new();
+    let (holder, waiter, writer) = (table.client(), table.client(), request(Mode::Exclusive, seconds(2)));
+    let mut claim = hold(&holder, Mode::Exclusive, seconds(10)).await;
+    assert!(!is_granted(&waiter, &writer).await);
+    sleep(seconds(9)).await;
+    claim.mode = Mode::Shared;
+    assert!(is_renewed(&holder, &claim).await);
+    sleep(seconds(9)).await;
+    assert!(!is_granted(&waiter, &writer).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_remove_dead_members() {
+    let table = Table::new();
+    let guard = locker(&table).rw(KEY).read().await.unwrap();
+    let dead = table.client();
+    for _ in 0..10 {
+        hold(&dead, Mode::Shared, seconds(5)).await;
+    }
+    sleep(seconds(60)).await;
+    assert!(members(&table) == 1 && guard.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiting_writer_keeps_new_readers_out() {
+    let table = Table::new();
+    let (readers, writers) = (locker(&table).rw(KEY), locker(&table).rw(KEY));
+    for gives_up in [true, false] {
+        let (first, writers) = (readers.read().await.unwrap(), writers.clone());
+        let writer = tokio::spawn(async move { writers.write().await.unwrap() });
+        sleep(seconds(2)).await;
+        assert!(locker(&table).rw(KEY).try_read().await.unwrap().is_none());
+        if gives_up {
+            writer.abort();
+            sleep(seconds(1)).await;
+        } else {
+            first.release().await.unwrap();
+            assert!(locker(&table).rw(KEY).try_read().await.unwrap().is_none(), "a reader has passed the writer");
+            writer.await.unwrap().release().await.unwrap();
+        }
+        assert!(table.item().get("ww").is_none() && readers.try_read().await.unwrap().is_some());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn take_over_waits_only_if_enough_members_seem_dead() {
+    let (table, start) = (Table::new(), Instant::now());
+    hold(&table.client(), PERMIT, seconds(20)).await;
+    age(&table);
+    let _alive = locker(&table).semaphore(KEY, 2).acquire().await.unwrap();
+    assert!(locker(&table).key(KEY).take_over(true).try_acquire().await.unwrap().is_none());
+    assert!(start.elapsed() < seconds(1));
+    assert!(locker(&table).semaphore(KEY, 2).take_over(true).try_acquire().await.unwrap().is_some());
+    assert!((20..22).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn members_are_shown_and_broken() {
+    let table = Table::new();
+    let named = Locker::builder(table.client()).prefix("").owner_name("report").build().unwrap();
+    let guards = [named.rw(KEY).read().await.unwrap(), locker(&table).rw(KEY).read().await.unwrap()];
+    let (client, third) = (table.client(), request(Mode::Shared, seconds(30)));
+    assert!(is_granted(&client, &third).await && client.revoke(&third.key, Some(third.lease_id)).await.unwrap());
+    let state = locker(&table).inspect(KEY).await.unwrap();
+    let shown: Vec<_> = state.holders().map(|holder| (holder.owner.name(), holder.token.unwrap())).collect();
+    assert_eq!(shown, [("report", guards[0].fencing_token()), (third.owner.name(), guards[1].fencing_token())]);
+    assert!(named.break_lock(KEY).await.unwrap());
+    for guard in guards {
+        guard.lost().await;
+    }
+    assert_eq!(members(&table), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_group_has_at_most_a_hundred_members() {
+    let (table, too_many) = (Table::new(), Mode::Permit { of: NonZeroU32::new(101).unwrap() });
+    let client = table.client();
+    let error = client.try_acquire(&request(too_many, seconds(30))).await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("101 permits: the limit is 100"), "{error}");
+    for _ in 0..100 {
+        hold(&client, Mode::Shared, seconds(30)).await;
+    }
+    assert!(!is_granted(&client, &request(Mode::Shared, seconds(30))).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_costs_one_write_unless_another_client_has_changed_the_group() {
+    let table = Table::new();
+    let (here, there, requests) = (table.client(), table.client(), || std::mem::take(&mut table.network().requests));
+    for mode in [Mode::Exclusive, Mode::Shared, PERMIT] {
+        let claim = hold(&here, mode, seconds(30)).await;
+        assert!(is_renewed(&here, &claim).await);
+        here.release(&claim).await.unwrap();
+        assert_eq!(requests(), 3, "{mode:?}");
+    }
+    let (first, second) = (hold(&here, PERMIT, seconds(30)).await, hold(&there, PERMIT, seconds(30)).await);
+    let mut third = request(PERMIT, seconds(30));
+    third.intent = Intent::Poll { attempt: 1 };
+    assert!(!is_granted(&there, &third).await);
+    assert_eq!(requests(), 1 + 2 + 1);
+    here.release(&first).await.unwrap();
+    there.release(&second).await.unwrap();
+    assert_eq!((requests(), table.item().get("own")), (2 + 2, None));
+}

@@ -1,0 +1,9 @@
+//! Readers and permits beside clients that know no groups, on an emulator, with paused time.
+//! `cargo xtask simulate --mutants group` removes each rule of the protocol, and these tests must fail.
+
+#![allow(clippy::unwrap_used)]
+
+mod cases;
+mod random;
+mod released;
+mod table;
