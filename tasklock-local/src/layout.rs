@@ -9,6 +9,6 @@ mod value;
 pub(crate) use self::{
     name::{file_name, is_cut_name, key_of},
     reader::ReaderName,
-    record::{Content, MAX_RECORD, Record, RecordedHolder, key_behind_record},
+    record::{Content, MAX_RECORD, Record, RecordedHolder, Role, key_behind_record},
     value::{MAX_VALUE_FILE, Value},
 };

@@ -8,10 +8,10 @@
 //! |---|---|---|
 //! | `prefix:key.lock` | holder and fencing token | while the lock is held |
 //! | `*.lease` | a second name of a lock's file | while the lock is held; up to 64 remain for the next locks of the process |
-//! | `reader-*.lease` | a second name of a lease file; shows one reader to `inspect` | while the reader holds its lock |
+//! | `reader-*.lease` | a second name of a lease file; shows one reader or one permit | while that holder has its lock |
 //! | `*.sock` | socket of a process that uses `socket:` | while the process runs |
 //! | `tokens` | start of the clock for fencing tokens | while the directory is used; with `file:` also later |
-//! | `prefix:key.gate` | nothing, or the next value; its `flock` allows a process to add a reader, to break the lock or to set the value | for microseconds |
+//! | `prefix:key.gate` | nothing, or the next value; its `flock` allows a process to add a reader or a permit, to break the lock or to set the value | for microseconds |
 //! | `prefix:key.value` | the text that is stored with the key, and when it expires | until the text is deleted or has expired |
 //!
 //! Keys are escaped: their files stay in the directory, and their names differ in more than upper and lower case. Long
@@ -30,7 +30,9 @@
 //! 3. *Release.* The holder changes its `flock` to exclusive and removes the name. Then it can reuse the file.
 //! 4. *Readers.* The first reader creates the file, the others add a shared `flock`. Each of the others locks the
 //!    `.gate` file while it takes its token, so that the tokens rise. The last reader gets an exclusive `flock` and
-//!    removes the name.
+//!    removes the name. *Permits* are readers with a count. Under the `.gate` file, a process counts the `reader-*` names of
+//!    living processes for the lock's file, and adds its own if there is room. The first permit adds its name while it has the
+//!    exclusive `flock`.
 //! 5. *Break.* The operator's process locks the `.gate` file, so that no second process breaks the lock of the next
 //!    holder. Then it adds a shared `flock` to the holder's file. Now the holder can neither release the lock nor use
 //!    the file again. The process removes the name and notifies all sockets in the directory. If the holder tried to
@@ -39,7 +41,7 @@
 //!    reader when it writes this into the file, because others then add their shared `flock`.
 //! 7. *Wait.* With `socket:`, the waiter connects to the holder's socket. The connection ends when the holder releases
 //!    the lock or dies. The waiter also tries every second. If the waiter or the holder uses `file:`, or if readers
-//!    hold the lock, the waiter tries every 100 ms.
+//!    or permits hold the lock, the waiter tries every 100 ms.
 //! 8. *Values.* To change a value, a process locks the `.gate` file, checks the condition, and writes the new value
 //!    into the `.gate` file. Then it renames this file to `.value`. Readers see the old value or the new one. A holder
 //!    that sets a value checks its lease after it has locked the `.gate` file, so no other process can break the lock
@@ -51,7 +53,7 @@
 //!
 //! # Cost
 //!
-//! Acquiring and releasing takes eleven system calls, a renewal three. Files are not synced. Opening the directory
+//! Acquiring and releasing takes eleven system calls, a renewal three. Each attempt at a permit reads the directory. Files are not synced. Opening the directory
 //! reads all values, which takes about 20 ms for a thousand.
 //!
 //! # Failure modes

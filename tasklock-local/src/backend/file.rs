@@ -13,7 +13,7 @@ use tasklock_core::{
     keys::Key,
 };
 
-use super::store::{MAX_KEYS, Store};
+use super::store::{MAX_KEYS, Store, conflict};
 use crate::{
     config::LocalConfig,
     connection::Directory,
@@ -21,11 +21,15 @@ use crate::{
     protocol::{CONFLICT_PAUSE, list},
 };
 
+/// About half a second.
+const MOST_CONFLICTS: usize = 250;
+
 pub(crate) const CAPABILITIES: Capabilities = Capabilities::new("file")
     .fencing(Fencing::Strong)
     .expiry(Expiry::Process)
     .notifies(false)
     .shared(true)
+    .permits(true)
     .reach(Reach::Host);
 
 /// Locks on files, for the processes of one user on one machine. Waiters poll every 100 ms.
@@ -92,7 +96,7 @@ impl AsyncLock for FileLock {
     }
 
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>> {
-        Some(self.store.try_acquire(request))
+        self.store.try_acquire(request).transpose()
     }
 
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>> {
@@ -100,7 +104,14 @@ impl AsyncLock for FileLock {
     }
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.store.try_acquire(request)
+        // Another process has the gate. A try must not fail for that while there is room, but that process may be stopped.
+        for _ in 0..MOST_CONFLICTS {
+            match self.store.try_acquire(request)? {
+                Some(reply) => return Ok(reply),
+                None => tokio::time::sleep(CONFLICT_PAUSE).await,
+            }
+        }
+        Ok(conflict())
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {

@@ -23,7 +23,7 @@ use tasklock_core::{
 use crate::{
     connection::Directory,
     error::LocalError,
-    layout::Content,
+    layout::{Content, Role},
     protocol::{
         Attempt, CONFLICT_PAUSE, Lease, Leases, Locks, MAX_REMOVED, Notifier, TokenClock, WaitMethod, announce_break,
         sweep,
@@ -79,28 +79,30 @@ impl Store {
         self.notifier.as_ref()
     }
 
-    pub(crate) fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        let shared = match request.mode {
-            Mode::Exclusive => false,
-            Mode::Shared => true,
+    /// Returns `None` if other processes have changed the lock during every try.
+    pub(crate) fn try_acquire(&self, request: &Request) -> StepResult<Option<AcquireReply>> {
+        let role = match request.mode {
+            Mode::Exclusive => Role::Writer,
+            Mode::Shared => Role::Reader,
+            Mode::Permit { .. } => Role::Permit,
             other => return Err(BackendError::fatal(format!("`file:` and `socket:` do not support {other:?} locks"))),
         };
         let mut leases = self.lock_shard(request.lease_id);
         self.withdrawn.check(request.lease_id, || self.now())?;
         if let hash_map::Entry::Occupied(earlier) = leases.entry(request.lease_id) {
             if earlier.get().is_held()? {
-                return Ok(AcquireReply::Granted(grant(earlier.get())));
+                return Ok(Some(AcquireReply::Granted(grant(earlier.get()))));
             }
             self.locks.release(earlier.remove());
         }
-        Ok(match self.locks.try_acquire(request, shared, self.notifier())? {
+        Ok(match self.locks.try_acquire(request, role, self.notifier())? {
             Attempt::Granted(lease) => {
                 let grant = grant(&lease);
                 leases.insert(request.lease_id, lease);
-                AcquireReply::Granted(grant)
+                Some(AcquireReply::Granted(grant))
             }
-            Attempt::Busy(content, holder) => AcquireReply::Busy(self.busy(&content, holder)),
-            Attempt::Conflict => AcquireReply::Busy(Busy::new(None, Some(CONFLICT_PAUSE))),
+            Attempt::Busy(content, holder) => Some(AcquireReply::Busy(self.busy(&content, holder))),
+            Attempt::Conflict => None,
         })
     }
 
@@ -120,7 +122,7 @@ impl Store {
         for index in order {
             let request = &requests[index];
             let was_held = self.is_held(request.lease_id);
-            match self.try_acquire(request)? {
+            match self.try_acquire(request)?.unwrap_or_else(conflict) {
                 AcquireReply::Granted(grant) => grants.push((index, grant)),
                 AcquireReply::Busy(busy) => return Ok(AcquireAllReply::Busy(vec![(index, busy)])),
                 AcquireReply::NoMember => {
@@ -170,7 +172,7 @@ impl Store {
         step()?;
         let becomes_reader = lease.renew(claim.ttl, claim.mode == Mode::Shared)?;
         if becomes_reader {
-            self.locks.show_if_reader(lease);
+            self.locks.show_reader(lease);
         }
         let token = lease.record.token;
         drop(leases);
@@ -244,7 +246,8 @@ impl Store {
     }
 
     fn busy(&self, content: &Content, holder: Holder) -> Busy {
-        let holder_notifies = content.holder().is_some_and(|holder| !holder.shared && holder.socket.is_some());
+        let holder_notifies =
+            content.holder().is_some_and(|holder| holder.role == Role::Writer && holder.socket.is_some());
         let pause = if self.notifier.is_some() && holder_notifies { NOTIFIED_PAUSE } else { POLL_PAUSE };
         Busy::new(Some(Arc::new(holder)), Some(pause))
     }
@@ -317,6 +320,10 @@ impl Drop for KeepSpares<'_> {
             self.0.locks.spares().set_enabled(false);
         }
     }
+}
+
+pub(crate) fn conflict() -> AcquireReply {
+    AcquireReply::Busy(Busy::new(None, Some(CONFLICT_PAUSE)))
 }
 
 fn grant(lease: &Lease) -> Grant {

@@ -135,8 +135,8 @@ impl LockFile {
     }
 
     pub(crate) fn read(&self) -> Result<Content, LocalError> {
-        // One byte more than the longest record, because a longer file is not a lock file.
-        let mut bytes = [0; MAX_RECORD + 1];
+        // A key and the line of a permit may follow the record.
+        let mut bytes = [0; 2 * MAX_RECORD];
         Ok(Content::parse(self.read_into(&mut bytes)?))
     }
 

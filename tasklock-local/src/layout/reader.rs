@@ -1,8 +1,8 @@
-//! The file name that shows one reader of a lock. The format is frozen.
+//! The file name that shows one reader or one permit of a lock. The format is frozen.
 
 use tasklock_core::FencingToken;
 
-use super::record::Record;
+use super::record::{Record, Role};
 
 /// What the name of a reader says. The file itself has the owner. Times are as in a [`Record`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -15,9 +15,9 @@ pub(crate) struct ReaderName {
 }
 
 impl ReaderName {
-    /// Returns `None` unless the record is that of a reader.
+    /// Returns `None` unless the record is that of a reader or a permit.
     pub(crate) fn of(lock: u64, record: &Record) -> Option<Self> {
-        let reader = record.holder.as_ref().filter(|holder| holder.shared)?;
+        let reader = record.holder.as_ref().filter(|holder| holder.role != Role::Writer)?;
         Some(ReaderName { lock, token: record.token, since: reader.since, until: reader.until })
     }
 

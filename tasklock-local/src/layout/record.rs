@@ -22,6 +22,9 @@
 //! remain from an earlier, longer record. A record fits into a memory page, and one system call writes it.
 //!
 //! If the name of the file is cut, a line `key …` follows the record, for lists of locks. Older versions neither write nor read it.
+//!
+//! The record of a permit has `mode exclusive` and `waker -`, so that older versions stay out and poll. The line `permit LEASE_ID`
+//! follows the record and its key. It counts only if it equals `nonce`, because it may remain from an earlier record.
 
 use std::sync::Arc;
 
@@ -68,12 +71,20 @@ pub(crate) struct Record {
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct RecordedHolder {
     pub(crate) lease_id: LeaseId,
-    pub(crate) shared: bool,
+    pub(crate) role: Role,
     pub(crate) since: u64,
     pub(crate) until: Option<u64>,
     /// The file name of the socket that notifies waiters of the release. `None` if the holder has no socket.
     pub(crate) socket: Option<Arc<str>>,
     pub(crate) owner: Owner,
+}
+
+/// Readers share a lock with readers, and permits with permits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Role {
+    Writer,
+    Reader,
+    Permit,
 }
 
 impl Content {
@@ -109,8 +120,9 @@ impl Content {
         }
     }
 
-    pub(crate) fn is_shared(&self) -> bool {
-        self.holder().is_some_and(|holder| holder.shared)
+    /// An unknown holder counts as a writer.
+    pub(crate) fn role(&self) -> Role {
+        self.holder().map_or(Role::Writer, |holder| holder.role)
     }
 
     /// Describes the holder for people. Without a record, the holder is unknown.
@@ -130,9 +142,9 @@ impl Record {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         let mut text = Text::new();
         text.add("token ").add_decimal(self.token.get());
-        if let Some(RecordedHolder { lease_id, shared, since, until, socket, owner }) = &self.holder {
+        if let Some(RecordedHolder { lease_id, role, since, until, socket, owner }) = &self.holder {
             text.add("\nnonce ").add_hex(lease_id.as_u128(), 32);
-            text.add("\nmode ").add(if *shared { "shared" } else { "exclusive" });
+            text.add("\nmode ").add(if *role == Role::Reader { "shared" } else { "exclusive" });
             text.add("\nsince ").add_decimal(*since).add("\nuntil ").add_moment(*until);
             text.add("\nwaker ").add(socket.as_deref().unwrap_or("-"));
             text.add("\npid ").add_decimal(owner.pid().into());
@@ -143,11 +155,14 @@ impl Record {
         text.finish()
     }
 
-    /// Returns the record, and behind it the key if the name of the file is cut.
+    /// Returns the record, and behind it the key if the name of the file is cut, and the line of a permit.
     pub(crate) fn to_bytes_for(&self, key: &str) -> Vec<u8> {
         let mut bytes = self.to_bytes();
         if is_cut(key) {
             bytes.extend(format!("key {key}\n").into_bytes());
+        }
+        if let Some(permit) = self.holder.as_ref().filter(|holder| holder.role == Role::Permit) {
+            bytes.extend(format!("permit {}\n", permit.lease_id).into_bytes());
         }
         bytes
     }
@@ -155,14 +170,25 @@ impl Record {
 
 /// Returns the key that follows a record. It has no checksum: compare it with the name of the file.
 pub(crate) fn key_behind_record(bytes: &[u8]) -> Option<&str> {
-    let (_, mut rest) = valid_text(bytes).split_once("\ncheck ")?.1.split_once('\n')?;
-    take_field(&mut rest, "key")
+    take_field(&mut behind_record(valid_text(bytes))?, "key")
+}
+
+fn behind_record(text: &str) -> Option<&str> {
+    Some(text.split_once("\ncheck ")?.1.split_once('\n')?.1)
 }
 
 fn parse_record(text: &str) -> Option<Record> {
     let mut lines = checked_lines(text)?;
     let token = FencingToken::new(take_field(&mut lines, "token")?.parse().ok()?);
-    Some(Record { token, holder: parse_holder(lines)? })
+    let mut holder = parse_holder(lines)?;
+    let mut rest = behind_record(text)?;
+    take_field(&mut rest, "key");
+    if let (Some(holder), Some(permit)) = (&mut holder, take_field(&mut rest, "permit")) {
+        if permit == holder.lease_id.to_string() {
+            holder.role = Role::Permit;
+        }
+    }
+    Some(Record { token, holder })
 }
 
 /// The outer `None` means that a line is missing or wrong. The inner `None` means that the record names no holder.
@@ -172,9 +198,9 @@ fn parse_holder(mut lines: &str) -> Option<Option<RecordedHolder>> {
     }
     let rest = &mut lines;
     let lease_id = LeaseId::from_u128(u128::from_str_radix(take_field(rest, "nonce")?, 16).ok()?);
-    let shared = match take_field(rest, "mode")? {
-        "exclusive" => false,
-        "shared" => true,
+    let role = match take_field(rest, "mode")? {
+        "exclusive" => Role::Writer,
+        "shared" => Role::Reader,
         _ => return None,
     };
     let since = take_field(rest, "since")?.parse().ok()?;
@@ -186,7 +212,7 @@ fn parse_holder(mut lines: &str) -> Option<Option<RecordedHolder>> {
     let pid = take_field(rest, "pid")?.parse().ok()?;
     let (host, application) = (unescape(take_field(rest, "host")?), unescape(take_field(rest, "application")?));
     let owner = Owner::recorded(unescape(take_field(rest, "owner")?), host, pid, application);
-    Some(Some(RecordedHolder { lease_id, shared, since, until, socket, owner }))
+    Some(Some(RecordedHolder { lease_id, role, since, until, socket, owner }))
 }
 
 fn shorten(name: &str) -> &str {
@@ -205,7 +231,7 @@ mod tests {
         let owner = Owner::recorded("billing@web-3:4711", "web-3", 4711, "billing");
         let lease_id = LeaseId::from_u128(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
         let (since, until) = (1_763_690_000_000_000, Some(1_763_690_030_000_000));
-        let holder = RecordedHolder { lease_id, shared: false, since, until, socket: None, owner };
+        let holder = RecordedHolder { lease_id, role: Role::Writer, since, until, socket: None, owner };
         Record { token: FencingToken::new(1_763_690_000_000_001), holder: Some(holder) }
     }
 
@@ -228,7 +254,7 @@ mod tests {
         let mut record = record();
         let odd = Owner::recorded("a\nb%41 %", "хост", 0, "x".repeat(MAX_NAME));
         let holder = record.holder.as_mut().unwrap();
-        (holder.shared, holder.until, holder.socket, holder.owner) = (true, None, Some("w.sock".into()), odd);
+        (holder.role, holder.until, holder.socket, holder.owner) = (Role::Reader, None, Some("w.sock".into()), odd);
         for record in [self::record(), record, Record { token: FencingToken::new(u64::MAX), holder: None }] {
             let mut bytes = record.to_bytes();
             assert_eq!(Content::parse(&bytes), Content::Record(record.clone()));
@@ -245,6 +271,24 @@ mod tests {
         let bytes = record.to_bytes_for(&long);
         assert_eq!(bytes, [record.to_bytes(), format!("key {long}\n").into_bytes()].concat());
         assert_eq!((Content::parse(&bytes), key_behind_record(&bytes)), (Content::Record(record), Some(&*long)));
+    }
+
+    #[test]
+    fn a_permit_is_a_writer_with_one_more_line() {
+        let (writer, mut permit) = (record(), record());
+        permit.holder.as_mut().unwrap().role = Role::Permit;
+        for key in ["short".to_owned(), "Ж".repeat(256)] {
+            let mut bytes = permit.to_bytes_for(&key);
+            let line = b"permit 000102030405060708090a0b0c0d0e0f\n";
+            assert_eq!(bytes, [&writer.to_bytes_for(&key), &line[..]].concat());
+            assert_eq!(Content::parse(&bytes), Content::Record(permit.clone()));
+
+            let mut next = record();
+            next.holder.as_mut().unwrap().lease_id = LeaseId::from_u128(9);
+            let written = next.to_bytes_for(&key);
+            bytes[..written.len()].copy_from_slice(&written);
+            assert_eq!(Content::parse(&bytes), Content::Record(next), "the line of an earlier record has counted");
+        }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
 use rustix::io::Errno;
 use tasklock_core::{
     FencingToken, Ttl,
-    backend::{LeaseId, Request, wall_micros},
+    backend::{LeaseId, Mode, Request, wall_micros},
     inspect::Holder,
     keys::Key,
 };
@@ -24,7 +24,7 @@ use super::{
 use crate::{
     connection::{Directory, LockFile},
     error::LocalError,
-    layout::{Content, ReaderName, Record, RecordedHolder},
+    layout::{Content, ReaderName, Record, RecordedHolder, Role},
 };
 
 /// The number of tries before a step reports a conflict. A try fails if another process changes the lock meanwhile.
@@ -57,6 +57,9 @@ pub(crate) struct Lease {
     pub(crate) record: Record,
 }
 
+/// The record of a new holder, and its name unless it is a writer.
+type Entered = (Record, Option<Reader>);
+
 /// How a waiter learns that the lock is free.
 pub(crate) enum WaitMethod {
     /// The lock is free already.
@@ -86,7 +89,7 @@ impl Locks {
     pub(crate) fn try_acquire(
         &self,
         request: &Request,
-        shared: bool,
+        role: Role,
         notifier: Option<&Notifier>,
     ) -> Result<Attempt, LocalError> {
         let name = self.directory.lock_path(&request.key);
@@ -94,19 +97,18 @@ impl Locks {
             let now = wall_micros();
             let holder = RecordedHolder {
                 lease_id: request.lease_id,
-                shared,
+                role,
                 since: now,
                 until: end_of_ttl(request.ttl, now),
-                socket: notifier.and_then(|notifier| notifier.socket_name(file.pid())),
+                socket: notifier.filter(|_| role != Role::Permit).and_then(|notifier| notifier.socket_name(file.pid())),
                 owner: request.owner.clone(),
             };
             Record { token, holder: Some(holder) }
         };
         for _ in 0..MAX_TRIES {
-            let attempt = if shared {
-                self.try_acquire_shared(&request.key, &name, record)?
-            } else {
-                self.try_acquire_exclusive(&request.key, &name, record)?
+            let attempt = match role {
+                Role::Writer => self.try_acquire_exclusive(&request.key, &name, record)?,
+                Role::Reader | Role::Permit => self.try_acquire_shared(request, role, &name, record)?,
             };
             if let Some(attempt) = attempt {
                 return Ok(attempt);
@@ -142,13 +144,15 @@ impl Locks {
         Ok(if has_live_holder(name, &mut file)? { Some(self.busy(&file, file.read()?)) } else { None })
     }
 
-    /// Joins the readers that hold the lock, or becomes the first reader. `None`: another process changed the lock.
+    /// Joins the readers or permits that hold the lock, or becomes the first one. `None`: another process changed the lock.
     fn try_acquire_shared(
         &self,
-        key: &Key,
+        request: &Request,
+        role: Role,
         name: &Path,
         record: impl Fn(&LockFile, FencingToken) -> Record,
     ) -> Result<Option<Attempt>, LocalError> {
+        let key = &request.key;
         let mut file = self.with_free_descriptor(|| LockFile::open_or_create(name.to_owned()))?;
         if file.try_lock_exclusive()? {
             file.read_checked()?;
@@ -156,36 +160,38 @@ impl Locks {
         }
         match file.read()? {
             Content::Incomplete => return Ok(None),
-            content if !content.is_shared() => return Ok(Some(self.busy(&file, content))),
+            // Most polls end here, and do not keep other processes from the gate.
+            content if content.role() != role || self.is_full(request, &file)? => {
+                return Ok(Some(self.busy(&file, content)));
+            }
             _ => {}
         }
         if !(file.try_lock_shared()? && file.is_at(name)?) {
             return Ok(None);
         }
-        // From here on, the lock stays taken. Readers take their tokens one after the other, so that the tokens rise.
+        // From here on, the lock stays taken. Holders join one after the other, so that the tokens rise, and the count is right.
         let joined = self.enter_gate(key).and_then(|gate| {
             let Some(_gate) = gate else { return Ok(None) };
             let content = file.read_checked()?;
-            if !content.is_shared() {
-                // The readers have released the lock, and a writer has acquired it with the same file.
+            // The holders may have released the lock, and a writer may have acquired it with the same file.
+            if content.role() != role || !file.is_at(name)? || self.is_full(request, &file)? {
                 return Ok(None);
             }
             let last = content.token().map_or(0, FencingToken::get);
             let token = self.clock.next_token(&self.directory)?.get().max(last.saturating_add(1));
-            let record = record(&file, FencingToken::new(token));
-            file.write(&record.to_bytes_for(key.as_str())).map(|()| Some(record))
+            self.enter(key, &file, record(&file, FencingToken::new(token))).map(Some)
         });
-        match joined {
-            Ok(Some(record)) => Ok(Some(self.granted(key, name, file, record))),
-            other => {
-                self.release_file(name, file);
-                other.map(|_| None)
-            }
-        }
+        self.conclude(key, name, file, joined)
+    }
+
+    fn is_full(&self, request: &Request, file: &LockFile) -> Result<bool, LocalError> {
+        let Mode::Permit { of } = request.mode else { return Ok(false) };
+        let permits = self.with_free_descriptor(|| readers::all(self.directory.path(), file.number()))?;
+        Ok(permits.len() >= of.get() as usize)
     }
 
     /// Writes the record of a new lease, and changes the exclusive `flock` of this process to a shared one. From then
-    /// on, readers can join, and operators can break the lock.
+    /// on, readers or permits can join, and operators can break the lock.
     fn grant(
         &self,
         key: &Key,
@@ -194,13 +200,42 @@ impl Locks {
         record: impl Fn(&LockFile, FencingToken) -> Record,
     ) -> Result<Option<Attempt>, LocalError> {
         let granted = self.clock.next_token(&self.directory).and_then(|token| {
-            let record = record(&file, token);
-            file.write(&record.to_bytes_for(key.as_str()))?;
+            let (record, reader) = self.enter(key, &file, record(&file, token))?;
             // The system may end the exclusive `flock` first. In between, another process can remove the name.
-            Ok((file.try_lock_shared()? && file.is_at(name)?).then_some(record))
+            match file.try_lock_shared().and_then(|is_locked| Ok(is_locked && file.is_at(name)?)) {
+                Ok(true) => Ok(Some((record, reader))),
+                other => {
+                    reader.into_iter().for_each(|reader| reader.remove(&self.spares));
+                    other.map(|_| None)
+                }
+            }
         });
-        match granted {
-            Ok(Some(record)) => Ok(Some(self.granted(key, name, file, record))),
+        self.conclude(key, name, file, granted)
+    }
+
+    /// Writes a record, and shows its holder. No other process may join meanwhile.
+    fn enter(&self, key: &Key, file: &LockFile, record: Record) -> Result<Entered, LocalError> {
+        file.write(&record.to_bytes_for(key.as_str()))?;
+        let reader = match self.readers.add(&self.directory, &self.spares, file.number(), &record) {
+            // The reader is only missing in lists.
+            Err(_) if record.holder.as_ref().is_some_and(|holder| holder.role == Role::Reader) => None,
+            reader => reader?,
+        };
+        Ok((record, reader))
+    }
+
+    /// Returns the lease, or ends the part of this process in the lock.
+    fn conclude(
+        &self,
+        key: &Key,
+        name: &Path,
+        file: LockFile,
+        entered: Result<Option<Entered>, LocalError>,
+    ) -> Result<Option<Attempt>, LocalError> {
+        match entered {
+            Ok(Some((record, reader))) => {
+                Ok(Some(Attempt::Granted(Lease { name: name.to_owned(), key: key.clone(), file, reader, record })))
+            }
             other => {
                 self.release_file(name, file);
                 other.map(|_| None)
@@ -208,15 +243,10 @@ impl Locks {
         }
     }
 
-    fn granted(&self, key: &Key, name: &Path, file: LockFile, record: Record) -> Attempt {
-        let mut lease = Lease { name: name.to_owned(), key: key.clone(), file, reader: None, record };
-        self.show_if_reader(&mut lease);
-        Attempt::Granted(lease)
-    }
-
-    /// Lets other processes list this lease if it is that of a reader.
-    pub(crate) fn show_if_reader(&self, lease: &mut Lease) {
-        lease.reader = self.readers.add(&self.directory, &self.spares, lease.file.number(), &lease.record);
+    /// Lets other processes list a writer that has become a reader.
+    pub(crate) fn show_reader(&self, lease: &mut Lease) {
+        lease.reader =
+            self.readers.add(&self.directory, &self.spares, lease.file.number(), &lease.record).unwrap_or(None);
     }
 
     /// Waiters poll, so the directory is read only if the reader in the record has ended.
@@ -224,7 +254,7 @@ impl Locks {
         let last_reader =
             if let Content::Record(record) = &content { ReaderName::of(file.number(), record) } else { None };
         let holder = last_reader
-            .and_then(|reader| readers::one(self.directory.path(), reader))
+            .and_then(|reader| readers::one(self.directory.path(), reader).ok()?)
             .or_else(|| self.readers_of(file, &content).pop())
             .unwrap_or_else(|| content.describe_holder(wall_micros()));
         Attempt::Busy(content, holder)
@@ -232,7 +262,10 @@ impl Locks {
 
     /// Readers of older versions are missing.
     fn readers_of(&self, file: &LockFile, content: &Content) -> Vec<Holder> {
-        if content.is_shared() { readers::all(self.directory.path(), file.number()) } else { Vec::new() }
+        match content.role() {
+            Role::Writer => Vec::new(),
+            Role::Reader | Role::Permit => readers::all(self.directory.path(), file.number()).unwrap_or_default(),
+        }
     }
 
     /// Releases a lease. Returns whether the lease was valid until now.
@@ -289,7 +322,7 @@ impl Locks {
     pub(crate) fn wait_method(&self, key: &Key) -> Result<WaitMethod, LocalError> {
         let Some(file) = self.open_existing(&self.directory.lock_path(key))? else { return Ok(WaitMethod::NotNeeded) };
         let content = file.read()?;
-        let writer = content.holder().filter(|holder| !holder.shared);
+        let writer = content.holder().filter(|holder| holder.role == Role::Writer);
         let socket = writer.and_then(|writer| Some((writer.socket.as_deref()?, writer.lease_id)));
         Ok(match socket.filter(|(name, _)| Notifier::is_socket_name(name)) {
             Some((name, lease_id)) => WaitMethod::Notification(self.directory.path().join(name), lease_id),
@@ -354,7 +387,11 @@ impl Locks {
 impl Lease {
     /// Returns whether this process still holds the lock.
     pub(crate) fn is_held(&self) -> Result<bool, LocalError> {
-        Ok(self.is_of_this_process() && self.file.is_at(&self.name)?)
+        let is_counted = match (&self.reader, &self.record.holder) {
+            (Some(reader), Some(holder)) if holder.role == Role::Permit => reader.is_shown()?,
+            _ => true,
+        };
+        Ok(self.is_of_this_process() && is_counted && self.file.is_at(&self.name)?)
     }
 
     /// Returns whether this process acquired the lease. `false` means that the parent acquired it before a fork.
@@ -366,9 +403,12 @@ impl Lease {
     /// Returns whether this call turned a writer into a reader.
     pub(crate) fn renew(&mut self, ttl: Ttl, shared: bool) -> Result<bool, LocalError> {
         let mut record = self.record.clone();
-        // Readers have one record together, so they do not change it.
-        let Some(writer) = record.holder.as_mut().filter(|holder| !holder.shared) else { return Ok(false) };
-        (writer.until, writer.shared) = (end_of_ttl(ttl, wall_micros()), shared);
+        // Readers and permits have one record together, so they do not change it.
+        let Some(writer) = record.holder.as_mut().filter(|holder| holder.role == Role::Writer) else {
+            return Ok(false);
+        };
+        (writer.until, writer.role) =
+            (end_of_ttl(ttl, wall_micros()), if shared { Role::Reader } else { Role::Writer });
         match self.file.write(&record.to_bytes_for(self.key.as_str())) {
             Ok(()) => self.record = record,
             // An outdated end is harmless, because no lock depends on it.

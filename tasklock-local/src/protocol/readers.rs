@@ -1,12 +1,12 @@
-//! The readers of a lock, for people. The file of the lock names only the last reader that has joined, and no lock depends on the
-//! files here.
+//! The readers and the permits of a lock. The file of the lock names only the last one that has joined. The names of readers only
+//! inform people. The names of permits are counted, so each error counts.
 //!
 //! A process has one locked file for each of its owners that reads. Each reader is one more name of that file, so a reader needs no
 //! descriptor of its own. The name has the number of the lock's file, the token, and the times of the grant. It ends with `.lease`, so
 //! every version removes it after the death of its process.
 
 use std::{
-    fs,
+    fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, Weak},
     time::Duration,
@@ -21,6 +21,7 @@ use tasklock_core::{
 use super::spares::SpareFiles;
 use crate::{
     connection::{Directory, LockFile},
+    error::LocalError,
     layout::{ReaderName, Record},
 };
 
@@ -35,29 +36,48 @@ pub(super) struct Reader {
 }
 
 impl Readers {
-    /// Shows a reader of the lock whose file has this number. After an error, the reader is only missing in lists.
-    pub(super) fn add(&self, directory: &Directory, spares: &SpareFiles, of: u64, record: &Record) -> Option<Reader> {
-        let name = directory.path().join(ReaderName::of(of, record)?.file_name());
-        let holder = record.holder.as_ref()?;
+    /// Shows a holder of the lock whose file has this number. Returns `None` for a writer.
+    pub(super) fn add(
+        &self,
+        directory: &Directory,
+        spares: &SpareFiles,
+        of: u64,
+        record: &Record,
+    ) -> Result<Option<Reader>, LocalError> {
+        let (Some(name), Some(holder)) = (ReaderName::of(of, record), &record.holder) else { return Ok(None) };
         let mut files = lock(&self.0);
         files.retain(|(_, file)| file.strong_count() > 0);
-        let of_owner = files.iter().filter(|(owner, _)| *owner == holder.owner);
-        let file = match of_owner.filter_map(|(_, file)| file.upgrade()).find(|file| file.is_of_this_process()) {
-            Some(file) => file,
+        let mut of_owner =
+            files.iter().filter(|(owner, _)| *owner == holder.owner).filter_map(|(_, file)| file.upgrade());
+        let is_usable = |file: &Arc<LockFile>| file.is_of_this_process() && matches!(file.is_at(file.path()), Ok(true));
+        let (file, written) = match of_owner.find(is_usable) {
+            Some(file) => (file, Ok(())),
             None => {
-                let file = Arc::new(spares.take_or_create(directory).ok()?);
+                let file = Arc::new(spares.take_or_create(directory)?);
                 files.push((holder.owner.clone(), Arc::downgrade(&file)));
-                _ = file.write(&record.to_bytes());
-                file
+                let written = file.write(&record.to_bytes());
+                (file, written)
             }
         };
         drop(files);
-        _ = fs::hard_link(file.path(), &name);
-        Some(Reader { name, file })
+        let reader = Reader { name: directory.path().join(name.file_name()), file };
+        let link = |source| LocalError::Io { what: "link", path: reader.name.clone(), source };
+        match written.and_then(|()| fs::hard_link(reader.file.path(), &reader.name).map_err(link)) {
+            Ok(()) => Ok(Some(reader)),
+            Err(error) => {
+                reader.remove(spares);
+                Err(error)
+            }
+        }
     }
 }
 
 impl Reader {
+    /// Returns `false` if another program has removed the name.
+    pub(super) fn is_shown(&self) -> Result<bool, LocalError> {
+        self.file.is_at(&self.name)
+    }
+
     pub(super) fn remove(self, spares: &SpareFiles) {
         let is_gone = fs::remove_file(&self.name).is_ok();
         match Arc::into_inner(self.file) {
@@ -68,26 +88,28 @@ impl Reader {
     }
 }
 
-/// Returns the living readers of the lock whose file has this number, in the order of their tokens.
-pub(super) fn all(directory: &Path, of: u64) -> Vec<Holder> {
-    let names = fs::read_dir(directory).into_iter().flatten().flatten();
-    let readers = names.filter_map(|entry| ReaderName::parse(entry.file_name().to_str()?));
+/// Returns the living holders of the lock whose file has this number, in the order of their tokens.
+pub(super) fn all(directory: &Path, of: u64) -> Result<Vec<Holder>, LocalError> {
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
+    let entries = entries.map_err(|source| LocalError::Io { what: "read", path: directory.to_owned(), source })?;
+    let readers = entries.iter().filter_map(|entry| ReaderName::parse(entry.file_name().to_str()?));
     let mut found: Vec<_> = readers.filter(|reader| reader.lock == of).collect();
     found.sort_unstable();
-    found.into_iter().filter_map(|reader| one(directory, reader)).collect()
+    found.into_iter().filter_map(|reader| one(directory, reader).transpose()).collect()
 }
 
-/// Returns this reader, unless it has ended.
-pub(super) fn one(directory: &Path, reader: ReaderName) -> Option<Holder> {
-    let mut file = LockFile::open_existing(directory.join(reader.file_name())).ok()??;
-    if file.try_lock_exclusive().ok()? {
+/// Returns this holder, unless it has ended.
+pub(super) fn one(directory: &Path, reader: ReaderName) -> Result<Option<Holder>, LocalError> {
+    let Some(mut file) = LockFile::open_existing(directory.join(reader.file_name()))? else { return Ok(None) };
+    // A shared `flock`, so that two processes that look at once do not take each other for the holder.
+    if file.try_lock_shared()? {
         file.remove();
-        return None;
+        return Ok(None);
     }
-    // After the end of the reader, its process may use the file for another lock.
-    let owner = file.read().ok()?.holder()?.owner.clone();
     let now = wall_micros();
     let held = Duration::from_micros(now.saturating_sub(reader.since));
     let remaining = reader.until.map(|until| Duration::from_micros(until.saturating_sub(now)));
-    file.is_at(file.path()).ok()?.then(|| Holder::new(owner).held(held).remaining(remaining).token(reader.token))
+    let holder = file.read()?.describe_holder(now).held(held).remaining(remaining).token(reader.token);
+    // After the end of the holder, its process may use the file for another lock.
+    Ok(file.is_at(file.path())?.then_some(holder))
 }

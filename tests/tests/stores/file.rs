@@ -5,6 +5,7 @@ mod input;
 mod lists;
 mod loss;
 mod modes;
+mod permits;
 mod processes;
 mod values;
 

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | `take KEY` | acquires the lock | `taken TOKEN` |
 //! | `try MODE KEY` | acquires the lock without waiting | `taken TOKEN` or `busy` |
+//! | `briefly MODE KEY` | as `try`, with a ttl of 2 s | `taken TOKEN` or `busy` |
 //! | `try-all KEY…` | acquires all locks or none, without waiting | `taken` or `busy` |
 //! | `wait KEY` | starts an acquisition that must not succeed at once | `waiting`, and later `taken TOKEN` |
 //! | `extend KEY` | renews the lease at the store | `extended TOKEN` |
@@ -56,13 +57,15 @@ impl Peer {
         let lock = self.lock.clone();
         Ok(match line.split(' ').collect::<Vec<_>>()[..] {
             ["take", key] => self.keep(key, lock.acquire(key).await?),
-            ["try", mode, key] => {
-                let guard = match mode {
-                    "write" => lock.try_acquire(key).await?,
-                    "read" => lock.rw(key).try_read().await?,
-                    "permit" => lock.semaphore(key, 2).try_acquire().await?,
+            [verb @ ("try" | "briefly"), mode, key] => {
+                let wanted = match mode {
+                    "write" => lock.key(key),
+                    "read" => lock.rw(key).reader(),
+                    "permit" => lock.semaphore(key, 2),
                     _ => return Err("unknown mode".into()),
                 };
+                let guard =
+                    if verb == "try" { wanted } else { wanted.ttl(Duration::from_secs(2)) }.try_acquire().await?;
                 guard.map_or("busy".into(), |guard| self.keep(key, guard))
             }
             ["try-all", ref keys @ ..] => match lock.all(keys.iter().copied()).try_acquire().await? {

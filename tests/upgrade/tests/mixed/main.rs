@@ -2,6 +2,7 @@
 //! these tests.
 
 mod command;
+mod groups;
 mod migration;
 mod peer;
 mod scenarios;
