@@ -67,6 +67,10 @@ pub mod once {}
 pub mod recipes {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/shards.md")]
+pub mod shards {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/stores.md")]
 pub mod stores {}
 

@@ -9,6 +9,35 @@ use crate::{
     token::FencingToken,
 };
 
+/// The missing features that [`LockError::Unsupported`] names in several places, or for which it has advice.
+pub(crate) mod missing {
+    pub(crate) const SHARED: &str = "shared locks";
+    pub(crate) const PERMITS: &str = "permits";
+    pub(crate) const POOLS: &str = "pools";
+    pub(crate) const SHARDS: &str = "shards";
+    pub(crate) const SIGNS_OF_LIFE: &str = "signs of life of holders";
+    pub(crate) const VALUES: &str = "values beside locks";
+    pub(crate) const LIST: &str = "a list of its locks";
+    pub(crate) const DOWNGRADE: &str = "a downgrade of a semaphore or a pool";
+    pub(crate) const VALUE_OF_MEMBER: &str = "a value beside a member of a pool";
+}
+
+/// Names the nearest thing that works.
+fn instead(what: &str) -> &'static str {
+    match what {
+        missing::SHARED => "let readers take the plain lock, or choose another store",
+        missing::PERMITS => "use `any` with one key for each permit, or choose another store",
+        missing::POOLS => "use `any` with one key for each member, or choose another store",
+        missing::SHARDS => "use one `leader` for each shard, or choose another store",
+        missing::SIGNS_OF_LIFE => "use `inspect` and `break_lock`, or choose another store",
+        missing::VALUES => "run jobs under a `leader` and keep their state in your database, or choose another store",
+        missing::LIST => "use `inspect_all` with the keys that you know, or choose another store",
+        missing::DOWNGRADE => "only the writer of `rw` can become a reader",
+        missing::VALUE_OF_MEMBER => "use `Locker::value` with a key of its own",
+        _ => "choose another store",
+    }
+}
+
 /// The error of every call on a lock. `docs/errors.md` says what to do about each message.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -80,7 +109,7 @@ pub enum LockError {
     #[error(transparent)]
     InvalidUrl(#[from] InvalidUrl),
     /// The backend does not support the call, or does not meet the [`Demand`](crate::Demand) of the locker.
-    #[error("the {backend} store does not support {what}: choose another store")]
+    #[error("the {backend} store does not support {what}: {}", instead(.what))]
     Unsupported {
         /// The name of the backend.
         backend: &'static str,

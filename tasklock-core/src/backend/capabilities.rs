@@ -3,7 +3,10 @@
 use std::{fmt, time::Duration};
 
 use crate::{
-    error::{InvalidOption, LockError},
+    error::{
+        InvalidOption, LockError,
+        missing::{PERMITS, POOLS, SHARED},
+    },
     mode::Mode,
     options::Ttl,
 };
@@ -222,10 +225,6 @@ impl Capabilities {
         !self.notifies && !self.fair
     }
 }
-
-const SHARED: &str = "shared locks";
-const PERMITS: &str = "permits";
-pub(crate) const POOLS: &str = "pools";
 
 /// What a service requires of its store. If the backend cannot do it, [`build`](crate::LockerBuilder::build) fails, and the
 /// service does not start with the wrong store.

@@ -8,7 +8,7 @@ use super::{driver::Driver, store::caught, time_limit::TimeLimit};
 use crate::{
     backend::{StepResult, erased::DynLock},
     connect::Priority,
-    error::{BackendError, LockError},
+    error::{BackendError, LockError, missing},
     report::observer::Observed,
 };
 
@@ -87,6 +87,6 @@ impl Driver {
     }
 
     pub(crate) fn check_values(&self) -> Result<(), LockError> {
-        self.backend().extensions().values.map(drop).ok_or_else(|| self.unsupported("values beside locks"))
+        self.backend().extensions().values.map(drop).ok_or_else(|| self.unsupported(missing::VALUES))
     }
 }

@@ -1,6 +1,6 @@
 //! [`Leader`]: one process leads, and another one takes over when it stops or dies.
 
-use std::{convert::Infallible, fmt, future::Future, ops::Deref, pin::pin, sync::Arc, time::Duration};
+use std::{convert::Infallible, fmt, future::Future, pin::pin, sync::Arc, time::Duration};
 
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     events::{Leading, log},
     persistence::Persistence,
+    term::{BETWEEN_TERMS, Term},
 };
 use crate::{
     error::LockError,
@@ -20,8 +21,6 @@ use crate::{
     retry::ERROR_PAUSES,
 };
 
-/// After a term, other candidates have this time to take over. Some of them poll once in 1.5 s.
-const BETWEEN_TERMS: Duration = Duration::from_secs(2);
 /// How often a candidate looks up the leader.
 const LOOK: Duration = Duration::from_secs(5);
 
@@ -70,14 +69,6 @@ pub enum Leadership {
     Following(Option<Holder>),
     /// This process leads.
     Leading(Term),
-}
-
-/// The time in which a process leads. It has the methods of [`Lease`], such as [`fencing_token`](Lease::fencing_token). Cheap to
-/// clone.
-#[derive(Clone, Debug)]
-pub struct Term {
-    lease: Lease,
-    end: CancellationToken,
 }
 
 /// A [`Leader`] that knows when to stop. Made by [`Leader::until`].
@@ -196,19 +187,14 @@ impl Leader {
         F: FnMut(Term) -> Fut,
         Fut: Future<Output = ()>,
     {
-        let term = Term { end: lease.cancellation_token().child_token(), lease };
+        let term = Term::new(lease);
         self.status.send_replace(Leadership::Leading(term.clone()));
         let leading = self.lock.locker().ok().map(|locker| Leading::start(locker.driver(), &term));
-        let end = async {
-            select! { () = stop.cancelled() => term.end.cancel(), () = term.end.cancelled() => {} }
-            if !term.is_held() {
-                drop(leading);
-                self.status.send_modify(|_| ()); // watchers ask again whether this process leads
-                stop.cancelled().await; // until then, the option `on_lost` decides
-            }
-            sleep(self.grace).await;
+        let lost = || {
+            drop(leading);
+            self.status.send_modify(|_| ()); // watchers ask again whether this process leads
         };
-        select! { biased; () = work(term.clone()) => {}, () = end => {} }
+        term.limit(work(term.clone()), stop, self.grace, lost).await;
     }
 }
 
@@ -283,23 +269,6 @@ impl fmt::Display for Leadership {
             Leadership::Following(Some(leader)) => write!(f, "follows {}", leader.owner),
             Leadership::Leading(term) => write!(f, "leads with token {}", term.fencing_token()),
         }
-    }
-}
-
-impl Term {
-    /// Returns a token that is cancelled when this process must stop leading: after a loss of the lock, after
-    /// [`step_down`](Leader::step_down), or when the process stops.
-    #[must_use]
-    pub fn cancellation_token(&self) -> CancellationToken {
-        self.end.clone()
-    }
-}
-
-impl Deref for Term {
-    type Target = Lease;
-
-    fn deref(&self) -> &Lease {
-        &self.lease
     }
 }
 

@@ -1,12 +1,13 @@
-//! Jobs that run once, schedules and leaders. They are built on locks and values, and users find them in `locks`.
+//! Jobs that run once, schedules, leaders and shards. They are built on locks and values, and users find them in `locks`.
 //!
 //! | file | content |
 //! |---|---|
-//! | `once`, `schedule`, `leader` | what users call, with its options |
+//! | `once`, `schedule`, `leader`, `shards` | what users call, with its options |
 //! | `follower` | takes the ticks of a schedule in their order |
 //! | `run` | one call of a job for one tick: lock, check, run, record |
 //! | `attempts` | calls the user's job, again after a failure |
 //! | `persistence` | how long a call is repeated while the store fails or refuses |
+//! | `term` | the time in which a process leads, or owns a shard |
 //! | `ticks` | the record of the ticks that are done: the only value that decides whether a job runs |
 //! | `job`, `status`, `job_index` | the history, which only informs people |
 //! | `tick`, `cron`, `expression` | when a job is due |
@@ -32,7 +33,9 @@ pub(crate) mod run;
 pub(crate) mod schedule;
 #[cfg(feature = "cron")]
 pub(crate) mod schedule_event;
+pub(crate) mod shards;
 pub(crate) mod status;
+pub(crate) mod term;
 pub(crate) mod tick;
 mod ticks;
 mod warning;

@@ -77,7 +77,12 @@ impl<'a> Persistence<'a> {
         }
     }
 
-    fn worked(&mut self) {
+    /// For a caller that repeats its call by itself: returns whether it should, after this error.
+    pub(super) fn outlasts(&mut self, error: &LockError) -> bool {
+        self.goes_on(error, true) || error.is_retryable()
+    }
+
+    pub(super) fn worked(&mut self) {
         (self.has_worked, self.refused_since, self.failures) = (true, None, 0);
     }
 

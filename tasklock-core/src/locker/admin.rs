@@ -8,7 +8,7 @@ use super::locker::Locker;
 use crate::{
     backend::erased::gone,
     driver::driver::Driver,
-    error::LockError,
+    error::{LockError, missing},
     holder::{Holder, LockState},
     key::name::{IntoKey, Key},
     lease_id::LeaseId,
@@ -190,7 +190,7 @@ impl Locker {
         let key = key.into_key_in(self.prefix())?;
         let driver = self.driver();
         can_revoke(driver)?;
-        let untold = || driver.unsupported("signs of life of holders");
+        let untold = || driver.unsupported(missing::SIGNS_OF_LIFE);
         if !driver.backend().capabilities().signs_of_life {
             return Err(untold());
         }

@@ -8,7 +8,7 @@ use crate::{
     driver::{driver::Driver, handle::DriverHandle, hold::Hold},
     ending::ReleaseOutcome,
     engine::Change,
-    error::LockError,
+    error::{LockError, missing},
     mode::Mode,
     options::Ttl,
     report::acquisition::Granted,
@@ -125,7 +125,7 @@ impl Guard {
         check_keep(keep)?;
         self.driver().check_values()?;
         if self.key().is_pool() {
-            return Err(self.driver().unsupported("a value beside a member of a pool"));
+            return Err(self.driver().unsupported(missing::VALUE_OF_MEMBER));
         }
         self.renew_with(Change::Value, Some((value, keep))).await
     }
@@ -167,7 +167,7 @@ impl Guard {
         match self.lease.0.mode() {
             Mode::Exclusive => self.driver().backend().capabilities().check(Mode::Shared)?,
             Mode::Shared => return self.check(),
-            _ => return Err(self.driver().unsupported("a downgrade of a semaphore or a pool")),
+            _ => return Err(self.driver().unsupported(missing::DOWNGRADE)),
         }
         self.renew_with(Change::Downgrade, None).await
     }

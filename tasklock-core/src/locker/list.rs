@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use super::locker::Locker;
 use crate::{
     backend::erased::gone,
-    error::LockError,
+    error::{LockError, missing},
     holder::LockState,
     key::name::{IntoKey as _, Key},
 };
@@ -61,7 +61,7 @@ impl LockScan {
         let Some(from) = self.next.clone() else { return Ok(None) };
         let locker = &self.locker;
         if locker.driver().backend().extensions().list.is_none() {
-            return Err(locker.driver().unsupported("a list of its locks"));
+            return Err(locker.driver().unsupported(missing::LIST));
         }
         let begins_with = format!("{}{}", locker.prefix().as_str(), self.begins_with);
         let page = locker.driver().ask(|store| async move {

@@ -59,7 +59,7 @@ pub async fn scope<F: Future>(locker: Locker, body: F) -> F::Output {
 }
 
 /// Takes the [`scope`] of the calling code along to another task.
-pub(super) fn carried<F: Future>(task: F) -> impl Future<Output = F::Output> {
+pub(crate) fn carried<F: Future>(task: F) -> impl Future<Output = F::Output> {
     match SCOPED.try_with(Clone::clone) {
         Ok(locker) => SCOPED.scope(locker, task).left_future(),
         Err(_) => task.right_future(),

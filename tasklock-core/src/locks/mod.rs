@@ -14,6 +14,7 @@
 //! | a job at the times of a cron expression | `Locker::schedule`, with the feature `cron` | `Schedule` | none |
 //! | the last run and the last failure of a job | [`Locker::job`](crate::Locker::job) | [`Job`] | none |
 //! | one process that leads, until it stops or dies | [`Locker::leader`](crate::Locker::leader) | [`Leader`] | [`Term`] |
+//! | work that is spread over the living processes | [`Locker::shards`](crate::Locker::shards) | [`Shards`] | [`Shard`] |
 //! | a short text beside a lock | [`Locker::value`](crate::Locker::value) | [`LockValue`] | none |
 
 pub(crate) mod all;
@@ -46,9 +47,11 @@ pub use crate::{
     jobs::{
         job::Job,
         job_status::{FailureCause, JobFailure, JobRun, JobSchedule, JobStart, JobStatus},
-        leader::{Campaign, Leader, Leadership, Term},
+        leader::{Campaign, Leader, Leadership},
         once::{OnceKey, RetriedOnce},
         run::Once,
+        shards::{Shard, Sharding, Shards},
+        term::Term,
         tick::Tick,
     },
     locker::guards::Guards,

@@ -9,7 +9,6 @@ use super::{
 use crate::{
     backend::{
         PoolChange, PoolStore, StepResult,
-        capabilities::POOLS,
         erased::{DynLock, gone},
         pool_store::Health,
     },
@@ -18,7 +17,7 @@ use crate::{
         driver::Driver,
         questions::{ANSWER_WAIT, Asking},
     },
-    error::{Applied, LockError},
+    error::{Applied, LockError, missing},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
     locker::{
@@ -91,7 +90,7 @@ impl Pool {
     pub(crate) fn new(locker: &Locker, name: impl IntoKey) -> Self {
         let key = |locker: &Locker| {
             let driver = locker.driver();
-            driver.backend().extensions().pools.ok_or_else(|| driver.unsupported(POOLS))?;
+            driver.backend().extensions().pools.ok_or_else(|| driver.unsupported(missing::POOLS))?;
             Ok(pool_key(name, locker.prefix())?)
         };
         Pool { target: Target::new(Ok(locker.clone()), key).set(|options| options.mode = Mode::Member) }

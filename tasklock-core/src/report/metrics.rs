@@ -35,6 +35,7 @@ const JOB_CALLS: &str = "tasklock.job.calls";
 const JOB_LAST_DONE: &str = "tasklock.job.last_done";
 const JOB_OVERDUE: &str = "tasklock.job.overdue";
 const LEADER_STATUS: &str = "tasklock.leader.status";
+const SHARDS_OWNED: &str = "tasklock.shards.owned";
 
 // Each counter starts at 0, or `increase()` of Prometheus would miss its first step.
 const REASONS: [LossReason; 6] = {
@@ -98,6 +99,7 @@ impl Metrics {
         );
         describe_counter!(JOB_OVERDUE, "Times that a tick was found waiting for the job of an earlier tick");
         describe_gauge!(LEADER_STATUS, "1 while this process leads, 0 otherwise");
+        describe_gauge!(SHARDS_OWNED, "Shards that this process owns");
         for gauge in [ACQUIRE_ACTIVE, LEASE_ACTIVE] {
             gauge!(gauge, self.grouped(&[], None)).increment(0);
         }
@@ -190,6 +192,9 @@ impl Observer for Metrics {
             Observed::CampaignStarted { key } => gauge!(LEADER_STATUS, self.named(key)).increment(0),
             Observed::TermStarted { key, .. } => gauge!(LEADER_STATUS, self.named(key)).increment(1),
             Observed::TermEnded { key, .. } => gauge!(LEADER_STATUS, self.named(key)).decrement(1),
+            Observed::ShardingStarted { key } => gauge!(SHARDS_OWNED, self.named(key)).increment(0),
+            Observed::ShardStarted { key, .. } => gauge!(SHARDS_OWNED, self.named(key)).increment(1),
+            Observed::ShardEnded { key, .. } => gauge!(SHARDS_OWNED, self.named(key)).decrement(1),
             Observed::Waiting { .. } | Observed::TimedOut { .. } | Observed::Renewed { .. } => {}
         }
     }

@@ -33,6 +33,7 @@ pub trait Observer: Send + Sync + 'static {
 /// | the lease of one key | `Acquired` | `Released`, `NotReleased` or `Lost` |
 /// | a call of a job | `JobStarted` | `JobEnded` |
 /// | the term of a leader | `TermStarted` | `TermEnded` |
+/// | the ownership of a shard | `ShardStarted` | `ShardEnded` |
 ///
 /// Events of different tasks, and the events of a call and of its lease, may arrive in any order.
 #[derive(Clone, Copy, Debug)]
@@ -166,6 +167,29 @@ pub enum Observed<'a> {
         /// The bodies that wait for each other, beginning with that of this task.
         cycle: &'a [Blocked],
     },
+    /// This process has begun to take part in the shards of a key.
+    ShardingStarted {
+        /// The key of all shards.
+        key: &'a Key,
+    },
+    /// This process owns a shard.
+    ShardStarted {
+        /// The key of all shards.
+        key: &'a Key,
+        /// The number of the shard.
+        index: u32,
+        /// The fencing token of the shard's lock.
+        token: FencingToken,
+    },
+    /// This process no longer owns a shard.
+    ShardEnded {
+        /// The key of all shards.
+        key: &'a Key,
+        /// The number of the shard.
+        index: u32,
+        /// For how long this process has owned the shard.
+        owned: Duration,
+    },
 }
 
 impl<'a> Observed<'a> {
@@ -186,6 +210,9 @@ impl<'a> Observed<'a> {
             | Observed::CampaignStarted { key }
             | Observed::TermStarted { key, .. }
             | Observed::TermEnded { key, .. }
+            | Observed::ShardingStarted { key }
+            | Observed::ShardStarted { key, .. }
+            | Observed::ShardEnded { key, .. }
             | Observed::Deadlock { key, .. } => slice::from_ref(key),
         }
     }

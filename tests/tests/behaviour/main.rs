@@ -40,6 +40,7 @@ mod renewals;
 mod runtimes;
 mod schedule_year;
 mod schedules;
+mod shards;
 mod shutdown;
 mod slots;
 mod slow_stores;
