@@ -40,6 +40,8 @@ pub(crate) enum Task {
     Schedule(Schedule),
     /// Run a command on one machine, and on another one when the command ends or the machine fails
     Leader(Leader),
+    /// Run one command for each shard, and spread the shards over all machines that run this
+    Shards(Shards),
     /// List the held locks
     Ls(List),
     /// Show the holders of some locks, and the last run of jobs
@@ -220,6 +222,17 @@ pub(crate) struct Leader {
     pub(crate) guarded: Guarded,
 }
 
+#[derive(Args, Debug)]
+pub(crate) struct Shards {
+    /// Name of the shards. Shard 3 has the lock KEY:3, and its command finds 3 in TASKLOCK_SHARD
+    pub(crate) key: String,
+    /// Number of shards: 1 to 256. Give all machines the same number
+    #[arg(long, value_name = "N")]
+    pub(crate) count: u32,
+    #[command(flatten)]
+    pub(crate) guarded: Guarded,
+}
+
 /// What to do if the lock is held.
 #[derive(Args, Debug)]
 pub(crate) struct Wait {
@@ -266,6 +279,9 @@ pub(crate) struct Guarded {
     /// The value of `--url`, which the command passes on to the commands that it starts.
     #[arg(skip)]
     pub(crate) store: Option<String>,
+    /// The number of the command's shard, and the number of all shards.
+    #[arg(skip)]
+    pub(crate) shard: Option<(u32, u32)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -307,6 +323,7 @@ impl Task {
             Task::Run(Run { key, guarded, .. })
             | Task::Once(Once { key, guarded, .. })
             | Task::Schedule(Schedule { key, guarded, .. })
+            | Task::Shards(Shards { key, guarded, .. })
             | Task::Leader(Leader { key, guarded }) => Some((key, guarded)),
             _ => None,
         }

@@ -14,7 +14,10 @@ pub(crate) const LOST: u8 = 79;
 pub(crate) const TOO_LONG: u8 = 124;
 
 /// Parts of the library's messages, and what they mean on the command line.
-const OWN_WORDS: [(&str, &str); 3] = [
+const OWN_WORDS: [(&str, &str); 6] = [
+    ("use `any` with one key for each permit, or choose", "leave out `--permits`, or choose"),
+    ("use `inspect` and `break_lock`", "use `tasklock who`, and `tasklock break` without `--if-silent`"),
+    ("use `inspect_all` with", "use `tasklock who` with"),
     ("`Ttl::Never`", "`--ttl never`"),
     ("`Wait::Forever`", "`--wait forever`"),
     ("call `QuorumConfig::found` once", "wait for that time once"),
@@ -61,7 +64,9 @@ impl From<LockError> for Failure {
             _ => USAGE,
         };
         let message = match &error {
-            LockError::InvalidOption(wrong) if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone" | "jitter") => {
+            LockError::InvalidOption(wrong)
+                if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone" | "jitter" | "count") =>
+            {
                 format!("--{} {}: {}", wrong.option, wrong.value, wrong.limit)
             }
             _ => error.to_string(),

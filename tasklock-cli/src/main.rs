@@ -5,6 +5,7 @@
 //! | `args` | the arguments |
 //! | `guarded` | runs a command under a lock: `run` and `leader` |
 //! | `jobs` | runs a command once for each tick: `once` and `schedule` |
+//! | `shards` | runs one command for each shard of this machine: `shards` |
 //! | `tick` | the tick of `once`, and the coming ticks: `next` |
 //! | `nesting` | commands that would wait for the command that has started them |
 //! | `holders` | the name of this holder, and the holder that it waits for |
@@ -39,6 +40,7 @@ mod messages;
 mod nesting;
 mod output;
 mod schema;
+mod shards;
 mod show;
 mod store;
 mod supervisor;
@@ -104,7 +106,7 @@ async fn perform(deferred: Deferred) -> Result<u8, Failure> {
             return Ok(if error.use_stderr() { USAGE } else { 0 });
         }
     };
-    warnings::print();
+    warnings::print(matches!(cli.task, Task::Shards(_)));
     if let Task::Completions { .. } | Task::Doctor { .. } | Task::Schema { .. } | Task::Next(_) = cli.task {
         drop(deferred);
         return without_supervisor(&cli).await;
@@ -148,6 +150,11 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
         guarded.store.clone_from(&cli.url);
         awaited = cli.verbose.then(|| key.to_owned());
     }
+    if let Task::Shards(wanted) = &cli.task {
+        let ended = shards::run(&lock, wanted, supervisor.signals(), cli.verbose).await;
+        store::leave(&lock).await;
+        return ended;
+    }
     link.waits();
     let announce = holders::announce(&lock, awaited.as_deref().unwrap_or_default(), || link.is_waiting());
     let ended = select! {
@@ -171,7 +178,7 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,
-        Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } | Task::Next(_) => Ok(0),
+        Task::Shards(_) | Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } | Task::Next(_) => Ok(0),
     }
 }
 
@@ -181,7 +188,7 @@ impl Task {
         match self {
             Task::Run(run) => run.wait.patience(),
             Task::Once(once) => once.wait.patience(),
-            Task::Leader(_) | Task::Schedule(_) => Duration::MAX,
+            Task::Leader(_) | Task::Schedule(_) | Task::Shards(_) => Duration::MAX,
             _ => Duration::ZERO,
         }
     }

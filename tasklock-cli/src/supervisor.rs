@@ -28,6 +28,7 @@ use std::{
     future::pending,
     io,
     pin::pin,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -35,7 +36,7 @@ use nix::sys::signal::Signal;
 use tasklock::Lease;
 use tokio::{
     select,
-    sync::{mpsc, oneshot},
+    sync::{Notify, mpsc, oneshot},
     time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
@@ -47,7 +48,7 @@ pub(crate) use self::{
 };
 use self::{
     order::Order,
-    phase::{Action, Event, Facts, Phase, Step, react},
+    phase::{Action, Event, Facts, Limit, Phase, Step, react},
     program::Program,
 };
 use crate::{
@@ -80,6 +81,8 @@ pub(crate) struct Link {
     requests: mpsc::UnboundedSender<Request>,
     /// Ends the wait of a job.
     pub(crate) stop: CancellationToken,
+    /// Ends the command with its grace period, because its shard moves.
+    pub(crate) moves: Arc<Notify>,
 }
 
 struct Request {
@@ -97,7 +100,7 @@ impl Supervisor {
         let facts = Facts { is_job: job.is_some(), drains: !drain.is_zero(), stopped_by: None };
         let (sender, requests) = mpsc::unbounded_channel();
         let state = tokio::sync::watch::Sender::new((Phase::Connecting, facts));
-        let link = Link { state, requests: sender, stop: CancellationToken::new() };
+        let link = Link { state, requests: sender, stop: CancellationToken::new(), moves: Arc::default() };
         let supervisor = Supervisor {
             link: link.clone(),
             signals,
@@ -129,6 +132,11 @@ impl Supervisor {
         }
     }
 
+    /// For a task with several commands, each of which has a supervisor of its own.
+    pub(crate) fn signals(&mut self) -> &mut Signals {
+        &mut self.signals
+    }
+
     /// Does not return if this status comes from SIGINT, which then ends this process, too.
     pub(crate) fn pass_on_interrupt(&self, status: u8) {
         if self.is_interrupted && status == 128 + Signal::SIGINT as u8 {
@@ -141,6 +149,7 @@ impl Supervisor {
     ///
     /// No event is lost if this future is dropped.
     async fn next_event(&mut self) -> Event {
+        let runs = self.program.is_some();
         let of_program = async {
             let Some((program, _)) = &mut self.program else { return pending().await };
             program.next().await
@@ -157,6 +166,7 @@ impl Supervisor {
                 self.request = Some(request);
                 Event::Granted
             }
+            () = self.link.moves.notified(), if runs => Event::Limit(Limit::Moved),
             () = sleep_until(time_limit.unwrap_or_else(Instant::now)), if time_limit.is_some() => Event::TimeIsOver,
         }
     }

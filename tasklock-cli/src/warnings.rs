@@ -1,27 +1,30 @@
-//! Prints the library's warnings about the set-up. The command says everything else in its own words.
+//! Prints the library's warnings about the set-up. The command says everything else in its own words, except in `shards`.
 
 use std::{collections::BTreeSet, fmt, sync::Mutex};
 
 use tasklock::__private::{connect::SETUP, lock};
-use tracing::{Event, Metadata, Subscriber, field::Field, span};
+use tracing::{Event, Level, Metadata, Subscriber, field::Field, span};
 
-/// From now on, prints each warning once.
-pub(crate) fn print() {
-    _ = tracing::subscriber::set_global_default(Warnings::default());
+/// From now on, prints each warning about the set-up once. With `all`, prints the other warnings, too.
+pub(crate) fn print(all: bool) {
+    _ = tracing::subscriber::set_global_default(Warnings { all, printed: Mutex::default() });
 }
 
-/// The warnings that were printed. The command may connect several times.
-#[derive(Default)]
-struct Warnings(Mutex<BTreeSet<String>>);
+struct Warnings {
+    all: bool,
+    /// The command may connect several times.
+    printed: Mutex<BTreeSet<String>>,
+}
 
 impl Subscriber for Warnings {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        metadata.target() == SETUP
+        metadata.target() == SETUP || self.all && metadata.target() == "tasklock" && *metadata.level() <= Level::WARN
     }
 
     fn event(&self, event: &Event<'_>) {
-        event.record(&mut |_: &Field, text: &dyn fmt::Debug| {
-            if lock(&self.0).insert(format!("{text:?}")) {
+        let is_new = |text| event.metadata().target() != SETUP || lock(&self.printed).insert(text);
+        event.record(&mut |field: &Field, text: &dyn fmt::Debug| {
+            if field.name() == "message" && is_new(format!("{text:?}")) {
                 say!("warning: {text:?}");
             }
         });

@@ -80,6 +80,10 @@ macro_rules! shared_tests {
                 command::doctor_finds_that_locks_work
                 command::sweep_leaves_a_held_lock
             }
+            $crate::shared_tests! { @if [$processes $readers] $server $type:
+                command::shards_spread_over_the_living_processes
+                command::a_killed_command_frees_its_permit
+            }
             $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
             $crate::shared_tests! { @if [$processes $queue] $server $type:
                 processes::a_killed_first_waiter_causes_no_long_delay

@@ -39,6 +39,8 @@ pub(super) enum Limit {
     /// The lock is lost, or nearly lost.
     Lease,
     MaxHold,
+    /// The shard of the command moves to another machine.
+    Moved,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -162,7 +162,7 @@ impl Program {
             self.blame(limit);
         }
         self.end_at(match limit {
-            Limit::MaxHold => self.limits.with_grace(self.clock.now()),
+            Limit::MaxHold | Limit::Moved => self.limits.with_grace(self.clock.now()),
             Limit::Lease => self.deadline,
         });
     }
@@ -193,7 +193,7 @@ impl Program {
         let outcome = match self.cause {
             Some(Limit::Lease) => Outcome::Lost,
             Some(Limit::MaxHold) => Outcome::TooLong,
-            None => Outcome::Status(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)),
+            Some(Limit::Moved) | None => Outcome::Status(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)),
         };
         (outcome, signal == Some(SIGINT as i32))
     }
@@ -272,6 +272,7 @@ impl Program {
         match (self.cause, limit) {
             (None, Limit::Lease) => say!("cannot keep {key:?}, and ends the command"),
             (None, Limit::MaxHold) => say!("the command of {key:?} has reached --max-hold, and is ended"),
+            (None, Limit::Moved) => {}
             (Some(_), _) => return,
         }
         self.cause = Some(limit);
@@ -312,6 +313,9 @@ fn describe(command: &mut Command, guarded: &Guarded, lease: &Lease, tick: Optio
     command.env("TASKLOCK_KEY", lease.key().name()).env("TASKLOCK_TOKEN", &token);
     command.env("TASKLOCK_FULL_KEY", lease.key().as_str());
     command.envs(tick.map(|tick| ("TASKLOCK_TICK", utc(tick))));
+    if let Some((index, count)) = guarded.shard {
+        command.env("TASKLOCK_SHARD", index.to_string()).env("TASKLOCK_SHARDS", count.to_string());
+    }
     command.envs(guarded.store.as_ref().map(|url| ("TASKLOCK_URL", url)));
     append(command, TOKENS, &token);
 }

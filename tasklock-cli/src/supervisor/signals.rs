@@ -1,9 +1,17 @@
 //! [`Signals`]: the signals to this process.
 
-use std::{fs, future::poll_fn, io, task::Poll};
+use std::{
+    fs,
+    future::{pending, poll_fn},
+    io,
+    task::Poll,
+};
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
-use tokio::signal::unix::{self, SignalKind};
+use tokio::{
+    signal::unix::{self, SignalKind},
+    sync::broadcast,
+};
 
 /// The signals that would end this process, and those about the terminal.
 const HEARD: &[Signal] = &[
@@ -39,7 +47,11 @@ impl Drop for Deferred {
     }
 }
 
-pub(crate) struct Signals(Vec<(Signal, unix::Signal)>);
+pub(crate) enum Signals {
+    Heard(Vec<(Signal, unix::Signal)>),
+    /// Another part of this process hears the signals, and passes them to several supervisors.
+    Passed(broadcast::Receiver<Signal>),
+}
 
 impl Signals {
     /// Listens for signals, also for the deferred ones. Signals that were ignored at the start, as by `nohup`, stay ignored.
@@ -49,7 +61,7 @@ impl Signals {
         let ignored = ignored();
         let heard = HEARD.iter().copied().filter(|signal| ignored >> (*signal as u32 - 1) & 1 == 0);
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
-        heard.map(listen).collect::<io::Result<_>>().map(Signals)
+        heard.map(listen).collect::<io::Result<_>>().map(Signals::Heard)
     }
 
     /// Returns the next signal.
@@ -57,9 +69,19 @@ impl Signals {
     /// # Cancel safety
     ///
     /// No signal is lost if this future is dropped.
-    pub(super) async fn next(&mut self) -> Signal {
+    pub(crate) async fn next(&mut self) -> Signal {
+        let streams = match self {
+            Signals::Heard(streams) => streams,
+            Signals::Passed(passed) => loop {
+                match passed.recv().await {
+                    Ok(signal) => return signal,
+                    Err(broadcast::error::RecvError::Lagged(_)) => {}
+                    Err(broadcast::error::RecvError::Closed) => return pending().await,
+                }
+            },
+        };
         poll_fn(|cx| {
-            for (signal, stream) in &mut self.0 {
+            for (signal, stream) in &mut *streams {
                 if stream.poll_recv(cx).is_ready() {
                     return Poll::Ready(*signal);
                 }

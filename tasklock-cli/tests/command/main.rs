@@ -13,6 +13,7 @@ mod loss;
 mod outage;
 #[cfg(feature = "postgres")]
 mod schema;
+mod shards;
 mod show;
 mod sweep;
 mod terminal;

@@ -9,7 +9,7 @@ use tokio::{process::Child, time::sleep};
 
 use super::suites::Has;
 use crate::{
-    Scene,
+    Scene, eventually,
     processes::signal,
     servers::{Server, built},
     soon, status, text, until_waiting,
@@ -113,6 +113,43 @@ pub async fn leader_passes_to_the_standby(server: &dyn Server) {
     terminate(leader).await;
     assert_rising(&scene.lines("tokens", 2).await);
     terminate(standby).await;
+}
+
+/// Three processes share 16 shards, while one is killed and another one joins.
+pub async fn shards_spread_over_the_living_processes(server: &dyn Server) {
+    let scene = Scene::on(server);
+    // The kernel's own lock shows two commands of one shard.
+    let script =
+        |name| format!("exec 9> s$TASKLOCK_SHARD; flock -n 9 || echo twice > twice; echo {name} >&9; exec sleep 1000");
+    let start = |name| scene.start(&format!("shards outbox --count 16 --ttl 8 --grace 1 --name {name}"), &script(name));
+    let shared_by = async |names: &[&str]| {
+        let owners = || (0..16).map(|shard| scene.read(&format!("s{shard}")));
+        let share = |name: &&str| owners().filter(|owner| owner.trim() == *name).count();
+        let is_even = |shares: Vec<usize>| shares.iter().sum::<usize>() == 16 && shares.iter().all(|share| *share >= 5);
+        eventually(&format!("{names:?} share the shards"), async || is_even(names.iter().map(share).collect())).await;
+    };
+    let [mut killed, second, third] = ["a", "b", "c"].map(start);
+    shared_by(&["a", "b", "c"]).await;
+    killed.kill().await.unwrap();
+    let fourth = start("d");
+    shared_by(&["b", "c", "d"]).await;
+    futures_util::future::join_all([second, third, fourth].map(terminate)).await;
+    assert_eq!(scene.read("twice"), "");
+}
+
+/// Two commands have the two permits, and a third one waits.
+pub async fn a_killed_command_frees_its_permit(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let mut killed = scene.start("run jobs --permits 2 --ttl 4", HOLD);
+    scene.lines("tokens", 1).await;
+    let other = scene.start("run jobs --permits 2", HOLD);
+    scene.lines("tokens", 2).await;
+    assert_eq!(status(&scene.run("run jobs --permits 2 --try", "true").await), HELD);
+    killed.kill().await.unwrap();
+    let third = scene.start("run jobs --permits 2", HOLD);
+    assert_rising(&scene.lines("tokens", 3).await);
+    terminate(other).await;
+    terminate(third).await;
 }
 
 /// The other checks measure times, or depend on the settings of the server.

@@ -147,7 +147,7 @@ fn declared(backend: &impl AsyncLock) -> [(&'static str, &'static str); 12] {
         ("waiters are notified", yes(capabilities.notifies)),
         ("wait queue at the store", yes(capabilities.fair)),
         ("hand-off within a process", yes(capabilities.fair && capabilities.reserves_tokens)),
-        ("`rw`", yes(capabilities.shared)),
+        ("`rw` and `shards`", yes(capabilities.shared)),
         ("`semaphore`", yes(capabilities.permits)),
         ("`pool`", yes(extensions.pools.is_some())),
         ("`value` and jobs", yes(extensions.values.is_some())),

@@ -1,0 +1,96 @@
+//! Runs one command for each shard of this machine: `shards`.
+
+use std::{convert::Infallible, future::pending, sync::Arc, sync::OnceLock, time::Duration};
+
+use nix::sys::signal::Signal::{self, SIGINT, SIGQUIT, SIGTERM};
+use tasklock::{Locker, OnLost, locks::Shard};
+use tokio::{select, sync::broadcast};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    args::{self, Guarded},
+    exit::Failure,
+    supervisor::{Limits, Outcome, Signals, Supervisor},
+};
+
+/// As in a shell: the program cannot be executed, or does not exist.
+const CANNOT_RUN: [u8; 2] = [126, 127];
+
+/// What the commands of all shards share.
+struct Common {
+    guarded: Guarded,
+    verbose: bool,
+    signals: broadcast::Sender<Signal>,
+    stop: CancellationToken,
+    /// The exit status of `tasklock`, once it is to end.
+    status: OnceLock<u8>,
+}
+
+/// `tasklock shards`.
+pub(crate) async fn run(
+    lock: &Locker,
+    wanted: &args::Shards,
+    signals: &mut Signals,
+    verbose: bool,
+) -> Result<u8, Failure> {
+    let (guarded, stop) = (wanted.guarded.clone(), CancellationToken::new());
+    let common =
+        Arc::new(Common { guarded, verbose, signals: broadcast::Sender::new(64), stop, status: OnceLock::new() });
+    // Each supervisor ends its command in time. The library must wait for that.
+    let shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded)?.ttl);
+    let shards = shards.grace(Duration::MAX).on_lost(OnLost::Finish).until(common.stop.cancelled());
+    let work = shards.run(|shard| Common::supervise(common.clone(), shard, common.signals.subscribe()));
+    select! { biased; never = common.pass_on(signals) => match never {}, ended = work => ended? }
+    Ok(common.status.get().copied().unwrap_or(0))
+}
+
+impl Common {
+    async fn pass_on(&self, signals: &mut Signals) -> Infallible {
+        loop {
+            let signal = signals.next().await;
+            _ = self.signals.send(signal);
+            if matches!(signal, SIGTERM | SIGINT | SIGQUIT) {
+                self.end_with(128 + signal as u8);
+            }
+        }
+    }
+
+    fn end_with(&self, status: u8) {
+        _ = self.status.set(status);
+        self.stop.cancel();
+    }
+
+    async fn supervise(self: Arc<Self>, shard: Shard, signals: broadcast::Receiver<Signal>) {
+        let (mut supervisor, link) = Supervisor::new(Signals::Passed(signals), None);
+        let (guarded, key) =
+            (Guarded { shard: Some((shard.index(), shard.count())), ..self.guarded.clone() }, shard.key().name());
+        if self.verbose {
+            say!("has {key:?} with token {}", shard.fencing_token());
+        }
+        let moves = async {
+            shard.cancellation_token().cancelled().await;
+            // The supervisor handles a loss by itself, and has passed on a signal that stops this process.
+            if shard.is_held() && self.status.get().is_none_or(|status| *status < 128) {
+                link.moves.notify_one();
+            }
+            pending().await
+        };
+        link.waits();
+        let command = async {
+            select! { outcome = link.run(&guarded, &shard, None) => outcome, never = moves => never }
+        };
+        match supervisor.supervise(command).await {
+            _ if shard.cancellation_token().is_cancelled() => {
+                if self.verbose && shard.is_held() {
+                    say!("releases {key:?}");
+                }
+            }
+            Ok(Outcome::Status(status)) if CANNOT_RUN.contains(&status) => self.end_with(status),
+            Ok(Outcome::Status(status)) if status != 0 || self.verbose => {
+                say!("the command of {key:?} has ended with status {status}, and begins again in 2s");
+            }
+            Ok(_) => {}
+            Err(failure) => _ = failure.report(),
+        }
+    }
+}
