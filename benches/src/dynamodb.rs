@@ -1,7 +1,10 @@
 //! Locks in a DynamoDB table: an emulator in this process, over HTTP, through a proxy that counts requests.
 //!
-//! The crate `dynamodb_lock` runs in a process of its own. `cargo xtask bench` builds that program separately, so that
-//! its old SDK, rusoto, is no dependency of this one.
+//! The crates `dynamodb_lock` and `dlock` run in processes of their own. `cargo xtask bench` builds those programs separately, so
+//! that their SDKs and TLS libraries are no dependencies of this one.
+
+mod busy;
+mod load;
 
 use std::{path::Path, process::Command};
 
@@ -35,7 +38,7 @@ requests: the requests to the table for each cycle. DynamoDB bills each request,
 tasklock: one write to acquire and one to release, with a fencing token. dynamodb-lease: also two writes, but it has no fencing
 token, and its leases expire by wall clocks. dynamodb_lock: reads first, and has neither fencing tokens nor renewals. Its row is
 missing unless `cargo xtask bench` has built its program.
-Medians over interleaved rounds. Compare within one run only.";
+The first table has medians over interleaved rounds, and the second one a single run. Compare within one run only.";
 
 /// The other crates have a table of their own, because their partition key has another name.
 const PEERS: &str = "peers";
@@ -44,7 +47,7 @@ const KEY: &str = "job";
 pub(crate) fn run(
     runtime: &Runtime,
     plan: Plan,
-    dynamodb_lock: Option<&Path>,
+    [dynamodb_lock, dlock]: [Option<&Path>; 2],
     wants: impl Fn(&str) -> bool,
 ) -> Result<Part, Failure> {
     let emulator = runtime.block_on(Emulator::start());
@@ -76,7 +79,7 @@ pub(crate) fn run(
     ];
     let title = "DynamoDB: lock + unlock, one task, nobody waiting".to_owned();
     let table = Table { id: "dynamodb_uncontended".to_owned(), title, columns, rows: rows.collect() };
-    Ok(Part::new(vec![table], NOTES))
+    Ok(Part::new(vec![table, busy::run(runtime, &emulator, plan.dynamodb_span, dlock, wants)?], NOTES))
 }
 
 /// All subjects that run in this process.
@@ -92,11 +95,17 @@ async fn subjects(emulator: &Emulator) -> Result<Vec<(&'static str, Subject)>, F
     ])
 }
 
+async fn make_table(client: &Client, name: &str, key: &str) -> Result<(), Failure> {
+    let definition =
+        AttributeDefinition::builder().attribute_name(key).attribute_type(ScalarAttributeType::S).build()?;
+    let schema = KeySchemaElement::builder().attribute_name(key).key_type(KeyType::Hash).build()?;
+    let create = client.create_table().table_name(name).billing_mode(BillingMode::PayPerRequest);
+    create.attribute_definitions(definition).key_schema(schema).send().await?;
+    Ok(())
+}
+
 async fn make_peers_table(client: &Client) -> Result<(), Failure> {
-    let key = AttributeDefinition::builder().attribute_name("key").attribute_type(ScalarAttributeType::S).build()?;
-    let schema = KeySchemaElement::builder().attribute_name("key").key_type(KeyType::Hash).build()?;
-    let create = client.create_table().table_name(PEERS).billing_mode(BillingMode::PayPerRequest);
-    create.attribute_definitions(key).key_schema(schema).send().await?;
+    make_table(client, PEERS, "key").await?;
     let expiry = TimeToLiveSpecification::builder().attribute_name("lease_expiry").enabled(true).build()?;
     client.update_time_to_live().table_name(PEERS).time_to_live_specification(expiry).send().await?;
     Ok(())

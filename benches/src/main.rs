@@ -36,7 +36,7 @@ use crate::{record::Record, report::Part, subject::Failure};
 const USAGE: &str = "\
 usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--names N]
                         [--json FOLDER] [--render DOCUMENT] [--dynamodb-lock PATH] [--postgres-lock PATH]
-                        [--record-peers PATH]
+                        [--record-peers PATH] [--dlock PATH]
 
   --quick       few short rounds: does it run, not what it measures
   --rounds N    rounds per table
@@ -49,6 +49,7 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --render DOCUMENT     measure nothing: write the figures that are kept into this document
                         and into ../README.md, and draw waits.svg beside the document
   --dynamodb-lock PATH  the program built from benches/dynamodb-lock, a peer
+  --dlock PATH          the program built from benches/dlock, a peer
   --postgres-lock PATH  the program built from benches/postgres-lock, a peer
   --record-peers PATH   the program built from benches/record-peers";
 
@@ -73,6 +74,9 @@ struct Plan {
     /// Less than for Redis, because each cycle of a peer sends three requests to an emulator in this process.
     #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     dynamodb_cycles: usize,
+    /// The length of each load on a busy lock.
+    #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
+    dynamodb_span: Duration,
     crowd_rounds: usize,
     /// The length of a round with several processes, or with many tasks that wait for each other.
     crowd_span: Duration,
@@ -103,6 +107,7 @@ impl Plan {
         redis_cycles: 1_000,
         redis_span: Duration::from_millis(250),
         dynamodb_cycles: 500,
+        dynamodb_span: Duration::from_secs(60),
         crowd_rounds: 3,
         crowd_span: Duration::from_secs(2),
         brief_span: Duration::from_secs(1),
@@ -123,6 +128,7 @@ impl Plan {
         redis_cycles: 200,
         redis_span: Duration::from_millis(50),
         dynamodb_cycles: 50,
+        dynamodb_span: Duration::from_secs(2),
         crowd_rounds: 1,
         crowd_span: Duration::from_millis(300),
         brief_span: Duration::from_millis(150),
@@ -153,6 +159,8 @@ struct Arguments {
     render: Option<PathBuf>,
     #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     dynamodb_lock: Option<PathBuf>,
+    #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
+    dlock: Option<PathBuf>,
     postgres_lock: Option<PathBuf>,
     #[cfg_attr(not(feature = "records"), allow(dead_code))]
     record_peers: Option<PathBuf>,
@@ -169,6 +177,7 @@ impl Arguments {
             json: None,
             render: None,
             dynamodb_lock: None,
+            dlock: None,
             postgres_lock: None,
             record_peers: None,
         };
@@ -185,6 +194,7 @@ impl Arguments {
                 "--render" => parsed.render = Some(value()?.into()),
                 "--dynamodb-lock" => parsed.dynamodb_lock = Some(value()?.into()),
                 "--postgres-lock" => parsed.postgres_lock = Some(value()?.into()),
+                "--dlock" => parsed.dlock = Some(value()?.into()),
                 "--record-peers" => parsed.record_peers = Some(value()?.into()),
                 "--help" | "-h" => return Ok(None),
                 _ => return Err(format!("unknown argument {word}\n{USAGE}")),
@@ -220,7 +230,7 @@ impl Arguments {
             "postgres" => postgres::run(runtime, plan, self.postgres_lock.as_deref(), wants)?,
             "rabbitmq" => rabbitmq::run(runtime, plan, wants)?,
             #[cfg(feature = "dynamodb")]
-            "dynamodb" => dynamodb::run(runtime, plan, self.dynamodb_lock.as_deref(), wants)?,
+            "dynamodb" => dynamodb::run(runtime, plan, [self.dynamodb_lock.as_deref(), self.dlock.as_deref()], wants)?,
             #[cfg(feature = "records")]
             "records" => records::run(runtime, plan, self.record_peers.as_deref(), wants)?,
             _ => return Err(format!("this program was built without the feature {part}").into()),

@@ -100,7 +100,12 @@ fn bench(arguments: &[String]) -> Result<(), Failure> {
     if render {
         run.arg(workspace().join("docs/benchmarks.md"));
     }
-    for (part, peer) in [("dynamodb", "dynamodb-lock"), ("postgres", "postgres-lock"), ("records", "record-peers")] {
+    for (part, peer) in [
+        ("dynamodb", "dynamodb-lock"),
+        ("dynamodb", "dlock"),
+        ("postgres", "postgres-lock"),
+        ("records", "record-peers"),
+    ] {
         if measures(part) {
             run.arg(format!("--{peer}")).arg(build_peer(peer, &target)?);
         }

@@ -13,7 +13,7 @@ pub(super) struct Layout {
 }
 
 /// The parts that the page shows.
-pub(super) const PARTS: [(&str, &[Layout]); 9] = [
+pub(super) const PARTS: [(&str, &[Layout]); 10] = [
     ("redis", REDIS),
     ("shared", SHARED),
     ("pools", POOLS),
@@ -22,6 +22,7 @@ pub(super) const PARTS: [(&str, &[Layout]); 9] = [
     ("local", LOCAL),
     ("postgres", POSTGRES),
     ("rabbitmq", RABBITMQ),
+    ("dynamodb", DYNAMODB),
     ("records", RECORDS),
 ];
 
@@ -283,6 +284,19 @@ const RABBITMQ: &[Layout] = &[
         columns: &[("median, µs", "rabbitmq_names", "{us_p50}"), ("p99, µs", "rabbitmq_names", "{us_p99}")],
     },
 ];
+
+const DYNAMODB: &[Layout] = &[Layout {
+    name: "dynamodb",
+    corner: "library",
+    rows: &[("`dynamodb-lease`", "dynamodb-lease"), ("`dlock`", "dlock"), TASKLOCK],
+    columns: &[
+        ("median wait, ms", "dynamodb_busy", "{wait_p50_ms}"),
+        ("p99 wait, ms", "dynamodb_busy", "{wait_p99_ms}"),
+        ("requests per turn", "dynamodb_busy", "{requests}"),
+        ("write units per turn", "dynamodb_busy", "{write_units}"),
+        ("crowd: turns per client, fewest:most", "dynamodb_busy", "{least_over_most}"),
+    ],
+}];
 
 const RECORDS: &[Layout] = &[Layout {
     name: "records",
