@@ -17,8 +17,8 @@ pub(super) struct Mark(u64);
 
 impl Mark {
     pub(super) fn fresh() -> Self {
-        // Shells print a limit as a signed number.
-        Mark(LeaseId::fresh().as_u128() as u64 >> 1)
+        // Shells print a limit as a signed number. The lowest bit must stay, because the IDs of one process count up.
+        Mark(LeaseId::fresh().as_u128() as u64 & (u64::MAX >> 1))
     }
 
     /// Sets the limit of this process. Below a lower hard limit, only the variable has the mark.

@@ -1,5 +1,7 @@
 //! `tasklock shards`. The shared scenarios run it on each store.
 
+use std::collections::HashSet;
+
 use rustix::process::Signal;
 use tasklock_tests::{Shell, eventually, processes::signal, status, text};
 
@@ -23,6 +25,14 @@ async fn each_command_knows_its_shard_and_receives_each_signal_once() {
     assert_eq!(status(&ended(instance).await), 143);
     assert_eq!(["started", "hup", "term"].map(|file| shell.read(file).lines().count()), [2; 3]);
     assert_eq!(text(&shell.show("ls --json").await.stdout), "");
+}
+
+/// `tasklock` finds the processes of a command by its mark, so it would end two commands with one mark together.
+#[tokio::test]
+async fn each_command_has_a_mark_of_its_own() {
+    let shell = Shell::of_files();
+    let _instance = shell.start("shards outbox --count 8", "echo $TASKLOCK_MARKS >> marks; exec sleep 1000");
+    assert_eq!(HashSet::<String>::from_iter(shell.lines("marks", 8).await).len(), 8);
 }
 
 #[tokio::test]
