@@ -65,7 +65,7 @@ impl From<LockError> for Failure {
         };
         let message = match &error {
             LockError::InvalidOption(wrong)
-                if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone" | "jitter" | "count") =>
+                if matches!(wrong.option, "ttl" | "wait" | "cron" | "zone" | "jitter" | "count" | "permits") =>
             {
                 format!("--{} {}: {}", wrong.option, wrong.value, wrong.limit)
             }

@@ -22,6 +22,7 @@ use crate::{
     config::{self, DynamoBuilder},
     connection::{Connection, client},
     error::DynamoError,
+    layout::group::MOST_MEMBERS,
     protocol::{Locks, MAX_CONCURRENT, MAX_TRANSACTION},
 };
 
@@ -38,6 +39,7 @@ const CAPABILITIES: Capabilities = Capabilities::new("dynamodb")
     .expiry(Expiry::Server)
     .shared(true)
     .permits(true)
+    .max_permits(MOST_MEMBERS as u32)
     .reach(Reach::Cluster);
 
 impl DynamoBuilder {

@@ -97,6 +97,8 @@ pub struct Capabilities {
     /// Core checks the ttl of a locker, but not a ttl that the user sets for a single call. If that is too long, return
     /// [`BackendError::fatal`](crate::backend::BackendError::fatal).
     pub max_ttl: Option<Duration>,
+    /// The highest number of permits of a semaphore. `None`: there is no limit.
+    pub max_permits: Option<u32>,
     /// Which tasks exclude each other.
     pub reach: Reach,
 }
@@ -118,6 +120,7 @@ impl Capabilities {
             reserves_tokens: false,
             signs_of_life: false,
             max_ttl: None,
+            max_permits: None,
             reach: Reach::Process,
         }
     }
@@ -192,6 +195,13 @@ impl Capabilities {
         self
     }
 
+    /// Declares the highest number of permits of a semaphore.
+    #[must_use]
+    pub const fn max_permits(mut self, max_permits: u32) -> Self {
+        self.max_permits = Some(max_permits);
+        self
+    }
+
     /// Declares which tasks exclude each other.
     #[must_use]
     pub const fn reach(mut self, reach: Reach) -> Self {
@@ -200,6 +210,13 @@ impl Capabilities {
     }
 
     pub(crate) fn check(&self, mode: Mode) -> Result<(), LockError> {
+        if let (Mode::Permit { of }, Some(most)) = (mode, self.max_permits) {
+            if of.get() > most {
+                let limit =
+                    format!("the {} store has at most {most} permits for a key: use several keys", self.backend);
+                return Err(InvalidOption::new("permits", of, limit).into());
+            }
+        }
         let (known, what) = match mode {
             Mode::Exclusive => return Ok(()),
             Mode::Shared => (self.shared, SHARED),

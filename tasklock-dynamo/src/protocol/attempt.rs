@@ -110,14 +110,10 @@ impl Locks {
 }
 
 fn check_mode(mode: Mode) -> Result<(), DynamoError> {
-    let what = match mode {
-        Mode::Permit { of } if room_of(mode) > MOST_MEMBERS => {
-            format!("{of} permits: the limit is {MOST_MEMBERS}. Spread them over several keys")
-        }
-        Mode::Exclusive | Mode::Shared | Mode::Permit { .. } => return Ok(()),
-        other => format!("a lock in mode {other:?}"),
-    };
-    Err(DynamoError::Unsupported { what })
+    if mode == Mode::Exclusive || (1..=MOST_MEMBERS).contains(&room_of(mode)) {
+        return Ok(());
+    }
+    Err(DynamoError::Unsupported { what: format!("a lock in mode {mode:?}") })
 }
 
 fn take_lock(request: &Request, stale: Option<Heartbeat>) -> Change {

@@ -3,7 +3,7 @@
 use std::{num::NonZeroU32, slice};
 
 use tasklock_core::{
-    Locker, Ttl,
+    LockError, Locker, Ttl,
     backend::{AcquireReply, AsyncLock as _, Claim, Intent, LeaseId, Mode, RenewReply, Request, Revoke as _},
 };
 use tasklock_dynamo::DynamoLock;
@@ -242,8 +242,9 @@ async fn members_are_shown_and_broken() {
 async fn a_group_has_at_most_a_hundred_members() {
     let (table, too_many) = (Table::new(), Mode::Permit { of: NonZeroU32::new(101).unwrap() });
     let client = table.client();
-    let error = client.try_acquire(&request(too_many, seconds(30))).await.unwrap_err();
-    assert!(!error.is_retryable() && error.to_string().contains("101 permits: the limit is 100"), "{error}");
+    assert!(!client.try_acquire(&request(too_many, seconds(30))).await.unwrap_err().is_retryable());
+    let error = locker(&table).semaphore(KEY, 101).acquire().await.unwrap_err();
+    assert!(matches!(error, LockError::InvalidOption(_)) && error.to_string().contains("at most 100"), "{error}");
     for _ in 0..100 {
         hold(&client, Mode::Shared, seconds(30)).await;
     }
