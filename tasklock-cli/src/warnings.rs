@@ -22,12 +22,15 @@ impl Subscriber for Warnings {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let is_new = |text| event.metadata().target() != SETUP || lock(&self.printed).insert(text);
-        event.record(&mut |field: &Field, text: &dyn fmt::Debug| {
-            if field.name() == "message" && is_new(format!("{text:?}")) {
-                say!("warning: {text:?}");
-            }
+        let (mut key, mut message) = (String::new(), String::new());
+        event.record(&mut |field: &Field, text: &dyn fmt::Debug| match field.name() {
+            "key" => key = format!("\"{text:?}\": "),
+            "message" => message = format!("{text:?}"),
+            _ => {}
         });
+        if event.metadata().target() != SETUP || lock(&self.printed).insert(message.clone()) {
+            say!("warning: {key}{message}");
+        }
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {
