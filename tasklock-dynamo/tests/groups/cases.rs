@@ -88,7 +88,7 @@ async fn a_late_removal_spares_a_member_that_has_changed() {
         let anchor = if change == "opens again" { None } else { Some(hold(&other, PERMIT, seconds(60)).await) };
         assert!(is_granted(&slow, &wanted).await);
         let anchor = if let Some(anchor) = anchor { anchor } else { hold(&other, PERMIT, seconds(60)).await };
-        let third = request(PERMIT, seconds(60));
+        let third = request(PERMIT, seconds(2));
         assert!(!is_granted(&other, &third).await);
         sleep(seconds(2)).await;
         other.inspect(&third.key).await.unwrap();
@@ -122,6 +122,15 @@ async fn a_late_write_keeps_the_longest_ttl() {
         table.deliver(0);
         assert_eq!((members(&table), table.item()["ld"]["N"].as_str()), (1, Some(longest)));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reader_does_not_join_the_permits_that_have_replaced_its_group() {
+    let table = Table::new();
+    let (slow, other) = (table.client(), table.client());
+    other.release(&hold(&slow, Mode::Shared, seconds(30)).await).await.unwrap();
+    hold(&other, PERMIT, seconds(30)).await;
+    assert!(!is_granted(&slow, &request(Mode::Shared, seconds(30))).await);
 }
 
 #[tokio::test(start_paused = true)]
