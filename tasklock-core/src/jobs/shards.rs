@@ -4,6 +4,7 @@
 //!
 //! | file | content |
 //! |---|---|
+//! | `shard`, `settings` | what the work receives, and what the user has chosen |
 //! | `roster` | the list of instances, and the share that follows from it |
 //! | `owned` | the shards of this instance, each with its task |
 //! | `instance` | the rounds that acquire and release shards |
@@ -11,19 +12,19 @@
 mod instance;
 mod owned;
 mod roster;
+mod settings;
+pub(crate) mod shard;
 
-use std::{fmt, future::Future, ops::Deref, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
 
 use tokio::{select, sync::watch};
 use tokio_util::sync::CancellationToken;
 
-use self::instance::Instance;
-use super::term::Term;
+use self::{instance::Instance, settings::Settings, shard::Shard};
 use crate::{
     error::{InvalidOption, LockError, missing},
-    key::name::{IntoKey, Key},
+    key::name::IntoKey,
     locker::locker::Locker,
-    locks::keyed::KeyLock,
     options::{Options, Wait, setters},
 };
 
@@ -55,22 +56,7 @@ const MOST_SHARDS: u32 = 256;
 /// ```
 #[derive(Clone)]
 #[must_use = "nothing happens until `until(…).run(…)` is called"]
-pub struct Shards {
-    /// Has the options, and the key that the names of all locks begin with.
-    lock: KeyLock,
-    count: u32,
-    grace: Duration,
-    status: Arc<watch::Sender<Vec<Shard>>>,
-}
-
-/// One shard, for as long as this process owns it. It has the methods of [`Term`] and of [`Lease`](crate::Lease), such as
-/// [`fencing_token`](crate::Lease::fencing_token). Cheap to clone.
-#[derive(Clone, Debug)]
-pub struct Shard {
-    index: u32,
-    count: u32,
-    term: Term,
-}
+pub struct Shards(Settings);
 
 /// [`Shards`] that know when to stop. Made by [`Shards::until`].
 #[must_use = "nothing happens until `run` is called"]
@@ -91,7 +77,7 @@ impl Locker {
         } else if !self.capabilities().shared {
             lock = lock.failing(self.driver().unsupported(missing::SHARDS));
         }
-        Shards { lock, count, grace: Duration::ZERO, status: Arc::default() }
+        Shards(Settings { lock, count, grace: Duration::ZERO, status: Arc::default() })
     }
 }
 
@@ -101,16 +87,16 @@ impl Shards {
     /// How long the work may continue when its shard moves, or when the process stops. By default, it is cancelled at once. The
     /// lock of the shard is released when the work has ended.
     ///
-    /// [`Term::cancellation_token`] says when this time begins.
+    /// [`Term::cancellation_token`](crate::locks::Term::cancellation_token) says when this time begins.
     pub fn grace(mut self, grace: Duration) -> Self {
-        self.grace = grace;
+        self.0.grace = grace;
         self
     }
 
     /// Shows the shards that this process owns, in the order of their numbers.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Vec<Shard>> {
-        self.status.subscribe()
+        self.0.status.subscribe()
     }
 
     /// Says when this process stops: for example, at the end of `tokio::signal::ctrl_c()`.
@@ -124,20 +110,7 @@ impl Shards {
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {
-        Shards { lock: self.lock.set(set), ..self }
-    }
-
-    /// Returns the lock `key:part`, with the options of the shards.
-    fn part(&self, part: impl fmt::Display) -> Result<KeyLock, LockError> {
-        let (key, options) = self.lock.wanted()?;
-        let lock = self.lock.locker()?.key(format!("{}:{part}", key.name()));
-        let lock = lock.set(|own| own.clone_from(options));
-        lock.locker()?;
-        Ok(lock)
-    }
-
-    fn key(&self) -> Result<&Key, LockError> {
-        Ok(self.lock.wanted()?.0)
+        Shards(Settings { lock: self.0.lock.set(set), ..self.0 })
     }
 }
 
@@ -148,14 +121,14 @@ impl<S: Future> Sharding<S> {
     /// - If the lock of a shard is lost, only its work is cancelled, at its current `.await`.
     /// - If `work` ends, it begins again after 2 s, with a new fencing token.
     /// - The lock is released after `work` has ended. Tasks that `work` has spawned must stop with
-    ///   [`Term::cancellation_token`].
+    ///   [`Term::cancellation_token`](crate::locks::Term::cancellation_token).
     /// - A panic of `work` cancels the other shards, and continues in the caller.
     ///
     /// An outage of the store is no error: this process tries again. Once the store has worked, so is a refusal of up to two minutes.
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::acquire`], but only if a retry cannot help. [`LockError::InvalidOption`] if the count is not 1 to 256, or if 64
+    /// As [`KeyLock::acquire`](crate::locks::KeyLock::acquire), but only if a retry cannot help. [`LockError::InvalidOption`] if the count is not 1 to 256, or if 64
     /// other instances run. [`LockError::Unsupported`] if the store has no read-write locks.
     ///
     /// # Cancel safety
@@ -167,7 +140,7 @@ impl<S: Future> Sharding<S> {
         Fut: Future<Output = ()> + Send + 'static,
     {
         let stop = CancellationToken::new();
-        let mut run = pin!(Instance::new(&self.shards, &stop, work)?.run());
+        let mut run = pin!(Instance::new(&self.shards.0, &stop, work)?.run());
         select! {
             biased;
             _ = self.stop => {
@@ -179,31 +152,9 @@ impl<S: Future> Sharding<S> {
     }
 }
 
-impl Shard {
-    /// Returns the number of this shard: from 0 to one less than the [`count`](Shard::count).
-    #[must_use]
-    pub fn index(&self) -> u32 {
-        self.index
-    }
-
-    /// Returns the number of all shards.
-    #[must_use]
-    pub fn count(&self) -> u32 {
-        self.count
-    }
-}
-
-impl Deref for Shard {
-    type Target = Term;
-
-    fn deref(&self) -> &Term {
-        &self.term
-    }
-}
-
 impl fmt::Debug for Shards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Shards").field("lock", &self.lock).field("count", &self.count).finish_non_exhaustive()
+        f.debug_struct("Shards").field("lock", &self.0.lock).field("count", &self.0.count).finish_non_exhaustive()
     }
 }
 

@@ -50,7 +50,7 @@ pub use crate::{
         leader::{Campaign, Leader, Leadership},
         once::{OnceKey, RetriedOnce},
         run::Once,
-        shards::{Shard, Sharding, Shards},
+        shards::{Sharding, Shards, shard::Shard},
         term::Term,
         tick::Tick,
     },

@@ -13,8 +13,11 @@ use tasklock_core::{
 };
 
 use super::{
-    Change, Heartbeat, Item, PURGE_AT, StoredLease, details, draft::Draft, millis, number, parse_lease_id, purge_at,
-    read_number, read_owner, text,
+    draft::Draft,
+    item::{
+        Change, Heartbeat, Item, PURGE_AT, StoredLease, details, millis, number, parse_lease_id, purge_at, read_number,
+        read_owner, text,
+    },
 };
 
 /// Each write of a member pays for the entries of all members.

@@ -3,16 +3,18 @@
 //! A value is not part of the item of its lock. After a release, DynamoDB may delete that item after 30 days, and a
 //! value may have to live longer.
 
+use aws_sdk_dynamodb::types::AttributeValue;
 use tasklock_core::{
     Ttl,
     backend::{LeaseId, wall_micros},
     keys::Key,
 };
 
-use super::{
-    AttributeValue, Change, DynamoError, FORMAT, FORMAT_IS_KNOWN, Item, PURGE_AT, YEAR_9999, check_format, damaged,
-    number, purge_at, read_number, text, values,
+use super::item::{
+    Change, FORMAT, FORMAT_IS_KNOWN, Item, PURGE_AT, YEAR_9999, check_format, damaged, number, purge_at, read_number,
+    text, values,
 };
+use crate::error::DynamoError;
 
 /// A value, as its item describes it.
 #[derive(Debug, Default)]

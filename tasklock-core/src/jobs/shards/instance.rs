@@ -15,9 +15,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    Shard, Shards,
     owned::Owned,
     roster::{Roster, Seen},
+    settings::Settings,
+    shard::Shard,
 };
 use crate::{
     error::LockError,
@@ -35,7 +36,7 @@ const LONGEST_ROUND: Duration = Duration::from_secs(5);
 const GUARDIANS: usize = 2;
 
 pub(super) struct Instance<'a, F> {
-    shards: &'a Shards,
+    settings: &'a Settings,
     locker: &'a Locker,
     /// The lock of each shard.
     locks: Vec<KeyLock>,
@@ -65,17 +66,17 @@ where
     F: FnMut(Shard) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    pub(super) fn new(shards: &'a Shards, stop: &'a CancellationToken, work: F) -> Result<Self, LockError> {
-        let options = shards.lock.wanted()?.1;
+    pub(super) fn new(settings: &'a Settings, stop: &'a CancellationToken, work: F) -> Result<Self, LockError> {
+        let options = settings.lock.wanted()?.1;
         options.check()?;
         let ttl = options.ttl.duration().unwrap_or(DEFAULT_TTL);
         let round = (ttl / 6).clamp(SHORTEST_ROUND, LONGEST_ROUND);
         Ok(Instance {
-            shards,
-            locker: shards.lock.locker()?,
-            locks: (0..shards.count).map(|index| shards.part(index)).collect::<Result<_, _>>()?,
-            roster: Roster::new(shards.part("workers")?, ttl),
-            owned: Owned::new(shards, shards.key()?, stop, work),
+            settings,
+            locker: settings.lock.locker()?,
+            locks: (0..settings.count).map(|index| settings.part(index)).collect::<Result<_, _>>()?,
+            roster: Roster::new(settings.part("workers")?, ttl),
+            owned: Owned::new(settings, settings.key()?, stop, work),
             stop,
             round,
             patrol: round * 6,
@@ -86,7 +87,7 @@ where
     }
 
     pub(super) async fn run(mut self) -> Result<(), LockError> {
-        self.locker.driver().reporter().audience.observe(&Observed::ShardingStarted { key: self.shards.key()? });
+        self.locker.driver().reporter().audience.observe(&Observed::ShardingStarted { key: self.settings.key()? });
         let stop = self.stop;
         let ended = select! { biased; () = stop.cancelled() => Ok(()), error = self.balance() => Err(error) };
         stop.cancel();
@@ -96,8 +97,8 @@ where
     }
 
     async fn balance(&mut self) -> LockError {
-        let shards = self.shards;
-        let warn = |text| log(&shards.lock, text, true);
+        let settings = self.settings;
+        let warn = |text| log(&settings.lock, text, true);
         let (mut persistence, mut next_round, mut is_shut_out) =
             (Persistence::new(false, &warn), Instant::now(), false);
         loop {
@@ -174,7 +175,7 @@ where
 
     /// Returns the shards without an owner, beginning at `first`.
     async fn free_shards(&mut self, first: usize) -> Result<Vec<u32>, LockError> {
-        let indices = (0..self.shards.count).cycle().skip(first).take(self.locks.len());
+        let indices = (0..self.settings.count).cycle().skip(first).take(self.locks.len());
         let others: Vec<_> = indices.filter(|index| !self.owned.has(*index)).collect();
         if others.is_empty() {
             return Ok(others);

@@ -11,7 +11,7 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{Shard, Shards};
+use super::{settings::Settings, shard::Shard};
 use crate::{
     jobs::term::{BETWEEN_TERMS, Term},
     key::name::Key,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(super) struct Owned<'a, F> {
-    shards: &'a Shards,
+    settings: &'a Settings,
     key: &'a Key,
     work: F,
     slots: BTreeMap<u32, Slot>,
@@ -51,8 +51,8 @@ where
     F: FnMut(Shard) -> Fut,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    pub(super) fn new(shards: &'a Shards, key: &'a Key, stop: &'a CancellationToken, work: F) -> Self {
-        Owned { shards, key, work, slots: BTreeMap::new(), tasks: JoinSet::new(), stop }
+    pub(super) fn new(settings: &'a Settings, key: &'a Key, stop: &'a CancellationToken, work: F) -> Self {
+        Owned { settings, key, work, slots: BTreeMap::new(), tasks: JoinSet::new(), stop }
     }
 
     /// Whether the shard has a task here, or is about to get one.
@@ -66,11 +66,11 @@ where
     }
 
     pub(super) fn start(&mut self, index: u32, guard: Guard, is_adopted: bool) {
-        let Ok(locker) = self.shards.lock.locker() else { return };
-        let shard = Shard { index, count: self.shards.count, term: Term::new(guard.lease().clone()) };
-        let (stop, grace, ending) = (self.stop.child_token(), self.shards.grace, self.shards.lock.ending());
+        let Ok(locker) = self.settings.lock.locker() else { return };
+        let shard = Shard { index, count: self.settings.count, term: Term::new(guard.lease().clone()) };
+        let (stop, grace, ending) = (self.stop.child_token(), self.settings.grace, self.settings.lock.ending());
         self.slots.insert(index, Slot { stop: stop.clone(), restart: None, is_adopted });
-        let shown = Shown::new(self.shards.status.clone(), locker.clone(), self.key.clone(), shard.clone());
+        let shown = Shown::new(self.settings.status.clone(), locker.clone(), self.key.clone(), shard.clone());
         let work = (self.work)(shard.clone());
         let task = async move {
             _ = running::run(guard, ending, |_| shard.limit(work, &stop, grace, || drop(shown))).await;
