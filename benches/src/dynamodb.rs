@@ -3,7 +3,10 @@
 //! The crates `dynamodb_lock` and `dlock` run in processes of their own. `cargo xtask bench` builds those programs separately, so
 //! that their SDKs and TLS libraries are no dependencies of this one.
 
+// The futures of `dlock` are not `Send`, so the loads run on one thread.
+#[allow(clippy::future_not_send)]
 mod busy;
+#[allow(clippy::future_not_send)]
 mod load;
 
 use std::{path::Path, process::Command};
