@@ -175,8 +175,9 @@ pub async fn a_woken_task_may_block_its_worker(server: &dyn Server) {
     for after_loss in [true, false] {
         let mut outcomes = Vec::new();
         for ttl in [1, 3, 9].map(Duration::from_secs) {
-            let (lock, mut tasks) =
-                (Locker::builder(scene.backend().await).ttl(ttl).build().expect("a locker"), JoinSet::new());
+            // Another acquisition of the crowd may wait for the blocked worker, for longer than the default patience.
+            let builder = Locker::builder(scene.backend().await).ttl(ttl).patience(PATIENCE);
+            let (lock, mut tasks) = (builder.build().expect("a locker"), JoinSet::new());
             let beside = lock.acquire(fresh_key()).await.expect("a free lock");
             let block = move || std::thread::sleep(ttl * 3 / 2);
             if after_loss {
