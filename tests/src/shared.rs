@@ -49,8 +49,7 @@ macro_rules! shared_tests {
 
             $crate::shared_tests! { @if [] $server $type:
                 suites::the_suite_passes
-                suites::the_suite_passes_with_late_requests
-                suites::the_suite_passes_with_late_replies
+                suites::the_suite_passes_with_late_requests_and_replies
                 suites::the_suite_passes_with_repeated_requests
                 faults::dropped_acquisitions_leave_nothing
                 faults::failed_withdrawals_leave_nothing

@@ -1,6 +1,9 @@
 //! The two suites that tasklock publishes, and the capabilities that select the other scenarios.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
 
 use futures_util::future::LocalBoxFuture;
 use tasklock::{
@@ -72,17 +75,14 @@ pub async fn the_suite_passes(server: &dyn Server) {
     server.assert_clean().await;
 }
 
-/// See [`run_late`].
-pub async fn the_suite_passes_with_late_requests(server: &dyn Server) {
-    let scene = Scene::on(server);
-    run_late(Fault::DelayRequest, async || scene.backend().await).await;
-    server.assert_clean().await;
-}
-
-/// See [`run_late`].
-pub async fn the_suite_passes_with_late_replies(server: &dyn Server) {
-    let scene = Scene::on(server);
-    run_late(Fault::DelayReply, async || scene.backend().await).await;
+/// See [`run_late`]. Every second client has late requests, and the others have late replies.
+pub async fn the_suite_passes_with_late_requests_and_replies(server: &dyn Server) {
+    let (scene, delays) = (Scene::on(server), AtomicUsize::new(0));
+    let delayed = |delay| match delays.fetch_add(1, Ordering::Relaxed) % 2 {
+        0 => Fault::DelayRequest(delay),
+        _ => Fault::DelayReply(delay),
+    };
+    run_late(delayed, async || scene.backend().await).await;
     server.assert_clean().await;
 }
 
@@ -104,12 +104,13 @@ fn run_erased<'a, 'b>(make: &'a dyn Fn() -> LocalBoxFuture<'b, AnyLock>) -> Loca
 }
 
 /// Runs the suite with a delay of 7 ms for each request or each reply.
-pub async fn run_late<B: AsyncLock>(delayed: fn(Duration) -> Fault, make: impl AsyncFn() -> B) {
+pub async fn run_late<B: AsyncLock>(delayed: impl Fn(Duration) -> Fault, make: impl AsyncFn() -> B) {
     let make = async || {
         let (backend, faults) = Faulty::new(make().await);
+        let fault = delayed(Duration::from_millis(7));
         let lock_calls = [Op::TryAcquire, Op::TryAcquireAll, Op::Renew, Op::Release, Op::Inspect];
         for op in lock_calls.into_iter().chain([Op::Value, Op::Change, Op::ChangePool]) {
-            faults.always(op, delayed(Duration::from_millis(7)));
+            faults.always(op, fault);
         }
         backend
     };
