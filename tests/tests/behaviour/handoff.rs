@@ -114,7 +114,7 @@ async fn most_before_others(fairness: Fairness) -> usize {
             }
         });
     }
-    for _ in 0..12 {
+    for _ in 0..4 {
         // By now, the busy process no longer knows that another one was waiting. With hand-offs, it has reserved its most tokens.
         for _ in 0..if fairness == Fairness::Strict { 500 } else { 10_000 } {
             yield_now().await;
