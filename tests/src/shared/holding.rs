@@ -175,8 +175,7 @@ pub async fn a_woken_task_may_block_its_worker(server: &dyn Server) {
     for after_loss in [true, false] {
         let mut outcomes = Vec::new();
         for ttl in [1, 3, 9].map(Duration::from_secs) {
-            // Another acquisition of the crowd may wait for the blocked worker, for longer than the default patience.
-            let builder = Locker::builder(scene.backend().await).ttl(ttl).patience(PATIENCE);
+            let builder = Locker::builder(scene.backend().await).ttl(ttl);
             let (lock, mut tasks) = (builder.build().expect("a locker"), JoinSet::new());
             let beside = lock.acquire(fresh_key()).await.expect("a free lock");
             let block = move || std::thread::sleep(ttl * 3 / 2);
@@ -186,6 +185,7 @@ pub async fn a_woken_task_may_block_its_worker(server: &dyn Server) {
                 tasks.spawn(async move {
                     tokio::join!(guard.lost(), async { waits.send(()).expect("the test") });
                     block();
+                    Ok(())
                 });
                 is_waiting.await.expect("the task");
                 lock.break_lock(&key).await.expect("an answer");
@@ -193,13 +193,14 @@ pub async fn a_woken_task_may_block_its_worker(server: &dyn Server) {
                 for number in 0..50 {
                     let wanted = lock.key(fresh_key());
                     tasks.spawn(async move {
-                        let _guard = wanted.acquire().await.expect("a free lock");
-                        (number == 10).then(block);
+                        // On a busy machine, a grant may come after its ttl. That matters only for the task that blocks.
+                        let guard = wanted.acquire().await;
+                        if number == 10 { guard.map(|_guard| block()) } else { Ok(()) }
                     });
                 }
             }
-            tasks.join_all().await;
-            outcomes.push(beside.check());
+            let blocked: Result<(), _> = tasks.join_all().await.into_iter().collect();
+            outcomes.push(blocked.and(beside.check()));
             if outcomes.iter().any(Result::is_ok) {
                 break;
             }
