@@ -2,22 +2,23 @@
 
 mod dial;
 pub(crate) mod keys;
+mod signer;
 mod transport;
 
 use std::sync::{Arc, atomic::AtomicBool};
 
 use object_store::{
     RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer},
+    aws::{AmazonS3, AmazonS3Builder},
     client::{HttpRequestBody, HttpService as _},
 };
 use tasklock_core::backend::{BackendError, StepResult};
 use url::Position;
 
-use self::{keys::Keys, transport::Transport};
+use self::{keys::Keys, signer::Signer, transport::Transport};
 use crate::{
     config::{Settings, keys::KeySource},
-    error::{Action, Failure, Subject},
+    error::{Failure, Subject},
     layout::Folder,
 };
 
@@ -33,9 +34,8 @@ pub(crate) struct Connection {
     pub(crate) flips_quotes: AtomicBool,
     /// The address has `queue=off`, as for a service that limits the writes to one object.
     pub(crate) expects_throttling: bool,
-    transport: Transport,
+    signer: Signer,
     bucket_url: String,
-    region: String,
 }
 
 impl Connection {
@@ -55,11 +55,14 @@ impl Connection {
         let builder = AmazonS3Builder::new().with_bucket_name(&bucket).with_region(&region);
         let (transport, for_keys) = (Transport::new(tls), Transport::new(tls_for_keys));
         let keys = Keys::new(keys, builder.clone().with_http_connector(for_keys.clone()), for_keys, &region)?;
+        let signer = Signer { transport, keys: Arc::new(keys), region };
         let mut builder = builder
             // The client then takes its endpoint as the address of the bucket.
             .with_virtual_hosted_style_request(true)
-            .with_credentials(Arc::new(keys))
-            .with_http_connector(transport.clone())
+            .with_skip_signature(true)
+            // Without a provider, the builder would select one from the environment.
+            .with_credentials(signer.keys.clone())
+            .with_http_connector(signer.clone())
             // A repeated write would be in conflict with its own first attempt.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() });
         for (name, value) in encryption {
@@ -76,29 +79,24 @@ impl Connection {
             subject,
             flips_quotes,
             expects_throttling,
-            transport,
+            signer,
             bucket_url,
-            region,
         })
     }
 
     pub(crate) async fn load_keys(&self) -> StepResult<()> {
-        let loaded = self.objects.credentials().get_credential().await;
-        loaded.map(drop).map_err(|error| self.subject.explain(Action::Read, Failure::of(&error)))
+        self.signer.keys.present().await.map(drop)
     }
 
     /// Returns a setting of the bucket as XML, such as `lifecycle`. `object_store` has no such requests.
     pub(crate) async fn setting(&self, name: &str) -> Result<Vec<u8>, Failure> {
-        let keys = self.objects.credentials().get_credential().await.map_err(|error| Failure::of(&error))?;
         let request = http::Request::get(format!("{}?{name}", self.bucket_url)).body(HttpRequestBody::empty());
-        let mut request = request.map_err(|error| Failure::of(&error))?;
-        let signed = AwsAuthorizer::new(&keys, "s3", &self.region).try_authorize(&mut request, None);
-        signed.map_err(|error| Failure::of(&error))?;
-        let body = async { self.transport.call(request).await?.into_body().bytes().await };
+        let request = request.map_err(|error| Failure::of(&error))?;
+        let body = async { self.signer.call(request).await?.into_body().bytes().await };
         body.await.map(Vec::from).map_err(|error| Failure::of(&error))
     }
 
     pub(crate) fn close(&self) {
-        self.transport.close_idle();
+        self.signer.transport.close_idle();
     }
 }

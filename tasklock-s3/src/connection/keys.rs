@@ -82,7 +82,7 @@ impl Keys {
         Ok(Keys::Role(Role { name, source, state: Mutex::default() }))
     }
 
-    async fn present(&self) -> StepResult<Arc<AwsCredential>> {
+    pub(super) async fn present(&self) -> StepResult<Arc<AwsCredential>> {
         let keys = match self {
             Keys::Fixed(keys) => keys.clone(),
             Keys::Role(role) => role.keys().await?,

@@ -7,9 +7,8 @@ use std::{
 };
 
 use async_trait::async_trait;
-use base64::prelude::{BASE64_STANDARD, Engine as _};
 use http::{
-    HeaderMap, HeaderValue, Method,
+    HeaderMap, Method,
     header::{CONTENT_LENGTH, DATE},
 };
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
@@ -17,7 +16,6 @@ use hyper_util::{
     client::legacy::{self, Client, connect::capture_connection},
     rt::{TokioExecutor, TokioTimer},
 };
-use md5::{Digest as _, Md5};
 use object_store::{
     ClientOptions,
     client::{
@@ -90,9 +88,6 @@ impl Transport {
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
-        if is_write {
-            add_checksum(&mut request).await?;
-        }
         let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
         let pool = self.pool();
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
@@ -154,14 +149,6 @@ impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Transport")
     }
-}
-
-/// A bucket with Object Lock demands a checksum. Every server knows this one, and many refuse the newer kinds.
-async fn add_checksum(request: &mut HttpRequest) -> Result<(), Failure> {
-    let content = request.body().clone().collect().await.map_err(|error| Failure::of(&error))?.to_bytes();
-    let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(content)));
-    request.headers_mut().insert("content-md5", checksum.map_err(|error| Failure::of(&error))?);
-    Ok(())
 }
 
 fn unsent_or_lost(error: &legacy::Error) -> Failure {

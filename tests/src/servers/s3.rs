@@ -163,6 +163,8 @@ impl Minio {
     }
 
     /// Starts a gateway that answers each request with `serve`. Without a reply, it closes the connection.
+    ///
+    /// Like Amazon, the gateway first rejects each request whose signature omits a header that it must cover.
     pub async fn gateway<F, Fut>(&self, serve: F) -> Proxy
     where
         F: Fn(Message) -> Fut + Send + Sync + 'static,
@@ -173,7 +175,11 @@ impl Minio {
             let (serve, mut client) = (serve.clone(), BufReader::new(client));
             async move {
                 while let Some(request) = Message::read(&mut client).await {
-                    let Some(reply) = serve(request).await else { break };
+                    let reply = match request.unsigned_header() {
+                        Some(_) => Some(Message::refusal(403, "AccessDenied")),
+                        None => serve(request).await,
+                    };
+                    let Some(reply) = reply else { break };
                     let _ = reply.write(&mut client).await;
                 }
             }

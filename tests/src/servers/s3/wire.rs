@@ -53,6 +53,15 @@ impl Message {
         self.target().parse().unwrap_or(0)
     }
 
+    /// A header that Signature Version 4 must cover on Amazon S3, but that the signature of this request omits. MinIO is less strict.
+    pub(super) fn unsigned_header(&self) -> Option<&str> {
+        let (_, signed) = self.headers.get("authorization")?.split_once("SignedHeaders=")?;
+        let signed: Vec<&str> = signed.split(',').next()?.split(';').collect();
+        let needs_signature =
+            |name: &&str| matches!(*name, "host" | "content-md5" | "content-type") || name.starts_with("x-amz-");
+        self.headers.keys().map(String::as_str).filter(needs_signature).find(|name| !signed.contains(name))
+    }
+
     pub(super) async fn read(stream: &mut BufReader<TcpStream>) -> Option<Self> {
         let mut lines = (&mut *stream).lines();
         let (line, mut headers) = (lines.next_line().await.ok()??, BTreeMap::new());

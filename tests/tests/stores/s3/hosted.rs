@@ -87,7 +87,7 @@ async fn one_write_a_second_is_enough() {
 }
 
 #[tokio::test]
-async fn a_checksum_is_sent_and_encryption_can_be_requested() {
+async fn a_signed_checksum_is_sent_and_encryption_can_be_requested() {
     let server = Minio::shared().await;
     for (parameter, demanded) in [("sse=AES256", ["AES256", ""]), ("kms_key=alias/locks", ["aws:kms", "alias/locks"])] {
         let serve = move |mut request: Message| async move {
