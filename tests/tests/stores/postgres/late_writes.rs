@@ -1,9 +1,9 @@
 //! The recipe of `docs/late-writes.md` for sqlx.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
-use sqlx::{AssertSqlSafe, PgPool, postgres::PgConnectOptions};
-use tasklock::{LockError, LossReason, Renew};
+use sqlx::{AssertSqlSafe, PgPool, Postgres, Transaction, postgres::PgConnectOptions};
+use tasklock::{Lease, LockError, LossReason, Renew};
 use tasklock_tests::{
     name,
     servers::postgres::{
@@ -12,7 +12,9 @@ use tasklock_tests::{
         pools::{Sqlx, connect},
         shared,
     },
+    soon,
 };
+use tokio::time::timeout;
 
 /// A pool of the user that owns the tables, with these settings.
 async fn database(settings: &[(&str, &str)]) -> PgPool {
@@ -46,16 +48,66 @@ async fn a_former_holder_gets_lost_whatever_its_key_is() {
     }
 }
 
-/// The snapshot still has the lease, so the server answers with a serialization failure.
+/// Most rows are deleted by their release. The snapshot still has the lease, so the server answers with a serialization failure.
 #[tokio::test]
-async fn a_lock_that_ends_after_the_snapshot_is_lost() {
+async fn a_lock_whose_row_is_deleted_after_the_snapshot_is_lost() {
+    for level in SNAPSHOTS {
+        let (lease, mut transaction) = released_after_the_snapshot(level, Row::Deleted).await;
+        assert_lost(&lease, &mut transaction).await;
+    }
+}
+
+/// Some rows stay after their release, and pass the check. That is safe only if the next grant waits for the transaction.
+#[tokio::test]
+async fn a_row_that_stays_keeps_the_next_holder_out_until_the_checked_transaction_ends() {
+    for level in SNAPSHOTS {
+        let (lease, mut transaction) = released_after_the_snapshot(level, Row::Stays).await;
+        sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut *transaction).await.unwrap();
+        let (next, key) = (locker(&shared().await.url()).await, lease.key().name());
+        assert!(next.try_acquire(key).await.unwrap().is_none(), "{level}: a try has got the lock");
+        let mut waiter = pin!(next.acquire(key));
+        assert!(timeout(Duration::from_millis(500), &mut waiter).await.is_err(), "{level}: a waiter has got the lock");
+        transaction.commit().await.unwrap();
+        assert!(soon("the next grant", waiter).await.unwrap().fencing_token() > lease.fencing_token());
+    }
+}
+
+#[tokio::test]
+async fn a_lock_that_had_another_holder_after_the_snapshot_is_lost() {
+    for (level, row) in SNAPSHOTS.into_iter().flat_map(|level| [(level, Row::Deleted), (level, Row::Stays)]) {
+        let (lease, mut transaction) = released_after_the_snapshot(level, row).await;
+        let next = locker(&shared().await.url()).await;
+        next.acquire(lease.key().name()).await.unwrap().release().await.unwrap();
+        assert_lost(&lease, &mut transaction).await;
+    }
+}
+
+/// The isolation levels with one snapshot for the whole transaction.
+const SNAPSHOTS: [&str; 2] = ["repeatable read", "serializable"];
+
+/// What a release does with the row of its lease.
+#[derive(Clone, Copy, PartialEq)]
+enum Row {
+    Deleted,
+    Stays,
+}
+
+/// Returns a released lease, and a transaction whose snapshot still has that lease.
+async fn released_after_the_snapshot(level: &str, row: Row) -> (Lease, Transaction<'static, Postgres>) {
     let (lock, key) = (locker(&shared().await.url()).await, name("snapshot"));
-    let database = database(&[("default_transaction_isolation", "repeatable read")]).await;
+    let database = database(&[("default_transaction_isolation", level)]).await;
     let guard = lock.acquire(&key).await.unwrap();
+    // The schema selects every 16th row by its token.
+    let select = sqlx::query("UPDATE tasklock.entry SET keep = $1 WHERE key = $2").bind(row == Row::Stays).bind(&key);
+    assert_eq!(select.execute(&database).await.unwrap().rows_affected(), 1);
     let (lease, mut transaction) = (guard.lease().clone(), database.begin().await.unwrap());
     sqlx::raw_sql("SELECT 1 FROM pg_class LIMIT 1").execute(&mut *transaction).await.unwrap();
     guard.release().await.unwrap();
-    let error = sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut *transaction).await.unwrap_err();
+    (lease, transaction)
+}
+
+async fn assert_lost(lease: &Lease, transaction: &mut Transaction<'static, Postgres>) {
+    let error = sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut **transaction).await.unwrap_err();
     let sqlstate = error.as_database_error().and_then(|error| error.code()).unwrap();
     assert_eq!(sqlstate, "40001");
     assert!(matches!(lease.check_error(&sqlstate), Some(LockError::Lost { .. })));
