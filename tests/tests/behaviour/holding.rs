@@ -5,29 +5,21 @@ use std::time::Duration;
 use tasklock::{Locker, LossReason, MemoryLock, Renew};
 use tasklock_tests::{is_lost, logged};
 
-/// Blocks the only thread for longer than the ttl. On a busy machine, the watchdog may need a longer ttl to see that.
+/// Blocks the only thread for longer than the ttl. The watchdog sees that from the first renewal that is overdue.
 #[tokio::test]
 async fn a_loss_says_that_the_runtime_stood_still() {
+    const TTL: Duration = Duration::from_secs(3);
     let (log, _gathering) = logged();
-    let mut messages = Vec::new();
-    for ttl in [600, 3_000, 15_000].map(Duration::from_millis) {
-        let lock = Locker::builder(MemoryLock::new()).ttl(ttl).build().unwrap();
-        let beside = lock.acquire("beside").await.unwrap();
-        let outcome = lock.synchronized("job", async { std::thread::sleep(ttl * 3 / 2) }).await;
-        assert!(is_lost(&outcome, LossReason::Expired), "{outcome:?}");
-        beside.lost().await;
-        messages = vec![outcome.unwrap_err().to_string(), beside.check().unwrap_err().to_string()];
-        messages.extend(log.lines().into_iter().rfind(|line| line.contains("lock lost")));
-        let seconds = |message: &String| message.split("stood still for ").nth(1)?.split(' ').next()?.parse().ok();
-        let fits = |message: &String| {
-            message.contains("spawn_blocking")
-                && seconds(message).is_some_and(|seconds: f64| seconds > ttl.as_secs_f64() / 2.0)
-        };
-        if messages.len() == 3 && messages.iter().all(fits) {
-            return;
-        }
+    let lock = Locker::builder(MemoryLock::new()).ttl(TTL).build().unwrap();
+    let other = lock.acquire("other").await.unwrap();
+    let outcome = lock.synchronized("job", async { std::thread::sleep(TTL * 3 / 2) }).await;
+    assert!(is_lost(&outcome, LossReason::Expired), "{outcome:?}");
+    other.lost().await;
+    let logged = log.lines().into_iter().rfind(|line| line.contains("lock lost")).unwrap();
+    for message in [outcome.unwrap_err().to_string(), other.check().unwrap_err().to_string(), logged] {
+        let seconds = message.split("stood still for ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
+        assert!(message.contains("spawn_blocking") && seconds > Some(TTL.as_secs_f64() / 2.0), "{message}");
     }
-    panic!("{messages:#?}");
 }
 
 #[tokio::test]

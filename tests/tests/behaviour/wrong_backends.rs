@@ -1,21 +1,21 @@
 //! The conformance suite detects each of these defects in a backend.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex},
-    time::Duration,
 };
 
 use tasklock::{
     FencingToken, MemoryLock,
     backend::{
-        AcquireReply, AsyncLock, BoxFuture, Busy, Capabilities, Claim, Extensions, Grant, Intent, LeaseId,
-        ReleaseReply, RenewReply, Request, Revoke, StepResult, Validity, WaitReply,
+        AcquireReply, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Claim, Extensions, Grant, Intent,
+        LeaseId, ReleaseReply, RenewReply, Request, Revoke, StepResult, Validity, WaitReply,
     },
     inspect::LockState,
     keys::Key,
     testing::conformance,
 };
+use tasklock_tests::servers::PATIENCE;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Wrong {
@@ -58,6 +58,8 @@ enum Wrong {
     OneOutcomeForAll,
     /// A release answers "released" even if no lock was held.
     AlwaysReleased,
+    /// The first request of each lease ID fails with a transient error.
+    FailsFirst,
 }
 
 /// The lease ID and the fencing token of the last grant of a key.
@@ -70,13 +72,14 @@ struct Bad {
     wrong: Wrong,
     capabilities: Capabilities,
     granted: Arc<Mutex<HashMap<String, Told>>>,
+    failed: Arc<Mutex<HashSet<LeaseId>>>,
 }
 
 impl Bad {
     fn new(wrong: Wrong) -> Self {
         let inner = MemoryLock::new();
         let capabilities = inner.capabilities().clone();
-        Bad { inner, wrong, capabilities, granted: Arc::default() }
+        Bad { inner, wrong, capabilities, granted: Arc::default(), failed: Arc::default() }
     }
 
     fn key(&self, key: &Key) -> Key {
@@ -114,6 +117,11 @@ impl AsyncLock for Bad {
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         let request = self.request(request);
+        // Only the calls that the suite retries fail, so nothing but its count of errors can notice.
+        let is_retried = request.key.as_str().starts_with("tokens@");
+        if self.wrong == Wrong::FailsFirst && is_retried && self.failed.lock().unwrap().insert(request.lease_id) {
+            return Err(BackendError::transient("try again"));
+        }
         let mut granted = self.granted.lock().unwrap().clone();
         let before = granted.get(request.key.as_str()).is_some_and(|(lease_id, _)| *lease_id == request.lease_id);
         if self.wrong == Wrong::ForgetsItself && before {
@@ -274,7 +282,7 @@ fn judge(wrong: Wrong) -> Verdict {
             panic.downcast_ref::<String>().cloned().or_else(|| panic.downcast_ref::<&str>().map(|s| (*s).to_owned()))
         }));
     });
-    match is_done.recv_timeout(Duration::from_secs(10)) {
+    match is_done.recv_timeout(PATIENCE) {
         Ok(Ok(())) => Verdict::Passes,
         Ok(Err(message)) => Verdict::Fails(message.unwrap_or_default()),
         Err(_) => Verdict::Hangs,
@@ -306,6 +314,7 @@ fn the_suite_detects_each_defect() {
         TryQueues,
         OneOutcomeForAll,
         AlwaysReleased,
+        FailsFirst,
     ] {
         let verdict = judge(wrong);
         println!("{wrong:?}: {verdict:?}");

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{SHORT_TTLS, Suite, locker};
+use super::{Suite, locker};
 use crate::{
     backend::{AsyncLock, value_store::When},
     clock::Clock,
@@ -180,31 +180,24 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A value exists for as long as its writer has set, and no longer.
     pub async fn values_expire(&self) {
+        // A busy machine only makes the value seem to last longer, so this ttl can be short.
+        const TTL: Duration = Duration::from_millis(400);
         let here = locker(self.client().await);
-        for (number, ttl) in SHORT_TTLS.into_iter().enumerate() {
-            let value = here.value(self.name(&format!("value ends {number}")));
-            if !keeps_values(&value).await {
-                return;
-            }
-            // Some stores measure real time while the time of the test is paused.
-            let (clock, real) = (Clock::current(), Instant::now());
-            let before = clock.now();
-            let passed = || clock.now().since(before).max(real.elapsed());
-            value.set("short", ttl).await.expect("a change");
-            let there = value.get().await.expect("an answer");
-            if there.is_none() && passed() >= ttl {
-                continue; // the machine was too busy to read it in time
-            }
-            assert_eq!(there.as_deref(), Some("short"));
-            while value.get().await.expect("an answer").is_some() {
-                pass_on_every_clock(Duration::from_millis(20)).await;
-            }
-            assert!(passed() >= ttl, "ended before its time");
-            value.set("long", Ttl::Never).await.expect("a change");
-            assert!(value.delete_if(When::Always).await.expect("an answer"));
+        let value = here.value(self.name("value ends"));
+        if !keeps_values(&value).await {
             return;
         }
-        panic!("never seen within its time");
+        // Some stores measure real time while the time of the test is paused.
+        let (clock, real) = (Clock::current(), Instant::now());
+        let before = clock.now();
+        value.set("short", TTL).await.expect("a change");
+        while let Some(found) = value.get().await.expect("an answer") {
+            assert_eq!(found, "short");
+            pass_on_every_clock(Duration::from_millis(20)).await;
+        }
+        assert!(clock.now().since(before).max(real.elapsed()) >= TTL, "ended before its time");
+        value.set("long", Ttl::Never).await.expect("a change");
+        assert!(value.delete_if(When::Always).await.expect("an answer"));
     }
 
     /// A holder sets the value beside its lock. The ttl of its lease stays. A former holder sets nothing.

@@ -2,12 +2,11 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
-use super::{
-    CLOCKS, SHORT_TTLS, Suite, TTL, assert_release, attempt, busy, fenced_after, granted, locker, renew, request,
-};
+use super::{CLOCKS, SHORT_TTL, Suite, TTL, busy, fenced_after, granted, locker, request};
 use crate::{
     backend::{
-        AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Validity, capabilities::Fencing,
+        AcquireReply, AsyncLock, Claim, Expiry, Grant, Intent, ReleaseReply, RenewReply, Validity,
+        capabilities::Fencing,
     },
     clock::Clock,
     key::name::Key,
@@ -23,8 +22,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn a_repeated_request_gets_the_first_grant(&self) {
         let (store, key) = (self.client().await, self.key("again"));
         let request = request(&key, Intent::Try);
-        let first = granted(attempt(&store, &request).await, "a free key");
-        let second = granted(attempt(&store, &request).await, "the same lease ID again");
+        let first = granted(self.attempt(&store, &request).await, "a free key");
+        let second = granted(self.attempt(&store, &request).await, "the same lease ID again");
         assert_eq!(first, second, "the same lease ID got another token");
         self.clean(&store, &request).await;
     }
@@ -34,11 +33,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key, clock) = (self.client().await, self.key("late repeat"), Clock::current());
         let mut request = request(&key, Intent::Try);
         request.ttl = Ttl::For(TTL / 2);
-        granted(attempt(&store, &request).await, "a free key");
+        granted(self.attempt(&store, &request).await, "a free key");
         let extended = clock.now();
-        let renewed = renew(&store, &[Claim { ttl: Ttl::For(TTL), ..Claim::of(&request) }]).await;
+        let renewed = self.renew(&store, &[Claim { ttl: Ttl::For(TTL), ..Claim::of(&request) }]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "the holder could not renew: {renewed:?}");
-        granted(attempt(&store, &request).await, "the same lease ID again");
+        granted(self.attempt(&store, &request).await, "the same lease ID again");
         let holder = store.inspect(&key).await.expect("an answer").holder.expect("a holder");
         // Not every store reports the remaining time.
         if let Some(left) = holder.remaining {
@@ -53,10 +52,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("try"));
         let (holder, other, third) =
             (request(&key, Intent::Try), request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(attempt(&store, &holder).await, "a free key");
-        busy(attempt(&store, &other).await, "a held key");
-        assert_release(&store, &Claim::of(&holder), ReleaseReply::Released).await;
-        granted(attempt(&store, &third).await, "a key whose other candidate only tried");
+        granted(self.attempt(&store, &holder).await, "a free key");
+        busy(self.attempt(&store, &other).await, "a held key");
+        self.assert_release(&store, &Claim::of(&holder), ReleaseReply::Released).await;
+        granted(self.attempt(&store, &third).await, "a key whose other candidate only tried");
         self.clean(&store, &third).await;
     }
 
@@ -67,7 +66,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for _ in 0..20 {
             let store = self.client().await;
             let request = request(&key, Intent::Try);
-            let token = granted(attempt(&store, &request).await, "a free key");
+            let token = granted(self.attempt(&store, &request).await, "a free key");
             match store.capabilities().fencing {
                 Fencing::None => assert_eq!(token, None, "a token where none is declared"),
                 Fencing::Weak | Fencing::Strong => {
@@ -84,17 +83,17 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn only_the_holder_releases_or_renews(&self) {
         let (store, key) = (self.client().await, self.key("stranger"));
         let (holder, stranger) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        let token = granted(attempt(&store, &holder).await, "a free key");
-        assert_release(&store, &Claim::of(&stranger), ReleaseReply::NotHeld).await;
+        let token = granted(self.attempt(&store, &holder).await, "a free key");
+        self.assert_release(&store, &Claim::of(&stranger), ReleaseReply::NotHeld).await;
         let claims = [Claim::of(&stranger), Claim::of(&holder)];
-        let renewed = renew(&store, &claims).await;
+        let renewed = self.renew(&store, &claims).await;
         assert_eq!(renewed.len(), 2, "one outcome a claim");
         assert!(matches!(renewed[0], Ok(RenewReply::NotHeld)), "a stranger renewed: {:?}", renewed[0]);
         let Ok(RenewReply::Held { token: told, .. }) = renewed[1] else {
             panic!("the holder did not: {:?}", renewed[1])
         };
         assert!(told.is_none() || told == token, "renewed under another token");
-        busy(attempt(&store, &request(&key, Intent::Try)).await, "a key still held");
+        busy(self.attempt(&store, &request(&key, Intent::Try)).await, "a key still held");
         self.clean(&store, &holder).await;
     }
 
@@ -102,13 +101,13 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub async fn release_is_repeatable(&self) {
         let (store, key) = (self.client().await, self.key("repeat"));
         let (first, second) = (request(&key, Intent::Try), request(&key, Intent::Try));
-        granted(attempt(&store, &first).await, "a free key");
-        assert_release(&store, &Claim::of(&first), ReleaseReply::Released).await;
-        granted(attempt(&store, &second).await, "a released key");
-        assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
-        let renewed = renew(&store, &[Claim::of(&first)]).await;
+        granted(self.attempt(&store, &first).await, "a free key");
+        self.assert_release(&store, &Claim::of(&first), ReleaseReply::Released).await;
+        granted(self.attempt(&store, &second).await, "a released key");
+        self.assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
+        let renewed = self.renew(&store, &[Claim::of(&first)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after release: {renewed:?}");
-        busy(attempt(&store, &request(&key, Intent::Try)).await, "a key a repeated release must not free");
+        busy(self.attempt(&store, &request(&key, Intent::Try)).await, "a key a repeated release must not free");
         self.clean(&store, &second).await;
     }
 
@@ -132,57 +131,33 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// The store keeps a lock for as long as its replies say, after an acquisition, a repeated request and a renewal.
     pub async fn a_lease_lasts_until_its_deadline(&self) {
-        if self.client().await.capabilities().expiry != Expiry::Server {
+        let (store, key) = (self.client().await, self.key("promise"));
+        if store.capabilities().expiry != Expiry::Server {
             return;
         }
-        for ttl in SHORT_TTLS {
-            if self.keeps_promises(ttl).await {
-                return;
-            }
-        }
-        panic!("renewed within its ttl, and no more the owner");
-    }
-
-    /// Returns false if the lease expired before the renewal, because the machine was busy.
-    async fn keeps_promises(&self, ttl: Duration) -> bool {
-        let (store, key) = (self.client().await, self.key(&format!("promise {ttl:?}")));
         let clock = Clock::current();
         let mut request = request(&key, Intent::Wait);
-        request.ttl = Ttl::For(ttl);
-        let mut reply = store.try_acquire(&request).await;
-        if matches!(reply, Ok(AcquireReply::Granted(_))) {
-            clock.sleep_until(clock.now().after(ttl / 2)).await;
-            request.intent = Intent::Poll { attempt: 1 };
-            reply = store.try_acquire(&request).await;
-        }
-        let Ok(AcquireReply::Granted(grant)) = reply else {
-            // A client may count on a little less than the ttl, and wait for a reply for only a part of it.
-            let is_late = clock.now().since(request.first_sent) > ttl * 9 / 10;
-            let is_slow = reply.as_ref().is_err_and(crate::error::BackendError::is_retryable);
-            assert!(is_late || is_slow, "{:?} was not granted: {reply:?}", request.intent);
-            let _ = store.release(&Claim { in_doubt: true, ..Claim::of(&request) }).await;
-            return false;
+        request.ttl = Ttl::For(SHORT_TTL);
+        granted(self.attempt(&store, &request).await, "a free key");
+
+        clock.sleep_until(clock.now().after(SHORT_TTL / 6)).await;
+        request.intent = Intent::Poll { attempt: 1 };
+        let repeated = self.attempt(&store, &request).await;
+        let Ok(AcquireReply::Granted(Grant { validity: Validity::Until(promised), .. })) = repeated else {
+            panic!("a repeated request gets no grant with an end: {repeated:?}")
         };
-        let Validity::Until(promised) = grant.validity else {
-            panic!("expiry by the store is declared, and none told")
-        };
-        clock.sleep_until(clock.now().after(ttl / 4)).await;
-        let renewed = renew(&store, &[Claim::of(&request)]).await;
-        let next = self::request(&key, Intent::Wait);
-        if matches!(renewed[..], [Ok(RenewReply::NotHeld)]) && clock.now() >= promised {
-            // A store may remove an expired lease only at the next request.
-            self.until_granted(&store, &next).await;
-            self.clean(&store, &next).await;
-            return false;
-        }
+
+        clock.sleep_until(clock.now().after(SHORT_TTL / 6)).await;
+        let renewed = self.renew(&store, &[Claim::of(&request)]).await;
         let [Ok(RenewReply::Held { validity: Validity::Until(renewed), .. })] = renewed[..] else {
-            panic!("the holder renews, and is told until when: {renewed:?}")
+            panic!("the holder gets no renewal with an end: {renewed:?}")
         };
+
         let promised = promised.max(renewed);
+        let next = self::request(&key, Intent::Wait);
         self.until_granted(&store, &next).await;
         assert!(clock.now() >= promised, "given away {:?} before the end", promised.since(clock.now()));
         self.clean(&store, &next).await;
-        true
     }
 
     /// A request in an undeclared mode returns an error, and no exclusive lock.
@@ -209,7 +184,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("inspect"));
         assert!(store.inspect(&key).await.expect("an answer").is_free(), "an unknown key is free");
         let request = request(&key, Intent::Try);
-        let token = granted(attempt(&store, &request).await, "a free key");
+        let token = granted(self.attempt(&store, &request).await, "a free key");
         let state = store.inspect(&key).await.expect("an answer");
         let holder = state.holder.expect("a holder");
         assert!(holder.token.is_none() || holder.token == token, "inspect tells another token");
@@ -229,7 +204,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let request = request(&self.key("broken by mistake"), Intent::Try);
-        granted(attempt(&here, &request).await, "a free key");
+        granted(self.attempt(&here, &request).await, "a free key");
         let stranger = Some(LeaseId::fresh());
         let power = there.extensions().revoke.expect("a power that its twin has");
         assert!(
@@ -268,11 +243,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for name in hostile.map(|name| format!("{name}@{}", self.run)).into_iter().chain(ends) {
             let key = Key::new(&name).expect("a valid name");
             let request = request(&key, Intent::Try);
-            granted(attempt(&store, &request).await, &name);
+            granted(self.attempt(&store, &request).await, &name);
             held.push(request);
         }
         for request in &held {
-            assert_release(&store, &Claim::of(request), ReleaseReply::Released).await;
+            self.assert_release(&store, &Claim::of(request), ReleaseReply::Released).await;
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{Suite, attempt, busy, granted, locker, release, renew, request};
+use super::{Suite, busy, granted, locker, request};
 use crate::{
     backend::{AsyncLock, Claim, Intent, RenewReply},
     token::FencingToken,
@@ -27,12 +27,12 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let key = self.key("spans");
         let (held, waits, later) =
             (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Try));
-        let token = granted(attempt(&here, &held).await, "a free key");
+        let token = granted(self.attempt(&here, &held).await, "a free key");
         let mut claim = Claim { token, ..Claim::of(&held) };
         let mut last = token.expect("tokens, where more of them are declared");
         for count in [1, 64, 1000] {
             claim.reserve = NonZeroU32::new(count);
-            let renewed = renew(&here, std::slice::from_ref(&claim)).await;
+            let renewed = self.renew(&here, std::slice::from_ref(&claim)).await;
             let [Ok(RenewReply::Held { token: told, waiters, reserved: Some(tokens), .. })] = renewed[..] else {
                 panic!("nothing was reserved: {renewed:?}")
             };
@@ -41,18 +41,18 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             assert!(tokens.first > last && tokens.count.get() <= count, "{tokens:?} after {last}");
             last = FencingToken::new(tokens.first.get() + u64::from(tokens.count.get()) - 1);
         }
-        busy(attempt(&there, &waits).await, "a held key");
-        let renewed = renew(&here, std::slice::from_ref(&claim)).await;
+        busy(self.attempt(&there, &waits).await, "a held key");
+        let renewed = self.renew(&here, std::slice::from_ref(&claim)).await;
         let [Ok(RenewReply::Held { waiters, reserved: Some(tokens), .. })] = renewed[..] else {
             panic!("nothing was reserved: {renewed:?}")
         };
         assert!(here.capabilities().keeps_no_queue() || waiters != Some(0), "a waiter was not told of");
         last = FencingToken::new(tokens.first.get() + u64::from(tokens.count.get()) - 1);
-        release(&there, &Claim::of(&waits)).await;
+        self.release(&there, &Claim::of(&waits)).await;
         self.clean(&here, &held).await;
-        let renewed = renew(&here, std::slice::from_ref(&claim)).await;
+        let renewed = self.renew(&here, std::slice::from_ref(&claim)).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "reserved for one that does not hold: {renewed:?}");
-        let token = granted(attempt(&there, &later).await, "a free key");
+        let token = granted(self.attempt(&there, &later).await, "a free key");
         assert!(token > Some(last), "{token:?} after {last} was reserved");
         self.clean(&there, &later).await;
     }

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{SHORT_TTLS, Suite, locker, unless_late};
+use super::{SHORT_TTL, Suite, locker};
 use crate::{
     backend::{AsyncLock, capabilities::Fencing},
     clock::Clock,
@@ -34,6 +34,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for task in 0..8 {
             let lock = lockers[task % 2].key(&name);
             let (counter, fence) = (counter.clone(), fence.clone());
+            let errors = self.errors.clone();
             tasks.spawn(async move {
                 for _ in 0..10 {
                     let guard = lock.acquire().await.expect("the lock");
@@ -42,7 +43,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     counter.store(seen + 1, Ordering::Relaxed);
                     assert!(!strong || fence.admit(guard.fencing_token()).is_ok(), "a token went back");
                     if task % 3 != 0 {
-                        unless_late(guard.release().await);
+                        errors.accept(guard.release().await);
                     }
                 }
             });
@@ -56,29 +57,19 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// With renewals, a lease lasts longer than its ttl.
     pub async fn a_renewed_lease_outlasts_its_ttl(&self) {
-        for ttl in SHORT_TTLS {
-            if self.outlives(ttl).await {
-                return;
-            }
-        }
-        panic!("lost while renewed, whatever the ttl");
-    }
-
-    /// Returns false if the lease expired and its holder has noticed, because the machine was busy.
-    async fn outlives(&self, ttl: Duration) -> bool {
         let renewals = Renewals::default();
-        let builder = Locker::builder(self.client().await).observer(renewals.clone()).ttl(ttl);
+        let builder = Locker::builder(self.client().await).observer(renewals.clone()).ttl(SHORT_TTL);
         let lock = builder.prefix("").build().expect("a locker");
-        let name = self.name(&format!("renewal {ttl:?}"));
-        let Some(guard) = unless_late(lock.acquire(&name).await) else { return false };
+        let name = self.name("renewal");
+        let guard = lock.acquire(&name).await.expect("a free key");
         tokio::select! {
-            () = renewals.until(6) => {}
-            _ = guard.lost() => return false,
+            () = renewals.until(4) => {}
+            reason = guard.lost() => panic!("lost while renewed: {reason}"),
         }
-        assert!(guard.held() >= ttl, "six renewals within one ttl");
+        assert!(guard.held() >= SHORT_TTL, "four renewals within one ttl");
         let taken = locker(self.client().await).try_acquire(&name).await.expect("an answer");
-        assert!(taken.is_none() || !guard.is_held(), "renewed, and free for others");
-        unless_late(guard.release().await) == Some(ReleaseOutcome::Released)
+        assert!(taken.is_none(), "renewed, and free for others");
+        assert_eq!(guard.release().await.expect("a release"), ReleaseOutcome::Released);
     }
 
     /// A dropped guard releases its lock.

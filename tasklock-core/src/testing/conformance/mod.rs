@@ -3,7 +3,8 @@
 //! Each case is a method of [`Suite`], so that you can run one case alone: `Suite::new(make).tokens_rise().await`. The suite
 //! skips features that the backend does not declare in its [`Capabilities`](crate::backend::Capabilities).
 //!
-//! The suite works with real servers and with paused time, because no case waits for a guessed time.
+//! The suite works with real servers and with paused time, because no case waits for a guessed time. It retries a call after a
+//! transient error, and fails after more than eight of them. On a busy machine, give the backend generous time limits.
 
 // The futures of `make` need not be `Send`.
 #![allow(clippy::future_not_send)]
@@ -15,15 +16,18 @@ mod lockers;
 mod members;
 mod modes;
 mod pools;
+mod retries;
 mod several;
+mod transient;
 mod waiting;
 
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 
+use self::transient::TransientErrors;
 use crate::{
-    backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, RenewReply, Request, WaitReply},
+    backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, Request, WaitReply},
     clock::Clock,
     holder::Owner,
     key::name::Key,
@@ -38,6 +42,7 @@ use crate::{
 pub struct Suite<F> {
     make: F,
     run: String,
+    errors: TransientErrors,
 }
 
 /// Runs all cases for a backend. Each call of `make` must return a new client of one common store.
@@ -71,7 +76,10 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
             stream::iter([$(stringify!($case)),*]).for_each_concurrent(AT_ONCE, &run).await;
         };
     }
+    // The first two cases take longest, so they begin first.
     run! {
+        a_lease_lasts_until_its_deadline
+        a_renewed_lease_outlasts_its_ttl
         a_repeated_request_gets_the_first_grant
         a_late_repeat_does_not_shorten_an_extended_lease
         a_try_leaves_no_waiter
@@ -84,13 +92,11 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
         an_unused_grant_can_be_released
         waiters_are_served_in_order
         a_lease_without_renewals_expires
-        a_lease_lasts_until_its_deadline
         unknown_modes_are_refused
         inspect_returns_the_holder
         the_next_waiter_gets_a_broken_lock
         keys_with_special_characters_are_distinct
         one_at_a_time
-        a_renewed_lease_outlasts_its_ttl
         a_dropped_guard_releases_its_lock
         dropped_acquisitions_leave_nothing
         a_minimum_hold_is_kept
@@ -139,19 +145,16 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
 const AT_ONCE: usize = 4;
 /// The time limit of one case.
 const CASE: Duration = Duration::from_secs(120);
-/// Before a call is repeated.
-const PAUSE: Duration = Duration::from_millis(20);
 const TTL: Duration = Duration::from_secs(20);
 /// The tolerance for stores that round times up to milliseconds or seconds.
 const CLOCKS: Duration = Duration::from_secs(2);
-/// For cases that last for a whole lease. On a busy machine, a short lease may expire correctly. The case then repeats with the
-/// next ttl.
-const SHORT_TTLS: [Duration; 3] = [Duration::from_millis(400), Duration::from_secs(2), Duration::from_secs(10)];
+/// For cases that last for a whole lease. A busy machine can still renew such a lease in time.
+const SHORT_TTL: Duration = Duration::from_secs(6);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Creates a suite. Its keys are unique, so that several runs can share a store.
     pub fn new(make: F) -> Self {
-        Suite { make, run: LeaseId::fresh().to_string() }
+        Suite { make, run: LeaseId::fresh().to_string(), errors: TransientErrors::default() }
     }
 
     async fn client(&self) -> B {
@@ -167,7 +170,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 
     async fn clean(&self, store: &B, request: &Request) {
-        assert_release(store, &Claim::of(request), ReleaseReply::Released).await;
+        self.assert_release(store, &Claim::of(request), ReleaseReply::Released).await;
     }
 
     async fn clean_after(&self, lockers: &[Locker]) {
@@ -180,7 +183,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     async fn until_granted(&self, store: &B, request: &Request) {
         let mut request = request.clone();
         for attempts in 0.. {
-            match attempt(store, &request).await.expect("an answer") {
+            match self.attempt(store, &request).await.expect("an answer") {
                 AcquireReply::Granted(_) => return,
                 AcquireReply::Busy(busy) => {
                     let hint = busy.retry_in.unwrap_or(Duration::from_secs(1)).min(Duration::from_secs(1));
@@ -222,48 +225,6 @@ fn granted(outcome: crate::backend::StepResult<AcquireReply>, what: &str) -> Opt
 
 fn busy(outcome: crate::backend::StepResult<AcquireReply>, what: &str) {
     assert!(matches!(outcome, Ok(AcquireReply::Busy(_))), "{what} was not busy: {outcome:?}");
-}
-
-/// Repeats an attempt after an error that a retry can repair, as core does. On a busy machine, a reply may come too late.
-async fn attempt(store: &impl AsyncLock, request: &Request) -> crate::backend::StepResult<AcquireReply> {
-    loop {
-        match store.try_acquire(request).await {
-            Err(error) if error.is_retryable() => tokio::time::sleep(PAUSE).await,
-            outcome => return outcome,
-        }
-    }
-}
-
-/// Repeats a release like [`attempt`]. Returns `None` after a repetition, whose reply may differ from the first one.
-async fn release(store: &impl AsyncLock, claim: &Claim) -> Option<ReleaseReply> {
-    let mut is_first = true;
-    loop {
-        match store.release(claim).await {
-            Err(error) if error.is_retryable() => tokio::time::sleep(PAUSE).await,
-            outcome => return Some(outcome.expect("a release is answered")).filter(|_| is_first),
-        }
-        is_first = false;
-    }
-}
-
-async fn assert_release(store: &impl AsyncLock, claim: &Claim, expected: ReleaseReply) {
-    let reply = release(store, claim).await;
-    assert!(reply.is_none_or(|reply| reply == expected), "the release of {} has the reply {reply:?}", claim.key);
-}
-
-/// Returns `None` after an error that a retry can repair, as on a busy machine. A release then continues in the background.
-fn unless_late<T>(outcome: Result<T, crate::error::LockError>) -> Option<T> {
-    outcome.inspect_err(|error| assert!(error.is_retryable(), "{error}")).ok()
-}
-
-/// Repeats a renewal like [`attempt`].
-async fn renew(store: &impl AsyncLock, claims: &[Claim]) -> Vec<crate::backend::StepResult<RenewReply>> {
-    loop {
-        let outcomes = store.renew(claims).await;
-        if !outcomes.iter().flat_map(|outcome| outcome.as_ref().err()).any(crate::error::BackendError::is_retryable) {
-            return outcomes;
-        }
-    }
 }
 
 fn fenced_after(next: &crate::locker::guard::Guard, before: &crate::locker::guard::Guard) -> bool {

@@ -12,7 +12,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{Suite, assert_release, attempt, busy, granted, locker, renew, unless_late};
+use super::{Suite, busy, granted, locker};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
     key::name::Key,
@@ -32,24 +32,24 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let key = self.key("readers");
         let [one, two, late] = [(); 3].map(|()| request(&key, Mode::Shared, Intent::Try));
         let writer = request(&key, Mode::Exclusive, Intent::Try);
-        let first = granted(attempt(&here, &one).await, "a free key");
-        let second = granted(attempt(&there, &two).await, "a shared key");
+        let first = granted(self.attempt(&here, &one).await, "a free key");
+        let second = granted(self.attempt(&there, &two).await, "a shared key");
         assert_rising(first, second);
-        assert_eq!(granted(attempt(&here, &one).await, "the same reader again"), first, "another token");
-        busy(attempt(&there, &writer).await, "a key with two readers");
+        assert_eq!(granted(self.attempt(&here, &one).await, "the same reader again"), first, "another token");
+        busy(self.attempt(&there, &writer).await, "a key with two readers");
         for (store, request) in [(&here, &one), (&there, &two)] {
-            let renewed = renew(store, &[Claim::of(request)]).await;
+            let renewed = self.renew(store, &[Claim::of(request)]).await;
             assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "a reader cannot renew: {renewed:?}");
         }
         self.clean(&there, &two).await;
-        assert_release(&there, &Claim::of(&two), ReleaseReply::NotHeld).await;
-        busy(attempt(&there, &writer).await, "a key with one reader");
+        self.assert_release(&there, &Claim::of(&two), ReleaseReply::NotHeld).await;
+        busy(self.attempt(&there, &writer).await, "a key with one reader");
         assert!(!there.inspect(&key).await.expect("an answer").is_free(), "one reader is left");
         self.clean(&here, &one).await;
         assert!(there.inspect(&key).await.expect("an answer").is_free(), "the last reader has left");
-        let third = granted(attempt(&there, &writer).await, "a free key");
+        let third = granted(self.attempt(&there, &writer).await, "a free key");
         assert_rising(second, third);
-        busy(attempt(&here, &late).await, "a key with a writer");
+        busy(self.attempt(&here, &late).await, "a key with a writer");
         self.clean(&there, &writer).await;
     }
 
@@ -61,19 +61,19 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("permits");
         let [one, two, three] = [(); 3].map(|()| request(&key, permit(2), Intent::Try));
-        let first = granted(attempt(&here, &one).await, "a free key");
-        let second = granted(attempt(&there, &two).await, "one permit of two");
+        let first = granted(self.attempt(&here, &one).await, "a free key");
+        let second = granted(self.attempt(&there, &two).await, "one permit of two");
         assert_rising(first, second);
-        assert_eq!(granted(attempt(&there, &two).await, "the same permit again"), second, "another token");
-        busy(attempt(&here, &three).await, "no permit of two");
+        assert_eq!(granted(self.attempt(&there, &two).await, "the same permit again"), second, "another token");
+        busy(self.attempt(&here, &three).await, "no permit of two");
         let more = request(&key, permit(3), Intent::Try);
-        granted(attempt(&there, &more).await, "the third for one who says that there are three");
-        let renewed = renew(&here, &[Claim::of(&one)]).await;
+        granted(self.attempt(&there, &more).await, "the third for one who says that there are three");
+        let renewed = self.renew(&here, &[Claim::of(&one)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "a permit cannot be renewed: {renewed:?}");
         self.clean(&here, &one).await;
-        busy(attempt(&here, &three).await, "still two of two");
+        busy(self.attempt(&here, &three).await, "still two of two");
         self.clean(&there, &two).await;
-        let third = granted(attempt(&here, &three).await, "one permit of two");
+        let third = granted(self.attempt(&here, &three).await, "one permit of two");
         assert_rising(second, third);
         self.clean(&here, &three).await;
         self.clean(&there, &more).await;
@@ -94,10 +94,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for (number, held) in modes.iter().enumerate() {
             let key = self.key(&format!("modes {number}"));
             let holder = request(&key, *held, Intent::Try);
-            granted(attempt(&store, &holder).await, "a free key");
+            granted(self.attempt(&store, &holder).await, "a free key");
             for asked in modes.iter().filter(|asked| *asked != held || *held == Mode::Exclusive) {
                 let other = request(&key, *asked, Intent::Try);
-                busy(attempt(&store, &other).await, &format!("{asked:?} beside {held:?}"));
+                busy(self.attempt(&store, &other).await, &format!("{asked:?} beside {held:?}"));
             }
             self.clean(&store, &holder).await;
         }
@@ -112,30 +112,30 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("downgrade");
         let mut holder = request(&key, Mode::Exclusive, Intent::Try);
-        let token = granted(attempt(&here, &holder).await, "a free key");
+        let token = granted(self.attempt(&here, &holder).await, "a free key");
         let mut reader = request(&key, Mode::Shared, Intent::Wait);
-        busy(attempt(&there, &reader).await, "a key with a writer");
+        busy(self.attempt(&there, &reader).await, "a key with a writer");
         holder.mode = Mode::Shared;
         // The reply to the first renewal may be lost.
         for _ in 0..2 {
-            match &renew(&here, &[Claim::of(&holder)]).await[..] {
+            match &self.renew(&here, &[Claim::of(&holder)]).await[..] {
                 [Ok(RenewReply::Held { token: renewed, .. })] => assert!(renewed.is_none() || *renewed == token),
                 other => panic!("a writer cannot become a reader: {other:?}"),
             }
         }
         assert_rising(token, granted(again(&there, &mut reader).await, "a key whose writer has become a reader"));
         let writer = request(&key, Mode::Exclusive, Intent::Try);
-        busy(attempt(&there, &writer).await, "a key with two readers");
+        busy(self.attempt(&there, &writer).await, "a key with two readers");
         // A copy of an earlier renewal may arrive late.
         holder.mode = Mode::Exclusive;
-        renew(&here, &[Claim::of(&holder)]).await;
+        self.renew(&here, &[Claim::of(&holder)]).await;
         let second = request(&key, Mode::Shared, Intent::Try);
-        granted(attempt(&there, &second).await, "a key with two readers");
+        granted(self.attempt(&there, &second).await, "a key with two readers");
         for (store, request) in [(&here, &holder), (&there, &second), (&there, &reader)] {
-            busy(attempt(&there, &writer).await, "a key with a reader");
+            busy(self.attempt(&there, &writer).await, "a key with a reader");
             self.clean(store, request).await;
         }
-        granted(attempt(&here, &writer).await, "a free key");
+        granted(self.attempt(&here, &writer).await, "a free key");
         self.clean(&here, &writer).await;
     }
 
@@ -147,22 +147,22 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("writer waits");
         let reader = request(&key, Mode::Shared, Intent::Try);
-        granted(attempt(&store, &reader).await, "a free key");
+        granted(self.attempt(&store, &reader).await, "a free key");
         let [mut writer, leaver] = [(); 2].map(|()| request(&key, Mode::Exclusive, Intent::Wait));
         let mut late = request(&key, Mode::Shared, Intent::Wait);
         for waiter in [&writer, &late, &leaver] {
-            busy(attempt(&store, waiter).await, "a key with a reader and a waiting writer");
+            busy(self.attempt(&store, waiter).await, "a key with a reader and a waiting writer");
         }
         let trying = request(&key, Mode::Shared, Intent::Try);
-        busy(attempt(&store, &trying).await, "a key that a writer waits for");
+        busy(self.attempt(&store, &trying).await, "a key that a writer waits for");
         self.clean(&store, &reader).await;
         polled(&store, &mut writer).await;
         busy(again(&store, &mut late).await, "a key with a writer");
         self.clean(&store, &writer).await;
         polled(&store, &mut late).await;
-        busy(attempt(&store, &trying).await, "a key that another writer waits for");
-        assert_release(&store, &Claim::of(&leaver), ReleaseReply::NotHeld).await;
-        granted(attempt(&store, &trying).await, "a key whose waiting writer has left");
+        busy(self.attempt(&store, &trying).await, "a key that another writer waits for");
+        self.assert_release(&store, &Claim::of(&leaver), ReleaseReply::NotHeld).await;
+        granted(self.attempt(&store, &trying).await, "a key whose waiting writer has left");
         self.clean(&store, &late).await;
         self.clean(&store, &trying).await;
     }
@@ -175,11 +175,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let key = self.key("readers enter");
         let holder = request(&key, Mode::Exclusive, Intent::Try);
-        granted(attempt(&store, &holder).await, "a free key");
+        granted(self.attempt(&store, &holder).await, "a free key");
         let [mut one, mut two, mut three] = [(); 3].map(|()| request(&key, Mode::Shared, Intent::Wait));
         let mut writer = request(&key, Mode::Exclusive, Intent::Wait);
         for waiter in [&one, &two, &writer, &three] {
-            busy(attempt(&store, waiter).await, "a held key");
+            busy(self.attempt(&store, waiter).await, "a held key");
         }
         self.clean(&store, &holder).await;
         // The second reader need not wait until the first one polls.
@@ -205,15 +205,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let key = self.key("permits in order");
         let holders = [(); 2].map(|()| request(&key, permit(2), Intent::Try));
         for holder in &holders {
-            granted(attempt(&store, holder).await, "a permit of two");
+            granted(self.attempt(&store, holder).await, "a permit of two");
         }
         let mut waiters = [(); 3].map(|()| request(&key, permit(2), Intent::Wait));
         for waiter in &waiters {
-            busy(attempt(&store, waiter).await, "no permit of two");
+            busy(self.attempt(&store, waiter).await, "no permit of two");
         }
         let [one, two, three] = &mut waiters;
         self.clean(&store, &holders[1]).await;
-        busy(attempt(&store, &request(&key, permit(2), Intent::Try)).await, "a permit others wait for");
+        busy(self.attempt(&store, &request(&key, permit(2), Intent::Try)).await, "a permit others wait for");
         busy(again(&store, two).await, "a permit for the one before");
         polled(&store, one).await;
         self.clean(&store, &holders[0]).await;
@@ -275,6 +275,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let mut tasks = JoinSet::new();
         for task in 0..8 {
             let (lock, inside) = (lockers[task % 2].rw(&name), inside.clone());
+            let errors = self.errors.clone();
             tasks.spawn(async move {
                 // A reader adds 1, a writer 1000.
                 for turn in 0..6 {
@@ -285,7 +286,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     assert!(if write { before == 0 } else { before < 1000 }, "{before} inside, one more: {step}");
                     tokio::task::yield_now().await;
                     inside.fetch_sub(step, Ordering::SeqCst);
-                    unless_late(guard.release().await);
+                    errors.accept(guard.release().await);
                 }
             });
         }
@@ -307,6 +308,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for task in 0..9 {
             let lock = lockers[task % 2].semaphore(&name, 3);
             let inside = inside.clone();
+            let errors = self.errors.clone();
             tasks.spawn(async move {
                 for _ in 0..6 {
                     let guard = lock.acquire().await.expect("a permit");
@@ -315,7 +317,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     tokio::task::yield_now().await;
                     inside.fetch_sub(1, Ordering::SeqCst);
                     if task % 3 != 0 {
-                        unless_late(guard.release().await);
+                        errors.accept(guard.release().await);
                     }
                 }
             });

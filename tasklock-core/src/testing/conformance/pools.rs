@@ -9,7 +9,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{CLOCKS, Suite, assert_release, fenced_after, locker, unless_late};
+use super::{CLOCKS, Suite, fenced_after, locker};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
@@ -71,16 +71,16 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         granted(store.try_acquire(&first).await, "a free member");
         self.clean(&store, &first).await;
         granted(store.try_acquire(&second).await, "a member that was given back");
-        assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
+        self.assert_release(&store, &Claim::of(&first), ReleaseReply::NotHeld).await;
         let renewed = store.renew(&[Claim::of(&first)]).await;
         assert!(matches!(renewed[..], [Ok(RenewReply::NotHeld)]), "renewed after it was given back: {renewed:?}");
         busy(store.try_acquire(&third).await, "a member that a stale give-back must not free");
         // The same applies to a release without a grant, and to a withdrawal that arrives before its attempt.
-        assert_release(&store, &Claim::of(&third), ReleaseReply::NotHeld).await;
+        self.assert_release(&store, &Claim::of(&third), ReleaseReply::NotHeld).await;
         let withdrawn = request(&key, Intent::Wait);
         let mut claim = Claim::of(&withdrawn);
         claim.in_doubt = true;
-        assert_release(&store, &claim, ReleaseReply::NotHeld).await;
+        self.assert_release(&store, &claim, ReleaseReply::NotHeld).await;
         self.clean(&store, &second).await;
         if let Ok(AcquireReply::Granted(_)) = store.try_acquire(&withdrawn).await {
             panic!("a withdrawn lease ID was granted a member");
@@ -308,6 +308,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         for task in 0..9 {
             let (pool, seen) = (pools[task % 2].clone(), seen.clone());
             let pool = if task % 3 == 0 { pool.affinity(format!("task {task}")) } else { pool };
+            let errors = self.errors.clone();
             tasks.spawn(async move {
                 for _ in 0..8 {
                     let guard = pool.acquire().await.expect("a member");
@@ -320,7 +321,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
                     tokio::task::yield_now().await;
                     mutex::lock(&seen).0.remove(&member);
                     if task % 4 != 0 {
-                        unless_late(guard.release().await);
+                        errors.accept(guard.release().await);
                     }
                 }
             });

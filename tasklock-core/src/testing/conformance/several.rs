@@ -4,7 +4,7 @@ use std::{pin::pin, time::Duration};
 
 use tokio::task::JoinSet;
 
-use super::{Suite, locker, unless_late};
+use super::{Suite, locker};
 use crate::{
     backend::AsyncLock,
     locker::locker::Locker,
@@ -50,12 +50,13 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             let mut names = names.clone();
             names.rotate_left(task % 3);
             let all = lockers[task % 2].all(&names[..2]).ttl(SHORT);
+            let errors = self.errors.clone();
             tasks.spawn(async move {
                 for _ in 0..4 {
                     let guards = all.acquire().await.expect("the keys");
                     tokio::task::yield_now().await;
                     assert!(guards.is_held(), "lost one of two");
-                    unless_late(guards.release().await);
+                    errors.accept(guards.release().await);
                 }
             });
         }

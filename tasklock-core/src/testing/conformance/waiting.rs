@@ -2,7 +2,7 @@
 
 use std::pin::pin;
 
-use super::{Suite, TTL, assert_release, attempt, busy, granted, release, request};
+use super::{Suite, TTL, busy, granted, request};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Intent, ReleaseReply, WaitReply},
     testing::poll_times,
@@ -14,11 +14,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("withdraw"));
         let (holder, waiter, third) =
             (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Try));
-        granted(attempt(&store, &holder).await, "a free key");
-        busy(attempt(&store, &waiter).await, "a held key");
-        assert_release(&store, &Claim::of(&waiter), ReleaseReply::NotHeld).await;
+        granted(self.attempt(&store, &holder).await, "a free key");
+        busy(self.attempt(&store, &waiter).await, "a held key");
+        self.assert_release(&store, &Claim::of(&waiter), ReleaseReply::NotHeld).await;
         self.clean(&store, &holder).await;
-        granted(attempt(&store, &third).await, "a key whose only waiter has left");
+        granted(self.attempt(&store, &third).await, "a key whose only waiter has left");
         self.clean(&store, &third).await;
     }
 
@@ -28,11 +28,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (late, next) = (request(&key, Intent::Wait), request(&key, Intent::Try));
         let mut claim = Claim::of(&late);
         claim.in_doubt = true;
-        assert_release(&store, &claim, ReleaseReply::NotHeld).await;
+        self.assert_release(&store, &claim, ReleaseReply::NotHeld).await;
         if let Ok(AcquireReply::Granted(_)) = store.try_acquire(&late).await {
             panic!("a withdrawn lease ID was granted");
         }
-        granted(attempt(&store, &next).await, "a key nobody has");
+        granted(self.attempt(&store, &next).await, "a key nobody has");
         self.clean(&store, &next).await;
     }
 
@@ -43,15 +43,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let (holder, waiter) = (request(&key, Intent::Try), request(&key, Intent::Wait));
-        granted(attempt(&store, &holder).await, "a free key");
-        busy(attempt(&store, &waiter).await, "a held key");
+        granted(self.attempt(&store, &holder).await, "a free key");
+        busy(self.attempt(&store, &waiter).await, "a held key");
         let early = poll_times(pin!(store.wait(&waiter)), 1).await;
         assert!(!matches!(early, Some(Ok(WaitReply::Granted(_)))), "granted while held");
         self.clean(&store, &holder).await;
         let told = tokio::time::timeout(TTL, store.wait(&waiter)).await;
         assert!(matches!(told, Ok(Ok(_))), "push is declared, and a release told the waiter nothing: {told:?}");
         self.until_granted(&store, &waiter).await;
-        busy(attempt(&store, &request(&key, Intent::Try)).await, "a key the waiter has");
+        busy(self.attempt(&store, &request(&key, Intent::Try)).await, "a key the waiter has");
         self.clean(&store, &waiter).await;
     }
 
@@ -60,10 +60,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (store, key) = (self.client().await, self.key("untaken"));
         let (holder, gone, next) =
             (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Wait));
-        granted(attempt(&store, &holder).await, "a free key");
-        busy(attempt(&store, &gone).await, "a held key");
+        granted(self.attempt(&store, &holder).await, "a free key");
+        busy(self.attempt(&store, &gone).await, "a held key");
         self.clean(&store, &holder).await;
-        release(&store, &Claim::of(&gone)).await;
+        self.release(&store, &Claim::of(&gone)).await;
         self.until_granted(&store, &next).await;
         self.clean(&store, &next).await;
     }
@@ -75,11 +75,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let holder = request(&key, Intent::Try);
-        granted(attempt(&store, &holder).await, "a free key");
+        granted(self.attempt(&store, &holder).await, "a free key");
         let mut waiters = Vec::new();
         for _ in 0..5 {
             let (store, request) = (self.client().await, request(&key, Intent::Wait));
-            busy(attempt(&store, &request).await, "a held key");
+            busy(self.attempt(&store, &request).await, "a held key");
             waiters.push((store, request));
         }
         self.clean(&store, &holder).await;
@@ -90,8 +90,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             if store.capabilities().by_session {
                 self.until_granted(store, request).await;
             }
-            granted(attempt(store, request).await, "a key to the waiter that came first");
-            busy(attempt(store, &self::request(&key, Intent::Try)).await, "a key others wait for");
+            granted(self.attempt(store, request).await, "a key to the waiter that came first");
+            busy(self.attempt(store, &self::request(&key, Intent::Try)).await, "a key others wait for");
             self.clean(store, request).await;
         }
     }

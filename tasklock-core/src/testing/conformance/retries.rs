@@ -1,0 +1,52 @@
+//! Calls that the suite retries after a transient error, as the core does. Each error is counted.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Suite;
+use crate::backend::{AcquireReply, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult};
+
+/// The pause before a retry.
+const PAUSE: Duration = Duration::from_millis(20);
+
+impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
+    pub(super) async fn attempt(&self, store: &B, request: &Request) -> StepResult<AcquireReply> {
+        loop {
+            match store.try_acquire(request).await {
+                Err(error) if error.is_retryable() => self.errors.count(&error),
+                outcome => return outcome,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) async fn renew(&self, store: &B, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
+        loop {
+            let outcomes = store.renew(claims).await;
+            match outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).find(|error| error.is_retryable()) {
+                Some(error) => self.errors.count(error),
+                None => return outcomes,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Returns `None` after a retry, whose reply may differ from the first one.
+    pub(super) async fn release(&self, store: &B, claim: &Claim) -> Option<ReleaseReply> {
+        let mut is_first = true;
+        loop {
+            match store.release(claim).await {
+                Err(error) if error.is_retryable() => self.errors.count(&error),
+                outcome => return Some(outcome.expect("a release is answered")).filter(|_| is_first),
+            }
+            is_first = false;
+            sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) async fn assert_release(&self, store: &B, claim: &Claim, expected: ReleaseReply) {
+        let reply = self.release(store, claim).await;
+        assert!(reply.is_none_or(|reply| reply == expected), "the release of {} has the reply {reply:?}", claim.key);
+    }
+}
