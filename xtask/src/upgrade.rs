@@ -2,8 +2,6 @@
 
 mod shadow;
 
-use std::env;
-
 use self::shadow::Shadow;
 use crate::{Failure, cargo, programs, releases, test};
 
@@ -19,21 +17,25 @@ const SERVERS: &[&str] = &[
     "redis-server",
 ];
 
-/// Further arguments go to `cargo test`.
+/// With `--newest`, only the clients of the newest release run. Further arguments go to `cargo test`.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let releases = releases::all()?;
+    let (oldest_peer, arguments) = match arguments {
+        [first, rest @ ..] if first == "--newest" => (releases.len(), rest),
+        _ => (1, arguments),
+    };
     programs::ensure(SERVERS)?;
-    let mut peers = Vec::new();
-    for release in &releases {
+    let mut mixed = cargo::command("test");
+    for (number, release) in (1..).zip(&releases) {
         let shadow = Shadow::create(release)?;
         println!("release {}: its examples with the present crates", release.name());
         shadow.check_examples()?;
-        println!("release {}: a client with its crates", release.name());
-        peers.push(shadow.build_peer()?);
+        if number >= oldest_peer {
+            println!("release {}: a client with its crates", release.name());
+            mixed.env(format!("TASKLOCK_RELEASE_{number}"), shadow.build_peer()?);
+        }
     }
     cargo::build_command()?;
-    let mut mixed = cargo::command("test");
     test::with_threads(&mut mixed, 3);
-    mixed.env("TASKLOCK_RELEASED_PEERS", env::join_paths(peers)?);
     cargo::run(mixed.args(cargo::EVERYTHING).args(["--test", "mixed"]).args(arguments))
 }

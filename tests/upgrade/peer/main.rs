@@ -2,8 +2,7 @@
 //! release, except under the feature `second-release`.
 //!
 //! The program connects to `TASKLOCK_URL`, prints `ready`, and answers one command per line: see [`commands`]. Any error
-//! ends it. With the argument `found-quorum` or `create-table`, it sets up a store instead. With `second-release`, it
-//! prints whether it has that feature.
+//! ends it. With the argument `found-quorum` or `create-table`, it sets up a store instead.
 
 mod commands;
 mod load;
@@ -23,7 +22,6 @@ async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => return serve().await,
-        ["second-release"] => print!("{}", cfg!(feature = "second-release")),
         ["found-quorum", url] => _ = QuorumConfig::from_url(url)?.found().await?,
         ["create-table", table, region, endpoint] => {
             let store = DynamoLock::builder(table).region(region).endpoint(endpoint).open().await?;

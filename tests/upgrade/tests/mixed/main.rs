@@ -15,7 +15,7 @@ macro_rules! on {
             $(
                 #[tokio::test]
                 async fn $scenario() {
-                    for versions in crate::peer::Version::pairs(crate::peer::Since::$since).await {
+                    for versions in crate::peer::Version::pairs(crate::peer::Since::$since) {
                         println!("first: {:?}, second: {:?}", versions[0], versions[1]);
                         let store = crate::store::Store::set_up(crate::store::Kind::$kind, &versions[0]).await;
                         let (mut first, mut second) = (store.start(&versions[0]).await, store.start(&versions[1]).await);

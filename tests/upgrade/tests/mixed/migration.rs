@@ -6,7 +6,7 @@ use tasklock_tests::{processes::Journal, servers::Folder};
 use tokio::join;
 
 use crate::{
-    peer::{Version, expect, more_rounds, release, start_load, until_at_least},
+    peer::{Since, Version, expect, more_rounds, release, start_load, until_at_least},
     store::Database,
 };
 
@@ -22,14 +22,13 @@ const SCHEMA: &str = "
 #[tokio::test]
 async fn a_database_in_use_is_migrated_with_nothing_lost() {
     let present = Database::set_up(&Version::present()).await.query(SCHEMA).await;
-    let mut changed = 0;
     for old in Version::released() {
         println!("{old:?}");
         let database = Database::set_up(&old).await;
-        changed += usize::from(database.query(SCHEMA).await != present);
+        let is_older = database.query(SCHEMA).await != present;
+        assert!(is_older || old.is(Since::Third), "the schema of this release must be older, or nothing is migrated");
         migrate_in_use(&database, &old, &present).await;
     }
-    assert!(changed > 0, "no release has an older schema, so nothing was migrated");
 }
 
 async fn migrate_in_use(database: &Database, old: &Version, present_schema: &[String]) {

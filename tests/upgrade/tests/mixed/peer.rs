@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    ffi::OsString,
     path::PathBuf,
     time::{Duration, Instant},
 };
@@ -14,42 +15,55 @@ use tokio::{process::Command, time::sleep};
 
 /// The program `peer`, built with one version of tasklock.
 #[derive(Clone, Debug)]
-pub(crate) struct Version(PathBuf);
+pub(crate) struct Version {
+    program: PathBuf,
+    /// The position in `releases.txt`, from 1.
+    number: u32,
+}
 
 /// The oldest release that can run a scenario.
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 pub(crate) enum Since {
-    First,
+    First = 1,
     Second,
+    Third,
 }
 
 impl Version {
     pub(crate) fn present() -> Self {
-        Version(env!("CARGO_BIN_EXE_peer").into())
+        Version { program: env!("CARGO_BIN_EXE_peer").into(), number: u32::MAX }
     }
 
+    /// The releases that xtask has built. `TASKLOCK_RELEASE_1` has the path of the first one's program.
     pub(crate) fn released() -> Vec<Self> {
-        let programs = env::var_os("TASKLOCK_RELEASED_PEERS").filter(|programs| !programs.is_empty());
-        env::split_paths(&programs.expect("these tests need the releases: run `cargo xtask upgrade`"))
-            .map(Version)
-            .collect()
+        let release = |(name, program): (OsString, OsString)| {
+            let number = name.to_str()?.strip_prefix("TASKLOCK_RELEASE_")?.parse().ok()?;
+            Some(Version { program: program.into(), number })
+        };
+        let releases: Vec<Self> = env::vars_os().filter_map(release).collect();
+        assert!(!releases.is_empty(), "these tests need the releases: run `cargo xtask upgrade`");
+        releases
+    }
+
+    pub(crate) fn is(&self, since: Since) -> bool {
+        self.number >= since as u32
     }
 
     /// Each release from `since` on with the present code, in both orders.
-    pub(crate) async fn pairs(since: Since) -> Vec<[Self; 2]> {
-        let mut pairs = Vec::new();
-        for old in Self::released() {
-            if since == Since::First || old.command().arg("second-release").output().await.unwrap().stdout == b"true" {
-                pairs.extend([[old.clone(), Self::present()], [Self::present(), old]]);
-            }
-        }
+    pub(crate) fn pairs(since: Since) -> Vec<[Self; 2]> {
+        let releases = Self::released().into_iter().filter(|old| old.is(since));
+        let pairs: Vec<_> = releases.flat_map(Self::with_the_present).collect();
         assert!(!pairs.is_empty(), "no release can run this test");
         pairs
     }
 
+    pub(crate) fn with_the_present(self) -> [[Self; 2]; 2] {
+        [[self.clone(), Self::present()], [Self::present(), self]]
+    }
+
     /// The command `tasklock` of a release, unless it is the first one.
     pub(crate) fn tasklock(&self) -> Option<PathBuf> {
-        Some(self.0.with_file_name("command")).filter(|command| command.exists())
+        Some(self.program.with_file_name("command")).filter(|command| command.exists())
     }
 
     pub(crate) async fn start(&self, url: &str) -> Worker {
@@ -65,7 +79,7 @@ impl Version {
 
     /// The program sees no settings of this machine, and dummy credentials for the emulator of DynamoDB.
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.0);
+        let mut command = Command::new(&self.program);
         command.env_clear().kill_on_drop(true).envs([
             ("AWS_ACCESS_KEY_ID", "test"),
             ("AWS_SECRET_ACCESS_KEY", "test"),
