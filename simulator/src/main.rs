@@ -58,10 +58,14 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Err((seed, violation)) => {
-            println!("{violation}\n\nseed {seed}: `cargo xtask simulate --seed {seed} --trace` prints all events");
+            println!("{}", report(seed, &violation));
             ExitCode::FAILURE
         }
     }
+}
+
+fn report(seed: u64, violation: &str) -> String {
+    format!("{violation}\n\nseed {seed}: `cargo xtask simulate --seed {seed} --trace` prints all events")
 }
 
 fn options(mut arguments: impl Iterator<Item = String>) -> Option<Options> {
@@ -120,7 +124,18 @@ fn run(worlds: u64, first: u64) -> Result<Summary, (u64, String)> {
 
 #[cfg(test)]
 mod tests {
+    use tasklock_core::testing::seeds;
+
     use super::*;
+
+    /// `cargo xtask stress` runs a hundred times as many worlds.
+    #[test]
+    fn no_world_breaks_a_guarantee() {
+        let seeds = seeds(1_000).left();
+        if let Err((seed, violation)) = run(seeds.end - seeds.start, seeds.start) {
+            panic!("{}", report(seed, &violation));
+        }
+    }
 
     #[test]
     fn a_seed_always_creates_the_same_world() {

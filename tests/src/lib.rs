@@ -9,6 +9,7 @@ mod pages;
 pub mod pools;
 pub mod processes;
 mod scene;
+#[cfg(feature = "redis")]
 pub mod script;
 pub mod secrets;
 pub mod servers;

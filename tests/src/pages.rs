@@ -1,17 +1,22 @@
 //! Each block of Rust on these pages is a test.
 
+#[cfg(feature = "cron")]
 #[doc = include_str!("../../docs/schedules.md")]
 mod schedules {}
 
+#[cfg(feature = "redis")]
 #[doc = include_str!("../../docs/redis.md")]
 mod redis {}
 
+#[cfg(feature = "redis")]
 #[doc = include_str!("../../docs/redis-quorum.md")]
 mod redis_quorum {}
 
+#[cfg(feature = "redis")]
 #[doc = include_str!("../../docs/redis-topologies.md")]
 mod redis_topologies {}
 
+#[cfg(feature = "record")]
 #[doc = include_str!("../../docs/records.md")]
 mod records {}
 

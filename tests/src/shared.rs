@@ -1,4 +1,10 @@
-//! The scenarios that every store runs, as far as its capabilities allow. A scenario panics if the store fails.
+//! The scenarios that any store can run, as far as its capabilities allow. A scenario panics if the store fails.
+//!
+//! | set | content | `cargo xtask test` | `cargo xtask stress` |
+//! |---|---|---|---|
+//! | short | what a backend or its server decides, and a short pass through jobs, shards and the CLI | every store | no store |
+//! | long | the core's logic on a real store, and series of faults | memory and Redis | every store |
+//! | load | a traffic spike | no store | every store |
 
 #![allow(clippy::missing_panics_doc)]
 
@@ -27,12 +33,13 @@ const SHORT_TTL: &str = "2s";
 /// | `column` | the store's column in `docs/stores.md` |
 /// | `processes` to `jobs` | the fields of [`Has`](crate::shared::suites::Has); a test compares them with the backend's capabilities |
 /// | `remote`, `durable` | whether the type implements [`Remote`](crate::servers::Remote) and [`Durable`](crate::servers::Durable) |
+/// | `long: true` (optional) | `cargo xtask test` runs the long scenarios, too |
 #[macro_export]
 macro_rules! shared_tests {
     ($type:ty {
         server: $server:ident, column: $column:literal,
         processes: $processes:tt, ttl: $ttl:tt, permanent: $permanent:tt, queue: $queue:tt, readers: $readers:tt, jobs: $jobs:tt,
-        remote: $remote:tt, durable: $durable:tt $(,)?
+        remote: $remote:tt, durable: $durable:tt $(, long: $long:tt)? $(,)?
     }) => {
         mod shared {
             #[allow(unused_imports)]
@@ -47,31 +54,22 @@ macro_rules! shared_tests {
                 $crate::shared::suites::the_capabilities_are_documented_and_tested(server, $column, has).await;
             }
 
-            $crate::shared_tests! { @if [] $server $type:
-                suites::the_suite_passes
-                suites::the_suite_passes_with_late_requests_and_replies
-                suites::the_suite_passes_with_repeated_requests
-                faults::dropped_acquisitions_leave_nothing
-                faults::failed_withdrawals_leave_nothing
-                holding::a_dropped_guard_is_released_while_its_task_blocks
-                holding::one_wait_of_a_deadlock_fails
-            }
-            $crate::shared_tests! { @if [$ttl] $server $type:
-                holding::a_blocked_worker_starves_no_renewal
-                holding::a_woken_task_may_block_its_worker
-            }
+            $crate::shared_tests! { @if [] $server $type: suites::the_suite_passes }
             $crate::shared_tests! { @if [$permanent] $server $type: holding::a_lock_without_expiry_has_none_at_once }
-            $crate::shared_tests! { @if [$readers] $server $type: holding::tokens_of_readers_lie_between_those_of_writers }
-            $crate::shared_tests! { @if [$queue] $server $type:
-                holding::a_task_that_has_waited_may_block
-                holding::a_slow_call_after_the_wait_loses_no_lock
-                holding::slow_confirmations_starve_no_waiter
-            }
-            $crate::shared_tests! { @if [$queue $readers] $server $type: holding::a_reader_inside_a_reader_does_not_wait }
             $crate::shared_tests! { @if [$processes] $server $type:
                 processes::the_next_waiter_gets_the_lock_of_a_killed_holder
                 processes::processes_take_turns
-                jobs::there_is_one_leader_at_a_time
+            }
+            $crate::shared_tests! { @if [$processes $queue] $server $type:
+                processes::a_killed_first_waiter_causes_no_long_delay
+                processes::a_stopped_first_waiter_causes_no_long_delay
+            }
+            $crate::shared_tests! { @if [$remote $ttl] $server $type: faults::lost_replies_leave_no_lease_behind }
+            // A restart would disturb other tests on their server.
+            $crate::shared_tests! { @if [$durable $queue] own $type: faults::a_restart_keeps_leases_and_tokens }
+
+            #[cfg(feature = "cli")]
+            $crate::shared_tests! { @if [$processes] $server $type:
                 command::quickstart_shows_all_steps
                 command::run_excludes_other_commands
                 command::run_try_replaces_a_crashed_command
@@ -79,32 +77,69 @@ macro_rules! shared_tests {
                 command::doctor_finds_that_locks_work
                 command::sweep_leaves_a_held_lock
             }
-            $crate::shared_tests! { @if [$processes $readers] $server $type:
-                command::shards_spread_over_the_living_processes
-                command::a_killed_command_frees_its_permit
+            #[cfg(feature = "cli")]
+            $crate::shared_tests! { @if [$processes $jobs] $server $type: command::schedule_runs_each_tick_once }
+            #[cfg(feature = "cli")]
+            $crate::shared_tests! { @if [$processes $readers] $server $type: command::two_processes_share_the_shards }
+
+            $($crate::shared_tests! { @long [$long] $server $type: $processes $ttl $queue $readers $jobs $remote })?
+
+            #[cfg(feature = "stress")]
+            mod long {
+                use super::*;
+                $crate::shared_tests! { @long [true] $server $type: $processes $ttl $queue $readers $jobs $remote }
             }
-            $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
-            $crate::shared_tests! { @if [$processes $queue] $server $type:
-                processes::a_killed_first_waiter_causes_no_long_delay
-                processes::a_stopped_first_waiter_causes_no_long_delay
-                processes::a_killed_holder_and_first_waiter_cause_no_long_delay
+
+            #[cfg(feature = "stress")]
+            mod load {
+                #[allow(unused_imports)]
+                use super::*;
+                $crate::shared_tests! { @if [$processes $ttl] own $type: keeping::a_peak_costs_no_held_lock }
             }
-            $crate::shared_tests! { @if [$processes $queue $readers] $server $type:
-                processes::dead_readers_do_not_block_a_writer
-            }
-            $crate::shared_tests! { @if [$processes $jobs] $server $type:
-                jobs::every_tick_is_done
-                jobs::no_tick_begins_twice_with_at_most_once
-                command::schedule_runs_each_tick_once
-            }
-            $crate::shared_tests! { @if [$remote $ttl] $server $type:
-                faults::lost_replies_leave_no_lease_behind
-                keeping::a_holder_outlasts_a_bad_network
-            }
-            // These would disturb other tests on their server.
-            $crate::shared_tests! { @if [$processes $ttl] own $type: keeping::a_peak_costs_no_held_lock }
-            $crate::shared_tests! { @if [$durable $queue] own $type: faults::a_restart_keeps_leases_and_tokens }
         }
+    };
+    (@long [true] $server:ident $type:ty: $processes:tt $ttl:tt $queue:tt $readers:tt $jobs:tt $remote:tt) => {
+        $crate::shared_tests! { @if [] $server $type:
+            holding::a_dropped_guard_is_released_while_its_task_blocks
+            holding::one_wait_of_a_deadlock_fails
+        }
+        $crate::shared_tests! { @if [$ttl] $server $type:
+            holding::a_blocked_worker_starves_no_renewal
+            holding::a_body_may_block_at_once
+            holding::a_task_may_block_after_a_loss
+            holding::a_woken_task_may_block_its_worker
+        }
+        $crate::shared_tests! { @if [$readers] $server $type: holding::tokens_of_readers_lie_between_those_of_writers }
+        $crate::shared_tests! { @if [$queue] $server $type:
+            holding::a_task_that_has_waited_may_block
+            holding::a_slow_call_after_the_wait_loses_no_lock
+            holding::slow_confirmations_starve_no_waiter
+        }
+        $crate::shared_tests! { @if [$queue $readers] $server $type: holding::a_reader_inside_a_reader_does_not_wait }
+        // Memory runs the suites and the dropped acquisitions on paused time instead.
+        $crate::shared_tests! { @if [$processes] $server $type:
+            suites::the_suite_passes_with_late_requests_and_replies
+            suites::the_suite_passes_with_repeated_requests
+            faults::dropped_acquisitions_leave_nothing
+            faults::failed_withdrawals_leave_nothing
+            jobs::there_is_one_leader_at_a_time
+        }
+        $crate::shared_tests! { @if [$processes $readers] $server $type:
+            command::shards_spread_over_the_living_processes
+            command::a_killed_command_frees_its_permit
+        }
+        $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
+        $crate::shared_tests! { @if [$processes $queue] $server $type:
+            processes::a_killed_holder_and_first_waiter_cause_no_long_delay
+        }
+        $crate::shared_tests! { @if [$processes $queue $readers] $server $type:
+            processes::dead_readers_do_not_block_a_writer
+        }
+        $crate::shared_tests! { @if [$processes $jobs] $server $type:
+            jobs::every_tick_is_done
+            jobs::no_tick_begins_twice_with_at_most_once
+        }
+        $crate::shared_tests! { @if [$remote $ttl] $server $type: keeping::a_holder_outlasts_a_bad_network }
     };
     (@if [$(true)*] $server:ident $type:ty: $($module:ident::$test:ident)+) => {$(
         #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

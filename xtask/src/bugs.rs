@@ -1,114 +1,98 @@
-//! `cargo xtask simulate --mutants`: checks that a simulation, the sweep or a unit test of the engine finds each known kind of bug.
+//! The seeded bugs: puts each bug of `tests/bugs.txt` into a copy of the sources, and checks that a test finds it.
 
 use std::{
+    collections::HashSet,
     fs,
     path::{Path, PathBuf},
-    process::{Command, Output},
 };
 
-use crate::{Failure, cargo, target, workspace};
+use crate::{Failure, cargo, programs, target, workspace};
 
-const WORLDS: &str = "20000";
-/// The backend with a simulation of its own.
-const RECORD: &str = "tasklock-record";
-/// The backend whose readers and permits have random tests of their own.
-const DYNAMO: &str = "tasklock-dynamo";
-/// The names of the bugs that the sweep of faults must find begin like this.
-const SWEEP: &str = "sweep";
+const LIST: &str = "tests/bugs.txt";
+/// The programs that the tests in the list start.
+const SERVERS: &[&str] = &["minio", "postgres", "redis-server"];
 
-/// One entry of `simulator/bugs.txt`.
+/// One entry of the list.
 #[derive(Debug, PartialEq)]
 struct Bug<'a> {
     name: &'a str,
     file: &'a str,
     old: Vec<&'a str>,
     new: Vec<&'a str>,
+    /// Command lines, of which one must fail.
+    tests: Vec<&'a str>,
 }
 
-/// Puts each bug whose name contains `part` into a copy of the sources, and runs what must find it.
+/// Puts each bug whose name contains `part` into a copy of the sources, and runs the tests that must find it.
 pub(crate) fn find(part: &str) -> Result<(), Failure> {
-    let list = fs::read_to_string(workspace().join("simulator/bugs.txt"))?;
-    let bugs = parse(&list)?;
-    let bugs: Vec<_> = bugs.iter().filter(|bug| bug.name.contains(part)).collect();
+    let list = fs::read_to_string(workspace().join(LIST))?;
+    let mut bugs = parse(&list)?;
+    bugs.retain(|bug| bug.name.contains(part));
     if bugs.is_empty() {
-        return Err(format!("no bug in simulator/bugs.txt has a name with {part:?}").into());
+        return Err(format!("no bug in {LIST} has a name with {part:?}").into());
     }
-    let copy = target()?.join("simulator-bugs");
+    programs::ensure(SERVERS)?;
+    let copy = target()?.join("seeded-bugs");
     copy_workspace(&copy)?;
-    let mut missed = 0;
+    let mut checked = HashSet::new();
+    let mut missed = Vec::new();
     for bug in &bugs {
+        if checked.insert(&bug.tests) {
+            check_without_a_bug(&copy, &bug.tests)?;
+        }
         let file = copy.join(bug.path());
         let correct = fs::read_to_string(&file)?;
         fs::write(&file, bug.put_into(&correct)?)?;
-        let found = if bug.name.starts_with(SWEEP) {
-            found_by_test(&copy, &["test", "--package", "tasklock-tests", "--test", "behaviour", SWEEP], "violation ")
-        } else if bug.file.starts_with(RECORD) {
-            found_by_test(&copy, &["test", "--package", RECORD, "--lib", "simulation"], "the world ")
-        } else if bug.file.starts_with(DYNAMO) {
-            found_by_test(&copy, &["test", "--package", DYNAMO, "--test", "groups"], "---- ")
-        } else {
-            found_by(&copy)
-        };
+        let failed = failed_test(&copy, &bug.tests);
         fs::write(&file, correct)?;
-        match found? {
-            Some(how) => println!("found   {}: {how}", bug.name),
+        match failed.map_err(|failure| format!("{}: {failure}", bug.name))? {
+            Some(test) => println!("found   {}: {test}", bug.name),
             None => {
-                missed += 1;
                 println!("MISSED  {}", bug.name);
+                missed.push(format!("cargo xtask stress bugs {:?}", bug.name));
             }
         }
     }
-    println!("{} of {} bugs found", bugs.len() - missed, bugs.len());
-    if missed == 0 { Ok(()) } else { Err("the simulations and the tests miss a bug".into()) }
-}
-
-/// What finds the bug in this copy, if anything does.
-fn found_by(copy: &Path) -> Result<Option<String>, Failure> {
-    let build = in_copy(copy, &["build", "--package", "tasklock-simulator"])?;
-    if !build.status.success() {
-        return Err(String::from_utf8_lossy(&build.stderr).into());
-    }
-    let simulation = Command::new(copy.join("target/release/tasklock-simulator"))
-        .args(["--worlds", WORLDS])
-        .env("RUST_BACKTRACE", "0")
-        .output()?;
-    if !simulation.status.success() {
-        return Ok(Some(last_line(&simulation.stdout, "at ").unwrap_or("the simulator panicked".into())));
-    }
-    let tests = in_copy(copy, &["test", "--package", "tasklock-core", "--lib", "engine::"])?;
-    Ok((!tests.status.success()).then(|| last_line(&tests.stdout, "    engine::").unwrap_or("a test".into())))
-}
-
-/// What these tests find in this copy. Each of their findings begins with `start`.
-fn found_by_test(copy: &Path, arguments: &[&str], start: &str) -> Result<Option<String>, Failure> {
-    let tests = in_copy(copy, arguments)?;
-    match last_line(&tests.stdout, start) {
-        None if !tests.status.success() => Err(String::from_utf8_lossy(&[tests.stderr, tests.stdout].concat()).into()),
-        violation => Ok(violation),
+    println!("{} of {} bugs found", bugs.len() - missed.len(), bugs.len());
+    if missed.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("the tests miss bugs. To replay:\n{}", missed.join("\n")).into())
     }
 }
 
-/// The last line that begins with `start`: the violation, or the name of a failed test.
-fn last_line(output: &[u8], start: &str) -> Option<String> {
-    let output = String::from_utf8_lossy(output);
-    output.lines().rev().find(|line| line.starts_with(start)).map(|line| line.trim().chars().take(150).collect())
+/// A test that always fails would seem to find every bug.
+fn check_without_a_bug(copy: &Path, lines: &[&str]) -> Result<(), Failure> {
+    match failed_test(copy, lines)? {
+        Some(test) => Err(format!("{test} fails without a bug. To replay:\n{}", lines.join("\n")).into()),
+        None => Ok(()),
+    }
 }
 
-/// Most of the time goes into compiling. So the copy is optimized less.
-fn in_copy(copy: &Path, arguments: &[&str]) -> Result<Output, Failure> {
-    let mut command = cargo::command(arguments[0]);
-    command.args(["--quiet", "--release"]).args(&arguments[1..]).current_dir(copy);
-    command.env("CARGO_TARGET_DIR", copy.join("target")).env("CARGO_INCREMENTAL", "1");
-    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "1").env("CARGO_PROFILE_RELEASE_OVERFLOW_CHECKS", "true");
-    command.env("RUST_BACKTRACE", "0");
-    Ok(command.output()?)
+/// Runs these command lines in the copy until a test fails, and returns the name of that test.
+fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
+    for line in lines {
+        let mut tests = cargo::from_line(line)?;
+        // Most of the time goes into compiling.
+        tests.current_dir(copy).env("CARGO_TARGET_DIR", copy.join("target")).env("CARGO_INCREMENTAL", "1");
+        tests.env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
+        let output = tests.env("RUST_BACKTRACE", "0").output()?;
+        if output.status.success() {
+            continue;
+        }
+        let [results, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        let failed = results.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+        // Otherwise the bug does not compile, which proves nothing.
+        return failed.map(|test| Some(test.to_owned())).ok_or_else(|| format!("{line}\n{errors}{results}").into());
+    }
+    Ok(None)
 }
 
 /// A workspace that has only the crates, the simulator, and the tests with the pages that they read.
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members = ["tasklock-core", "simulator", RECORD, DYNAMO, "tests"];
+    let members = ["tasklock-core", "tasklock-dynamo", "tasklock-record", "simulator", "tests"];
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
@@ -140,14 +124,16 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Failure> {
 }
 
 fn parse(list: &str) -> Result<Vec<Bug<'_>>, Failure> {
-    let mut bugs: Vec<Bug<'_>> = Vec::new();
-    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        match (line.strip_prefix("- "), line.strip_prefix("+ "), bugs.last_mut()) {
-            (Some(old), _, Some(bug)) => bug.old.push(old),
-            (_, Some(new), Some(bug)) => bug.new.push(new),
-            _ => {
-                let (name, file) = line.split_once(": ").ok_or_else(|| format!("a bug names no file: {line}"))?;
-                bugs.push(Bug { name, file, old: Vec::new(), new: Vec::new() });
+    let mut bugs = Vec::new();
+    let mut tests = Vec::new();
+    for paragraph in list.split("\n\n") {
+        let marked = |mark| paragraph.lines().filter_map(|line| line.strip_prefix(mark)).collect::<Vec<_>>();
+        match paragraph.lines().find(|line| !line.starts_with('#')) {
+            None => {}
+            Some(first) if first.starts_with("$ ") => tests = marked("$ "),
+            Some(first) => {
+                let (name, file) = first.split_once(": ").ok_or_else(|| format!("a bug names no file: {first}"))?;
+                bugs.push(Bug { name, file, old: marked("- "), new: marked("+ "), tests: tests.clone() });
             }
         }
     }
@@ -174,13 +160,14 @@ impl Bug<'_> {
 mod tests {
     use super::*;
 
-    /// A change of the engine must not leave a bug behind that fits nowhere.
+    /// A change of the code must not leave a bug behind that fits nowhere.
     #[test]
-    fn every_bug_fits_into_the_engine() {
-        let list = fs::read_to_string(workspace().join("simulator/bugs.txt")).unwrap();
+    fn every_bug_fits_into_its_file_and_has_a_test() {
+        let list = fs::read_to_string(workspace().join(LIST)).unwrap();
         let bugs = parse(&list).unwrap();
         assert!(bugs.len() >= 40);
         for bug in bugs {
+            assert!(!bug.tests.is_empty() && bug.tests.iter().all(|line| cargo::from_line(line).is_ok()), "{bug:?}");
             let source = workspace().join(bug.path());
             bug.put_into(&fs::read_to_string(source).unwrap()).unwrap();
         }

@@ -41,6 +41,16 @@ pub(crate) fn output(command: &mut Command) -> Result<String, Failure> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// `cargo test` from a line such as `TASKLOCK_SCALE=5 cargo test -p tasklock-record`. Spaces separate its words.
+pub(crate) fn from_line(line: &str) -> Result<Command, Failure> {
+    let (variables, arguments) =
+        line.split_once("cargo test ").ok_or_else(|| format!("no `cargo test` in {line:?}"))?;
+    let mut command = command("test");
+    command.envs(variables.split_whitespace().filter_map(|variable| variable.split_once('=')));
+    command.args(arguments.split_whitespace());
+    Ok(command)
+}
+
 /// A program that cargo has built.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Artifact {

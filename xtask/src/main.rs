@@ -8,6 +8,7 @@ mod examples;
 mod programs;
 mod releases;
 mod simulate;
+mod stress;
 mod test;
 mod upgrade;
 
@@ -24,23 +25,27 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   test           installs the programs the tests need, and runs the tests of all
-                 parts, the examples that end by themselves and the simulator
+                 parts, and the examples that end by themselves
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, record,
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
                  further arguments go to each test program, and --no-run only builds
+  stress         runs the long scenarios, traffic spikes, random tests with fresh
+                 seeds, the seeded bugs and the clients of all releases
+  stress PART    runs one of these: long, load, random, bugs or upgrade; a
+                 further argument selects tests or bugs by a part of their names
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
-                 store; further arguments go to cargo test
+                 store; --newest runs only the clients of the newest release;
+                 further arguments go to cargo test
   api [--update] checks that api/public.txt is up to date, and that it has every
                  entry of each release; --update writes the file first
   simulate       runs the engine in random worlds, and prints the events before a
                  violation: [--worlds N] [--seed S]; --trace prints all events of
                  the world S
   simulate --mutants [NAME]
-                 puts bugs into a copy of the engine, one at a time, and checks
-                 that each is found; NAME selects bugs by a part of their names
+                 the same as stress bugs [NAME]
   book           builds the site from docs/ into target/book, and checks all links
                  and anchors; takes mdbook and lychee from PATH or from conda-forge
   ci             everything a change has to pass: .ci/run
@@ -57,6 +62,7 @@ fn main() -> ExitCode {
     let rest: Vec<String> = arguments.collect();
     let done = match task.as_deref() {
         Some("test") => test::run(&rest),
+        Some("stress") => stress::run(&rest),
         Some("servers") if rest.is_empty() => programs::ensure(&programs::all()),
         Some("upgrade") => upgrade::run(&rest),
         Some("api") => api::run(&rest),

@@ -4,6 +4,8 @@
 mod search;
 
 use std::{
+    env,
+    ffi::OsString,
     fs,
     path::Path,
     process::{Command, Stdio},
@@ -70,6 +72,11 @@ impl Program {
 /// The names of all programs.
 pub(crate) fn all() -> Vec<&'static str> {
     NEEDED.iter().map(|program| program.name).collect()
+}
+
+/// The value of `TASKLOCK_TEST_PROGRAMS` for tests in another target folder, so that they find the programs in this one.
+pub(crate) fn folders() -> Result<OsString, Failure> {
+    Ok(env::join_paths(search::folders())?)
 }
 
 /// The programs that are missing, and that only the missing `micromamba` could install.

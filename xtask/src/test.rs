@@ -12,11 +12,14 @@ use self::{
 use crate::{
     Failure,
     cargo::{self, Artifact},
-    examples, programs, simulate,
+    examples, programs,
 };
 
 /// The test program with the servers. It takes longer than all others together.
 const STORES: &str = "stores";
+/// The test programs whose modules `long` and `load` belong to `cargo xtask stress`.
+pub(crate) const WITH_STRESS: [&str; 3] = [STORES, "behaviour", "command"];
+pub(crate) const SKIP_STRESS: [&str; 2] = ["--skip=::long::", "--skip=::load::"];
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let (name, arguments) = match arguments {
@@ -63,6 +66,9 @@ fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String])
     let mut selected = 0;
     for program in built.iter().filter(|program| program.is_test) {
         let mut words: Vec<String> = arguments.iter().map(|&word| word.clone()).collect();
+        if WITH_STRESS.contains(&program.name.as_str()) {
+            words.extend(SKIP_STRESS.map(str::to_owned));
+        }
         if program.name == STORES {
             let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
             words.extend(skips(program, |module| is_wanted(module) && !left_out.contains(&module))?);
@@ -82,18 +88,15 @@ fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String])
     if part.examples && arguments.is_empty() {
         jobs.extend(examples::commands(&built)?.into_iter().map(|(name, example)| Job::new(name, example)));
     }
-    if part.simulator && arguments.is_empty() {
-        jobs.push(Job::new("the simulator", simulate::test()));
-    }
     runner::run(jobs)
 }
 
 /// A test program, as `cargo test` would start it.
-fn command(program: &Artifact) -> Command {
+pub(crate) fn command(program: &Artifact) -> Command {
     let folder = program.manifest.parent().unwrap_or(Path::new("."));
     let mut tests = Command::new(&program.executable);
     tests.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("CARGO_PKG_NAME", &program.package);
-    with_threads(&mut tests, if program.name == STORES { 2 } else { 1 });
+    with_threads(&mut tests, if program.name == STORES { 3 } else { 2 });
     tests
 }
 
@@ -113,7 +116,7 @@ fn skips(program: &Artifact, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Str
 }
 
 /// The tests that these arguments select.
-fn list(program: &Artifact, arguments: &[String]) -> Result<Vec<String>, Failure> {
+pub(crate) fn list(program: &Artifact, arguments: &[String]) -> Result<Vec<String>, Failure> {
     let list = cargo::output(Command::new(&program.executable).args(arguments).arg("--list"))?;
     Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }

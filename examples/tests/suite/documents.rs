@@ -183,7 +183,8 @@ fn the_errors_documented_are_those_of_the_library() {
 /// A text in capitals counts as a variable if it has an underscore, begins with `PG`, or is passed to `var` or `var_os`.
 #[test]
 fn the_table_of_variables_misses_none() {
-    const OTHER_TEXTS: [&str; 4] = ["CARGO_PKG_VERSION", "PG", "VERIFY_CA", "VERIFY_IDENTITY"];
+    const OTHER_TEXTS: [&str; 6] =
+        ["CARGO_PKG_VERSION", "PG", "TASKLOCK_SCALE", "TASKLOCK_SEED", "VERIFY_CA", "VERIFY_IDENTITY"];
     let (page, mut found) = (read("docs/variables.md"), BTreeSet::new());
     for path in published_sources() {
         if path.ends_with("tests.rs") || path.parent().is_some_and(|folder| folder.ends_with("tests")) {

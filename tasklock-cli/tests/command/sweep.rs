@@ -151,16 +151,20 @@ async fn no_signal_lets_a_second_program_run_beside_run() {
 }
 
 #[tokio::test]
-async fn no_signal_lets_a_second_program_run_beside_leader() {
-    sweep("leader job", false).await;
-}
-
-#[tokio::test]
 async fn no_signal_lets_a_second_program_run_beside_once() {
     sweep("once job --every 1w", true).await;
 }
 
-#[tokio::test]
-async fn no_signal_lets_a_second_program_run_beside_schedule() {
-    sweep("schedule job --cron @yearly --catch-up", true).await;
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn no_signal_lets_a_second_program_run_beside_leader() {
+        sweep("leader job", false).await;
+    }
+
+    #[tokio::test]
+    async fn no_signal_lets_a_second_program_run_beside_schedule() {
+        sweep("schedule job --cron @yearly --catch-up", true).await;
+    }
 }

@@ -12,6 +12,7 @@
 mod any_lock;
 pub mod conformance;
 mod faulty;
+mod seeds;
 
 use std::{
     future::{Future, poll_fn},
@@ -20,6 +21,8 @@ use std::{
     time::Duration,
 };
 
+#[doc(hidden)]
+pub use self::seeds::{Seeds, seeds};
 pub use self::{
     any_lock::AnyLock,
     faulty::{Call, Fault, Faults, Faulty, Op},

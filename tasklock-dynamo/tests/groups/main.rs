@@ -1,5 +1,5 @@
 //! Readers and permits beside clients that know no groups, on an emulator, with paused time.
-//! `cargo xtask simulate --mutants group` removes each rule of the protocol, and these tests must fail.
+//! `cargo xtask stress bugs group` removes each rule of the protocol, and these tests must fail.
 
 #![allow(clippy::unwrap_used)]
 

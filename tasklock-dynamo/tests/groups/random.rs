@@ -6,6 +6,7 @@ use tasklock_core::backend::{
     AcquireReply, AsyncLock as _, Claim, Clock, Intent, Mode, Mono, RenewReply, Request, Revoke as _, StepResult,
     Validity,
 };
+use tasklock_core::testing::seeds;
 use tasklock_dynamo::DynamoLock;
 use tokio::time::sleep;
 
@@ -188,7 +189,7 @@ fn answer<T>(reply: StepResult<T>) -> Option<T> {
 #[tokio::test(start_paused = true)]
 async fn no_holders_conflict_and_no_token_falls() {
     let (mut shared, mut released) = (0, 0);
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step().await;

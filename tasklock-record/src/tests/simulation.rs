@@ -1,9 +1,7 @@
 //! The backend in random worlds: clients that crash and pause, servers whose clocks differ, sweeps, and writes that are lost, late or
-//! repeated. `cargo xtask simulate --mutants record` removes each rule of the protocol, and requires that a world fails.
+//! repeated. `cargo xtask stress bugs record` removes each rule of the protocol, and requires that a world fails.
 //!
 //! The clients of these worlds work for seconds. [`hours`] has the worlds with long leases.
-//!
-//! `TASKLOCK_WORLDS=10000` runs more worlds.
 
 mod checks;
 mod hours;
@@ -13,6 +11,7 @@ mod tasks;
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use tasklock_core::testing::seeds;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
@@ -27,9 +26,9 @@ const REST: Duration = Duration::from_secs(3620);
 
 #[test]
 fn no_world_breaks_a_guarantee() {
-    let worlds = std::env::var("TASKLOCK_WORLDS").map_or(WORLDS, |count| count.parse().unwrap());
-    let (mut grants, mut deletions) = (0, 0);
-    for seed in 0..worlds {
+    let (mut worlds, mut grants, mut deletions) = (0, 0, 0);
+    for seed in seeds(WORLDS) {
+        worlds += 1;
         fastrand::seed(seed);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let world = runtime.block_on(run());

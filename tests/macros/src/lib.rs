@@ -1,1 +1,6 @@
 //! Tests of the macros, in a package of their own.
+
+/// A documentation test, because a valid case would make `trybuild` compile all dependencies instead of only checking them.
+#[cfg(doctest)]
+#[doc = concat!("```standalone_crate\n", include_str!("../tests/ui/valid.rs"), "```")]
+mod valid {}

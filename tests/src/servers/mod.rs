@@ -18,11 +18,15 @@ pub mod postgres;
 mod process;
 mod programs;
 mod proxy;
+#[cfg(feature = "redis")]
 mod quorum;
 #[cfg(feature = "rabbitmq")]
 pub mod rabbitmq;
+#[cfg(feature = "redis")]
 mod redis;
+#[cfg(feature = "redis")]
 mod redis_cluster;
+#[cfg(feature = "redis")]
 mod redis_sentinel;
 #[cfg(feature = "s3")]
 pub mod s3;
@@ -36,11 +40,14 @@ pub use self::{
     process::{Process, is_alive},
     programs::{built, program, run},
     proxy::Proxy,
+    server::{Durable, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
+};
+#[cfg(feature = "redis")]
+pub use self::{
     quorum::RedisQuorum,
     redis::{RedisServer, RedisSettings, connection_to, patient},
     redis_cluster::RedisCluster,
     redis_sentinel::RedisSentinels,
-    server::{Durable, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
 };
 
 use std::time::{Duration, Instant};

@@ -25,6 +25,10 @@ pub fn program(name: &str) -> Command {
 /// If the program is missing or out of date. `cargo test` builds only the programs of the packages that it tests.
 #[must_use]
 pub fn built(name: &str) -> PathBuf {
+    // Cargo names the programs that it has just built for this test.
+    if let Some(program) = env::var_os(format!("CARGO_BIN_EXE_{name}")) {
+        return program.into();
+    }
     let test = env::current_exe().expect("the path of this program");
     let program = test.ancestors().nth(2).expect("a target folder").join(name);
     let changed = |file: &Path| fs::metadata(file).and_then(|file| file.modified()).ok();

@@ -11,10 +11,8 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
-use tasklock::{
-    record::{RecordLock, RecordStore},
-    testing::{AnyLock, Fault},
-};
+use tasklock::testing::{AnyLock, Fault};
+use tasklock_record::{RecordLock, RecordStore};
 use tokio::sync::OnceCell;
 
 /// A store on this machine. Implement this trait, and call [`shared_tests!`](crate::shared_tests).

@@ -22,6 +22,10 @@ use crate::{
 
 /// Longer than a provisional grant.
 const TOO_LONG: Duration = Duration::from_millis(1_400);
+/// The ttl while a worker is blocked. Paused time cannot block a thread, so these scenarios take that long.
+const BLOCKED_TTL: Duration = Duration::from_secs(6);
+/// After this time, all workers sleep. The one that waits for the timers then runs the task.
+const UNTIL_IDLE: Duration = Duration::from_millis(20);
 
 /// Without the prefix of the scene, like the lockers with faults.
 async fn locker(scene: &Scene<'_>) -> Locker {
@@ -129,84 +133,71 @@ pub async fn a_lock_without_expiry_has_none_at_once(server: &dyn Server) {
     }
 }
 
-/// One body blocks its worker for longer than the ttl, and another task holds another key.
-///
-/// # Panics
-///
-/// If a lease is lost with each ttl. On a busy machine, a short lease may expire correctly.
+/// A body blocks its worker for longer than the ttl, and another task holds another key.
 pub async fn a_blocked_worker_starves_no_renewal(server: &dyn Server) {
-    let scene = Scene::on(server);
-    // A task that blocks directly after its acquisition may have woken tasks that only its own worker can run.
-    for awaits_first in [true, false] {
-        let mut outcomes = Vec::new();
-        for ttl in [1, 3, 9].map(Duration::from_secs) {
-            let lock = Locker::builder(scene.backend().await).ttl(ttl).build().expect("a locker");
-            let beside = match awaits_first {
-                true => Some(lock.acquire(fresh_key()).await.expect("a free lock")),
-                false => None,
-            };
-            let blocked = lock.key(fresh_key());
-            let body = spawn(async move {
-                sleep(Duration::from_millis(20)).await;
-                let body = async {
-                    if awaits_first {
-                        sleep(Duration::from_millis(20)).await;
-                    }
-                    std::thread::sleep(ttl * 3 / 2);
-                };
-                blocked.synchronized(body).await
-            });
-            outcomes.push(body.await.expect("no panic").and(beside.map_or(Ok(()), |guard| guard.check())));
-            if outcomes.iter().any(Result::is_ok) {
-                break;
-            }
-        }
-        assert!(outcomes.iter().any(Result::is_ok), "awaits first: {awaits_first}: {outcomes:?}");
-    }
+    let lock = short_lived(server).await;
+    let other = lock.acquire(fresh_key()).await.expect("a free lock");
+    let body = async {
+        sleep(UNTIL_IDLE).await;
+        outlast_the_ttl();
+    };
+    let blocked = lock.key(fresh_key());
+    spawn(async move { blocked.synchronized(body).await }).await.expect("no panic").expect("the lock to the end");
+    other.check().expect("the other lock");
 }
 
-/// A task blocks its worker as soon as tasklock has woken it: with its lock, in a crowd, and with the news of a loss.
-///
-/// # Panics
-///
-/// If another lease is lost with each ttl. On a busy machine, a short lease may expire correctly.
+/// A body blocks directly after the first acquisition of its locker, which has woken tasks that only this worker can run.
+pub async fn a_body_may_block_at_once(server: &dyn Server) {
+    let blocked = short_lived(server).await.key(fresh_key());
+    let task = spawn(async move {
+        sleep(UNTIL_IDLE).await;
+        blocked.synchronized(async { outlast_the_ttl() }).await
+    });
+    task.await.expect("no panic").expect("the lock to the end");
+}
+
+/// A task blocks its worker as soon as tasklock has notified it of a loss.
+pub async fn a_task_may_block_after_a_loss(server: &dyn Server) {
+    let (lock, key) = (short_lived(server).await, fresh_key());
+    let other = lock.acquire(fresh_key()).await.expect("a free lock");
+    let guard = lock.acquire(&key).await.expect("a free lock");
+    let (waits, is_waiting) = oneshot::channel();
+    let blocked = spawn(async move {
+        tokio::join!(guard.lost(), async { waits.send(()).expect("the test") });
+        outlast_the_ttl();
+    });
+    is_waiting.await.expect("the task");
+    lock.break_lock(&key).await.expect("an answer");
+    blocked.await.expect("no panic");
+    other.check().expect("the other lock");
+}
+
+/// One task of a crowd blocks its worker as soon as it has its lock. All others get their locks, too.
 pub async fn a_woken_task_may_block_its_worker(server: &dyn Server) {
-    let scene = Scene::on(server);
-    for after_loss in [true, false] {
-        let mut outcomes = Vec::new();
-        for ttl in [1, 3, 9].map(Duration::from_secs) {
-            let builder = Locker::builder(scene.backend().await).ttl(ttl);
-            let (lock, mut tasks) = (builder.build().expect("a locker"), JoinSet::new());
-            let beside = lock.acquire(fresh_key()).await.expect("a free lock");
-            let block = move || std::thread::sleep(ttl * 3 / 2);
-            if after_loss {
-                let (key, (waits, is_waiting)) = (fresh_key(), oneshot::channel());
-                let guard = lock.acquire(&key).await.expect("a free lock");
-                tasks.spawn(async move {
-                    tokio::join!(guard.lost(), async { waits.send(()).expect("the test") });
-                    block();
-                    Ok(())
-                });
-                is_waiting.await.expect("the task");
-                lock.break_lock(&key).await.expect("an answer");
-            } else {
-                for number in 0..50 {
-                    let wanted = lock.key(fresh_key());
-                    tasks.spawn(async move {
-                        // On a busy machine, a grant may come after its ttl. That matters only for the task that blocks.
-                        let guard = wanted.acquire().await;
-                        if number == 10 { guard.map(|_guard| block()) } else { Ok(()) }
-                    });
-                }
+    let (lock, mut tasks) = (short_lived(server).await, JoinSet::new());
+    let other = lock.acquire(fresh_key()).await.expect("a free lock");
+    for number in 0..50 {
+        let wanted = lock.key(fresh_key());
+        tasks.spawn(async move {
+            let guard = wanted.acquire().await?;
+            if number == 10 {
+                outlast_the_ttl();
             }
-            let blocked: Result<(), _> = tasks.join_all().await.into_iter().collect();
-            outcomes.push(blocked.and(beside.check()));
-            if outcomes.iter().any(Result::is_ok) {
-                break;
-            }
-        }
-        assert!(outcomes.iter().any(Result::is_ok), "after a loss: {after_loss}: {outcomes:?}");
+            guard.check()
+        });
     }
+    let errors: Vec<_> = tasks.join_all().await.into_iter().filter_map(Result::err).collect();
+    assert!(errors.is_empty(), "{errors:#?}");
+    other.check().expect("the other lock");
+}
+
+async fn short_lived(server: &dyn Server) -> Locker {
+    Locker::builder(Scene::on(server).backend().await).ttl(BLOCKED_TTL).build().expect("a locker")
+}
+
+/// Blocks the thread. A lease that is not renewed meanwhile expires.
+fn outlast_the_ttl() {
+    std::thread::sleep(BLOCKED_TTL + Duration::from_millis(200));
 }
 
 /// A task drops its guard, and then blocks its worker until another client has the lock.

@@ -12,7 +12,7 @@ use tasklock::{Guard, Locker, LockerBuilder, Observed, Observer};
 use tokio::{
     io::{self, AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    sync::{Semaphore, mpsc, watch},
+    sync::{mpsc, watch},
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
@@ -28,8 +28,8 @@ pub const TTL: Duration = Duration::from_secs(9);
 /// Longer than that time limit.
 pub const DELAY: Duration = Duration::from_secs(2);
 
-/// A peak saturates the processors that the server needs, too. On a busy machine, a renewal then takes several seconds.
-const PEAK_TTL: Duration = Duration::from_secs(24);
+/// A spike saturates the processors that the server needs, too, so a renewal may take seconds. No other test runs meanwhile.
+const PEAK_TTL: Duration = Duration::from_secs(15);
 
 /// Counts the renewals that succeed.
 #[derive(Clone, Debug, Default)]
@@ -76,9 +76,6 @@ pub async fn a_holder_outlasts_a_bad_network(server: &dyn Remote) {
 ///
 /// If a holder loses its lock, a free key looks held, or no task gets a lock.
 pub async fn outlast_a_peak(builder: LockerBuilder) {
-    // More peaks at once would starve all other tests.
-    static PEAKS: Semaphore = Semaphore::const_new(2);
-    let _turn = PEAKS.acquire().await;
     let lock = builder.ttl(PEAK_TTL).build().expect("a locker");
     let held = lock.all((0..20).map(|number| format!("held:{number}"))).acquire().await.expect("free locks");
     let (end, mut tasks) = (Instant::now() + PEAK_TTL + Duration::from_secs(1), JoinSet::new());

@@ -9,7 +9,6 @@ use futures_util::future::LocalBoxFuture;
 use tasklock::{
     Fencing, Reach,
     backend::{AsyncLock, Expiry},
-    record,
     testing::{AnyLock, Fault, Faulty, Op, conformance},
 };
 
@@ -65,7 +64,7 @@ pub async fn the_capabilities_are_documented_and_tested(server: &dyn Server, col
 
 /// The suite for adapters.
 pub async fn the_adapter_passes_its_suite(server: &impl Records) {
-    record::testing::run_all(async || server.client().await.store().clone()).await;
+    tasklock_record::testing::run_all(async || server.client().await.store().clone()).await;
 }
 
 /// The suite for backends.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use tasklock::{
     Fairness, LockError, Locker, MemoryLock,
     inspect::Stats,
-    testing::{Fault, Faults, Faulty, Op, until_quiet},
+    testing::{Fault, Faults, Faulty, Op, seeds, until_quiet},
 };
 use tasklock_tests::{Random, other};
 use tokio::{
@@ -25,7 +25,7 @@ const END: Duration = Duration::from_secs(60);
 /// Uses locks at random, while calls fail or hang and leases expire.
 async fn chaos(lock: Locker, faults: Faults, seed: u64, until: Instant) {
     const OPS: [Op; 4] = [Op::TryAcquire, Op::Wait, Op::Renew, Op::Release];
-    let mut random = Random(seed * 104_729 + 7);
+    let mut random = Random(seed.wrapping_mul(104_729));
     while Instant::now() < until {
         let key = KEYS[random.next(4) as usize];
         let patience = MS(random.next(60) + 1);
@@ -76,8 +76,7 @@ async fn chaos(lock: Locker, faults: Faults, seed: u64, until: Instant) {
     }
 }
 
-fn run_chaos(fairness: Fairness) {
-    let seed = 1;
+fn run_chaos(fairness: Fairness, seed: u64) {
     let until = Instant::now() + CHAOS;
     let store = MemoryLock::new();
     let runtimes =
@@ -112,12 +111,12 @@ fn run_chaos(fairness: Fairness) {
 
 #[test]
 fn with_bounded_hand_off() {
-    run_chaos(Fairness::Bounded);
+    seeds(1).for_each(|seed| run_chaos(Fairness::Bounded, seed));
 }
 
 #[test]
 fn with_strict_order() {
-    run_chaos(Fairness::Strict);
+    seeds(1).for_each(|seed| run_chaos(Fairness::Strict, seed));
 }
 
 /// The locker shuts down, or its runtime ends, while tasks use it.

@@ -21,6 +21,7 @@ shared_tests!(Memory {
     jobs: true,
     remote: false,
     durable: false,
+    long: true,
 });
 
 #[tokio::test(start_paused = true)]

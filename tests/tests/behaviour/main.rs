@@ -38,7 +38,9 @@ mod reentrant;
 mod release;
 mod renewals;
 mod runtimes;
+#[cfg(feature = "cron")]
 mod schedule_year;
+#[cfg(feature = "cron")]
 mod schedules;
 mod shards;
 mod shutdown;

@@ -18,7 +18,7 @@ use tasklock::{
     inspect::LockState,
     keys::Key,
     locks::Once,
-    testing::{Fault, Faults, Faulty, Op},
+    testing::{Fault, Faults, Faulty, Op, seeds},
 };
 use tasklock_tests::{Random, faulty_with, logged, other};
 use tokio::{
@@ -364,7 +364,7 @@ async fn random_call(lock: Locker, seed: u64) {
 
 #[tokio::test(start_paused = true)]
 async fn no_admission_leaks_and_no_task_starves() {
-    for seed in 1..=10 {
+    for seed in seeds(10) {
         let (mut random, backend) = (Random(seed), Narrow::new());
         let (limit, (faulty, faults)) = (1 + random.next(4) as usize, Faulty::new(backend.clone()));
         let lock = Locker::builder(faulty).max_in_flight(limit).patience(S(300)).build().unwrap();

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use tasklock::{MemoryLock, locks::Cron};
+use tasklock::{MemoryLock, locks::Cron, testing::seeds};
 use tasklock_tests::{Random, other};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -248,12 +248,13 @@ async fn run(expression: &str, zone: &str, (begin, end): (i64, i64), random: &mu
     runs.lock().unwrap().iter().copied().filter(|tick| (begin + 1..=end).contains(tick)).collect()
 }
 
-/// The whole year for one expression in each zone, and the days around the changes for more expressions.
+/// Each seed takes one zone: its whole year for one expression, and the days around its changes for more expressions.
 #[tokio::test(start_paused = true)]
 async fn no_tick_is_skipped_or_done_twice() {
-    for (zone, seed) in ZONES.iter().zip(201..) {
+    for seed in seeds(1) {
+        let (zone, hour) = ZONES.iter().zip([1, 2, 0, 3, 1, 23]).nth(seed as usize % ZONES.len()).unwrap();
         let mut random = Random(seed);
-        let nightly = Expression::daily(Field::list(&[30]), Field::list(&[[1, 2, 0, 3, 1, 23][seed as usize - 201]]));
+        let nightly = Expression::daily(Field::list(&[30]), Field::list(&[hour]));
         let year = [(nightly, vec![(NEW_YEAR, NEW_YEAR + 365 * DAY)])];
         let days = zone.changes().map(|change| (change - DAY, change + DAY));
         let around_changes = expressions(&mut random, 8).into_iter().map(|expression| (expression, days.to_vec()));

@@ -2,6 +2,8 @@
 //!
 //! A scenario runs once without a fault, which counts the calls of one process. It then runs again for each of these calls and each
 //! [`Fault`], and with seeded pairs of faults. The other processes of a scenario have no faults.
+//!
+//! One seed runs a quarter of the faults at each call, and the next seed the next quarter. So `cargo xtask stress` runs all of them.
 
 mod calls;
 mod jobs;
@@ -11,6 +13,7 @@ mod stores;
 
 use std::time::Duration;
 
+use tasklock::testing::seeds;
 use tasklock_tests::Random;
 use tokio::{runtime, time::timeout};
 
@@ -19,8 +22,10 @@ use self::{
     stores::{Kind, Process, Store},
 };
 
-/// The number of runs with two faults, for each scenario and store.
-const PAIRS: usize = 30;
+/// This many consecutive seeds run each fault at each call.
+const SLICES: usize = 4;
+/// The number of runs with two faults, for each scenario, store and seed.
+const PAIRS: usize = 8;
 
 /// The rule that a run has broken.
 type Verdict = Result<(), String>;
@@ -32,6 +37,10 @@ fn sweep(scenario: impl AsyncFn(&Store, Process) -> Verdict) {
 
 /// `in_memory` are the faults of the store in memory.
 fn sweep_with(in_memory: &[Fault], scenario: impl AsyncFn(&Store, Process) -> Verdict) {
+    seeds(1).for_each(|seed| sweep_slice(seed, in_memory, &scenario));
+}
+
+fn sweep_slice(seed: u64, in_memory: &[Fault], scenario: &impl AsyncFn(&Store, Process) -> Verdict) {
     let mut violations = Vec::new();
     // Only these faults cause conflicts, in which the two stores of records differ.
     let conflicts = [Fault::Twice, Fault::Repeated, Fault::Late(1)];
@@ -50,9 +59,12 @@ fn sweep_with(in_memory: &[Fault], scenario: impl AsyncFn(&Store, Process) -> Ve
         let calls = run(Plan::new());
         assert!(calls > 0);
         for call in 0..calls {
-            faults.iter().for_each(|fault| _ = run(vec![(call, *fault)]));
+            let first = (seed as usize + call) % SLICES;
+            for fault in faults.iter().skip(first).step_by(SLICES) {
+                run(vec![(call, *fault)]);
+            }
         }
-        let mut random = Random(calls as u64);
+        let mut random = Random(seed + calls as u64);
         let mut below = |limit: usize| random.next(limit as u64) as usize;
         for _ in 0..PAIRS {
             // Most second faults hit the repair of the first one.

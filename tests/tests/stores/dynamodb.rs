@@ -1,12 +1,10 @@
 //! DynamoDB, through the real SDK, on an emulator.
 
-mod cancellation;
 mod checkup;
-mod conformance;
 mod connecting;
 mod faults;
 mod input;
-mod keeping;
+mod long;
 mod many;
 mod processes;
 mod requests;

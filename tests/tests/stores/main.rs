@@ -1,5 +1,6 @@
 //! Each store with its real server. A module has the shared scenarios of its store, and the tests that only this store needs.
 
+#[cfg(feature = "redis")]
 mod cluster;
 #[cfg(feature = "dynamodb")]
 mod dynamodb;
@@ -12,13 +13,16 @@ mod kubernetes;
 mod mysql;
 #[cfg(feature = "postgres-pools")]
 mod postgres;
+#[cfg(feature = "redis")]
 mod quorum;
 #[cfg(feature = "rabbitmq")]
 mod rabbitmq;
+#[cfg(feature = "redis")]
 mod redis;
 #[cfg(feature = "s3")]
 mod s3;
 mod socket;
+#[cfg(feature = "redis")]
 mod tls_certificates;
 
 use std::alloc::System;

@@ -3,7 +3,7 @@
 mod conformance;
 mod faults;
 mod input;
-mod processes;
+mod long;
 mod scripts;
 mod votes;
 

@@ -2,7 +2,6 @@
 
 mod admin;
 mod calls;
-mod cancellation;
 mod conformance;
 mod crowds;
 mod deadlocks;
@@ -12,6 +11,7 @@ mod handoff;
 mod input;
 mod load;
 mod logins;
+mod long;
 mod modes;
 mod outage;
 mod pools;
@@ -38,4 +38,5 @@ shared_tests!(RedisServer {
     jobs: true,
     remote: true,
     durable: false,
+    long: true,
 });

@@ -20,22 +20,24 @@ pub(super) struct Part {
     pub(super) doctests: bool,
     /// Whether the examples run.
     pub(super) examples: bool,
-    pub(super) simulator: bool,
 }
 
-pub(super) const ALL: Part = Part { doctests: true, examples: true, simulator: true, ..Part::new("all", EVERYTHING) };
+pub(super) const ALL: Part = Part { doctests: true, examples: true, ..Part::new("all", EVERYTHING) };
 const EVERYTHING: &str = "--workspace --all-features";
 
 pub(super) const PARTS: &[Part] = &[
     Part {
         targets: "--lib --test behaviour",
-        ..Part::new("core", "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics")
+        ..Part::new(
+            "core",
+            "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics,tasklock-tests/cron",
+        )
     },
-    Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros"),
+    Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros") },
     Part { modules: Some(&["file", "socket"]), ..Part::store("local", "-p tasklock-local", &[]) },
     Part {
         modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
-        ..Part::store("redis", "-p tasklock-redis", &["redis-server", "openssl", "luacheck"])
+        ..Part::store("redis", "-p tasklock-redis -F redis", &["redis-server", "openssl", "luacheck"])
     },
     Part {
         modules: Some(&["postgres"]),
@@ -78,13 +80,12 @@ pub(super) const PARTS: &[Part] = &[
         )
     },
     Part { doctests: true, ..Part::new("docs", EVERYTHING) },
-    Part { simulator: true, ..Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p xtask") },
+    Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p xtask"),
 ];
 
 impl Part {
     const fn new(name: &'static str, selection: &'static str) -> Self {
-        let (doctests, examples, simulator) = (false, false, false);
-        Part { name, selection, targets: "", modules: None, programs: &[], doctests, examples, simulator }
+        Part { name, selection, targets: "", modules: None, programs: &[], doctests: false, examples: false }
     }
 
     const fn store(name: &'static str, selection: &'static str, programs: &'static [&'static str]) -> Self {
@@ -96,7 +97,16 @@ impl Part {
         let mut command = cargo::command(task);
         command.args(self.selection.split(' '));
         if self.modules.is_some() {
-            command.args(["-p", "tasklock-tests", "-p", "tasklock-cli", "-p", "tasklock-examples"]);
+            command.args([
+                "-p",
+                "tasklock-tests",
+                "-p",
+                "tasklock-cli",
+                "-p",
+                "tasklock-examples",
+                "-F",
+                "tasklock-tests/cli",
+            ]);
         }
         command
     }

@@ -8,6 +8,7 @@ use tasklock_core::{
     backend::{AsyncLock, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
+    testing::seeds,
 };
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +21,7 @@ const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 #[test]
 fn no_world_of_hours_breaks_a_guarantee() {
-    for seed in 0..WORLDS {
+    for seed in seeds(WORLDS) {
         fastrand::seed(seed);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let ended = if chance(0.8) { runtime.block_on(run::<true>()) } else { runtime.block_on(run::<false>()) };

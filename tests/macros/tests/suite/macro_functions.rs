@@ -351,26 +351,26 @@ async fn boxed_futures_by_hand() {
 mod instrumented {
     use super::*;
 
-    #[tracing::instrument]
+    #[tracing_attributes::instrument]
     #[synchronized("job")]
     async fn above(job: u8) -> Result<String, LockError> {
         Ok(held())
     }
 
     #[synchronized("job")]
-    #[tracing::instrument(skip_all, err, ret)]
+    #[tracing_attributes::instrument(skip_all, err, ret)]
     async fn below(job: u8) -> Result<String, LockError> {
         Ok(held())
     }
 
-    #[tracing::instrument]
+    #[tracing_attributes::instrument]
     #[synchronized("job")]
     async fn silent_above(job: u8) {
         assert_eq!(held(), "job=1");
     }
 
     #[synchronized("job")]
-    #[tracing::instrument]
+    #[tracing_attributes::instrument]
     async fn silent_below(job: u8) {
         assert_eq!(held(), "job=1");
     }
@@ -384,20 +384,20 @@ mod instrumented {
 
     #[async_trait]
     impl Traced for Service {
-        #[tracing::instrument(skip(self))]
+        #[tracing_attributes::instrument(skip(self))]
         #[synchronized("self.tenant", "job")]
         async fn above(&self, job: u8) -> Result<String, LockError> {
             Ok(held())
         }
 
-        #[tracing::instrument(skip_all, err)]
+        #[tracing_attributes::instrument(skip_all, err)]
         #[synchronized("self.tenant", "job")]
         async fn with_error(&self, Path(job): Path<u8>) -> Result<String, LockError> {
             Ok(held())
         }
 
         #[synchronized("self.tenant", "job")]
-        #[tracing::instrument(skip(self))]
+        #[tracing_attributes::instrument(skip(self))]
         async fn below(&self, job: u8) -> Result<String, LockError> {
             Ok(held())
         }

@@ -1,6 +1,6 @@
 //! `#[synchronized]` and `#[derive(LockKey)]`: what they expand to, and the compiler messages for invalid code.
 
-// Included by its path, because a dependency on the other tests would make `macro_ui` build Redis support, too.
+// Included by its path, because a dependency on the other tests would make `macro_ui` check the whole harness, too.
 #[allow(unreachable_pub)]
 #[path = "../../../src/child.rs"]
 mod child;

@@ -1,6 +1,6 @@
 //! A RabbitMQ server.
 
-use std::{env, fs, ops::Deref, os::unix::fs::PermissionsExt, sync::OnceLock, time::Duration};
+use std::{env, fs, ops::Deref, os::unix::fs::PermissionsExt, time::Duration};
 
 use crate::servers::{
     Folder, PATIENT, Process, Server, accepts, free_port, make_certificates, make_signed, program, run, search,
@@ -39,7 +39,7 @@ pub struct Broker {
 
 impl Server for Broker {
     async fn start() -> Self {
-        Broker::start(Settings::default())
+        Broker::start(Settings { tls: true, ..Settings::default() })
     }
 
     fn url(&self) -> String {
@@ -60,12 +60,6 @@ impl Deref for Broker {
 }
 
 impl Broker {
-    /// The broker with TLS that all tests of a program share.
-    pub fn secure() -> &'static Broker {
-        static SECURE: OnceLock<Broker> = OnceLock::new();
-        SECURE.get_or_init(|| Broker::start(Settings { tls: true, ..Settings::default() }))
-    }
-
     /// Starts a broker for one test.
     ///
     /// # Panics

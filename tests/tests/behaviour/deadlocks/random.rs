@@ -10,7 +10,7 @@ use tasklock::{
     LockError, Locker, MemoryLock, Observed, Observer, OnDeadlock,
     backend::BoxFuture,
     inspect::Blocked,
-    testing::{Fault, Faults, Faulty, Op},
+    testing::{Fault, Faults, Faulty, Op, seeds},
 };
 use tasklock_tests::Random;
 use tokio::{
@@ -216,7 +216,7 @@ fn cycles(on_deadlock: OnDeadlock) -> Vec<(u64, Cycle)> {
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(world(seed, on_deadlock)).into_iter().map(move |cycle| (seed, cycle))
     };
-    (0..SEEDS).flat_map(of_seed).collect()
+    seeds(SEEDS).flat_map(of_seed).collect()
 }
 
 fn is_long(cycle: &Cycle) -> bool {

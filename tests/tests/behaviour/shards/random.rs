@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use tasklock::{MemoryLock, testing::Fault};
+use tasklock::{
+    MemoryLock,
+    testing::{Fault, seeds},
+};
 use tasklock_tests::Random;
 use tokio::{runtime::Builder, time::sleep};
 
 use super::{ALL_CALLS, Board, Instance, S};
 
-const SEEDS: u64 = 8;
+const SEEDS: u64 = 4;
 /// The limit in `docs/shards.md`: the ttl, the grace period, and three rounds.
 const SETTLES: Duration = Duration::from_secs(30 + 3 + 3 * 5);
 /// A call without a reply ends after this time.
@@ -61,7 +64,7 @@ async fn world(seed: u64) {
 
 #[test]
 fn all_shards_have_one_owner_and_shares_are_equal_once_things_are_calm() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(world(seed));
     }
 }

@@ -5,11 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use tasklock::{
-    LockError, OnLost,
-    backend::Applied,
-    locks::{Once, ScheduleEvent},
-};
+use tasklock::{LockError, OnLost, backend::Applied, locks::Once};
 use tokio::{join, time::sleep};
 
 use super::{Process, Store, Verdict, rule, sweep};
@@ -75,21 +71,6 @@ impl Journal {
         self.note(tick, instance, event);
     }
 
-    /// Follows the ticks of minute 1 and 2 with a clock that is this much behind.
-    async fn schedule(&self, process: &Process, instance: usize, options: Options, behind: Duration) -> Verdict {
-        let journal = self.clone();
-        let note = move |event: &ScheduleEvent| match *event {
-            ScheduleEvent::Ran(tick) => journal.note(tick, instance, Event::ReportedRan),
-            ScheduleEvent::Done(tick) => journal.note(tick, instance, Event::ReportedDone),
-            _ => {}
-        };
-        let schedule = process.lock.schedule("job", "1,2 0 * * *", "UTC").unwrap().starting_at(minute(1) - behind);
-        let schedule = if options.at_most_once { schedule.at_most_once() } else { schedule };
-        let ended = schedule.on_event(note).until(sleep(600 * SECOND)).run(|tick| self.job(tick, instance)).await;
-        // A refusal before any answer comes at the start.
-        rule(ended.is_ok() || !process.network.has_worked(), &format!("the schedule ends with {ended:?}"))
-    }
-
     async fn check(&self, tick: SystemTime, options: Options, faulty: &Process, store: &Store) -> Verdict {
         let events: Vec<_> = self.0.lock().unwrap().iter().filter(|it| it.0 == tick).map(|it| (it.1, it.2)).collect();
         let rule = |holds, text| rule(holds, &format!("{text}: {events:?}"));
@@ -136,27 +117,6 @@ fn sweep_once(options: Options, starts: &[[u32; 2]]) {
     }
 }
 
-/// The clock of one instance is a second ahead, so that it runs the job.
-fn sweep_schedules(options: Options) {
-    for behind in [[10, 11], [11, 10]] {
-        sweep(async |store, faulty| {
-            let (journal, healthy) = (Journal::default(), store.healthy());
-            let follow = async |process: &Process, instance: usize| {
-                let schedule = journal.schedule(process, instance, options, behind[instance] * SECOND);
-                process.network.live(schedule).await.unwrap_or(Ok(()))
-            };
-            let after_one_tick = async {
-                sleep(60 * SECOND).await;
-                faulty.network.end_the_sweep();
-            };
-            let ended = join!(follow(&faulty, FAULTY), follow(&healthy, HEALTHY), after_one_tick);
-            ended.0.and(ended.1)?;
-            journal.check(minute(1), options, &faulty, store).await?;
-            journal.check(minute(2), options, &faulty, store).await
-        });
-    }
-}
-
 #[test]
 fn once() {
     sweep_once(DEFAULT, &STARTS);
@@ -173,12 +133,57 @@ fn once_at_most_once_without_cancellation() {
     sweep_once(Options { on_lost: OnLost::Finish, ..AT_MOST_ONCE }, &STARTS[..1]);
 }
 
-#[test]
-fn schedules() {
-    sweep_schedules(DEFAULT);
-}
+#[cfg(feature = "cron")]
+mod schedules {
+    use tasklock::locks::ScheduleEvent;
 
-#[test]
-fn schedules_at_most_once() {
-    sweep_schedules(AT_MOST_ONCE);
+    use super::*;
+
+    impl Journal {
+        /// Follows the ticks of minute 1 and 2 with a clock that is this much behind.
+        async fn schedule(&self, process: &Process, instance: usize, options: Options, behind: Duration) -> Verdict {
+            let journal = self.clone();
+            let note = move |event: &ScheduleEvent| match *event {
+                ScheduleEvent::Ran(tick) => journal.note(tick, instance, Event::ReportedRan),
+                ScheduleEvent::Done(tick) => journal.note(tick, instance, Event::ReportedDone),
+                _ => {}
+            };
+            let schedule = process.lock.schedule("job", "1,2 0 * * *", "UTC").unwrap().starting_at(minute(1) - behind);
+            let schedule = if options.at_most_once { schedule.at_most_once() } else { schedule };
+            let ended = schedule.on_event(note).until(sleep(600 * SECOND)).run(|tick| self.job(tick, instance)).await;
+            // A refusal before any answer comes at the start.
+            rule(ended.is_ok() || !process.network.has_worked(), &format!("the schedule ends with {ended:?}"))
+        }
+    }
+
+    /// The clock of one instance is a second ahead, so that it runs the job.
+    fn sweep_schedules(options: Options) {
+        for behind in [[10, 11], [11, 10]] {
+            sweep(async |store, faulty| {
+                let (journal, healthy) = (Journal::default(), store.healthy());
+                let follow = async |process: &Process, instance: usize| {
+                    let schedule = journal.schedule(process, instance, options, behind[instance] * SECOND);
+                    process.network.live(schedule).await.unwrap_or(Ok(()))
+                };
+                let after_one_tick = async {
+                    sleep(60 * SECOND).await;
+                    faulty.network.end_the_sweep();
+                };
+                let ended = join!(follow(&faulty, FAULTY), follow(&healthy, HEALTHY), after_one_tick);
+                ended.0.and(ended.1)?;
+                journal.check(minute(1), options, &faulty, store).await?;
+                journal.check(minute(2), options, &faulty, store).await
+            });
+        }
+    }
+
+    #[test]
+    fn at_least_once() {
+        sweep_schedules(DEFAULT);
+    }
+
+    #[test]
+    fn at_most_once() {
+        sweep_schedules(AT_MOST_ONCE);
+    }
 }

@@ -14,9 +14,9 @@ use tasklock::{
     },
     inspect::LockState,
     keys::Key,
-    record::{Page, Record, RecordLock, RecordOptions, RecordStore, Reply, StoreTime, Stored, Write},
     testing::AnyLock,
 };
+use tasklock_record::{Page, Record, RecordLock, RecordOptions, RecordStore, Reply, StoreTime, Stored, Write};
 use tasklock_tests::Seen;
 use tokio::time::Instant;
 

@@ -5,34 +5,6 @@ use std::time::Duration;
 use tasklock::postgres::CheckIn as _;
 use tasklock_tests::servers::postgres::{Postgres, Settings, locker, own_server, prepare, shared};
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_are_used_once_leave_nothing() {
-    // With `fsync`, each cycle would wait for the disk.
-    let server = Postgres::start(Settings { configuration: vec!["fsync = off".to_owned()], ..Settings::default() });
-    prepare(&server).await;
-    let client = server.client().await;
-    // The calls of the backend, without their round trips. Each commits by itself.
-    let cycles = "DO $$
-        DECLARE
-            id uuid;
-        BEGIN
-            FOR job IN 1..50000 LOOP
-                id := gen_random_uuid();
-                ASSERT (tasklock.acquire('job:' || job, id, 0, 30000, false, NULL, '{a,b,1,c}')).token > 0;
-                COMMIT;
-                ASSERT tasklock.release('job:' || job, id, false);
-                COMMIT;
-            END LOOP;
-        END $$";
-    server.admin(cycles).await;
-    let rows = async || client.query_one("SELECT count(*) FROM tasklock.entry", &[]).await.unwrap().get::<_, i64>(0);
-    assert!(rows().await < 50_000 / 8, "{} rows", rows().await);
-    // Makes the rows look older, so that `sweep` deletes them.
-    server.admin("UPDATE tasklock.entry SET since = since - interval '2 min'").await;
-    while client.query_one("SELECT tasklock.sweep()", &[]).await.unwrap().get::<_, i32>(0) == 500 {}
-    assert_eq!(rows().await, 0);
-}
-
 /// After a `VACUUM`, PostgreSQL knows that the table is small. It then chose a plan that read all rows of a lock for each of them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_step_reads_every_holder_a_few_times_at_most() {
@@ -114,4 +86,37 @@ async fn a_long_reader_and_an_old_snapshot_do_not_slow_other_readers() {
     assert!(other.try_acquire("job").await.unwrap().is_none(), "a writer beside a checked transaction");
     transaction.commit().await.unwrap();
     assert!(other.try_acquire("job").await.unwrap().is_some());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn keys_that_are_used_once_leave_nothing() {
+        // With `fsync`, each cycle would wait for the disk.
+        let server = Postgres::start(Settings { configuration: vec!["fsync = off".to_owned()], ..Settings::default() });
+        prepare(&server).await;
+        let client = server.client().await;
+        // The calls of the backend, without their round trips. Each commits by itself.
+        let cycles = "DO $$
+        DECLARE
+            id uuid;
+        BEGIN
+            FOR job IN 1..50000 LOOP
+                id := gen_random_uuid();
+                ASSERT (tasklock.acquire('job:' || job, id, 0, 30000, false, NULL, '{a,b,1,c}')).token > 0;
+                COMMIT;
+                ASSERT tasklock.release('job:' || job, id, false);
+                COMMIT;
+            END LOOP;
+        END $$";
+        server.admin(cycles).await;
+        let rows =
+            async || client.query_one("SELECT count(*) FROM tasklock.entry", &[]).await.unwrap().get::<_, i64>(0);
+        assert!(rows().await < 50_000 / 8, "{} rows", rows().await);
+        // Makes the rows look older, so that `sweep` deletes them.
+        server.admin("UPDATE tasklock.entry SET since = since - interval '2 min'").await;
+        while client.query_one("SELECT tasklock.sweep()", &[]).await.unwrap().get::<_, i32>(0) == 500 {}
+        assert_eq!(rows().await, 0);
+    }
 }

@@ -13,24 +13,6 @@ use tasklock_tests::{
 };
 use tokio::task::JoinSet;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_peak_costs_no_held_lock_on_one_connection_with_slow_commits() {
-    let server = own_server().await;
-    server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
-    keeping::outlast_a_peak(builder(&format!("{}?connections=1", server.url())).await).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_burst_without_a_limit_is_served() {
-    let server = own_server().await;
-    let (lock, mut tasks) = (locker(&server.url()).await, JoinSet::new());
-    for task in 0..10_000 {
-        let key = lock.key(format!("job:{task}"));
-        tasks.spawn(async move { key.acquire().await.map(drop) });
-    }
-    soon("all turns", tasks.join_all()).await.into_iter().collect::<Result<(), _>>().unwrap();
-}
-
 /// The statement of an acquisition hangs on the only connection, for longer than the ttl.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_replaces_a_dead_connection_that_is_in_use() {
@@ -59,12 +41,38 @@ async fn slow_commits_cost_no_lock() {
     renewals.keep(&guard, 4).await;
 }
 
-/// The replies are slower than `timeout`, too.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_holder_with_one_connection_outlasts_a_bad_network() {
-    let connect = async |port| {
-        let url = format!("{}?connections=1&timeout=1s&connect_timeout=60", url_at(port));
-        builder(&url).await.prefix(name("network").replace('@', "-"))
-    };
-    keeping::outlast_a_bad_network(shared().await.port(), connect).await;
+mod long {
+    use super::*;
+
+    /// The replies are slower than `timeout`, too.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_holder_with_one_connection_outlasts_a_bad_network() {
+        let connect = async |port| {
+            let url = format!("{}?connections=1&timeout=1s&connect_timeout=60", url_at(port));
+            builder(&url).await.prefix(name("network").replace('@', "-"))
+        };
+        keeping::outlast_a_bad_network(shared().await.port(), connect).await;
+    }
+}
+
+mod load {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_peak_costs_no_held_lock_on_one_connection_with_slow_commits() {
+        let server = own_server().await;
+        server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
+        keeping::outlast_a_peak(builder(&format!("{}?connections=1", server.url())).await).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_burst_without_a_limit_is_served() {
+        let server = own_server().await;
+        let (lock, mut tasks) = (locker(&server.url()).await, JoinSet::new());
+        for task in 0..10_000 {
+            let key = lock.key(format!("job:{task}"));
+            tasks.spawn(async move { key.acquire().await.map(drop) });
+        }
+        soon("all turns", tasks.join_all()).await.into_iter().collect::<Result<(), _>>().unwrap();
+    }
 }

@@ -7,13 +7,6 @@ use tasklock_tests::{
     soon, until_waiting,
 };
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn behind_a_pooler_a_fenced_database_loses_no_update() {
-    let server = shared().await;
-    let pooler = Bouncer::start(server);
-    add_to_a_fenced_database(Scene::on(server).at(pooler.url())).await;
-}
-
 /// The dead writer's position in the queue would last for 90 s.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_waiting_writer_does_not_block_readers() {
@@ -24,4 +17,15 @@ async fn a_dead_waiting_writer_does_not_block_readers() {
     until_waiting(&there, "doc", 1).await;
     writer.kill().await;
     drop(soon("a second reader", there.rw("doc").read()).await.unwrap());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn behind_a_pooler_a_fenced_database_loses_no_update() {
+        let server = shared().await;
+        let pooler = Bouncer::start(server);
+        add_to_a_fenced_database(Scene::on(server).at(pooler.url())).await;
+    }
 }

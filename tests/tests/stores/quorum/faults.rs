@@ -318,32 +318,6 @@ async fn one_holder_at_a_time_through_restarts() {
     }
 }
 
-/// The number of pending requests to a slow node is limited. Nobody waits for its replies, so they could pile up.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pending_requests_to_a_slow_node_are_limited() {
-    let quorum = RedisQuorum::start("").await;
-    let proxy = slowed(quorum.nodes[4].port()).await;
-    let slow = proxy.port();
-    let lock = connect(quorum.url().replace(&quorum.nodes[4].port().to_string(), &slow.to_string())).await.unwrap();
-    let mut crew = JoinSet::new();
-    for task in 0..32 {
-        let lock = lock.clone();
-        crew.spawn(async move {
-            // A fixed rate, so that a fast machine does not have more requests in flight.
-            let mut pace = tokio::time::interval(Duration::from_millis(30));
-            for turn in 0..200 {
-                pace.tick().await;
-                lock.acquire(format!("{task} {turn}")).await.unwrap().release().await.unwrap();
-            }
-        });
-    }
-    while let Some(done) = crew.join_next().await {
-        done.unwrap();
-    }
-    let tasks = Handle::current().metrics().num_alive_tasks();
-    assert!(tasks < 4_000, "{tasks} tasks are running after 6400 locks were acquired and released");
-}
-
 /// Starts a proxy that delays the replies of a server by a third of a second.
 async fn slowed(port: u16) -> Proxy {
     Proxy::with(port, |mut client, mut server| async move {
@@ -362,4 +336,34 @@ async fn slowed(port: u16) -> Proxy {
         }
     })
     .await
+}
+
+mod load {
+    use super::*;
+
+    /// The number of pending requests to a slow node is limited. Nobody waits for its replies, so they could pile up.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn pending_requests_to_a_slow_node_are_limited() {
+        let quorum = RedisQuorum::start("").await;
+        let proxy = slowed(quorum.nodes[4].port()).await;
+        let slow = proxy.port();
+        let lock = connect(quorum.url().replace(&quorum.nodes[4].port().to_string(), &slow.to_string())).await.unwrap();
+        let mut crew = JoinSet::new();
+        for task in 0..32 {
+            let lock = lock.clone();
+            crew.spawn(async move {
+                // A fixed rate, so that a fast machine does not have more requests in flight.
+                let mut pace = tokio::time::interval(Duration::from_millis(30));
+                for turn in 0..200 {
+                    pace.tick().await;
+                    lock.acquire(format!("{task} {turn}")).await.unwrap().release().await.unwrap();
+                }
+            });
+        }
+        while let Some(done) = crew.join_next().await {
+            done.unwrap();
+        }
+        let tasks = Handle::current().metrics().num_alive_tasks();
+        assert!(tasks < 4_000, "{tasks} tasks are running after 6400 locks were acquired and released");
+    }
 }

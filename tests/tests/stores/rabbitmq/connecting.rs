@@ -54,7 +54,7 @@ async fn the_next_host_is_tried() {
 
 #[tokio::test]
 async fn the_certificate_of_the_broker_is_checked() {
-    let (broker, (log, _gathering)) = (Broker::secure(), logged());
+    let (broker, (log, _gathering)) = (Broker::shared().await, logged());
     let (untrusted, trusted) = (broker.tls_url_without_authority(), broker.tls_url().replace("?ca=", "?cacertfile="));
     let by_number = trusted.replace("localhost", "127.0.0.1");
     for url in [
@@ -78,7 +78,7 @@ async fn the_certificate_of_the_broker_is_checked() {
 /// The files are read again for the second connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_logs_in_with_its_certificate() {
-    let (broker, folder) = (Broker::secure(), Folder::new());
+    let (broker, folder) = (Broker::shared().await, Folder::new());
     add_user(broker, "client", "unused").await;
     make_own_authority(&folder, "stranger", "client");
     let both = folder.file("both.pem");
@@ -136,7 +136,7 @@ async fn a_password_in_a_file_can_change() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_outlives_its_token() {
     const LIFETIME: Duration = Duration::from_secs(10);
-    let config = RabbitConfig::from_url(&Broker::secure().url()).unwrap();
+    let config = RabbitConfig::from_url(&Broker::shared().await.url()).unwrap();
     let with_tokens = async |valid_for: Duration| {
         let provider = CredentialsProvider::new(move || async move {
             Ok::<_, std::io::Error>(Credentials::new("", Broker::token(LIFETIME).await).valid_for(valid_for))

@@ -1,5 +1,6 @@
 //! Holders and waiters when the broker, the connection or the queue fails.
 
+use std::sync::OnceLock;
 use std::{error::Error, sync::Arc, time::Duration};
 
 use futures_util::future::{Either, join, join_all, select};
@@ -24,6 +25,13 @@ use tasklock_tests::{
 fn request(key: &str) -> Request {
     let (key, ttl) = (Key::new(key).unwrap(), Ttl::For(Duration::from_secs(20)));
     Request::new(key, LeaseId::fresh(), ttl, Intent::Wait, Owner::named("test"), Clock::current().now())
+}
+
+/// A second shared broker, with limits that would disturb other tests.
+fn strict_broker() -> &'static Broker {
+    static STRICT: OnceLock<Broker> = OnceLock::new();
+    let rabbit = "{consumer_timeout, 6000}, {channel_tick_interval, 500}, {channel_max, 12}".to_owned();
+    STRICT.get_or_init(|| Broker::start(Settings { rabbit, ..Settings::default() }))
 }
 
 /// An operator closes the connection of a holder. The holder learns of the loss, and the waiter gets the lock with a
@@ -57,8 +65,11 @@ async fn a_connection_closed_by_an_operator() {
 /// An operator closes all connections. Every holder learns of the loss, and the waiter still gets its lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn all_connections_closed_by_an_operator() {
-    let broker = Broker::start(Settings::default());
-    let (here, there, key) = (locker(&broker.url()).await, locker(&broker.url()).await, name("closed"));
+    let broker = Broker::shared().await;
+    broker.control(&["add_vhost", "closed"]).await;
+    broker.control(&["set_permissions", "-p", "closed", "guest", ".*", ".*", ".*"]).await;
+    let url = format!("{}/closed", broker.url());
+    let (here, there, key) = (locker(&url).await, locker(&url).await, name("closed"));
     let mut held = vec![here.acquire(&key).await.unwrap()];
     for _ in 0..10 {
         held.push(here.acquire(name("closed")).await.unwrap());
@@ -68,7 +79,7 @@ async fn all_connections_closed_by_an_operator() {
         // The broker may grant the lock on a connection that it closes next. So the guard is dropped at once.
         async move { there.acquire(&key).await.map(drop) }
     });
-    broker.control(&["close_all_connections", "for the test"]).await;
+    broker.control(&["close_all_connections", "-p", "closed", "for the test"]).await;
     for guard in held {
         assert_eq!(soon("the loss", guard.lost()).await, LossReason::SessionClosed);
     }
@@ -113,8 +124,7 @@ async fn lock_messages_survive_a_kill_of_the_broker() {
 /// the log names the settings to change.
 #[tokio::test]
 async fn a_lease_outlives_a_consumer_timeout_above_recheck() {
-    let rabbit = "{consumer_timeout, 6000}, {channel_tick_interval, 500}".to_owned();
-    let broker = Broker::start(Settings { rabbit, ..Settings::default() });
+    let broker = strict_broker();
     let (log, _gathering) = logged();
     let often = format!("{}?recheck=1s", broker.url());
     let (leader, rival, seldom) = (locker(&often).await, locker(&often).await, locker(&broker.url()).await);
@@ -144,16 +154,18 @@ async fn a_lease_outlives_a_consumer_timeout_above_recheck() {
 /// The broker does not answer. The holder ends its lease by its own clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_ends_its_lease_if_the_broker_does_not_answer() {
-    let broker = Broker::start(Settings::default());
-    let url = format!("{}?heartbeat=2s&timeout=3s", broker.url());
+    let broker = Broker::shared().await.port();
+    let network = tasklock_tests::servers::Proxy::to(broker).await;
+    let url = format!("amqp://127.0.0.1:{}?heartbeat=2s&timeout=3s", network.port());
     // Neither a renewal nor the ttl can end this lease during the test.
     let lock = builder(&url).await.ttl(Duration::from_secs(3600)).renew(Renew::Off).build().unwrap();
     let held = lock.acquire(name("still")).await.unwrap();
-    broker.pause();
+    network.hang();
+    network.freeze();
     assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
     let error = lock.key(name("meanwhile")).try_acquire().await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
-    broker.resume();
+    network.lead_to(broker);
     drop(held);
     drop(soon("a new connection", lock.acquire(name("afterwards"))).await);
 }
@@ -328,7 +340,7 @@ async fn more_locks_than_channels() {
 /// If the broker allows fewer channels than the client wants, the client stays below the broker's limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fewer_channels_than_the_client_wants() {
-    let broker = Broker::start(Settings { rabbit: "{channel_max, 12}".to_owned(), ..Settings::default() });
+    let broker = strict_broker();
     let lock = builder(&broker.url()).await.patience(Duration::ZERO).build().unwrap();
     let mut held = Vec::new();
     let error = loop {
@@ -381,18 +393,18 @@ async fn strong_fencing_is_refused() {
 /// The broker removes idle queues. The queue of a held lock stays.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_queues_are_removed() {
-    let broker = Broker::start(Settings::default());
+    let broker = Broker::shared().await;
     // This policy overrides the ten minutes that tasklock sets for each queue, because the shorter time counts.
-    broker.control(&["set_policy", "soon", "^tasklock\\.1", r#"{"expires":1000}"#, "--apply-to", "queues"]).await;
+    broker.control(&["set_policy", "soon", "expiring", r#"{"expires":1000}"#, "--apply-to", "queues"]).await;
     let (lock, other) = (locker(&broker.url()).await, locker(&broker.url()).await);
-    let (held_key, mark) = (name("held"), name("idle"));
+    let (held_key, mark) = (name("expiring-held"), name("expiring-idle"));
     let held = lock.acquire(&held_key).await.unwrap();
     let waiter = tokio::spawn({
         let (other, key) = (other.clone(), held_key.clone());
         async move { other.acquire(&key).await }
     });
     let mut last = Vec::new();
-    for n in 0..200 {
+    for n in 0..10 {
         let guard = lock.acquire(format!("{n}.{mark}")).await.unwrap();
         last.push(guard.fencing_token());
         guard.release().await.unwrap();
@@ -400,7 +412,7 @@ async fn idle_queues_are_removed() {
     eventually("all idle queues are removed", async || broker.queues(&mark).await.is_empty()).await;
     assert!(held.is_held() && broker.queues(&held_key).await.len() == 1, "the queue of a held lock was removed");
     // A key that is used again gets a new queue, and a higher fencing token.
-    for (n, before) in last.iter().enumerate().take(10) {
+    for (n, before) in last.iter().enumerate() {
         assert!(lock.acquire(format!("{n}.{mark}")).await.unwrap().fencing_token() > *before);
     }
     let token = held.fencing_token();

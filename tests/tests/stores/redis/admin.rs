@@ -29,19 +29,6 @@ async fn found(lock: &Locker) -> Vec<String> {
     lock.advice().await.unwrap().into_iter().map(|advice| format!("{}: {}", advice.found, advice.change)).collect()
 }
 
-#[tokio::test]
-async fn a_hundred_thousand_locks_are_listed() {
-    let server = RedisServer::start();
-    let _: Value = server.ask(&["EVAL", FILL, "0"]).await;
-    let lock = connect(server.url()).await.unwrap();
-    server.reset_counts().await;
-    let some: HashSet<_> = (0..10).map(|digit| format!("job:0123{digit}")).collect();
-    assert_eq!(rest_of(lock.list("job:0123")).await, some);
-    assert_eq!(rest_of(lock.list("")).await.len(), 100_000);
-    let counts = server.counts().await;
-    assert!(!counts.contains_key("keys") && counts["scan"] > 100, "{counts:?}");
-}
-
 /// A restarted server has its keys in another order.
 #[tokio::test]
 async fn a_list_is_complete_after_a_restart() {
@@ -170,5 +157,22 @@ async fn sentinel_and_cluster_need_a_minimum_of_replicas() {
                 let _: Value = server.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
             }
         }
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_hundred_thousand_locks_are_listed() {
+        let server = RedisServer::start();
+        let _: Value = server.ask(&["EVAL", FILL, "0"]).await;
+        let lock = connect(server.url()).await.unwrap();
+        server.reset_counts().await;
+        let some: HashSet<_> = (0..10).map(|digit| format!("job:0123{digit}")).collect();
+        assert_eq!(rest_of(lock.list("job:0123")).await, some);
+        assert_eq!(rest_of(lock.list("")).await.len(), 100_000);
+        let counts = server.counts().await;
+        assert!(!counts.contains_key("keys") && counts["scan"] > 100, "{counts:?}");
     }
 }

@@ -8,21 +8,16 @@ use std::{
     time::Duration,
 };
 
-use tasklock::{Guard, LockError, Locker, Renew, inspect::Stats, testing::until_quiet};
-use tasklock_tests::{
-    child::in_own_process,
-    eventually,
-    servers::{PATIENCE, RedisServer},
-};
-use tokio::{runtime::Builder, task::JoinSet};
+use tasklock::{Guard, LockError, Locker, inspect::Stats, testing::until_quiet};
+use tasklock_tests::{child::in_own_process, servers::RedisServer};
+use tokio::{runtime::Builder, task::JoinSet, time::sleep};
 
 use crate::MEMORY;
 
 const LEASES: usize = 100_000;
 const TASKS: usize = 64;
-/// On a busy machine, one renewal of all leases takes minutes in a debug build. Each lease is still due every `PERIOD`.
-const TTL: Duration = Duration::from_secs(3600);
-const PERIOD: Duration = Duration::from_secs(30);
+/// The default. All leases are due every 10 s, so a locker that renews fewer than 5,000 a second loses some of them.
+const TTL: Duration = Duration::from_secs(30);
 /// How much more memory may be in use after the second round: 42 bytes for each lease.
 const GROWTH: usize = 4 * 1024 * 1024;
 
@@ -36,20 +31,15 @@ fn a_hundred_thousand_leases() {
 
 async fn leases_leave_nothing() {
     let server = RedisServer::start();
-    // A long timeout for busy machines.
-    let connector = tasklock::connector(&format!("{}?timeout=30s", server.url())).await.unwrap();
-    let lock = connector.patience(PATIENCE).ttl(TTL).renew(Renew::Every(PERIOD)).build().unwrap();
+    let lock = tasklock::connector(&server.url()).await.unwrap().ttl(TTL).build().unwrap();
     let mut left = Vec::new();
     for round in 0..2 {
         let guards = acquire_all(&lock).await;
         if round == 0 {
-            // Without a renewal, the time held and the time remaining add up to the ttl.
-            let renewed = |guard: &Guard| guard.held() + guard.remaining() > TTL + Duration::from_secs(1);
-            for guard in &guards {
-                eventually("the next lease is renewed", async || renewed(guard) || !guard.is_held()).await;
-            }
+            // Each lease then lives on renewals alone.
+            sleep(TTL + TTL / 3).await;
         }
-        assert!(guards.iter().all(|guard| guard.is_held()));
+        assert_eq!(guards.iter().filter(|guard| !guard.is_held()).count(), 0, "lost leases");
         drop(guards);
         until_quiet(&lock).await;
         assert_eq!(lock.stats(), Stats::default());

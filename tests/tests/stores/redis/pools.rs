@@ -60,11 +60,6 @@ async fn drop_everywhere_in_redis(on: Op) {
 }
 
 #[tokio::test]
-async fn dropped_waits_leave_nothing() {
-    drop_everywhere_in_redis(Op::TryAcquire).await;
-}
-
-#[tokio::test]
 async fn failed_withdrawals_leave_nothing() {
     drop_everywhere_in_redis(Op::Release).await;
 }
@@ -421,5 +416,14 @@ impl ByHand {
         let mut call = redis::cmd("EVAL");
         call.arg(POOL_SCRIPT).arg(1).arg("{tasklock:licences}:1:pool:members").arg(words);
         call.query_async(&mut self.0).await.unwrap()
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn dropped_waits_leave_nothing() {
+        drop_everywhere_in_redis(Op::TryAcquire).await;
     }
 }

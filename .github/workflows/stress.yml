@@ -1,0 +1,41 @@
+name: Stress
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_TERM_COLOR: always
+
+jobs:
+  stress:
+    runs-on: ubuntu-latest
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        part:
+          - long
+          - load
+          - random
+          - bugs
+          - upgrade
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the commits in releases.txt
+      # xtask installs these servers only as root.
+      - run: |
+          sudo apt-get update
+          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
+      # For kube-apiserver and MinIO.
+      - uses: mamba-org/setup-micromamba@v2
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - uses: Swatinem/rust-cache@v2
+        with:
+          key: stress-${{ matrix.part }}
+      - run: cargo xtask stress ${{ matrix.part }}

@@ -1,0 +1,51 @@
+//! The seeds of this workspace's random tests.
+
+use std::{env, ops::Range, thread};
+
+/// The seeds of one test. If the test panics while it iterates, the output names the seed that replays the failure.
+#[derive(Debug)]
+pub struct Seeds {
+    left: Range<u64>,
+    current: Option<u64>,
+}
+
+/// Returns the seeds from 0 to `count`, so that each run of the tests is equal.
+///
+/// `cargo xtask stress` sets two variables: `TASKLOCK_SEED` is the first seed, and `TASKLOCK_SCALE` multiplies `count`.
+///
+/// # Panics
+///
+/// If one of these variables is no number.
+#[must_use]
+pub fn seeds(count: u64) -> Seeds {
+    let number =
+        |name| env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text:?}")));
+    let first: u64 = number("TASKLOCK_SEED").unwrap_or(0);
+    let scale: u64 = number("TASKLOCK_SCALE").unwrap_or(1);
+    Seeds { left: first..first + count * scale, current: None }
+}
+
+impl Seeds {
+    /// The seeds that the iteration has not reached yet.
+    #[must_use]
+    pub fn left(&self) -> Range<u64> {
+        self.left.clone()
+    }
+}
+
+impl Iterator for Seeds {
+    type Item = u64;
+
+    fn next(&mut self) -> Option<u64> {
+        self.current = self.left.next();
+        self.current
+    }
+}
+
+impl Drop for Seeds {
+    fn drop(&mut self) {
+        if let Some(seed) = self.current.filter(|_| thread::panicking()) {
+            eprintln!("the seed {seed} has failed: with TASKLOCK_SEED={seed}, this test begins there");
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The long tests of DynamoDB.
+
+mod cancellation;
+mod conformance;
+mod keeping;

@@ -1,0 +1,136 @@
+//! `cargo xtask stress`: load, long random runs with fresh seeds, the seeded bugs, and all releases.
+
+use std::{
+    env,
+    time::{Instant, UNIX_EPOCH},
+};
+
+use crate::{Failure, bugs, cargo, programs, test, upgrade};
+
+/// A part takes the filters for the names of its tests.
+type Part = fn(&[String]) -> Result<(), Failure>;
+
+const PARTS: [(&str, Part); 5] =
+    [("long", long), ("load", load), ("random", random), ("bugs", seeded_bugs), ("upgrade", upgrade::run)];
+
+/// The random tests, and how many times as many seeds they get as in `cargo xtask test`.
+const RANDOM: [(u32, &str); 4] = [
+    (100, "-p tasklock-simulator no_world"),
+    (20, "-p tasklock-record --lib simulation::"),
+    (10, "--workspace --all-features --test groups random::"),
+    (10, "--workspace --all-features --test behaviour"),
+];
+
+/// The arguments are the name of one part, and filters for its tests.
+pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
+    let (parts, filters) = match arguments {
+        [] => (PARTS.to_vec(), arguments),
+        [name, filters @ ..] => (vec![find(name)?], filters),
+    };
+    let (mut summary, mut failures) = (String::new(), Vec::new());
+    for (name, part) in parts {
+        println!("\n-- stress: {name}");
+        let start = Instant::now();
+        let outcome = part(filters);
+        let result = if outcome.is_ok() { "ok" } else { "FAILED" };
+        summary += &format!("{result:<6} {:>4} s  {name}\n", start.elapsed().as_secs());
+        failures.extend(outcome.err().map(|failure| format!("{name}: {failure}")));
+    }
+    print!("\n{summary}");
+    fail_with(&failures)
+}
+
+fn find(name: &str) -> Result<(&'static str, Part), Failure> {
+    let names = PARTS.map(|(name, _)| name).join(", ");
+    let part = PARTS.into_iter().find(|(known, _)| *known == name);
+    Ok(part.ok_or(format!("there is no part {name}: choose one of {names}"))?)
+}
+
+/// The modules `long`: the long scenarios on every store, and very many keys.
+fn long(filters: &[String]) -> Result<(), Failure> {
+    run_modules("long", filters, None)
+}
+
+/// The modules `load`: traffic spikes. Each of these tests needs the whole machine.
+fn load(filters: &[String]) -> Result<(), Failure> {
+    run_modules("load", filters, Some("1"))
+}
+
+/// Without `threads`, as many tests run at once as in `cargo xtask test`.
+fn run_modules(module: &str, filters: &[String], threads: Option<&str>) -> Result<(), Failure> {
+    programs::ensure(&programs::all())?;
+    // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
+    let mut build = cargo::command("build");
+    build.args(cargo::EVERYTHING).args(["--profile", "stress", "--bin", "tasklock", "--bin", "worker"]);
+    let built = cargo::artifacts(build.args(test::WITH_STRESS.iter().flat_map(|program| ["--test", program])))?;
+    let mut jobs = Vec::new();
+    for program in built.iter().filter(|program| program.is_test) {
+        let mut names = test::list(program, filters)?;
+        names.retain(|name| name.contains(&format!("::{module}::")));
+        if !names.is_empty() {
+            let mut tests = test::command(program);
+            tests.arg("--exact").args(names).envs(threads.map(|threads| ("RUST_TEST_THREADS", threads)));
+            jobs.push(tests);
+        }
+    }
+    if jobs.is_empty() {
+        return Err(format!("no test matches {filters:?}").into());
+    }
+    // Not side by side, as `cargo xtask test` runs its programs.
+    let failed = jobs.iter_mut().filter_map(|tests| cargo::run(tests).err()).count();
+    match failed {
+        0 => Ok(()),
+        _ => {
+            Err(format!("the output above names the failed tests. To replay one: cargo xtask stress {module} NAME")
+                .into())
+        }
+    }
+}
+
+fn random(filters: &[String]) -> Result<(), Failure> {
+    let seed =
+        env::var("TASKLOCK_SEED").or_else(|_| UNIX_EPOCH.elapsed().map(|now| (now.as_secs() * 1_000).to_string()))?;
+    let skips = test::SKIP_STRESS.join(" ");
+    let mut failures = Vec::new();
+    for (scale, tests) in RANDOM {
+        let line =
+            format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={scale} cargo test --profile stress {tests} -- {skips}");
+        println!("{line}");
+        let mut tests = cargo::from_line(&line)?;
+        if cargo::run(tests.args(filters)).is_err() {
+            failures.push(format!("to replay: {line}"));
+        }
+    }
+    fail_with(&failures)
+}
+
+fn seeded_bugs(filters: &[String]) -> Result<(), Failure> {
+    bugs::find(&filters.join(" "))
+}
+
+fn fail_with(failures: &[String]) -> Result<(), Failure> {
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::workspace;
+
+    #[test]
+    fn each_part_is_documented_and_runs_nightly() {
+        let read = |file| fs::read_to_string(workspace().join(file)).unwrap();
+        let (guide, workflow) = (read("CONTRIBUTING.md"), read(".github/workflows/stress.yml"));
+        for (name, _) in PARTS {
+            assert!(guide.contains(&format!("| `{name}` |")) && workflow.contains(&format!("- {name}\n")), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_misspelt_part_names_the_others() {
+        let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
+        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade");
+    }
+}
