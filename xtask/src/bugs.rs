@@ -1,4 +1,4 @@
-//! The seeded bugs: puts each bug of `tests/bugs.txt` into a copy of the sources, and checks that a test finds it.
+//! The seeded bugs: puts each bug of `xtask/bugs.txt` into a copy of the sources, and checks that a test finds it.
 
 use std::{
     collections::HashSet,
@@ -8,7 +8,7 @@ use std::{
 
 use crate::{Failure, cargo, programs, target, workspace};
 
-const LIST: &str = "tests/bugs.txt";
+const LIST: &str = "xtask/bugs.txt";
 /// The programs that the tests in the list start.
 const SERVERS: &[&str] = &["minio", "postgres", "redis-server"];
 
