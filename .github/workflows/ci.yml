@@ -16,7 +16,7 @@ env:
   CARGO_TERM_COLOR: always
 
 jobs:
-  # `checks` is format, clippy, documentation, the site, each crate alone and the releases. The others are the parts of the tests.
+  # `checks` is format, clippy, documentation, the site, each crate alone and the newest release. The others are the parts of the tests.
   run:
     runs-on: ubuntu-latest
     strategy:
@@ -63,6 +63,15 @@ jobs:
         run: .ci/run --checks
       - if: matrix.part != 'checks'
         run: cargo xtask test ${{ matrix.part }}
+
+  # Without the features that `cargo xtask test` adds, and without any server.
+  plain:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo test
 
   # Against the latest release, whatever the version numbers say. The feature `testing` may change in any version.
   semver:

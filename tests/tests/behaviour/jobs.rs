@@ -10,7 +10,7 @@ use tasklock::{
     locks::{FailureCause, JobStatus, Once},
     testing::{Fault, Op},
 };
-use tasklock_tests::{faulty, faulty_with, logged, other};
+use tasklock_tests::{Seen, faulty, faulty_with, logged, other};
 use tokio::{task::JoinSet, time::sleep};
 
 fn tick(number: u64) -> SystemTime {
@@ -89,6 +89,13 @@ async fn each_kind_of_failure_is_seen_and_counted() {
     assert_eq!(lock.job("report").status().await.unwrap(), None);
 }
 
+/// Counts the warnings about one of the first ticks. Without the feature `cron`, a message has the tick as Unix time.
+fn warnings(log: &Seen, number: u64, text: &str) -> usize {
+    let seconds = tick(number).duration_since(UNIX_EPOCH).unwrap().as_secs();
+    let forms = [format!("2025-01-01T00:{number:02}:00Z"), format!("{seconds} (Unix time)")];
+    forms.iter().map(|time| log.count(&format!("the tick {time} {text}"))).sum()
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_tick_that_256_later_ones_have_overtaken_causes_a_warning() {
     let ((lock, ..), (log, _gathering)) = (faulty(), logged());
@@ -97,7 +104,7 @@ async fn a_tick_that_256_later_ones_have_overtaken_causes_a_warning() {
     }
     assert!(!runs(&lock, "report", 1).await && log.count("WARN") == 0);
     assert!(!runs(&lock, "report", 0).await);
-    assert_eq!(log.count("the tick 2025-01-01T00:00:00Z counts as done, although it may never have run"), 1);
+    assert_eq!(warnings(&log, 0, "counts as done, although it may never have run"), 1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +114,7 @@ async fn a_call_that_waits_for_an_earlier_tick_is_overdue() {
     tokio::spawn(async move { earlier.run(sleep(Duration::from_secs(20))).await });
     sleep(Duration::from_secs(1)).await;
     assert!(runs(&lock, "report", 2).await);
-    assert_eq!(log.count("the tick 2025-01-01T00:02:00Z is overdue"), 1);
+    assert_eq!(warnings(&log, 2, "is overdue"), 1);
 }
 
 /// An older version leaves the store in this state, too.

@@ -74,12 +74,14 @@ impl Network {
     }
 
     /// Later calls only show that the process goes on.
+    #[cfg(feature = "cron")]
     pub(super) fn end_the_sweep(&self) {
         let mut state = self.state.lock().unwrap();
         state.swept = Some(state.calls);
     }
 
     /// Whether the first call had no fault.
+    #[cfg(feature = "cron")]
     pub(super) fn has_worked(&self) -> bool {
         self.state.lock().unwrap().plan.iter().all(|(call, _)| *call > 0)
     }
