@@ -20,8 +20,8 @@ pub(crate) struct Clock {
 
 impl Clock {
     pub(crate) fn at(self, time: TrueTime) -> Mono {
-        let drift = time as i64 * self.drift / 1_000_000;
-        Mono::from_nanos((self.offset + time).saturating_add_signed(drift))
+        let drift = i128::from(time) * i128::from(self.drift) / 1_000_000;
+        Mono::from_nanos((self.offset + time).saturating_add_signed(drift as i64))
     }
 
     /// The first moment at which the clock shows `mono` or later.
@@ -35,5 +35,17 @@ impl Clock {
             time += 1;
         }
         time
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timer_may_be_years_away() {
+        let clock = Clock { offset: 7, drift: 4_000 };
+        let time = later(0, Duration::from_secs(10 * 365 * 24 * 3600));
+        assert_eq!(clock.when(clock.at(time)), time);
     }
 }
