@@ -32,16 +32,16 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 
 /// A backend that knows nothing of admission: all calls wait in one queue for four connections, and take 10 ms.
 #[derive(Clone)]
-struct Narrow {
-    store: MemoryLock,
+struct Narrow<B> {
+    store: B,
     connections: Arc<Semaphore>,
     attempts: Arc<AtomicUsize>,
     most_attempts: Arc<AtomicUsize>,
 }
 
-impl Narrow {
-    fn new() -> Self {
-        let (store, attempts, most_attempts) = Default::default();
+impl<B> Narrow<B> {
+    fn new(store: B) -> Self {
+        let (attempts, most_attempts) = Default::default();
         Narrow { store, connections: Arc::new(Semaphore::new(4)), attempts, most_attempts }
     }
 
@@ -51,7 +51,7 @@ impl Narrow {
     }
 }
 
-impl AsyncLock for Narrow {
+impl<B: AsyncLock> AsyncLock for Narrow<B> {
     fn capabilities(&self) -> &Capabilities {
         self.store.capabilities()
     }
@@ -110,7 +110,7 @@ async fn overloaded(
 
 /// Returns the turns of tasks that lock free keys for longer than the ttl, while the locker holds 20 locks.
 async fn turns_in_a_peak(tasks: usize) -> usize {
-    let backend = Narrow::new();
+    let backend = Narrow::new(MemoryLock::new());
     let lock = Locker::builder(backend.clone()).ttl(S(6)).build().unwrap();
     let held = lock.all((0..20).map(|number| format!("held:{number}"))).acquire().await.unwrap();
     let end = Instant::now() + S(7);
@@ -365,9 +365,13 @@ async fn random_call(lock: Locker, seed: u64) {
 #[tokio::test(start_paused = true)]
 async fn no_admission_leaks_and_no_task_starves() {
     for seed in seeds(10) {
-        let (mut random, backend) = (Random(seed), Narrow::new());
-        let (limit, (faulty, faults)) = (1 + random.next(4) as usize, Faulty::new(backend.clone()));
-        let lock = Locker::builder(faulty).max_in_flight(limit).patience(S(300)).build().unwrap();
+        let (mut random, store) = (Random(seed), MemoryLock::new());
+        let limit = 1 + random.next(4) as usize;
+        // The faults lie behind the count of attempts. A request that arrives after its call has ended is not in flight for the locker.
+        let (faulty, faults) = Faulty::new(store.clone());
+        let backend = Narrow::new(faulty);
+        let most_attempts = backend.most_attempts.clone();
+        let lock = Locker::builder(backend).max_in_flight(limit).patience(S(300)).build().unwrap();
         for op in [Op::TryAcquire, Op::Release].repeat(10) {
             faults.skip(op, random.next(30) as usize);
             faults.next(
@@ -377,9 +381,9 @@ async fn no_admission_leaks_and_no_task_starves() {
             );
         }
         (0..300).map(|_| random_call(lock.clone(), random.next(u64::MAX) | 1)).collect::<JoinSet<_>>().join_all().await;
-        assert!(backend.most_attempts.load(SeqCst) <= 2 * limit, "seed {seed}");
+        assert!(most_attempts.load(SeqCst) <= 2 * limit, "seed {seed}");
         sleep(S(3_600)).await;
-        assert!(lock.stats() == Default::default() && backend.store.is_empty(), "seed {seed}: {:?}", lock.stats());
+        assert!(lock.stats() == Default::default() && store.is_empty(), "seed {seed}: {:?}", lock.stats());
 
         // Exactly `limit` first attempts are admitted, and as many repeated ones.
         faults.clear();
