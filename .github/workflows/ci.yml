@@ -56,8 +56,8 @@ jobs:
         with:
           key: ${{ matrix.part }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
-      # Some tests start the command as the first process of a namespace.
-      - if: matrix.part == 'cli'
+      # Some tests start the command in a namespace.
+      - if: matrix.part == 'cli' || matrix.part == 'etcd'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.part == 'checks'
         run: .ci/run --checks

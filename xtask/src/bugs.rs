@@ -45,12 +45,13 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
         fs::write(&file, bug.put_into(&correct)?)?;
         let failed = failed_test(&copy, &bug.tests);
         fs::write(&file, correct)?;
-        match failed.map_err(|failure| format!("{}: {failure}", bug.name))? {
-            Some(test) => println!("found   {}: {test}", bug.name),
-            None => {
-                println!("MISSED  {}", bug.name);
-                missed.push(format!("cargo xtask stress bugs {:?}", bug.name));
-            }
+        match &failed {
+            Ok(Some(test)) => println!("found   {}: {test}", bug.name),
+            Ok(None) => println!("MISSED  {}", bug.name),
+            Err(failure) => println!("BROKEN  {}: {failure}", bug.name),
+        }
+        if !matches!(failed, Ok(Some(_))) {
+            missed.push(format!("cargo xtask stress bugs {:?}", bug.name));
         }
     }
     println!("{} of {} bugs found", bugs.len() - missed.len(), bugs.len());

@@ -13,11 +13,11 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 const PARTS: [(&str, Part); 5] =
     [("long", long), ("load", load), ("random", random), ("bugs", seeded_bugs), ("upgrade", upgrade::run)];
 
-/// The random tests, and how many times as many seeds they get as in `cargo xtask test`.
+/// The programs with random tests, and how many times as many seeds they get as in `cargo xtask test`.
 const RANDOM: [(u32, &str); 4] = [
-    (100, "-p tasklock-simulator no_world"),
-    (20, "-p tasklock-record --lib simulation::"),
-    (10, "--workspace --all-features --test groups random::"),
+    (100, "-p tasklock-simulator"),
+    (20, "-p tasklock-record --lib"),
+    (10, "--workspace --all-features --test groups"),
     (10, "--workspace --all-features --test behaviour"),
 ];
 
@@ -90,14 +90,13 @@ fn run_modules(module: &str, filters: &[String], threads: Option<&str>) -> Resul
 fn random(filters: &[String]) -> Result<(), Failure> {
     let seed =
         env::var("TASKLOCK_SEED").or_else(|_| UNIX_EPOCH.elapsed().map(|now| (now.as_secs() * 1_000).to_string()))?;
-    let skips = test::SKIP_STRESS.join(" ");
+    let selection = [&test::SKIP_STRESS.map(str::to_owned), filters].concat().join(" ");
     let mut failures = Vec::new();
     for (scale, tests) in RANDOM {
         let line =
-            format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={scale} cargo test --profile stress {tests} -- {skips}");
+            format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={scale} cargo test --profile stress {tests} -- {selection}");
         println!("{line}");
-        let mut tests = cargo::from_line(&line)?;
-        if cargo::run(tests.args(filters)).is_err() {
+        if cargo::run(&mut cargo::from_line(&line)?).is_err() {
             failures.push(format!("to replay: {line}"));
         }
     }

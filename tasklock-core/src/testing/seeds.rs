@@ -15,14 +15,16 @@ pub struct Seeds {
 ///
 /// # Panics
 ///
-/// If one of these variables is no number.
+/// If one of these variables is no number, or if they leave no seed.
 #[must_use]
 pub fn seeds(count: u64) -> Seeds {
     let number =
         |name| env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text:?}")));
     let first: u64 = number("TASKLOCK_SEED").unwrap_or(0);
     let scale: u64 = number("TASKLOCK_SCALE").unwrap_or(1);
-    Seeds { left: first..first + count * scale, current: None }
+    let end = count.checked_mul(scale).and_then(|count| first.checked_add(count)).filter(|end| *end > first);
+    let end = end.expect("TASKLOCK_SCALE must be at least 1, and the last seed must fit into 64 bits");
+    Seeds { left: first..end, current: None }
 }
 
 impl Seeds {

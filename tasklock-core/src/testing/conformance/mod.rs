@@ -3,8 +3,8 @@
 //! Each case is a method of [`Suite`], so that you can run one case alone: `Suite::new(make).tokens_rise().await`. The suite
 //! skips features that the backend does not declare in its [`Capabilities`](crate::backend::Capabilities).
 //!
-//! The suite works with real servers and with paused time, because no case waits for a guessed time. It retries a call after a
-//! transient error, and fails after more than eight of them. On a busy machine, give the backend generous time limits.
+//! The suite works with real servers and with paused time, because no case waits for a guessed time. Some cases retry a call after
+//! a transient error, but the suite fails at the ninth such error at the latest. On a busy machine, give the backend generous time limits.
 
 // The futures of `make` need not be `Send`.
 #![allow(clippy::future_not_send)]
