@@ -156,10 +156,11 @@ async fn a_command_of_another_user_does_not_continue_unnoticed() {
     let shell = Shell::new(server.url());
     let script = format!(
         "exec setpriv --bounding-set -kill --inh-caps -kill {} run job --grace 100ms -- \
-         sh -c 'echo in > in; exec setpriv --reuid 65534 --clear-groups sleep 3'",
+         sh -c 'exec setpriv --reuid 65534 --clear-groups sh -c \"echo in; exec sleep 5\" > in'",
         env!("CARGO_BIN_EXE_tasklock")
     );
     let command = shell.start("run other", &script);
+    // The program writes this line after it has changed its user. Before that, `tasklock` could end it.
     let _in = shell.written("in").await;
     assert_eq!(status(&shell.show("break job").await), 0);
     let ended = command.wait_with_output().await.unwrap();

@@ -8,6 +8,7 @@ use tasklock::{
     testing::{Fault, Faulty, Op},
 };
 use tokio::{
+    runtime::Builder,
     sync::oneshot,
     task::{JoinSet, spawn},
     time::sleep,
@@ -207,14 +208,20 @@ fn outlast_the_ttl() {
 /// If the release waits for that worker.
 pub async fn a_dropped_guard_is_released_while_its_task_blocks(server: &dyn Server) {
     let scene = Scene::on(server);
-    let (first, second, key) = (locker(&scene).await, locker(&scene).await, fresh_key());
+    let (first, key) = (locker(&scene).await, fresh_key());
     let guard = first.key(&key).ttl(Duration::from_secs(3_600)).acquire().await.expect("a free lock");
     let (end, may_end) = mpsc::channel();
     let blocked = spawn(async move {
         drop(guard);
         may_end.recv_timeout(PATIENCE)
     });
-    let _next = second.acquire(&key).await.expect("the lock");
+    // The other client has its own runtime, like another process. In memory, the release itself wakes a task of that client, and
+    // tokio would keep that task for the blocked worker.
+    let acquire = || {
+        let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+        runtime.block_on(async { locker(&scene).await.acquire(&key).await.expect("the lock").release().await })
+    };
+    std::thread::scope(|scope| scope.spawn(acquire).join()).expect("no panic").expect("a release");
     let _ = end.send(());
     assert!(blocked.await.expect("no panic").is_ok(), "the release has waited for the blocked worker");
 }
