@@ -61,7 +61,16 @@ fn run_modules(module: &str, filters: &[String], threads: Option<&str>) -> Resul
     programs::ensure(&programs::all())?;
     // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
     let mut build = cargo::command("build");
-    build.args(cargo::EVERYTHING).args(["--profile", "stress", "--bin", "tasklock", "--bin", "worker"]);
+    build.args(cargo::EVERYTHING).args([
+        "--profile",
+        "stress",
+        "--bin",
+        "tasklock",
+        "--bin",
+        "worker",
+        "--example",
+        "axum",
+    ]);
     let built = cargo::artifacts(build.args(test::WITH_STRESS.iter().flat_map(|program| ["--test", program])))?;
     let mut jobs = Vec::new();
     for program in built.iter().filter(|program| program.is_test) {
