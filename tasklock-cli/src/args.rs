@@ -42,6 +42,12 @@ pub(crate) enum Task {
     Leader(Leader),
     /// Run one command for each shard, and spread the shards over all machines that run this
     Shards(Shards),
+    /// In a script under a lock: start a daemon that keeps running when tasklock ends the script
+    Spare {
+        /// The command that starts the daemon, and its arguments. A `--` may stand before it
+        #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
+        command: Vec<OsString>,
+    },
     /// List the held locks
     Ls(List),
     /// Show the holders of some locks, and the last run of jobs
@@ -261,7 +267,7 @@ pub(crate) struct Guarded {
     /// What happens to the command if the lock cannot be renewed, or is broken
     #[arg(long, value_enum, default_value_t = OnLost::Term)]
     pub(crate) on_lost: OnLost,
-    /// Time from TERM to KILL: at most half of the ttl. Default: a third of the ttl, but at most 10s
+    /// Time from TERM to KILL; after a lost lock, at most half of the ttl. Default: a third of the ttl, but at most 10s
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) grace: Option<Duration>,
     /// End the command after this time, as if it had failed with status 124: TERM, and KILL after the grace period
@@ -282,6 +288,9 @@ pub(crate) struct Guarded {
     /// The number of the command's shard, and the number of all shards.
     #[arg(skip)]
     pub(crate) shard: Option<(u32, u32)>,
+    /// The soft limit of open files for the command, if `tasklock` has raised its own.
+    #[arg(skip)]
+    pub(crate) descriptors: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

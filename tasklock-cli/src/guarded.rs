@@ -23,7 +23,7 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
         None if run.shared => (lock.rw(&run.key).reader(), must_not_wait(lock, &run.key, wait, None).await),
         None => (lock.key(&run.key), check_parents(lock, &run.key, wait).await.map(|()| false)?),
     };
-    let key = key.ttl(Limits::of(&run.guarded)?.ttl).wait(if is_nested { Wait::Try } else { wait }).take_over(true);
+    let key = key.ttl(Limits::of(&run.guarded).ttl).wait(if is_nested { Wait::Try } else { wait }).take_over(true);
     let failure = |error: LockError| match error.is_contended() {
         true if is_nested => never_free(&run.key),
         true => run.wait.conflict(error),
@@ -41,7 +41,7 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
 
 /// `tasklock leader`.
 pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verbose: bool) -> Result<u8, Failure> {
-    let ttl = Limits::of(&leader.guarded)?.ttl;
+    let ttl = Limits::of(&leader.guarded).ttl;
     check_parents(lock, &leader.key, Wait::Forever).await?;
     let key = lock.key(&leader.key).ttl(ttl).wait(Wait::Forever).warn_after(Duration::MAX);
     let warn = |text| say!("warning: {:?}: {text}", leader.key);

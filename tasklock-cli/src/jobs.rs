@@ -32,7 +32,7 @@ pub(crate) async fn once(
     verbose: bool,
 ) -> Result<u8, Failure> {
     let start = SystemTime::now();
-    let ttl = Limits::of(&once.guarded)?.ttl;
+    let ttl = Limits::of(&once.guarded).ttl;
     check_parents(lock, &once.key, once.wait.limit()).await?;
     announce_delay(&once.key, &once.job, verbose);
     let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
@@ -95,7 +95,7 @@ pub(crate) async fn schedule(
     link: &Link,
     verbose: bool,
 ) -> Result<u8, Failure> {
-    let (key, limits, supervisor) = (wanted.key.clone(), Limits::of(&wanted.guarded)?, link.clone());
+    let (key, limits, supervisor) = (wanted.key.clone(), Limits::of(&wanted.guarded), link.clone());
     let observe = move |event: &ScheduleEvent| {
         if let ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } = event {
             return say!("warning: {key:?}: {event}");

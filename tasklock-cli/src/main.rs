@@ -11,6 +11,7 @@
 //! | `holders` | the name of this holder, and the holder that it waits for |
 //! | `store` | finds the store, and connects to it |
 //! | `supervisor` | hears signals, and starts and ends commands |
+//! | `descriptors` | raises the limit of open files |
 //! | `terminal` | the settings of the terminal |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
@@ -30,6 +31,7 @@ macro_rules! say {
 }
 
 mod args;
+mod descriptors;
 mod doctor;
 mod exit;
 mod guarded;
@@ -62,17 +64,16 @@ use tokio::select;
 use crate::{
     args::{Cli, Task},
     exit::{Failure, USAGE},
-    supervisor::{Deferred, Link, Signals, Supervisor, first_process, role},
+    supervisor::{Deferred, Link, Signals, Supervisor, first_process},
 };
 
 fn main() -> ExitCode {
-    let status = role::play().unwrap_or_else(|| run(Deferred::from_now()).unwrap_or_else(Failure::report));
+    let status = supervisor::play_role().unwrap_or_else(|| run(Deferred::from_now()).unwrap_or_else(Failure::report));
     messages::flush();
     status.into()
 }
 
 fn run(deferred: Deferred) -> Result<u8, Failure> {
-    // The main thread starts the commands: if the thread that started a command ends, the command is killed.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = runtime.block_on(perform(deferred));
     runtime.shutdown_background(); // a search for the address of the store may hang
@@ -107,7 +108,7 @@ async fn perform(deferred: Deferred) -> Result<u8, Failure> {
         }
     };
     warnings::print(matches!(cli.task, Task::Shards(_)));
-    if let Task::Completions { .. } | Task::Doctor { .. } | Task::Schema { .. } | Task::Next(_) = cli.task {
+    if !cli.task.needs_supervisor() {
         drop(deferred);
         return without_supervisor(&cli).await;
     }
@@ -121,6 +122,7 @@ async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
     match &cli.task {
         Task::Doctor { output } => doctor::check(cli, output.json).await,
         Task::Schema { apply } => schema::perform(cli, *apply).await,
+        Task::Spare { command } => Ok(supervisor::spare(command)?),
         Task::Next(next) => tick::print_next(next),
         Task::Completions { shell } => {
             clap_complete::generate(*shell, &mut Cli::command(), "tasklock", &mut io::stdout());
@@ -178,11 +180,22 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,
-        Task::Shards(_) | Task::Doctor { .. } | Task::Schema { .. } | Task::Completions { .. } | Task::Next(_) => Ok(0),
+        _ => Ok(0),
     }
 }
 
 impl Task {
+    fn needs_supervisor(&self) -> bool {
+        !matches!(
+            self,
+            Task::Doctor { .. }
+                | Task::Schema { .. }
+                | Task::Spare { .. }
+                | Task::Next(_)
+                | Task::Completions { .. }
+        )
+    }
+
     /// How long to wait for a store that fails.
     fn patience(&self) -> Duration {
         match self {

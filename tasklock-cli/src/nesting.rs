@@ -12,6 +12,11 @@ use crate::{
 /// The variable with the tokens of all commands that have started a process, separated by spaces.
 pub(crate) const TOKENS: &str = "TASKLOCK_TOKENS";
 
+/// Returns the value for a variable that has one word for each outer `tasklock`, with a further word.
+pub(crate) fn with_word(variable: &str, word: &str) -> String {
+    env::var(variable).map_or_else(|_| word.to_owned(), |outer| format!("{outer} {word}"))
+}
+
 /// Fails if an exclusive lock would never be free.
 pub(crate) async fn check_parents(lock: &Locker, key: &str, wait: Wait) -> Result<(), Failure> {
     if parents(lock, key, wait).await.is_empty() { Ok(()) } else { Err(never_free(key)) }

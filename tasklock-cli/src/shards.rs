@@ -9,12 +9,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     args::{self, Guarded},
+    descriptors,
     exit::Failure,
     supervisor::{Limits, Outcome, Signals, Supervisor},
 };
 
 /// As in a shell: the program cannot be executed, or does not exist.
 const CANNOT_RUN: [u8; 2] = [126, 127];
+/// The highest number of shards.
+const MOST: u32 = 256;
 
 /// What the commands of all shards share.
 struct Common {
@@ -33,11 +36,14 @@ pub(crate) async fn run(
     signals: &mut Signals,
     verbose: bool,
 ) -> Result<u8, Failure> {
-    let (guarded, stop) = (wanted.guarded.clone(), CancellationToken::new());
+    // The library rejects a higher count.
+    let descriptors = descriptors::allow_for(wanted.count.min(MOST));
+    let guarded = Guarded { descriptors, ..wanted.guarded.clone() };
+    let stop = CancellationToken::new();
     let common =
         Arc::new(Common { guarded, verbose, signals: broadcast::Sender::new(64), stop, status: OnceLock::new() });
     // Each supervisor ends its command in time. The library must wait for that.
-    let shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded)?.ttl);
+    let shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded).ttl);
     let shards = shards.grace(Duration::MAX).on_lost(OnLost::Finish).until(common.stop.cancelled());
     let work = shards.run(|shard| Common::supervise(common.clone(), shard, common.signals.subscribe()));
     select! { biased; never = common.pass_on(signals) => match never {}, ended = work => ended? }

@@ -6,27 +6,33 @@
 //! | `signals` | the signals that `tasklock` receives |
 //! | `program` | a command that runs: its events, and when it must end |
 //! | `limits` | the times that follow from `--ttl`, `--grace` and `--on-lost` |
-//! | `watcher`, `order` | starts the watcher, and sends it orders |
-//! | `watch` | the code of the watcher, a second process that ends the command even if `tasklock` cannot |
-//! | `family`, `mark` | finds the processes that the command has started |
-//! | `role` | starts this program as a watcher or as a command |
+//! | `watcher` | starts the watcher: a second process, which is the parent of the command, and ends it even if `tasklock` cannot |
+//! | `protocol`, `channel` | the messages between both processes, and their socket |
+//! | `watch` | the code of the watcher: what it does when |
+//! | `descendants` | how the watcher reaches all processes that the command has started |
+//! | `processes`, `kills` | lists processes, and names the killed ones in the log |
+//! | `spare` | starts a daemon that the watcher leaves alone |
+//! | `role` | starts this program as one of these processes |
 //! | `first_process` | reaps orphans in a container |
 
-mod family;
+mod channel;
+mod descendants;
 pub(crate) mod first_process;
+mod kills;
 mod limits;
-mod mark;
-mod order;
 mod phase;
+mod processes;
 mod program;
-pub(crate) mod role;
+mod protocol;
+mod role;
 mod signals;
+mod spare;
 mod watch;
 mod watcher;
 
 use std::{
+    env,
     future::pending,
-    io,
     pin::pin,
     sync::Arc,
     time::{Duration, SystemTime},
@@ -35,7 +41,7 @@ use std::{
 use nix::sys::signal::Signal;
 use tasklock::Lease;
 use tokio::{
-    select,
+    runtime, select,
     sync::{Notify, mpsc, oneshot},
     time::{Instant, sleep_until},
 };
@@ -45,9 +51,9 @@ pub(crate) use self::{
     limits::Limits,
     program::Outcome,
     signals::{Deferred, Signals},
+    spare::spare,
 };
 use self::{
-    order::Order,
     phase::{Action, Event, Facts, Limit, Phase, Step, react},
     program::Program,
 };
@@ -70,8 +76,15 @@ pub(crate) struct Supervisor {
     drain: Duration,
     /// The moment of [`Event::TimeIsOver`].
     time_limit: Option<Instant>,
-    /// Whether SIGINT has ended the last command, or a wait.
-    is_interrupted: bool,
+    interrupted: Option<Interrupted>,
+}
+
+/// What SIGINT has ended.
+#[derive(Clone, Copy)]
+enum Interrupted {
+    LastCommand,
+    /// For the lock, for a tick, or before a retry.
+    Wait,
 }
 
 /// The supervisor, as the code that uses the store sees it.
@@ -94,6 +107,22 @@ struct Request {
 
 type Reply = oneshot::Sender<Result<Outcome, Failure>>;
 
+/// Plays the role that the first argument names, and returns the exit status. Returns `None` if the user has started this process.
+pub(crate) fn play_role() -> Option<u8> {
+    let arguments: Vec<_> = env::args_os().skip(1).collect();
+    let (name, arguments) = arguments.split_first()?;
+    let watch = || runtime::Builder::new_current_thread().enable_all().build()?.block_on(watch::watch());
+    Some(match name.to_str()? {
+        role::WATCH => {
+            watch().map_or_else(|error| Failure::new(1, format!("cannot start the command: {error}")).report(), |()| 0)
+        }
+        role::EXECUTE => role::execute(arguments),
+        role::KEEP => spare::keep(arguments),
+        role::INTERRUPTED => role::interrupt(),
+        _ => return None,
+    })
+}
+
 impl Supervisor {
     pub(crate) fn new(signals: Signals, job: Option<&Job>) -> (Self, Link) {
         let drain = job.and_then(|job| job.drain).unwrap_or_default();
@@ -109,7 +138,7 @@ impl Supervisor {
             program: None,
             drain,
             time_limit: None,
-            is_interrupted: false,
+            interrupted: None,
         };
         (supervisor, link)
     }
@@ -139,7 +168,12 @@ impl Supervisor {
 
     /// Does not return if this status comes from SIGINT, which then ends this process, too.
     pub(crate) fn pass_on_interrupt(&self, status: u8) {
-        if self.is_interrupted && status == 128 + Signal::SIGINT as u8 {
+        let comes_from_it = match self.interrupted {
+            Some(Interrupted::LastCommand) => status == 128 + Signal::SIGINT as u8,
+            Some(Interrupted::Wait) => status != 0,
+            None => false,
+        };
+        if comes_from_it {
             messages::flush();
             role::end_by_interrupt();
         }
@@ -161,7 +195,7 @@ impl Supervisor {
                 Some((program, _)) => program.hear(signal),
                 None => Event::Signal(signal),
             },
-            event = of_program => event.unwrap_or_else(|error| self.abandon(&error)),
+            event = of_program => event,
             Some(request) = self.requests.recv() => {
                 self.request = Some(request);
                 Event::Granted
@@ -176,7 +210,9 @@ impl Supervisor {
         let is_first_stop = stop.is_some() && facts.stopped_by.is_none();
         if is_first_stop {
             facts.stopped_by = stop;
-            self.is_interrupted |= stop == Some(Signal::SIGINT) && self.program.is_none();
+            if stop == Some(Signal::SIGINT) && self.program.is_none() {
+                self.interrupted = Some(Interrupted::Wait);
+            }
             self.link.stop.cancel();
         }
         if next != phase || is_first_stop {
@@ -198,21 +234,21 @@ impl Supervisor {
         match (action, self.request.take(), &mut self.program) {
             (Action::Start, Some(request), _) => self.start(request),
             (Action::Refuse, Some(request), _) => _ = request.reply.send(Ok(Outcome::NotStarted)),
-            (Action::SignalAll(signal), _, Some((program, _))) => program.order(Order::SignalAll(signal)),
-            (Action::SignalCommand(signal), _, Some((program, _))) => program.order(Order::SignalCommand(signal)),
+            (Action::SignalAll(signal), _, Some((program, _))) => program.signal_all(signal),
+            (Action::SignalCommand(signal), _, Some((program, _))) => program.signal_command(signal),
             (Action::End(limit), _, Some((program, _))) => program.end(limit),
             (Action::EndChildren, _, Some((program, _))) => program.end_children(),
-            (Action::LeaveChildren, _, Some((program, _))) => program.order(Order::Leave),
+            (Action::LeaveChildren, _, Some((program, _))) => program.leave_children(),
             (Action::Report, ..) => self.report(),
             _ => {}
         }
     }
 
     fn start(&mut self, Request { guarded, lease, tick, reply }: Request) {
-        match Limits::of(&guarded).and_then(|limits| Ok(Program::start(&guarded, limits, lease, tick)?)) {
+        match Program::start(&guarded, lease, tick) {
             Ok(program) => self.program = Some((program, reply)),
-            Err(failure) => {
-                _ = reply.send(Err(failure));
+            Err(error) => {
+                _ = reply.send(Err(Failure::new(1, format!("cannot start the command: {error}"))));
                 self.enter(Step { action: Action::Nothing, next: Phase::Recording, stop: None });
             }
         }
@@ -220,21 +256,13 @@ impl Supervisor {
 
     fn report(&mut self) {
         let Some((program, reply)) = self.program.take() else { return };
-        let outcome;
-        (outcome, self.is_interrupted) = program.finish();
+        let (outcome, is_interrupted) = program.finish();
+        self.interrupted = is_interrupted.then_some(Interrupted::LastCommand);
         _ = reply.send(Ok(match outcome {
             // Otherwise, the caller would run the command again.
             Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Status(self.link.stopped().code),
             outcome => outcome,
         }));
-    }
-
-    fn abandon(&mut self, error: &io::Error) -> Event {
-        if let Some((program, reply)) = self.program.take() {
-            program.kill();
-            _ = reply.send(Err(Failure::new(1, format!("the command is killed, because its watcher fails: {error}"))));
-        }
-        Event::AllEnded
     }
 }
 

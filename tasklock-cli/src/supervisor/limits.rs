@@ -6,51 +6,59 @@ use tasklock::{
     Lease, LossReason, Ttl,
     backend::{Clock, Mono},
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use super::{family::LOOK, order::Times};
-use crate::{
-    args::{Guarded, OnLost},
-    exit::{Failure, USAGE},
-};
+use super::protocol::Times;
+use crate::args::{Guarded, OnLost};
 
 /// The ttl of a lock, unless the command line or the address has another one.
 const TTL: Duration = Duration::from_secs(30);
 /// The command must have ended before the store grants the lock again.
 const MARGIN: Duration = Duration::from_millis(200);
+/// How often a state is checked that changes soon.
+pub(super) const POLL: Duration = Duration::from_millis(20);
+/// The shortest time between two starts under one lease, so that a command which kills its watcher does not spin.
+const RESTART: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     pub(crate) ttl: Ttl,
     pub(super) on_lost: OnLost,
+    /// The time from TERM to KILL while the lock is renewed.
     pub(super) grace: Duration,
+    /// That time if the lock is lost. It is at most half of the ttl, because the rest is for the renewals.
+    grace_after_loss: Duration,
     pub(super) max_hold: Option<Duration>,
     margin: Duration,
 }
 
 impl Limits {
-    pub(crate) fn of(guarded: &Guarded) -> Result<Self, Failure> {
-        let (ttl, on_lost) = (guarded.ttl.unwrap_or(Ttl::For(TTL)), guarded.on_lost);
+    pub(crate) fn of(guarded: &Guarded) -> Self {
+        let ttl = guarded.ttl.unwrap_or(Ttl::For(TTL));
         let usual = ttl.duration().unwrap_or(TTL).min(TTL);
         let grace = guarded.grace.unwrap_or(usual / 3);
-        if let Some(ttl) = ttl.duration().filter(|ttl| on_lost == OnLost::Term && grace > *ttl / 2) {
-            let problem =
-                format!("--grace {grace:?} is more than half of the ttl of {ttl:?}, which leaves no time for renewals");
-            return Err(Failure::new(USAGE, problem));
+        Limits {
+            ttl,
+            on_lost: guarded.on_lost,
+            grace,
+            grace_after_loss: ttl.duration().map_or(grace, |ttl| grace.min(ttl / 2)),
+            max_hold: guarded.max_hold,
+            margin: MARGIN.min(usual / 4),
         }
-        Ok(Limits { ttl, on_lost, grace, max_hold: guarded.max_hold, margin: MARGIN.min(usual / 4) })
     }
 
     /// Waits until a lease that was nearly lost is renewed or lost. Returns whether it was renewed.
     pub(crate) async fn recovers(&self, lease: &Lease) -> bool {
+        _ = timeout(RESTART, lease.lost()).await;
         while lease.is_held() && !self.has_time(lease) {
-            sleep(LOOK).await;
+            sleep(POLL).await;
         }
         lease.is_held()
     }
 
     pub(super) fn has_time(&self, lease: &Lease) -> bool {
-        lease.remaining() > if self.on_lost == OnLost::Term { self.grace.max(self.margin) } else { self.margin }
+        let grace = if self.on_lost == OnLost::Term { self.grace_after_loss } else { Duration::ZERO };
+        lease.remaining() > grace.max(self.margin)
     }
 
     /// The times that count if the lease is not renewed.
@@ -59,7 +67,7 @@ impl Limits {
         let deadline = clock.now().after(lease.remaining());
         let kill = deadline.before(self.margin);
         match self.on_lost {
-            OnLost::Term => Times { term: deadline.before(self.grace), kill },
+            OnLost::Term => Times { term: deadline.before(self.grace_after_loss), kill },
             OnLost::Kill => Times { kill, ..Times::NEVER },
             OnLost::Keep => Times::NEVER,
         }
@@ -68,7 +76,7 @@ impl Limits {
     pub(super) fn after_loss(&self, reason: Option<LossReason>, now: Mono) -> Times {
         match (self.on_lost, reason) {
             // The next command may have begun. Even so, every program should end cleanly.
-            (OnLost::Term, Some(LossReason::Revoked)) => self.with_grace(now),
+            (OnLost::Term, Some(LossReason::Revoked)) => Times { term: now, kill: now.after(self.grace_after_loss) },
             _ => Times { kill: now, ..Times::NEVER },
         }
     }

@@ -1,35 +1,38 @@
 //! [`Program`]: a command that runs, with its watcher.
 
 use std::{
-    env, io,
+    env,
+    ffi::OsString,
+    io,
     os::unix::process::ExitStatusExt as _,
-    process::{self, ExitStatus},
+    process::ExitStatus,
     time::{Duration, SystemTime},
 };
 
-use nix::sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGPIPE, SIGQUIT, SIGTERM, SIGWINCH};
+use nix::{
+    sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGTERM, SIGWINCH},
+    unistd::Pid,
+};
 use tasklock::{
     Lease, LockError,
     backend::{Clock, Mono},
 };
 use tokio::{
-    process::{Child, Command},
     select,
+    task::{JoinHandle, spawn_blocking, yield_now},
     time::sleep,
 };
 
 use super::{
-    family::{self, Family, KILLED},
-    limits::Limits,
-    mark::{MARKS, Mark},
-    order::{Order, Times},
+    limits::{Limits, POLL},
     phase::{Event, Limit},
-    role,
+    protocol::{Group, Launch, Order, Report, Times},
+    signals::forward,
     watcher::Watcher,
 };
 use crate::{
     args::{Guarded, OnLost},
-    nesting::TOKENS,
+    nesting::{TOKENS, with_word},
     terminal::Terminal,
     tick::utc,
 };
@@ -52,17 +55,18 @@ pub(crate) enum Outcome {
 }
 
 pub(super) struct Program {
-    process: Child,
     watcher: Watcher,
+    /// Ends the processes if the watcher has died.
+    substitute: Option<JoinHandle<()>>,
     lease: Lease,
     limits: Limits,
     terminal: Option<Terminal>,
     clock: Clock,
     started: Mono,
+    /// The process of the command, and when the watcher has reported it.
+    command: Option<(Pid, Mono)>,
     /// The times that follow from the lease. They no longer change after `Limit::Lease`.
     deadline: Times,
-    /// The times after the decision to end all processes.
-    end: Option<Times>,
     /// The limits that were reached, in their order.
     reached: Vec<Limit>,
     /// The limit that has ended the command.
@@ -70,48 +74,39 @@ pub(super) struct Program {
     /// The latest signal for the command that may end it, and when it came.
     heard: Option<(Signal, Mono)>,
     status: Option<ExitStatus>,
-    is_watched: bool,
-    /// When to say that KILL has had no effect. It counts from when `tasklock`, which may have been stopped, finds KILL due.
-    warn_at: Option<Mono>,
 }
 
 impl Program {
     /// Starts a command, which knows its lock by environment variables.
-    pub(super) fn start(guarded: &Guarded, limits: Limits, lease: Lease, tick: Option<SystemTime>) -> io::Result<Self> {
-        let (clock, terminal) = (Clock::current(), Terminal::open());
-        let mut watcher = Watcher::start(Mark::fresh())?;
+    pub(super) fn start(guarded: &Guarded, lease: Lease, tick: Option<SystemTime>) -> io::Result<Self> {
+        let limits = Limits::of(guarded);
+        let clock = Clock::current();
+        let terminal = Terminal::open();
         let mut deadline = limits.of_lease(&lease, clock);
         if !limits.has_time(&lease) {
             deadline.term = Mono::NEVER; // after a slow grant, a renewal is on its way
         }
-        watcher.send(Order::Deadline(deadline));
-
-        let mut command = Command::new(role::this_program()?);
-        let (mark, latest) = (watcher.mark().to_string(), deadline.first().as_nanos().to_string());
-        command.args([role::EXECUTE, &process::id().to_string(), &mark, &latest]);
-        describe(&mut command, guarded, &lease, tick);
-        append(&mut command, MARKS, &mark);
-        if terminal.is_none() {
-            command.process_group(0);
-        }
-        let process = command.spawn()?;
-        watcher.send(Order::Watch { command: role::id_of(process.id())?, has_group: terminal.is_none() });
+        let launch = Launch {
+            key: lease.key().name().to_owned(),
+            command: words(guarded),
+            group: if terminal.is_some() { Group::Shared } else { Group::Own },
+            descriptors: guarded.descriptors,
+            deadline,
+        };
         Ok(Program {
-            process,
-            watcher,
+            watcher: Watcher::start(&launch, variables(guarded, &lease, tick))?,
+            substitute: None,
             lease,
             limits,
             terminal,
             clock,
             started: clock.now(),
+            command: None,
             deadline,
-            end: None,
             reached: Vec::new(),
             cause: None,
             heard: None,
             status: None,
-            is_watched: true,
-            warn_at: None,
         })
     }
 
@@ -120,16 +115,31 @@ impl Program {
     /// # Cancel safety
     ///
     /// No event is lost if this future is dropped.
-    pub(super) async fn next(&mut self) -> io::Result<Event> {
+    pub(super) async fn next(&mut self) -> Event {
         loop {
-            if let Some(event) = self.find_event()? {
-                return Ok(event);
+            // The reports come first: a command that has ended by itself while `tasklock` was stopped has done its work.
+            while let Some(report) = self.watcher.receive() {
+                match report {
+                    Report::Started(id) => self.command = Some((Pid::from_raw(id), self.clock.now())),
+                    Report::Overdue => self.blame(Limit::Lease),
+                    Report::Exited(status) => return self.exited(ExitStatus::from_raw(status)),
+                    Report::Signal(number) => {
+                        _ = Signal::try_from(number).map(|signal| forward(signal, self.command.map(|(id, _)| id)));
+                        yield_now().await; // the supervisor hears the signal before the next report
+                    }
+                }
             }
-            let (pause, notices_loss) = (self.pause(), !self.reached.contains(&Limit::Lease));
+            if let Some(status) = self.watcher.status() {
+                self.watcher_ended(status).await;
+                return Event::AllEnded;
+            }
+            if let Some(limit) = self.find_limit() {
+                return Event::Limit(limit);
+            }
+            let pause = self.pause();
             select! {
-                ended = self.process.wait(), if self.status.is_none() => ended.map(drop)?,
-                was_overdue = self.watcher.ended(), if self.is_watched => self.watcher_ended(was_overdue)?,
-                _ = self.lease.ended(), if notices_loss => {}
+                () = self.watcher.changed() => {}
+                _ = self.lease.ended(), if !self.reached.contains(&Limit::Lease) => {}
                 () = sleep(pause) => {}
             }
         }
@@ -138,9 +148,8 @@ impl Program {
     /// Returns the event for a signal that `tasklock` has received.
     pub(super) fn hear(&mut self, signal: Signal) -> Event {
         let now = self.clock.now();
-        let command = role::id_of(self.process.id()).ok();
-        let is_of_terminal =
-            now.since(self.started) >= STARTS && self.terminal.as_ref().is_some_and(|it| it.reaches(command));
+        let has_existed = self.command.is_some_and(|(_, since)| now.since(since) >= STARTS);
+        let is_of_terminal = has_existed && self.terminal.as_ref().is_some_and(|it| it.reaches(self.running()));
         if matches!(signal, SIGHUP | SIGINT | SIGQUIT) && self.heard.is_none_or(|(earlier, _)| earlier != SIGTERM) {
             self.heard = Some((signal, now));
         }
@@ -150,20 +159,28 @@ impl Program {
         }
     }
 
-    pub(super) fn order(&mut self, order: Order) {
-        if order == Order::SignalAll(SIGTERM) {
+    pub(super) fn signal_all(&mut self, signal: Signal) {
+        if signal == SIGTERM {
             self.heard = Some((SIGTERM, self.clock.now()));
         }
-        self.watcher.send(order);
+        self.watcher.send(Order::SignalAll(signal as i32));
+    }
+
+    pub(super) fn signal_command(&mut self, signal: Signal) {
+        self.watcher.send(Order::SignalCommand(signal as i32));
+    }
+
+    pub(super) fn leave_children(&mut self) {
+        self.watcher.send(Order::Leave);
     }
 
     pub(super) fn end(&mut self, limit: Limit) {
         if self.status.is_none() {
             self.blame(limit);
         }
-        self.end_at(match limit {
-            Limit::MaxHold | Limit::Moved => self.limits.with_grace(self.clock.now()),
-            Limit::Lease => self.deadline,
+        self.watcher.send(match limit {
+            Limit::MaxHold | Limit::Moved => Order::End(self.limits.with_grace(self.clock.now())),
+            Limit::Lease => Order::Deadline(self.deadline),
         });
     }
 
@@ -180,7 +197,7 @@ impl Program {
             }
             _ => times.term,
         };
-        self.end_at(Times { term, ..times });
+        self.watcher.send(Order::End(Times { term, ..times }));
     }
 
     /// Returns how the command has ended, and whether SIGINT has ended it.
@@ -198,45 +215,55 @@ impl Program {
         (outcome, signal == Some(SIGINT as i32))
     }
 
-    /// Without a watcher, this process kills the processes itself.
-    pub(super) fn kill(self) {
-        let mut family = Family::new(self.watcher.mark());
-        if let Ok(command) = role::id_of(self.process.id()) {
-            family.add_command(command, self.terminal.is_none());
-        }
-        family.kill();
+    /// Returns the process of the command while it runs.
+    fn running(&self) -> Option<Pid> {
+        self.command.filter(|_| self.status.is_none()).map(|(id, _)| id)
     }
 
-    fn find_event(&mut self) -> io::Result<Option<Event>> {
-        // This comes first: a command that has ended by itself while `tasklock` was stopped has done its work.
-        if self.status.is_none()
-            && let Some(status) = self.process.try_wait()?
-        {
+    fn exited(&mut self, status: ExitStatus) -> Event {
+        self.status = Some(status);
+        let was_signalled = self.heard.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
+        let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
+        Event::CommandEnded { by_signal }
+    }
+
+    /// Returns when no process needs the lock any more.
+    async fn watcher_ended(&mut self, status: ExitStatus) {
+        if status.success() {
+            return;
+        }
+        if self.command.is_none() && status.signal() != Some(SIGKILL as i32) {
+            // The watcher could not start the command, or a signal for the command came before its handlers.
             self.status = Some(status);
-            let was_signalled = self.heard.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
-            let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
-            return Ok(Some(Event::CommandEnded { by_signal }));
+            return;
         }
-        if self.status.is_some() && !self.is_watched {
-            return Ok(Some(Event::AllEnded));
+        if self.substitute.is_none() {
+            let key = self.lease.key().name();
+            say!("the watcher of {key:?} has ended ({status}), so tasklock ends the command as after a lost lock");
+            if self.status.is_none() {
+                self.cause.get_or_insert(Limit::Lease);
+            }
+            let group = self.command.filter(|_| self.terminal.is_none()).map(|(id, _)| id);
+            self.substitute = Some(spawn_blocking(self.watcher.substitute(key, self.running(), group)));
         }
+        if let Some(substitute) = &mut self.substitute {
+            _ = substitute.await;
+        }
+    }
+
+    fn find_limit(&mut self) -> Option<Limit> {
         if !self.reached.contains(&Limit::Lease) && !self.follow_lease() {
             self.reached.push(Limit::Lease);
             if self.limits.on_lost != OnLost::Keep {
-                return Ok(Some(Event::Limit(Limit::Lease)));
+                return Some(Limit::Lease);
             }
             say!("lost {:?}, and the command continues", self.lease.key().name());
         }
-        let now = self.clock.now();
-        if now >= self.max_hold() {
+        if self.clock.now() >= self.max_hold() {
             self.reached.push(Limit::MaxHold);
-            return Ok(Some(Event::Limit(Limit::MaxHold)));
+            return Some(Limit::MaxHold);
         }
-        if now >= self.times().kill && now >= *self.warn_at.get_or_insert(now.after(KILLED)) {
-            self.warn_at = Some(Mono::NEVER);
-            say!("cannot end the command, which may belong to another user: tasklock waits for its end");
-        }
-        Ok(None)
+        None
     }
 
     /// Sends the present deadline to the watcher. Returns `false` if the lease is lost, or if the renewal has come too late.
@@ -254,17 +281,9 @@ impl Program {
         }
         if now < renewed.first() {
             self.deadline = renewed;
-            self.send_times();
+            self.watcher.send(Order::Deadline(renewed));
         }
         true
-    }
-
-    fn watcher_ended(&mut self, was_overdue: io::Result<bool>) -> io::Result<()> {
-        self.is_watched = false;
-        if was_overdue? {
-            self.blame(Limit::Lease);
-        }
-        Ok(())
     }
 
     fn blame(&mut self, limit: Limit) {
@@ -278,19 +297,6 @@ impl Program {
         self.cause = Some(limit);
     }
 
-    fn end_at(&mut self, times: Times) {
-        self.end = Some(self.end.unwrap_or(Times::NEVER).earliest(times));
-        self.send_times();
-    }
-
-    fn send_times(&mut self) {
-        self.watcher.send(if self.end.is_some() { Order::End(self.times()) } else { Order::Deadline(self.times()) });
-    }
-
-    fn times(&self) -> Times {
-        self.deadline.earliest(self.end.unwrap_or(Times::NEVER))
-    }
-
     fn max_hold(&self) -> Mono {
         let limit = self.limits.max_hold.filter(|_| self.status.is_none() && !self.reached.contains(&Limit::MaxHold));
         limit.map_or(Mono::NEVER, |limit| self.started.after(limit))
@@ -298,29 +304,29 @@ impl Program {
 
     fn pause(&self) -> Duration {
         let now = self.clock.now();
-        (self.deadline.first().since(now) / 8).clamp(family::LOOK, LONGEST_PAUSE).min(self.max_hold().since(now))
+        (self.deadline.first().since(now) / 8).clamp(POLL, LONGEST_PAUSE).min(self.max_hold().since(now))
     }
 }
 
-/// Adds the arguments and the variables of the user's command.
-fn describe(command: &mut Command, guarded: &Guarded, lease: &Lease, tick: Option<SystemTime>) {
-    command.args(&guarded.command);
-    if let Some(script) = &guarded.script {
-        let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
-        command.arg(shell.unwrap_or_else(|| "/bin/sh".into())).arg("-c").arg(script);
-    }
+/// Returns the user's command and its arguments.
+fn words(guarded: &Guarded) -> Vec<OsString> {
+    let Some(script) = &guarded.script else { return guarded.command.clone() };
+    let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
+    vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), script.clone()]
+}
+
+fn variables(guarded: &Guarded, lease: &Lease, tick: Option<SystemTime>) -> Vec<(&'static str, String)> {
     let token = lease.fencing_token().to_string();
-    command.env("TASKLOCK_KEY", lease.key().name()).env("TASKLOCK_TOKEN", &token);
-    command.env("TASKLOCK_FULL_KEY", lease.key().as_str());
-    command.envs(tick.map(|tick| ("TASKLOCK_TICK", utc(tick))));
+    let mut variables = vec![
+        ("TASKLOCK_KEY", lease.key().name().to_owned()),
+        ("TASKLOCK_FULL_KEY", lease.key().as_str().to_owned()),
+        (TOKENS, with_word(TOKENS, &token)),
+        ("TASKLOCK_TOKEN", token),
+    ];
+    variables.extend(tick.map(|tick| ("TASKLOCK_TICK", utc(tick))));
     if let Some((index, count)) = guarded.shard {
-        command.env("TASKLOCK_SHARD", index.to_string()).env("TASKLOCK_SHARDS", count.to_string());
+        variables.extend([("TASKLOCK_SHARD", index.to_string()), ("TASKLOCK_SHARDS", count.to_string())]);
     }
-    command.envs(guarded.store.as_ref().map(|url| ("TASKLOCK_URL", url)));
-    append(command, TOKENS, &token);
-}
-
-/// Adds a word to a variable that has one word for each outer `tasklock`.
-fn append(command: &mut Command, variable: &str, word: &str) {
-    command.env(variable, env::var(variable).map_or_else(|_| word.to_owned(), |outer| format!("{outer} {word}")));
+    variables.extend(guarded.store.clone().map(|url| ("TASKLOCK_URL", url)));
+    variables
 }

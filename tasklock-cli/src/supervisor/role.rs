@@ -2,46 +2,42 @@
 
 use std::{
     env,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     io,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::Command,
-    str::FromStr,
 };
 
 use nix::{
     sys::signal::{Signal, raise},
     unistd::{Pid, getppid},
 };
-use tasklock::backend::{Clock, Mono};
 
-use super::{mark::Mark, watch::watch};
 use crate::exit::{LOST, USAGE};
 
-/// Becomes a command. The arguments are the ID of `tasklock`, the mark, the latest moment for the start, and the command.
+/// Becomes a command. The arguments are the ID of the watcher, and the command.
 pub(super) const EXECUTE: &str = "__execute";
-/// Watches a command. The argument is the mark of its processes.
+/// Starts and watches a command.
 pub(super) const WATCH: &str = "__watch";
+/// Starts a daemon that watchers spare. The arguments are the command.
+pub(super) const KEEP: &str = "__keep";
 /// Ends by SIGINT.
-const INTERRUPTED: &str = "__interrupted";
+pub(super) const INTERRUPTED: &str = "__interrupted";
 
-/// Returns the exit status, or `None` if this process has none of these roles.
-pub(crate) fn play() -> Option<u8> {
-    let mut arguments = env::args_os().skip(1);
-    let status = match arguments.next()?.to_str()? {
-        EXECUTE => execute(arguments),
-        WATCH => next(&mut arguments).and_then(|mark| watch(mark).ok()),
-        INTERRUPTED => raise(Signal::SIGINT).ok().map(|()| 1), // the signal is ignored
-        _ => return None,
-    };
-    Some(status.unwrap_or(USAGE))
-}
+/// The names under which `ps` shows a watcher and a keeper, and by which other watchers recognize them.
+pub(super) const WATCHER: &str = "lock-watcher";
+pub(super) const KEEPER: &str = "lock-spared";
 
 /// After Ctrl-C, a shell ends its script only if the signal has ended this process, too. The process has a handler for the signal,
 /// which only a new program can remove.
 pub(super) fn end_by_interrupt() {
     _ = this_program().map(|this| Command::new(this).arg(INTERRUPTED).exec());
+}
+
+pub(super) fn interrupt() -> u8 {
+    _ = raise(Signal::SIGINT);
+    1 // the signal is ignored
 }
 
 /// An update may have replaced the file of this program.
@@ -56,26 +52,38 @@ pub(super) fn id_of(child: Option<u32>) -> io::Result<Pid> {
     id.map(Pid::from_raw).ok_or_else(|| io::Error::other("the process has no ID"))
 }
 
-fn next<T: FromStr>(arguments: &mut impl Iterator<Item = OsString>) -> Option<T> {
-    arguments.next()?.to_str()?.parse().ok()
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(super) fn set_name(name: &str) {
+    #[cfg(target_os = "linux")]
+    let _ = std::ffi::CString::new(name).map(|name| nix::sys::prctl::set_name(&name));
 }
 
-fn execute(mut arguments: impl Iterator<Item = OsString>) -> Option<u8> {
-    let parent = Pid::from_raw(next(&mut arguments)?);
-    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-    let mark: Mark = next(&mut arguments)?;
-    let latest = Mono::from_nanos(next(&mut arguments)?);
-    let program = arguments.next()?;
+/// Returns whether this process adopts the orphans among its descendants from now on.
+pub(super) fn become_subreaper() -> bool {
     #[cfg(target_os = "linux")]
-    mark.set_as_limit();
+    return nix::sys::prctl::set_child_subreaper(true).is_ok();
+    #[cfg(not(target_os = "linux"))]
+    false
+}
+
+pub(super) fn execute(arguments: &[OsString]) -> u8 {
+    let [watcher, program, arguments @ ..] = arguments else { return USAGE };
     // This helps if `tasklock` and its watcher are killed together. Only the process itself can ask for it.
     #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_pdeathsig(Signal::SIGKILL).ok()?;
-    // `tasklock` may have died before that call. If it was stopped before this process began, the watcher may be done.
-    if parent != getppid() || Clock::current().now() >= latest {
-        return Some(LOST);
+    let _ = nix::sys::prctl::set_pdeathsig(Signal::SIGKILL);
+    // The watcher may have died before that call.
+    if *watcher != *getppid().to_string() {
+        return LOST;
     }
-    let error = Command::new(&program).args(arguments).exec();
-    say!("cannot run {}: {error}", program.display());
-    Some(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 })
+    cannot_run(program, &Command::new(program).args(arguments).exec())
+}
+
+/// Says why a program has not started, and returns the status that a shell has for it.
+pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> u8 {
+    let is_missing = error.kind() == io::ErrorKind::NotFound;
+    let is_script = program.to_string_lossy().contains([' ', '\n', '=', '|', ';', '&', '<', '>', '$']);
+    let advice =
+        if is_missing && is_script { "; to run a line of shell code, write -c 'CODE' instead of -- CMD" } else { "" };
+    say!("cannot run {}: {error}{advice}", program.display());
+    if is_missing { 127 } else { 126 }
 }

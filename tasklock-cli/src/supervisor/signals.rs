@@ -1,20 +1,27 @@
 //! [`Signals`]: the signals to this process.
 
 use std::{
+    collections::HashMap,
     fs,
     future::{pending, poll_fn},
     io,
+    sync::LazyLock,
     task::Poll,
+    time::{Duration, Instant},
 };
 
-use nix::sys::signal::{SigSet, SigmaskHow, Signal};
+use nix::{
+    sys::signal::{SigSet, SigmaskHow, Signal},
+    unistd::Pid,
+};
 use tokio::{
+    select,
     signal::unix::{self, SignalKind},
     sync::broadcast,
 };
 
 /// The signals that would end this process, and those about the terminal.
-const HEARD: &[Signal] = &[
+pub(super) const HEARD: &[Signal] = &[
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -30,6 +37,24 @@ const HEARD: &[Signal] = &[
     Signal::SIGWINCH,
     Signal::SIGCONT,
 ];
+
+/// A service manager may send its signal to every process of the service, so also to each watcher, which forwards it. Within this
+/// time, equal signals that come by different routes are one signal.
+const COPIES: Duration = Duration::from_secs(1);
+
+static FORWARDED: LazyLock<broadcast::Sender<(Signal, Route)>> = LazyLock::new(|| broadcast::Sender::new(64));
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Route {
+    Direct,
+    /// Through the watcher of this command.
+    Watcher(Option<Pid>),
+}
+
+/// Lets this process hear a signal that the watcher of `command` has received.
+pub(super) fn forward(signal: Signal, command: Option<Pid>) {
+    _ = FORWARDED.send((signal, Route::Watcher(command)));
+}
 
 /// While this exists, signals wait for their handler. The system discards a signal without a handler if it is for the first process of a
 /// container.
@@ -48,9 +73,16 @@ impl Drop for Deferred {
 }
 
 pub(crate) enum Signals {
-    Heard(Vec<(Signal, unix::Signal)>),
+    Heard(Listener),
     /// Another part of this process hears the signals, and passes them to several supervisors.
     Passed(broadcast::Receiver<Signal>),
+}
+
+pub(crate) struct Listener {
+    streams: Vec<(Signal, unix::Signal)>,
+    forwarded: broadcast::Receiver<(Signal, Route)>,
+    /// The last signal of each kind that was no copy.
+    last: HashMap<Signal, (Route, Instant)>,
 }
 
 impl Signals {
@@ -61,7 +93,8 @@ impl Signals {
         let ignored = ignored();
         let heard = HEARD.iter().copied().filter(|signal| ignored >> (*signal as u32 - 1) & 1 == 0);
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
-        heard.map(listen).collect::<io::Result<_>>().map(Signals::Heard)
+        let streams = heard.map(listen).collect::<io::Result<_>>()?;
+        Ok(Signals::Heard(Listener { streams, forwarded: FORWARDED.subscribe(), last: HashMap::new() }))
     }
 
     /// Returns the next signal.
@@ -70,25 +103,41 @@ impl Signals {
     ///
     /// No signal is lost if this future is dropped.
     pub(crate) async fn next(&mut self) -> Signal {
-        let streams = match self {
-            Signals::Heard(streams) => streams,
-            Signals::Passed(passed) => loop {
-                match passed.recv().await {
-                    Ok(signal) => return signal,
-                    Err(broadcast::error::RecvError::Lagged(_)) => {}
-                    Err(broadcast::error::RecvError::Closed) => return pending().await,
+        match self {
+            Signals::Heard(listener) => listener.next().await,
+            Signals::Passed(passed) => next_of(passed).await,
+        }
+    }
+}
+
+impl Listener {
+    async fn next(&mut self) -> Signal {
+        loop {
+            let direct = poll_fn(|cx| {
+                for (signal, stream) in &mut self.streams {
+                    if stream.poll_recv(cx).is_ready() {
+                        return Poll::Ready((*signal, Route::Direct));
+                    }
                 }
-            },
-        };
-        poll_fn(|cx| {
-            for (signal, stream) in &mut *streams {
-                if stream.poll_recv(cx).is_ready() {
-                    return Poll::Ready(*signal);
-                }
+                Poll::Pending
+            });
+            let (signal, route) = select! { biased; it = direct => it, it = next_of(&mut self.forwarded) => it };
+            let is_copy = self.last.get(&signal).is_some_and(|(first, at)| *first != route && at.elapsed() < COPIES);
+            if !is_copy {
+                self.last.insert(signal, (route, Instant::now()));
+                return signal;
             }
-            Poll::Pending
-        })
-        .await
+        }
+    }
+}
+
+async fn next_of<T: Clone>(receiver: &mut broadcast::Receiver<T>) -> T {
+    loop {
+        match receiver.recv().await {
+            Ok(signal) => return signal,
+            Err(broadcast::error::RecvError::Lagged(_)) => {}
+            Err(broadcast::error::RecvError::Closed) => return pending().await,
+        }
     }
 }
 

@@ -1,114 +1,205 @@
-//! The code of the watcher: a second process, which sends all signals to the processes of a command.
+//! The code of the watcher: the parent of a command, which sends all signals to its processes.
 //!
-//! It needs no store, no terminal and no runtime. So it keeps its times while `tasklock` is stopped or blocked. If its socket closes,
+//! The watcher needs no store and no terminal. So it keeps its times while `tasklock` is stopped or blocked. If its socket closes,
 //! `tasklock` has died, and the watcher kills all processes.
 
-use std::{
-    io::{self, ErrorKind, Read as _},
-    os::{fd::AsFd as _, unix::net::UnixStream},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
-use nix::sys::signal::{SigSet, Signal};
+use nix::{
+    sys::signal::{SigSet, Signal},
+    unistd::setsid,
+};
 use tasklock::backend::{Clock, Mono};
+use tokio::{
+    select,
+    signal::unix::{self, SignalKind},
+    time::sleep,
+};
 
 use super::{
-    family::{self, Family},
-    mark::Mark,
-    order::{Bytes, Order, Times},
+    channel::Channel,
+    descendants::Descendants,
+    kills::{Kills, lines},
+    limits::POLL,
+    processes::Process,
+    protocol::{Group, Launch, Order, Report, Times},
+    role::{self, WATCHER},
+    signals::{Deferred, HEARD, Signals},
 };
-use crate::exit::LOST;
 
 /// A timer does not count the time in which the machine sleeps, but a lease does.
 const LONGEST_SLEEP: Duration = Duration::from_millis(250);
-/// More orders than a socket holds, so that one read finds the latest deadline.
-const ORDERS: usize = 1024;
 
 struct Watch {
-    family: Family,
-    times: Times,
+    channel: Channel,
+    key: String,
+    descendants: Descendants,
+    kills: Kills,
     state: State,
+    /// The times that follow from the lease.
+    deadline: Times,
+    /// The times of a clean stop.
+    end: Times,
     has_sent_term: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Watching,
+    /// The watcher exits as soon as all processes have ended.
     Ending,
-    /// A deadline has come while the command ran. Its exit status then says nothing about its work.
+    /// As `Ending`, but the deadline has come while the command ran, so no renewal can postpone it.
     Overdue,
+    /// The watcher exits, and the processes continue.
     Dismissed,
 }
 
-/// Returns the exit status: [`LOST`] if a deadline has ended the command.
-pub(super) fn watch(mark: Mark) -> io::Result<u8> {
-    // A service manager may send its TERM to every process of the service.
-    SigSet::all().thread_block()?;
-    #[cfg(target_os = "linux")]
-    nix::sys::prctl::set_name(c"lock-watcher")?;
-    let (mut socket, clock) = (UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), Clock::current());
-    let mut watch =
-        Watch { family: Family::new(mark), times: Times::NEVER, state: State::Watching, has_sent_term: false };
-    loop {
-        let Some(orders) = receive(&mut socket, watch.pause(clock.now())) else {
-            watch.family.kill();
-            return Ok(LOST);
-        };
-        orders.into_iter().for_each(|order| watch.obey(order));
-        if let Some(status) = watch.act(clock.now()) {
-            return Ok(status);
+pub(super) async fn watch() -> io::Result<()> {
+    role::set_name(WATCHER);
+    let mut signals = Signals::listen(Deferred::from_now())?;
+    let mut exits = unix::signal(SignalKind::child())?;
+    let clock = Clock::current();
+    let Some(mut watch) = Watch::start(clock).await? else { return Ok(()) };
+    while let Some(pause) = watch.step(clock) {
+        select! {
+            biased;
+            signal = signals.next() => watch.forward(signal),
+            _ = exits.recv() => {}
+            () = watch.channel.changed() => {}
+            () = sleep(pause) => {}
         }
     }
-}
-
-/// Returns `None` if `tasklock` has died.
-fn receive(socket: &mut UnixStream, longest: Duration) -> Option<Vec<Order>> {
-    let mut orders = [Bytes::default(); ORDERS];
-    // macOS refuses this option after the other end has closed. The read then returns at once.
-    _ = socket.set_read_timeout(Some(longest.max(Duration::from_millis(1))));
-    match socket.read(orders.as_flattened_mut().as_flattened_mut()) {
-        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Some(Vec::new()),
-        Ok(0) | Err(_) => None,
-        Ok(length) => {
-            Some(orders[..length / size_of::<Bytes>()].iter().copied().filter_map(Order::from_bytes).collect())
-        }
-    }
+    watch.kills.log(watch.cause());
+    watch.channel.flush().await;
+    Ok(())
 }
 
 impl Watch {
-    fn pause(&self, now: Mono) -> Duration {
-        if self.state == State::Watching { self.times.first().since(now).min(LONGEST_SLEEP) } else { family::LOOK }
+    /// Returns `None` if the command must not start any more.
+    async fn start(clock: Clock) -> io::Result<Option<Self>> {
+        let (mut channel, input) = Channel::to_tasklock()?;
+        let launch: Launch = loop {
+            match channel.receive() {
+                _ if channel.is_closed() => return Ok(None),
+                Some(launch) => break launch,
+                None => channel.changed().await,
+            }
+        };
+        if clock.now() >= launch.deadline.first() {
+            channel.send(&Report::Overdue);
+            return Ok(None);
+        }
+        let (descendants, command) = Descendants::start(&launch, input)?;
+        channel.send(&Report::Started(command.as_raw()));
+
+        // Both steps follow the start of the command, which would inherit their effects.
+        let mut unheard = SigSet::all();
+        HEARD.iter().chain([&Signal::SIGCHLD]).for_each(|signal| unheard.remove(*signal));
+        _ = unheard.thread_block();
+        if launch.group == Group::Shared {
+            // Ctrl-Z must not stop the watcher. A group of its own would not do: with a parent in the same session, the command's
+            // group would count as having a shell to continue it. Under `ssh -t` it has none, and Ctrl-Z would stop it for good.
+            _ = setsid();
+        }
+        Ok(Some(Watch {
+            channel,
+            kills: Kills::new(launch.key.clone()),
+            key: launch.key,
+            descendants,
+            state: State::Watching,
+            deadline: launch.deadline,
+            end: Times::NEVER,
+            has_sent_term: false,
+        }))
+    }
+
+    fn forward(&mut self, signal: Signal) {
+        // `tasklock` sends CONT with each order.
+        if signal != Signal::SIGCONT {
+            self.channel.send(&Report::Signal(signal as i32));
+        }
+    }
+
+    /// Does all that is due. Returns the longest pause until the next step, or `None` if the watcher is done.
+    fn step(&mut self, clock: Clock) -> Option<Duration> {
+        // With the clock first, every renewal before this moment is among the orders.
+        let now = clock.now();
+        while let Some(order) = self.channel.receive() {
+            self.obey(order);
+        }
+        if self.state == State::Dismissed {
+            return None;
+        }
+        if let Some(status) = self.descendants.reap(&mut self.kills) {
+            self.channel.send(&Report::Exited(status.as_raw()));
+        }
+        if self.channel.is_closed() {
+            self.obey(Order::End(Times { kill: now, ..Times::NEVER }));
+        }
+        if now >= self.deadline.first() && self.state != State::Overdue {
+            self.state = if self.descendants.has_command() { State::Overdue } else { State::Ending };
+            if self.state == State::Overdue {
+                self.channel.send(&Report::Overdue);
+            }
+        }
+        if self.state == State::Watching {
+            return Some(self.deadline.first().since(now).min(LONGEST_SLEEP));
+        }
+        (!self.descendants.have_ended()).then(|| self.end_processes(now))
     }
 
     fn obey(&mut self, order: Order) {
         match (self.state, order) {
             (State::Dismissed, _) => {}
-            (_, Order::Watch { command, has_group }) => self.family.add_command(command, has_group),
-            (_, Order::SignalAll(signal)) => self.family.pass_on(signal),
-            (_, Order::SignalCommand(signal)) => self.family.signal_command(signal),
-            (State::Watching, Order::Deadline(times)) => self.times = times,
+            (_, Order::SignalAll(number)) => {
+                let Ok(signal) = Signal::try_from(number) else { return };
+                self.log_detached(signal, &self.descendants.pass_on(signal));
+            }
+            (_, Order::SignalCommand(number)) => {
+                _ = Signal::try_from(number).map(|signal| self.descendants.signal_command(signal));
+            }
+            (State::Watching | State::Ending, Order::Deadline(times)) => self.deadline = times,
+            (State::Overdue, Order::Deadline(times)) => self.deadline = self.deadline.earliest(times),
+            (State::Watching, Order::End(times)) => (self.state, self.end) = (State::Ending, times),
+            (State::Ending | State::Overdue, Order::End(times)) => self.end = self.end.earliest(times),
             (State::Watching, Order::Leave) => self.state = State::Dismissed,
-            (State::Watching | State::Ending, Order::End(times)) => (self.state, self.times) = (State::Ending, times),
-            (State::Overdue, Order::End(times)) => self.times = self.times.earliest(times),
-            (State::Ending | State::Overdue, Order::Deadline(_) | Order::Leave) => {}
+            (State::Ending | State::Overdue, Order::Leave) => {}
         }
     }
 
-    /// Returns the exit status if nothing is left to do.
-    fn act(&mut self, now: Mono) -> Option<u8> {
-        match self.state {
-            State::Dismissed => return Some(0),
-            State::Watching if now < self.times.first() => return None,
-            State::Watching if self.family.command_has_ended() => self.state = State::Ending,
-            State::Watching => self.state = State::Overdue,
-            State::Ending | State::Overdue => {}
+    /// Sends the signal that is due, and returns the pause until the next one.
+    fn end_processes(&mut self, now: Mono) -> Duration {
+        let times = self.deadline.earliest(self.end);
+        if now >= times.kill {
+            self.descendants.kill(&mut self.kills);
+            return self.kills.end_round(self.cause());
         }
-        if now >= self.times.kill {
-            self.family.kill();
-        } else if now >= self.times.term && !self.has_sent_term {
-            self.family.signal(Signal::SIGTERM);
+        if now >= times.term && !self.has_sent_term {
             self.has_sent_term = true;
+            self.log_detached(Signal::SIGTERM, &self.descendants.terminate());
+            return Duration::ZERO; // that has taken some time
         }
-        (!self.family.is_alive()).then_some(if self.state == State::Overdue { LOST } else { 0 })
+        let next = if self.has_sent_term { times.kill } else { times.first() };
+        next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL })
+    }
+
+    fn cause(&self) -> &'static str {
+        if self.channel.is_closed() {
+            "tasklock has died"
+        } else if self.deadline.kill <= self.end.kill {
+            "the lock cannot be kept"
+        } else {
+            "the time of --grace is over"
+        }
+    }
+
+    fn log_detached(&self, signal: Signal, detached: &[Process]) {
+        let name = signal.as_str().trim_start_matches("SIG");
+        for processes in lines(detached) {
+            say!(
+                "sent {name} to the detached {processes} of {:?}; `tasklock spare` starts a daemon that stays",
+                self.key
+            );
+        }
     }
 }

@@ -1,81 +1,104 @@
 //! [`Watcher`]: the process that runs [`watch`](super::watch), as `tasklock` sees it.
 
-use std::{
-    io::{self, Write as _},
-    os::{fd::OwnedFd, unix::net::UnixStream},
-    process::Stdio,
-    time::Duration,
+use std::{io, os::unix::process::ExitStatusExt as _, process::ExitStatus, thread::sleep};
+
+use nix::{
+    sys::signal::{Signal, kill, killpg},
+    unistd::{Pid, getpgid},
+};
+use tasklock::backend::LeaseId;
+use tokio::{
+    process::{Child, Command},
+    select,
 };
 
-use nix::sys::signal::{Signal, kill};
-use tokio::process::{Child, Command};
-
-use super::{mark::Mark, order::Order, role};
-use crate::exit::LOST;
-
-/// So many watchers of one command may be killed. Further ones would probably die, too.
-const REPLACEMENTS: u32 = 10;
-/// How long an order waits if a flood of signals has filled the socket.
-const FULL_SOCKET: Duration = Duration::from_secs(1);
+use super::{
+    channel::Channel,
+    kills::Kills,
+    processes::{MARKS, Process, Tree, has_mark, living},
+    protocol::{Group, Launch, Order, Report},
+    role::{self, KEEPER, WATCHER},
+};
+use crate::nesting::with_word;
 
 /// If this is dropped before the watcher has ended, the watcher kills the processes of the command.
 pub(super) struct Watcher {
     process: Child,
-    socket: UnixStream,
-    mark: Mark,
-    /// What a replacement must know: the latest order of each lasting kind.
-    lasting: [Option<Order>; 3],
-    replaced: u32,
+    channel: Channel,
+    /// What the processes of this command have in [`MARKS`].
+    mark: String,
+    status: Option<ExitStatus>,
 }
 
 impl Watcher {
-    pub(super) fn start(mark: Mark) -> io::Result<Self> {
-        let (socket, other_end) = UnixStream::pair()?;
-        socket.set_write_timeout(Some(FULL_SOCKET))?;
+    /// Starts a watcher, which starts the command with these further variables.
+    pub(super) fn start(launch: &Launch, variables: Vec<(&str, String)>) -> io::Result<Self> {
+        let (mut channel, socket) = Channel::to_watcher()?;
+        channel.send(launch);
+        let mark = LeaseId::fresh().as_u128().to_string();
         let mut command = Command::new(role::this_program()?);
-        // With another name and process group, it survives `pkill tasklock`, Ctrl-Z, and a KILL for the group.
-        command.arg0("lock-watcher").arg(role::WATCH).arg(mark.to_string()).process_group(0);
-        let process = command.stdin(OwnedFd::from(other_end)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        Ok(Watcher { process, socket, mark, lasting: [None; 3], replaced: 0 })
-    }
-
-    pub(super) fn mark(&self) -> Mark {
-        self.mark
+        // With another name and process group, it survives `pkill tasklock`, and a KILL for the group.
+        command.arg0(WATCHER).arg(role::WATCH).stdin(socket).envs(variables).env(MARKS, with_word(MARKS, &mark));
+        // Otherwise, the watcher leaves the group itself, after the command has inherited it.
+        if launch.group == Group::Own {
+            command.process_group(0);
+        }
+        Ok(Watcher { process: command.spawn()?, channel, mark, status: None })
     }
 
     pub(super) fn send(&mut self, order: Order) {
-        match order {
-            Order::Watch { .. } => self.lasting[0] = Some(order),
-            Order::Deadline(_) | Order::End(_) => self.lasting[1] = Some(order),
-            Order::Leave => self.lasting[2] = Some(order),
-            Order::SignalAll(_) | Order::SignalCommand(_) => {}
-        }
-        // A watcher that somebody has stopped must continue. `ended` replaces a watcher that has died.
+        // A watcher that somebody has stopped must continue.
         _ = role::id_of(self.process.id()).map(|id| kill(id, Signal::SIGCONT));
-        _ = self.socket.write_all(order.to_bytes().as_flattened());
+        self.channel.send(&order);
     }
 
-    /// Waits until the watcher is done. Returns whether a deadline has ended the command.
+    pub(super) fn receive(&mut self) -> Option<Report> {
+        self.channel.receive()
+    }
+
+    /// Returns the status of a watcher that has ended. All its reports have arrived by then.
+    pub(super) fn status(&self) -> Option<ExitStatus> {
+        self.status
+    }
+
+    /// Waits until a report may have arrived, or until the watcher ends.
     ///
     /// # Cancel safety
     ///
     /// This future can be dropped at any time.
-    pub(super) async fn ended(&mut self) -> io::Result<bool> {
-        loop {
-            let status = self.process.wait().await?;
-            match status.code() {
-                Some(code) if code == 0 || code == i32::from(LOST) => return Ok(code != 0),
-                None if self.replaced < REPLACEMENTS => self.replace()?,
-                _ => return Err(io::Error::other(status.to_string())),
-            }
-            say!("warning: the watcher of the command has ended ({status}), and tasklock has started another one");
+    pub(super) async fn changed(&mut self) {
+        let killed = ExitStatus::from_raw(Signal::SIGKILL as i32);
+        select! {
+            status = self.process.wait() => self.status = Some(status.unwrap_or(killed)),
+            () = self.channel.changed() => {}
         }
     }
 
-    fn replace(&mut self) -> io::Result<()> {
-        let lasting = self.lasting;
-        *self = Watcher { replaced: self.replaced + 1, ..Watcher::start(self.mark)? };
-        lasting.into_iter().flatten().for_each(|order| self.send(order));
-        Ok(())
+    /// Returns what does the work of a watcher that has died. It blocks until all processes that it can find have ended.
+    pub(super) fn substitute(&self, key: &str, command: Option<Pid>, group: Option<Pid>) -> impl FnOnce() + use<> {
+        const CAUSE: &str = "the watcher has died";
+        let (mark, mut kills) = (self.mark.clone(), Kills::new(key.to_owned()));
+        move || {
+            let is_in_group = |id| group.is_some_and(|group| getpgid(Some(id)) == Ok(group));
+            let belongs = |id| Some(id) == command || is_in_group(id) || has_mark(id, &mark);
+            // Stopped processes do no harm during the search, and keep their children.
+            _ = group.map(|group| killpg(group, Signal::SIGSTOP));
+            loop {
+                let found = search(belongs);
+                _ = group.map(|group| killpg(group, Signal::SIGKILL));
+                if found.is_empty() {
+                    return kills.log(CAUSE);
+                }
+                found.into_iter().for_each(|process| kills.kill(process));
+                sleep(kills.end_round(CAUSE));
+            }
+        }
     }
+}
+
+/// Returns the living processes of this machine that belong to a command, and their descendants.
+fn search(belongs: impl Fn(Pid) -> bool) -> Vec<Process> {
+    let tree = Tree::now();
+    let roots = living().map(|(id, _)| id).filter(|id| belongs(*id));
+    roots.flat_map(|root| [Process::of(root)].into_iter().chain(tree.below(root, &[KEEPER]))).collect()
 }

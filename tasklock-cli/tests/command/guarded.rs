@@ -17,7 +17,6 @@ async fn the_exit_status_is_that_of_the_command() {
     let missing = shell.show("run job -- no-such-program").await;
     assert_eq!(status(&missing), 127);
     assert!(text(&missing.stderr).contains("cannot run no-such-program"), "{missing:?}");
-    assert_eq!(status(&shell.run("run job --grace 20s", "").await), 64);
     assert_eq!(status(&shell.show("walk job").await), 64);
     let down = Shell::new("redis://127.0.0.1:1".to_owned());
     assert_eq!(status(&down.run("run job --try", "").await), 69);

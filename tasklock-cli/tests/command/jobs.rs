@@ -190,6 +190,18 @@ async fn a_check_finds_a_missed_tick() {
 }
 
 #[tokio::test]
+async fn an_interrupt_between_two_attempts_ends_tasklock_by_that_signal() {
+    use std::os::unix::process::ExitStatusExt as _;
+    let shell = Shell::of_files();
+    let mut once = shell.start("once job --every 1w --retries 20", "exit 3");
+    let mut said = BufReader::new(once.stderr.take().unwrap()).lines();
+    while !said.next_line().await.unwrap().unwrap().contains("retry 2 of 20") {}
+    signal(once.id().unwrap(), Signal::INT);
+    assert_eq!(once.wait().await.unwrap().signal(), Some(Signal::INT.as_raw()));
+    assert_eq!(json(&shell, "jobs --json").await["failing"], true);
+}
+
+#[tokio::test]
 async fn a_failed_command_is_tried_again_unless_a_signal_has_ended_it() {
     let shell = Shell::of_files();
     let ran = shell.run("once a --every 1w --retries 5", "echo >> a; test $(wc -l < a) = 2").await;
@@ -349,9 +361,10 @@ async fn a_schedule_catches_up_and_repeats_a_command_that_has_lost_its_lock() {
 
 /// One run hangs, and its process is killed. The others do that tick, and all that became due meanwhile.
 async fn three_processes_share_a_schedule(shell: Shell) {
-    let script = "if test -e ready && ! test -e victim; then echo $PPID $$ $TASKLOCK_TICK > victim; exec sleep 1000; fi; \
+    let script = "tasklock=$(cut -d ' ' -f 4 /proc/$PPID/stat); \
+                  if test -e ready && ! test -e victim; then echo $tasklock $$ $TASKLOCK_TICK > victim; exec sleep 1000; fi; \
                   test -e 'all started' && touch ready; \
-                  echo $TASKLOCK_TICK $PPID >> done";
+                  echo $TASKLOCK_TICK $tasklock >> done";
     let words = "schedule job --verbose --ttl 6s --grace 0.1";
     let mut processes = [(); 3].map(|()| with_cron(&shell, words, "* * * * * *", script).spawn().unwrap());
     for process in &mut processes {

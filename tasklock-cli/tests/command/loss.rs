@@ -14,7 +14,8 @@ const STUBBORN: &str = "trap 'echo term >> term' TERM; (trap '' TERM; while :; d
 async fn the_command_ends_before_the_next_one_begins() {
     let server = RedisServer::start();
     let shell = Shell::new(server.url());
-    let first = shell.start("run job --ttl 3s --grace 1s", STUBBORN);
+    // After a loss, only half of the ttl remains of this grace period.
+    let first = shell.start("run job --ttl 4s --grace 1min", STUBBORN);
     let child = shell.written("child").await;
     let second = shell.start("run job", "echo new >> journal");
     eventually("it waits", async || text(&shell.show("who job --json").await.stdout).contains("\"waiters\":1")).await;
@@ -165,5 +166,7 @@ async fn a_command_of_another_user_does_not_continue_unnoticed() {
     assert_eq!(status(&shell.show("break job").await), 0);
     let ended = command.wait_with_output().await.unwrap();
     assert_eq!(status(&ended), 79);
-    assert!(text(&ended.stderr).contains("cannot end the command, which may belong to another user"), "{ended:?}");
+    let said = text(&ended.stderr);
+    assert!(said.contains("cannot end the command, which may belong to another user"), "{said}");
+    assert!(said.contains("(sleep) of \"job\"") && !said.contains("sent KILL"), "{said}");
 }

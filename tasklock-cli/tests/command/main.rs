@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod deploys;
+mod descendants;
 mod environment;
-mod family;
 mod flock;
 mod guarded;
 mod holders;
@@ -15,14 +15,48 @@ mod outage;
 mod schema;
 mod shards;
 mod show;
+mod spare;
 mod sweep;
 mod terminal;
+mod watcher;
 
 use std::{fs, process::Output, time::Duration};
 
+use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 use tasklock_tests::{Shell, eventually, servers::is_alive, soon, status, text};
 use tokio::process::Child;
+
+const TASKLOCK: &str = env!("CARGO_BIN_EXE_tasklock");
+/// Its child ignores the signals that end a program, and writes its ID to the file `child`.
+const STUBBORN: &str = "(trap '' TERM INT HUP; sh -c 'echo $PPID > child'; exec sleep 1000) & wait";
+
+/// Runs the script that follows in a new session, with new variables. Only root can also change the user and its limits.
+fn as_other_user() -> &'static str {
+    if geteuid().is_root() { "su --login --shell /bin/sh nobody -c" } else { "env -i setsid --wait sh -c" }
+}
+
+/// Processes that do nothing, as on a large host.
+struct Idle(Child);
+
+impl Idle {
+    async fn start(shell: &Shell, count: usize) -> Self {
+        let script = format!("for i in $(seq {count}); do sleep 1000 & done; echo > idle; wait");
+        let idle = Idle(shell.program("sh").args(["-c", &script]).process_group(0).spawn().unwrap());
+        shell.written("idle").await;
+        idle
+    }
+}
+
+impl Drop for Idle {
+    fn drop(&mut self) {
+        kill_group(&self.0);
+    }
+}
+
+fn kill_group(leader: &Child) {
+    kill_process_group(Pid::from_raw(leader.id().unwrap().try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+}
 
 /// Waits until a process is gone.
 async fn gone(pid: &str) {

@@ -1,11 +1,11 @@
 //! `tasklock shards`. The shared scenarios run it on each store.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, process::Stdio};
 
 use rustix::process::Signal;
 use tasklock_tests::{Shell, eventually, processes::signal, status, text};
 
-use crate::{ended, gone};
+use crate::{TASKLOCK, ended, gone};
 
 /// Notes its start and each signal.
 const WORK: &str = "echo $$ > pid$TASKLOCK_SHARD; trap 'echo $TASKLOCK_SHARD >> hup' HUP
@@ -27,7 +27,7 @@ async fn each_command_knows_its_shard_and_receives_each_signal_once() {
     assert_eq!(text(&shell.show("ls --json").await.stdout), "");
 }
 
-/// `tasklock` finds the processes of a command by its mark, so it would end two commands with one mark together.
+/// Without a watcher, `tasklock` finds the processes of a command by its mark, so it would end two commands with one mark together.
 #[tokio::test]
 async fn each_command_has_a_mark_of_its_own() {
     let shell = Shell::of_files();
@@ -66,4 +66,72 @@ async fn a_wrong_count_and_a_missing_program_end_at_once() {
     let refused = shell.run("shards outbox --count 257", "true").await;
     assert!(status(&refused) == 64 && text(&refused.stderr).contains("--count 257: there are 1 to 256"), "{refused:?}");
     assert_eq!(status(&shell.show("shards outbox --count 2 -- /no/such/program").await), 127);
+}
+
+#[tokio::test]
+async fn tasklock_raises_only_its_own_limit_of_open_files() {
+    let shell = Shell::of_files();
+    let script =
+        format!("ulimit -Sn 40; exec {TASKLOCK} shards outbox --count 20 -c 'ulimit -Sn >> limits; exec sleep 1000'");
+    let _instance = shell.program("sh").args(["-c", &script]).env("SHELL", "sh").stderr(Stdio::null()).spawn().unwrap();
+    assert_eq!(shell.lines("limits", 20).await, ["40"; 20]);
+}
+
+mod load {
+    use std::fs::File;
+
+    use tasklock_tests::servers::RedisServer;
+    use tokio::process::Child;
+
+    use super::*;
+    use crate::Idle;
+
+    /// The kernel's own lock shows two programs of one shard.
+    const ENTER: &str = "exec 9>> shard$TASKLOCK_SHARD; flock --nonblock 9 || echo $TASKLOCK_SHARD >> twice";
+
+    fn start(shell: &Shell, name: &str, flags: &str, first: &str) -> Child {
+        let script = format!("{first}; {ENTER}; echo $TASKLOCK_SHARD >> {name}; exec sleep 1000");
+        let log = File::options().append(true).create(true).open(shell.folder.file("log")).unwrap();
+        shell.guarding(&format!("shards outbox {flags}"), &script).stderr(log).spawn().unwrap()
+    }
+
+    #[tokio::test]
+    async fn many_shards_move_on_a_large_host_without_an_overlap_or_a_loss() {
+        let server = RedisServer::start();
+        let shell = Shell::new(server.url());
+        let _idle = Idle::start(&shell, 3000).await;
+        let first = start(&shell, "a", "--count 256", ":");
+        shell.lines("a", 256).await;
+        let others = ["b", "c", "d"].map(|name| start(&shell, name, "--count 256", ":"));
+        for name in ["b", "c", "d"] {
+            shell.lines(name, 64).await;
+        }
+        assert_eq!([shell.read("twice"), shell.read("log")], [""; 2]);
+        for instance in others.into_iter().chain([first]) {
+            signal(instance.id().unwrap(), Signal::TERM);
+            assert_eq!(status(&ended(instance).await), 143);
+        }
+        assert_eq!([shell.read("twice"), shell.read("log")], [""; 2]);
+    }
+
+    #[tokio::test]
+    async fn the_programs_of_a_stopped_instance_are_killed_before_their_shards_move() {
+        let server = RedisServer::start();
+        let shell = Shell::new(server.url());
+        let _idle = Idle::start(&shell, 3000).await;
+        let stopped = start(&shell, "a", "--count 64 --ttl 6s", "trap '' TERM");
+        shell.lines("a", 64).await;
+        signal(stopped.id().unwrap(), Signal::STOP);
+        // These commands get their locks at the moment at which the leases expire.
+        let waiters = (0..64)
+            .step_by(8)
+            .map(|shard| shell.start(&format!("run outbox:{shard}"), &format!("TASKLOCK_SHARD={shard}; {ENTER}")));
+        for waiter in waiters.collect::<Vec<_>>() {
+            assert_eq!(status(&ended(waiter).await), 0);
+        }
+        let _next = start(&shell, "b", "--count 64 --ttl 6s", ":");
+        shell.lines("b", 64).await;
+        assert_eq!(shell.read("twice"), "");
+        assert_eq!(shell.read("log").matches("sent KILL to").count(), 64);
+    }
 }

@@ -7,19 +7,27 @@ use rustix::process::Signal;
 use tasklock_tests::{eventually, processes::signal, servers::RedisServer, soon, until_waiting};
 use tokio::{process::Child, time::sleep};
 
-use super::{MOMENT, Shell, gone};
+use self::Phase::{Connecting, Draining, Ending, Recording, Running, Waiting};
+use super::{MOMENT, Shell, as_other_user, gone};
 
 const SIGNALS: [Signal; 5] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::KILL, Signal::STOP];
 
 /// All processes of a program inherit a locked file. So the next program finds any of them, however short the overlap is.
 const ENTER: &str = "exec 9>> inside; flock --nonblock 9 || echo overlap >> journal";
 
-/// Both programs end with status 0 when the test writes to the pipe `finish`.
+/// All programs end with status 0 when the test writes to the pipe `finish`.
 const PLAIN: &str = "echo $$ > program; echo subject >> journal; exec cat finish";
 /// A signal ends the script at once, but its child needs some time.
 const SCRIPT: &str = "echo $$ > program; sh child; echo done";
 const CHILD: &str = "trap 'trap \"\" TERM INT HUP; kill $!; echo > stopping; sleep 0.5; exit 1' TERM INT HUP
                      cat finish & echo subject >> journal; wait";
+
+/// The work happens in a process without the parent, the session and the variables of the command.
+const DAEMON: &str = "echo $$ > program; setsid --fork env -i sh -c 'echo subject >> journal; exec cat finish' | cat";
+
+fn of_other_user() -> String {
+    format!("echo $$ > program; {} 'echo subject; read line' >> journal 0<> finish", as_other_user())
+}
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Phase {
@@ -137,34 +145,42 @@ async fn no_overlap(task: &str, program: &str, phase: Phase, which: Signal) {
     assert_eq!(case.shell.read("journal"), journal, "{}\n{}", case.name, case.shell.read("said"));
 }
 
-async fn sweep(task: &str, drains: bool) {
-    use Phase::{Connecting, Draining, Ending, Recording, Running, Waiting};
-    for phase in [Connecting, Waiting, Running, Ending, Recording].into_iter().chain(drains.then_some(Draining)) {
-        let cases = [PLAIN, SCRIPT].map(|program| SIGNALS.map(|which| no_overlap(task, program, phase, which)));
+async fn sweep(task: &str, programs: [&str; 2], phases: &[Phase]) {
+    for phase in phases {
+        let cases = programs.map(|program| SIGNALS.map(|which| no_overlap(task, program, *phase, which)));
         join_all(cases.into_iter().flatten()).await;
     }
 }
 
 #[tokio::test]
 async fn no_signal_lets_a_second_program_run_beside_run() {
-    sweep("run job", false).await;
+    sweep("run job", [PLAIN, SCRIPT], &[Connecting, Waiting, Running, Ending, Recording]).await;
 }
 
 #[tokio::test]
 async fn no_signal_lets_a_second_program_run_beside_once() {
-    sweep("once job --every 1w", true).await;
+    sweep("once job --every 1w", [PLAIN, SCRIPT], &[Connecting, Waiting, Running, Draining, Ending, Recording]).await;
 }
 
 mod long {
     use super::*;
 
+    const SCHEDULE: &str = "schedule job --cron @yearly --catch-up";
+
     #[tokio::test]
     async fn no_signal_lets_a_second_program_run_beside_leader() {
-        sweep("leader job", false).await;
+        sweep("leader job", [PLAIN, SCRIPT], &[Connecting, Waiting, Running, Ending, Recording]).await;
     }
 
     #[tokio::test]
     async fn no_signal_lets_a_second_program_run_beside_schedule() {
-        sweep("schedule job --cron @yearly --catch-up", true).await;
+        sweep(SCHEDULE, [PLAIN, SCRIPT], &[Connecting, Waiting, Running, Draining, Ending, Recording]).await;
+    }
+
+    #[tokio::test]
+    async fn no_signal_lets_a_second_program_run_beside_a_daemon_or_another_user() {
+        let programs = [DAEMON, &of_other_user()];
+        sweep("run job", programs, &[Running, Ending, Recording]).await;
+        sweep(SCHEDULE, programs, &[Running, Draining, Ending, Recording]).await;
     }
 }

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use tasklock_tests::{eventually, servers::RedisServer, soon};
 use tokio::{io::AsyncWriteExt as _, process::Command};
 
-use super::{Shell, gone, status, text};
+use super::{Shell, TASKLOCK, gone, status, text};
 
 /// Types each text when the command has written the file of this name.
 async fn typed(shell: &Shell, words: &str, keys: [(&str, &str); 2]) -> i32 {
@@ -87,6 +87,18 @@ async fn a_suspended_command_continues_or_ends_before_its_lease() {
     let keys = [("script", "input\n"), ("one", "\x1a"), ("two", "7\n"), ("three", "\x1a")];
     assert_eq!(typed_to(&shell, "bash script", &keys).await, 79);
     assert_eq!(["continued", "next"].map(|file| shell.read(file)), ["7\n", "alone\n"]);
+}
+
+/// As under `ssh -t`, no shell could continue a stopped command. So the system ignores Ctrl-Z, as it does without `tasklock`.
+#[tokio::test]
+async fn a_command_cannot_be_suspended_if_tasklock_leads_the_session() {
+    let shell = Shell::of_files();
+    // The watcher leaves the session just after the start of the command.
+    let script =
+        "until test $(cut -d ' ' -f 6 /proc/$PPID/stat) = $PPID; do sleep 0.01; done; echo > one; read a; exit $a";
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    let keys = [("one", "\x1a"), ("one", "7\n")];
+    assert_eq!(typed_to(&shell, &format!("exec {TASKLOCK} run job -- sh script"), &keys).await, 7);
 }
 
 /// There, the command has no process group of its own.

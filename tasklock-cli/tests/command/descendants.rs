@@ -6,23 +6,19 @@ use std::{
     process::Stdio,
 };
 
-use rustix::{
-    io::ioctl_fionbio,
-    process::{Pid, Signal, kill_process_group},
-};
+use rustix::{io::ioctl_fionbio, process::Signal};
 use tasklock_tests::{
     eventually,
     processes::{Stray, signal},
     servers::{RedisServer, is_alive},
     soon,
 };
-use tokio::{process::Child, time::sleep};
+use tokio::time::sleep;
 
-use super::{MOMENT, Shell, children, ended, gone, json, status, text};
+use super::{MOMENT, STUBBORN, Shell, TASKLOCK, as_other_user, children, ended, gone, kill_group, status, text};
 
 /// No test waits for the end of this grace period.
 const PATIENT: &str = "--ttl 1h --grace 10min";
-const STUBBORN: &str = "(trap '' TERM INT HUP; sh -c 'echo $PPID > child'; exec sleep 1000) & wait";
 
 #[tokio::test]
 async fn the_lock_outlasts_the_child_of_a_script() {
@@ -54,8 +50,64 @@ async fn a_child_is_killed_after_the_grace_period() {
         let command = shell.start("run job --grace 0.2", STUBBORN);
         let child = shell.written("child").await;
         signal(command.id().unwrap(), which);
-        assert!(!ended(command).await.status.success() && !is_alive(&child));
+        let ended = ended(command).await;
+        assert!(!ended.status.success() && !is_alive(&child));
+        let line = format!("sent KILL to process {child} (sleep) of \"job\", because the time of --grace is over");
+        assert!(text(&ended.stderr).contains(&line), "{ended:?}");
     }
+}
+
+/// The store renews the lock while the server stops.
+#[tokio::test]
+async fn a_clean_stop_may_take_longer_than_the_ttl() {
+    let shell = Shell::of_files();
+    let server = "(trap 'sleep 3.5; echo clean > stopped; exit' TERM; echo > in; while :; do sleep 0.1; done); true";
+    let leader = shell.start("leader job --ttl 3 --grace 60", server);
+    shell.written("in").await;
+    signal(leader.id().unwrap(), Signal::TERM);
+    assert_eq!(text(&shell.run("run job", "cat stopped").await.stdout), "clean\n");
+    assert_eq!(status(&ended(leader).await), 143);
+}
+
+#[tokio::test]
+async fn a_job_of_another_user_ends_with_its_lock() {
+    let server = RedisServer::start();
+    for is_killed in [true, false] {
+        let shell = Shell::new(server.url());
+        let script = format!("exec {} 'echo $$; exec sleep 1000' > job", as_other_user());
+        let command = shell.start(&format!("run {is_killed} --on-lost kill"), &script);
+        let job = shell.written("job").await;
+        if is_killed {
+            signal(command.id().unwrap(), Signal::KILL);
+        } else {
+            assert_eq!(status(&shell.show("break false").await), 0);
+        }
+        let said = text(&ended(command).await.stderr);
+        let cause = if is_killed { "because tasklock has died" } else { "because the lock cannot be kept" };
+        assert!(!is_alive(&job) && said.contains(&job) && said.contains(cause), "{said}");
+    }
+}
+
+/// A program that its user cannot read may not dump its core, so `hidepid` hides it. One of its children has a session of its own.
+#[tokio::test]
+async fn processes_that_proc_hides_end_with_their_lock() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let hidden = "exec 9> inside; flock 9; setsid ./hidden -c 'echo $$ > in; while :; do sleep 1; done' & wait";
+    fs::write(shell.folder.file("script"), hidden).unwrap();
+    let script = format!(
+        "{TASKLOCK} run job --on-lost kill -- ./hidden script & \
+         until test -s in; do sleep 0.01; done; test -e /proc/$(cat in) && echo visible; \
+         {TASKLOCK} break job; wait $!; echo $?; flock --nonblock inside echo alone"
+    );
+    let setup = "cp /bin/sh hidden; chmod 111 hidden; mount -t proc -o hidepid=ptraceable proc /proc; \
+                 exec setpriv --bounding-set -all --inh-caps -all sh -c \"$0\"";
+    let mut unshare = shell.program("unshare");
+    unshare.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
+    unshare.args(["--pid", "--fork", "--mount", "--kill-child", "sh", "-ec", setup, &script]);
+    let ended = soon("the script ends", unshare.output()).await.unwrap();
+    assert_eq!(text(&ended.stdout), "job is broken\n79\nalone\n", "{ended:?}");
+    assert!(!text(&ended.stderr).contains("another user"), "{ended:?}");
 }
 
 #[tokio::test]
@@ -91,7 +143,7 @@ async fn all_children_die_with_tasklock_and_no_other_process() {
         let id = command.id().unwrap();
         all.extend(children(id).into_iter().map(|(child, _)| child));
         if kills_group {
-            kill_process_group(Pid::from_raw(id.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
+            kill_group(&command);
         } else {
             signal(id, Signal::KILL);
         }
@@ -122,64 +174,6 @@ async fn term_reaches_a_program_with_any_name() {
     shell.written("in").await;
     signal(command.id().unwrap(), Signal::TERM);
     assert_eq!(status(&ended(command).await), 143);
-}
-
-async fn watcher_of(command: &Child) -> String {
-    let find = || children(command.id().unwrap()).into_iter().find(|(id, name)| name == "lock-watcher" && is_alive(id));
-    eventually("a watcher runs", async || find().is_some()).await;
-    find().unwrap().0
-}
-
-#[tokio::test]
-async fn a_killed_watcher_is_replaced() {
-    let shell = Shell::of_files();
-    let mut command = shell.start("run job", STUBBORN);
-    let (child, first) = (shell.written("child").await, watcher_of(&command).await);
-    signal(first.parse().unwrap(), Signal::KILL);
-    gone(&first).await;
-    watcher_of(&command).await;
-    assert!(is_alive(&child));
-    command.kill().await.unwrap();
-    gone(&child).await;
-}
-
-#[tokio::test]
-async fn a_command_does_not_run_without_a_watcher() {
-    let shell = Shell::of_files();
-    let command = shell.start("run job", STUBBORN);
-    let child = shell.written("child").await;
-    for _ in 0..=10 {
-        let watcher = watcher_of(&command).await;
-        signal(watcher.parse().unwrap(), Signal::KILL);
-        gone(&watcher).await;
-    }
-    let ended = ended(command).await;
-    assert!(status(&ended) == 1 && text(&ended.stderr).contains("its watcher fails"), "{ended:?}");
-    gone(&child).await;
-}
-
-/// In both cases, the command exits with 0 while `tasklock` is stopped for longer than the ttl.
-#[tokio::test]
-async fn a_job_that_the_watcher_has_ended_is_not_done() {
-    let server = RedisServer::start();
-    let runs = async |job: &str, ends_by_itself: bool| {
-        let shell = Shell::new(server.url());
-        let script = "echo >> runs; test -e in && exit; trap 'exit 0' TERM; echo $$ > in; while ! test -e go; do sleep 0.01; done";
-        let once = shell.start(&format!("once {job} --every 1w --ttl 6"), script);
-        let command = shell.written("in").await;
-        signal(once.id().unwrap(), Signal::STOP);
-        if ends_by_itself {
-            fs::write(shell.folder.file("go"), "").unwrap();
-        }
-        gone(&command).await;
-        assert_eq!(status(&shell.run(&format!("run {job}"), "").await), 0);
-        signal(once.id().unwrap(), Signal::CONT);
-        let ended = ended(once).await;
-        assert!(status(&ended) == 0 && !text(&ended.stderr).contains("cannot end"), "{ended:?}");
-        assert!(!json(&shell, &format!("jobs {job} --json")).await["last_run"].is_null());
-        shell.read("runs").len()
-    };
-    assert_eq!(tokio::join!(runs("ended", false), runs("finished", true)), (2, 1));
 }
 
 /// A pipe that is full, and its end that nobody reads.

@@ -1,0 +1,151 @@
+//! [`Descendants`]: a command and the processes that it has started, as its watcher sees them.
+//!
+//! On Linux, the watcher is a *child subreaper*: a descendant whose parent ends becomes a child of the watcher. So no process can
+//! leave the tree, whatever it does to its environment, session or user. A descendant that `/proc` hides becomes visible at the
+//! latest as the watcher's own child, and when the watcher has no child left, all have ended.
+//!
+//! Other systems have no subreapers. There, only the command and its process group are known.
+
+use std::{
+    io,
+    os::{fd::OwnedFd, unix::process::CommandExt as _},
+    process::{self, Command},
+};
+
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, kill, killpg},
+    unistd::{Pid, getpgid, getpid, getsid},
+};
+use rustix::process::{WaitOptions, WaitStatus, wait};
+
+use super::{
+    kills::Kills,
+    processes::{Process, Tree},
+    protocol::{Group, Launch},
+    role::{self, KEEPER, WATCHER},
+};
+use crate::descriptors;
+
+pub(super) struct Descendants {
+    /// The command, until it is reaped. Only then can another process get its ID.
+    command: Option<Pid>,
+    /// The command's own process group, until it is empty.
+    group: Option<Pid>,
+    /// The session in which the command began.
+    session: nix::Result<Pid>,
+    is_subreaper: bool,
+    has_children: bool,
+}
+
+impl Descendants {
+    /// Starts the command, and returns its ID, too.
+    pub(super) fn start(launch: &Launch, input: OwnedFd) -> io::Result<(Self, Pid)> {
+        let is_subreaper = role::become_subreaper();
+        launch.descriptors.map(descriptors::set_limit).transpose()?;
+        let mut command = Command::new(role::this_program()?);
+        command.arg(role::EXECUTE).arg(process::id().to_string()).args(&launch.command).stdin(input);
+        if launch.group == Group::Own {
+            command.process_group(0);
+        }
+        let id = role::id_of(Some(command.spawn()?.id()))?;
+        let group = (launch.group == Group::Own).then_some(id);
+        Ok((Descendants { command: Some(id), group, session: getsid(None), is_subreaper, has_children: true }, id))
+    }
+
+    pub(super) fn has_command(&self) -> bool {
+        self.command.is_some()
+    }
+
+    /// Reaps the children that have ended. Returns the status of the command if it is among them.
+    pub(super) fn reap(&mut self, kills: &mut Kills) -> Option<WaitStatus> {
+        let mut of_command = None;
+        self.has_children = loop {
+            let (id, status) = match wait(WaitOptions::NOHANG) {
+                Ok(Some((id, status))) => (Pid::from_raw(id.as_raw_pid()), status),
+                other => break other.err() != Some(rustix::io::Errno::CHILD),
+            };
+            if status.terminating_signal() == Some(Signal::SIGKILL as i32) {
+                kills.note_death(id);
+            }
+            if self.command.take_if(|command| *command == id).is_some() {
+                of_command = Some(status);
+            }
+        };
+        self.group.take_if(|group| killpg(*group, None) == Err(Errno::ESRCH));
+        of_command
+    }
+
+    /// Whether all processes but the spared ones had ended at the last `reap`.
+    pub(super) fn have_ended(&self) -> bool {
+        if !self.is_subreaper {
+            return self.command.is_none() && self.group.is_none();
+        }
+        !self.has_children || self.command.is_none() && has_only_spared_children()
+    }
+
+    /// Whether the end of the last process comes with SIGCHLD.
+    pub(super) fn is_subreaper(&self) -> bool {
+        self.is_subreaper
+    }
+
+    pub(super) fn signal_command(&self, signal: Signal) {
+        _ = self.command.map(|command| kill(command, signal));
+    }
+
+    /// Sends TERM to all processes. Returns the detached ones, whose end the user may not expect.
+    pub(super) fn terminate(&self) -> Vec<Process> {
+        self.signal(Signal::SIGTERM, &[KEEPER])
+    }
+
+    /// As `terminate`, for a signal that `tasklock` has received. A nested `tasklock` decides itself when its command receives it.
+    pub(super) fn pass_on(&self, signal: Signal) -> Vec<Process> {
+        self.signal(signal, &[KEEPER, WATCHER])
+    }
+
+    fn signal(&self, signal: Signal, except: &[&str]) -> Vec<Process> {
+        // The list comes first, so that a process which a handler starts to clean up receives no signal. A scan is too slow for that.
+        let listed = Tree::without_scan().map(|tree| self.list(&tree, except));
+        let send = |target| {
+            _ = kill(target, signal);
+            // A stopped process does not handle TERM.
+            _ = (signal == Signal::SIGTERM).then(|| kill(target, Signal::SIGCONT));
+        };
+        match (self.group, self.command) {
+            (Some(group), _) => send(Pid::from_raw(-group.as_raw())),
+            (None, Some(command)) => send(command),
+            (None, None) => {}
+        }
+        let (others, detached) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
+        others.into_iter().for_each(send);
+        detached
+    }
+
+    /// Returns the processes that need a signal of their own, and the detached processes.
+    fn list(&self, tree: &Tree, except: &[&str]) -> (Vec<Pid>, Vec<Process>) {
+        let mut processes = tree.below(getpid(), except);
+        let is_reached = |id: Pid| match self.group {
+            Some(group) => getpgid(Some(id)) == Ok(group),
+            None => Some(id) == self.command,
+        };
+        let others = processes.iter().map(|process| process.id).filter(|id| !is_reached(*id)).collect();
+        let children = tree.children(getpid());
+        let is_detached = |id: Pid| children.contains(&id) || getsid(Some(id)).is_ok_and(|it| Ok(it) != self.session);
+        processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
+        processes.retain(|process| is_detached(process.id));
+        (others, processes)
+    }
+
+    /// Sends KILL to all processes that can be listed. Repeat this until they [have ended](Self::have_ended).
+    pub(super) fn kill(&self, kills: &mut Kills) {
+        // The lock may be free soon, so no list delays these two signals.
+        _ = self.group.map(|group| killpg(group, Signal::SIGKILL));
+        self.command.into_iter().for_each(|command| kills.kill(Process::of(command)));
+        Tree::now().below(getpid(), &[KEEPER]).into_iter().for_each(|process| kills.kill(process));
+    }
+}
+
+fn has_only_spared_children() -> bool {
+    let children = Tree::now().children(getpid());
+    !children.is_empty() && children.into_iter().all(|id| Process::of(id).name == KEEPER)
+}

@@ -1,0 +1,88 @@
+//! [`Kills`]: sends KILL, and names the processes in the log afterwards.
+
+use std::{
+    collections::{HashMap, HashSet},
+    mem::take,
+    time::{Duration, Instant},
+};
+
+use nix::{
+    errno::Errno,
+    sys::signal::{Signal, kill},
+    unistd::Pid,
+};
+
+use super::processes::Process;
+
+/// After KILL, a process ends within this time, unless something is wrong.
+const KILLED: Duration = Duration::from_secs(1);
+/// So many processes stand in one line of the log.
+const IN_A_LINE: usize = 20;
+
+/// The kills of one command. They come in rounds, because each round can reveal further processes.
+#[derive(Default)]
+pub(super) struct Kills {
+    key: String,
+    first: Option<Instant>,
+    /// When each process had its first KILL.
+    known: HashMap<Pid, Instant>,
+    /// The processes that the log has yet to name: the killed ones, and those that do not end, with the result of their KILL.
+    killed: Vec<Process>,
+    survivors: Vec<(Process, nix::Result<()>)>,
+    named_survivors: HashSet<Pid>,
+}
+
+impl Kills {
+    pub(super) fn new(key: String) -> Self {
+        Kills { key, ..Kills::default() }
+    }
+
+    pub(super) fn kill(&mut self, process: Process) {
+        let now = Instant::now();
+        self.first.get_or_insert(now);
+        let sent = kill(process.id, Signal::SIGKILL);
+        let is_new = !self.known.contains_key(&process.id);
+        let survives = now - *self.known.entry(process.id).or_insert(now) >= KILLED && sent != Err(Errno::ESRCH);
+        if is_new && sent != Err(Errno::EPERM) {
+            self.killed.push(process);
+        } else if survives && self.named_survivors.insert(process.id) {
+            self.survivors.push((process, sent));
+        }
+    }
+
+    /// The signal for the process group also kills processes that no list has shown.
+    pub(super) fn note_death(&mut self, id: Pid) {
+        if self.first.is_some() && self.known.remove(&id).is_none() {
+            self.killed.push(Process { id, name: String::new() });
+        }
+    }
+
+    /// Ends a round after which processes may remain, and returns the pause until the next one. The first rounds log nothing,
+    /// because a full log would delay them.
+    pub(super) fn end_round(&mut self, cause: &str) -> Duration {
+        let elapsed = self.first.get_or_insert_with(Instant::now).elapsed();
+        if elapsed >= KILLED {
+            self.log(cause);
+        }
+        (elapsed / 4).clamp(Duration::from_millis(2), KILLED / 4)
+    }
+
+    /// Names each process once.
+    pub(super) fn log(&mut self, cause: &str) {
+        for processes in lines(&take(&mut self.killed)) {
+            say!("sent KILL to {processes} of {:?}, because {cause}", self.key);
+        }
+        for (process, sent) in take(&mut self.survivors) {
+            let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
+            say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
+        }
+    }
+}
+
+/// Returns texts such as `processes 17 (sh), 18 (sleep)`.
+pub(super) fn lines(processes: &[Process]) -> impl Iterator<Item = String> {
+    processes.chunks(IN_A_LINE).map(|processes| {
+        let noun = if processes.len() == 1 { "process" } else { "processes" };
+        format!("{noun} {}", processes.iter().map(Process::to_string).collect::<Vec<_>>().join(", "))
+    })
+}

@@ -1,0 +1,84 @@
+//! The messages between `tasklock` and its watcher.
+
+use std::ffi::OsString;
+
+use serde::{Deserialize, Serialize};
+use tasklock::backend::Mono;
+
+/// The first message to a watcher. The command is not among the watcher's arguments, so that `pkill -f job.sh` spares the watcher.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Launch {
+    /// The name of the lock, for the log.
+    pub(super) key: String,
+    pub(super) command: Vec<OsString>,
+    pub(super) group: Group,
+    /// The soft limit of descriptors before `tasklock` raised it.
+    pub(super) descriptors: Option<u64>,
+    pub(super) deadline: Times,
+}
+
+/// The process group of a command.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Group {
+    Own,
+    /// That of `tasklock`, on a terminal. Then the keyboard, pipelines and scripts work as they do without `tasklock`.
+    Shared,
+}
+
+/// A later message to a watcher. Signals are given by their numbers.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Order {
+    /// The times that follow from the lease. They count unless a later order replaces them in time.
+    Deadline(Times),
+    /// Ends all processes at these times, or at the deadline if that comes first.
+    End(Times),
+    SignalAll(i32),
+    SignalCommand(i32),
+    /// The command has ended by itself. The watcher exits, unless it has begun to end the processes.
+    Leave,
+}
+
+/// A message from a watcher.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The ID of the command's process.
+    Started(i32),
+    /// The watcher has received a signal that is probably meant for `tasklock`, as from `kill $PPID`.
+    Signal(i32),
+    /// The deadline has come before the end of the command, whose exit status then says nothing about its work.
+    Overdue,
+    /// The command has ended. This is its status as `waitpid` returns it.
+    Exited(i32),
+}
+
+/// When the processes of a command receive TERM and KILL. All processes of a machine have this clock.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(from = "[u64; 2]", into = "[u64; 2]")]
+pub(super) struct Times {
+    pub(super) term: Mono,
+    pub(super) kill: Mono,
+}
+
+impl Times {
+    pub(super) const NEVER: Times = Times { term: Mono::NEVER, kill: Mono::NEVER };
+
+    pub(super) fn first(self) -> Mono {
+        self.term.min(self.kill)
+    }
+
+    pub(super) fn earliest(self, other: Times) -> Times {
+        Times { term: self.term.min(other.term), kill: self.kill.min(other.kill) }
+    }
+}
+
+impl From<[u64; 2]> for Times {
+    fn from([term, kill]: [u64; 2]) -> Self {
+        Times { term: Mono::from_nanos(term), kill: Mono::from_nanos(kill) }
+    }
+}
+
+impl From<Times> for [u64; 2] {
+    fn from(times: Times) -> Self {
+        [times.term.as_nanos(), times.kill.as_nanos()]
+    }
+}

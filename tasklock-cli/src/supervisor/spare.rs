@@ -1,0 +1,72 @@
+//! `tasklock spare`: starts a daemon that no watcher ends.
+//!
+//! A daemon can erase or hide every mark, as nginx and `ssh-agent` do with their environment. So a small process, the *keeper*,
+//! stays as its parent and subreaper, and watchers skip all below a process with that name.
+
+use std::{
+    ffi::OsString,
+    fs,
+    io::{self, Read as _, stdin},
+    os::{
+        fd::{OwnedFd, RawFd},
+        unix::{net::UnixStream, process::CommandExt as _},
+    },
+    process::{Command, Stdio},
+};
+
+use nix::unistd::{chdir, close, setsid};
+use rustix::process::{Pid, WaitOptions, wait};
+
+use super::{
+    processes::MARKS,
+    role::{self, KEEPER},
+};
+use crate::{exit::USAGE, messages, nesting::TOKENS};
+
+/// Runs a command under a keeper, and returns its exit status. The keeper stays for the processes that the command leaves behind.
+pub(crate) fn spare(command: &[OsString]) -> io::Result<u8> {
+    let (mut socket, other_end) = UnixStream::pair()?;
+    let mut keeper = Command::new(role::this_program()?);
+    keeper.arg0(KEEPER).arg(role::KEEP).args(command).stdin(OwnedFd::from(other_end));
+    // The daemon does not run under the locks of the outer commands.
+    keeper.env_remove(MARKS).env_remove(TOKENS).spawn()?;
+    drop(keeper); // with its end of the socket
+    let mut status = [0];
+    socket.read_exact(&mut status).map_err(|_| io::Error::other(format!("the process {KEEPER} has died")))?;
+    Ok(status[0])
+}
+
+/// The code of the keeper. Its standard input is a socket, to which it writes the exit status of the command.
+pub(super) fn keep(command: &[OsString]) -> u8 {
+    let [program, arguments @ ..] = command else { return USAGE };
+    let report = |status: u8| _ = rustix::io::write(stdin(), &[status]);
+    role::set_name(KEEPER);
+    role::become_subreaper();
+    _ = setsid();
+    let command = match Command::new(program).args(arguments).stdin(Stdio::null()).spawn() {
+        Ok(command) => Pid::from_child(&command),
+        Err(error) => {
+            let status = role::cannot_run(program, &error);
+            messages::flush();
+            report(status);
+            return status;
+        }
+    };
+    release_inheritance();
+    while let Ok(Some((id, status))) = wait(WaitOptions::empty()) {
+        if id == command {
+            let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
+            report(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
+        }
+    }
+    0
+}
+
+/// A daemon closes its descriptors and leaves its directory. The keeper must not hold them, or `$(tasklock spare …)` would never end.
+fn release_inheritance() {
+    let entries = fs::read_dir("/dev/fd").into_iter().flatten().flatten();
+    let descriptors: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
+    // No part of this process uses a descriptor above 0 from here on.
+    descriptors.into_iter().filter(|descriptor| *descriptor > 0).chain([1, 2]).for_each(|it| _ = close(it));
+    _ = chdir("/");
+}
