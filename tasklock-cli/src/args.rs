@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsString,
+    path::PathBuf,
     time::{Duration, SystemTime},
 };
 
@@ -16,7 +17,7 @@ use tasklock::Ttl;
 /// All machines must use the same store: a Redis or PostgreSQL server, for example. Without a store, the locks are files on this
 /// machine.
 #[derive(Parser, Debug)]
-#[command(name = "tasklock", version, max_term_width = 100)]
+#[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST, else files on this machine. The process list shows this flag to all users: put a password into
@@ -90,6 +91,8 @@ pub(crate) enum Task {
     },
     /// Print a script that completes commands in your shell
     Completions { shell: Shell },
+    /// Write the manual pages of all commands into a directory, such as /usr/local/share/man/man1
+    Manpages { directory: PathBuf },
 }
 
 #[derive(Args, Debug)]
@@ -124,7 +127,7 @@ pub(crate) struct Once {
     /// Name of the job
     pub(crate) key: String,
     /// The times of the job, as in its crontab line, such as '0 3 * * *'
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPR")]
     pub(crate) cron: Option<String>,
     /// Instead of --cron: the period, such as 1d or 15min. Days begin at midnight, local time
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
@@ -142,7 +145,7 @@ pub(crate) struct Schedule {
     /// Name of the job
     pub(crate) key: String,
     /// The times of the job, as in a crontab, such as '0 3 * * *'. With six fields, the first one is the second
-    #[arg(long, value_name = "EXPRESSION")]
+    #[arg(long, value_name = "EXPR")]
     pub(crate) cron: String,
     /// At the start, run the latest tick that was due, unless it or a later tick is done
     #[arg(long)]

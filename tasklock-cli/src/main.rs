@@ -20,6 +20,7 @@
 //! | `doctor` | checks a store |
 //! | `sweep` | deletes idle records |
 //! | `schema` | prints and applies the schema of PostgreSQL or MySQL: `schema` |
+//! | `generate` | writes completions and manual pages |
 //! | `warnings` | prints the library's warnings about the set-up |
 //! | `exit` | failures and their exit status |
 
@@ -34,6 +35,7 @@ mod args;
 mod descriptors;
 mod doctor;
 mod exit;
+mod generate;
 mod guarded;
 mod history;
 mod holders;
@@ -52,17 +54,17 @@ mod tick;
 mod warnings;
 
 use std::{
-    env, io,
+    env,
     process::{self, ExitCode},
     time::{Duration, SystemTime},
 };
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::Parser as _;
 use tasklock::{__private::with_owner, LockError, Locker, locks::Cron};
 use tokio::select;
 
 use crate::{
-    args::{Cli, Task},
+    args::{Cli, Guarded, Task},
     exit::{Failure, USAGE},
     supervisor::{Deferred, Link, Signals, Supervisor, first_process},
 };
@@ -95,6 +97,18 @@ fn print_without_addresses(error: &clap::Error) {
     }
 }
 
+/// In `once --every 1d -- nice backup`, the key is `nice`. All such lines would be one job, and only one of them would run.
+fn warn_of_forgotten_key(key: &str, guarded: &Guarded) {
+    let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
+    let is_after_dashes = after_dashes.len() > guarded.command.len() && after_dashes[0] == key;
+    // A key such as `-1` needs the dashes.
+    if is_after_dashes && !key.starts_with('-') {
+        say!(
+            "warning: the first word after `--`, {key:?}, is taken as the key: write the key before `--`, and the command after it"
+        );
+    }
+}
+
 async fn perform(deferred: Deferred) -> Result<u8, Failure> {
     if process::id() == 1 {
         return Ok(first_process::serve(Signals::listen(deferred)?).await?);
@@ -124,21 +138,26 @@ async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
         Task::Schema { apply } => schema::perform(cli, *apply).await,
         Task::Spare { command } => Ok(supervisor::spare(command)?),
         Task::Next(next) => tick::print_next(next),
-        Task::Completions { shell } => {
-            clap_complete::generate(*shell, &mut Cli::command(), "tasklock", &mut io::stdout());
-            Ok(0)
-        }
+        Task::Completions { shell } => generate::completions(*shell),
+        Task::Manpages { directory } => generate::manpages(directory),
         _ => Ok(0),
     }
 }
 
 async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link) -> Result<u8, Failure> {
     store::complete(&mut cli);
+    if let Some((key, guarded)) = cli.task.guarded() {
+        warn_of_forgotten_key(key, guarded);
+    }
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();
     let due = match &cli.task {
         Task::Once(once) => tick::of(once, now)?,
-        Task::Schedule(wanted) => Cron::new(&wanted.cron, &wanted.job.zone).map(|_| now).map_err(LockError::from)?,
+        Task::Schedule(wanted) => {
+            let cron = Cron::new(&wanted.cron, &wanted.job.zone).map_err(LockError::from)?;
+            tick::warn_of_jitter(&wanted.job, tick::shortest_distance(&cron, now));
+            now
+        }
         _ => now,
     };
     let mut lock = supervisor.supervise(store::connect(&cli)).await?;
@@ -193,6 +212,7 @@ impl Task {
                 | Task::Spare { .. }
                 | Task::Next(_)
                 | Task::Completions { .. }
+                | Task::Manpages { .. }
         )
     }
 

@@ -14,7 +14,7 @@ use tasklock::{
 };
 
 use crate::{
-    args::{Next, Once},
+    args::{Job, Next, Once},
     exit::{Failure, USAGE},
     output::{print, short},
 };
@@ -29,12 +29,16 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
         let cron = Cron::new(expression, &once.job.zone).map_err(LockError::from)?;
         let tick =
             cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "the clock of this machine is wrong: set it"))?;
-        if can_share_a_tick(&cron, tick, start.duration_since(tick).unwrap_or_default()) {
+        let distance = shortest_distance(&cron, tick);
+        warn_of_jitter(&once.job, distance);
+        // Two starts can then belong to one tick. A start that a scheduler catches up on the next morning is not so late.
+        if start.duration_since(tick).unwrap_or_default() >= distance {
             warn_of_zone(once, tick, start)?;
         }
         return Ok(tick);
     }
     let every = once.every.unwrap_or_default();
+    warn_of_jitter(&once.job, every);
     if !fits_a_crontab(every) {
         say!(
             "warning: no crontab line has the period {}, so runs can be skipped: use --cron with the times of your schedule",
@@ -63,11 +67,20 @@ pub(crate) fn warn_of_zone(once: &Once, tick: SystemTime, start: SystemTime) -> 
     Ok(())
 }
 
-/// Whether two starts at the distance of two ticks can both belong to `tick`, if the second one is this late. A start that a
-/// scheduler catches up on the next morning is not so late.
-fn can_share_a_tick(cron: &Cron, tick: SystemTime, late: Duration) -> bool {
-    let ticks: Vec<_> = successors(Some(tick), |tick| cron.next_after(*tick)).take(64).collect();
-    ticks.windows(2).any(|pair| pair[0] + late >= pair[1])
+/// Returns the shortest time between two of the ticks from `start` on.
+pub(crate) fn shortest_distance(cron: &Cron, start: SystemTime) -> Duration {
+    let first = cron.next_after(start - Duration::from_millis(1));
+    let ticks: Vec<_> = successors(first, |tick| cron.next_after(*tick)).take(64).collect();
+    ticks.windows(2).filter_map(|pair| pair[1].duration_since(pair[0]).ok()).min().unwrap_or(Duration::MAX)
+}
+
+pub(crate) fn warn_of_jitter(job: &Job, distance: Duration) {
+    if let Some(jitter) = job.jitter.filter(|jitter| *jitter > distance) {
+        let [jitter, distance] = [jitter, distance].map(humantime::format_duration);
+        say!(
+            "warning: --jitter {jitter} can delay a run beyond the next tick, which comes after {distance}: use at most that time"
+        );
+    }
 }
 
 /// `tasklock next`.

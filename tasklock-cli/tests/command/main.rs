@@ -18,6 +18,7 @@ mod show;
 mod spare;
 mod sweep;
 mod terminal;
+mod usage;
 mod watcher;
 
 use std::{fs, process::Output, time::Duration};

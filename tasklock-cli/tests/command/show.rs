@@ -131,9 +131,3 @@ async fn the_store_is_named() {
     let name = format!("uses {}, prefix billing, from TASKLOCK_URL", server.url());
     assert!(said.contains(&name), "{said}");
 }
-
-#[tokio::test]
-async fn completions_are_printed() {
-    let script = text(&Shell::of_files().show("completions bash").await.stdout);
-    assert!(script.contains("_tasklock()"), "{script}");
-}

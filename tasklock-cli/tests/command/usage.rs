@@ -1,0 +1,76 @@
+//! Help, and the advice after a mistake on the command line.
+
+use std::fs;
+
+use super::{Shell, status, text};
+
+#[tokio::test]
+async fn a_key_after_the_dashes_causes_a_warning() {
+    let shell = Shell::of_files();
+    for (words, warns) in [
+        ("once --every 1w -- nice true", true),
+        ("run -- nice true --", true),
+        ("run nice -- nice true", false),
+        ("run nice true -- nice", false),
+        ("run -- -1 true", false),
+    ] {
+        let ran = shell.show(words).await;
+        assert_eq!((status(&ran), text(&ran.stderr).contains("\"nice\", is taken as the key")), (0, warns), "{ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn shell_code_as_a_command_gets_advice() {
+    let shell = Shell::of_files();
+    for (command, advises) in [(&["echo hi"][..], true), (&["FOO=1", "env"], true), (&["no-such-program"], false)] {
+        let failed = shell.command("run job --").args(command).output().await.unwrap();
+        assert_eq!((status(&failed), text(&failed.stderr).contains("write -c")), (127, advises), "{failed:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_jitter_beyond_the_next_tick_causes_a_warning() {
+    // The warning comes before the store, which this address would never reach.
+    let shell = Shell::new("memory:".to_owned());
+    for (words, times, warns) in [
+        ("once job --jitter 12h --cron", "* * * * *", true),
+        ("once job --jitter 12h --every", "1min", true),
+        ("schedule job --jitter 12h --cron", "0 3,4 * * *", true),
+        ("once job --jitter 1min --cron", "* * * * *", false),
+        ("schedule job --jitter 12h --cron", "@daily", false),
+    ] {
+        let said = text(&shell.command(words).args([times, "true"]).output().await.unwrap().stderr);
+        assert_eq!(said.contains("can delay a run beyond the next tick"), warns, "{words} {times}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn the_help_fits_the_terminal() {
+    let shell = Shell::of_files();
+    for (columns, longest) in [("80", 80), ("200", 100)] {
+        for words in ["--help", "run --help", "once -h", "jobs --help"] {
+            let help = text(&shell.command(words).env("COLUMNS", columns).output().await.unwrap().stdout);
+            assert!(help.contains("Usage") && help.lines().all(|line| line.chars().count() <= longest), "{help}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn completions_are_printed() {
+    let shell = Shell::of_files();
+    assert!(text(&shell.show("completions bash").await.stdout).contains("_tasklock()"));
+    let (_, unread) = std::io::pipe().unwrap();
+    let ended = shell.command("completions bash").stdout(unread).spawn().unwrap().wait_with_output().await.unwrap();
+    assert_eq!((status(&ended), text(&ended.stderr)), (0, String::new()));
+}
+
+#[tokio::test]
+async fn each_command_has_a_manual_page() {
+    let shell = Shell::of_files();
+    assert_eq!(status(&shell.show("manpages man/man1").await), 0);
+    assert!(shell.read("man/man1/tasklock.1").contains("tasklock\\-once(1)"));
+    assert!(shell.read("man/man1/tasklock-once.1").contains("\\-\\-retries"));
+    fs::write(shell.folder.file("file"), "").unwrap();
+    let failed = shell.show("manpages file").await;
+    assert!(status(&failed) == 1 && text(&failed.stderr).contains("manual pages to file"), "{failed:?}");
+}
