@@ -185,12 +185,18 @@ pub(crate) struct Jobs {
     /// Only jobs whose name begins with this text
     #[arg(default_value = "")]
     pub(crate) prefix: String,
-    /// For monitoring: print one line, and end with status 1 if the last run of a job has failed, or if it has missed a tick
+    /// For monitoring: print one line, and end with status 1 if a job has failed, hangs, or has missed a tick
     #[arg(long)]
     pub(crate) check: bool,
     /// How long after its time a tick that has not begun counts as missed
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1h")]
     pub(crate) max_delay: Duration,
+    /// Count every run that has taken longer than this as hung. Without it, a run hangs if it delays the next tick by --max-delay
+    #[arg(long, value_name = "TIME", value_parser = parse_limit)]
+    pub(crate) max_run_time: Option<Duration>,
+    /// Let --check fail if it finds fewer jobs, as with a wrong store or prefix
+    #[arg(long, value_name = "N", default_value_t = 0, requires = "check")]
+    pub(crate) min_jobs: usize,
     #[command(flatten)]
     pub(crate) output: Output,
 }

@@ -1,9 +1,6 @@
 //! Shows and changes the history of jobs: `jobs` and `forget`.
 
-use std::{
-    fmt::Write as _,
-    time::{Duration, SystemTime},
-};
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use tasklock::{
@@ -14,41 +11,66 @@ use tasklock::{
 };
 
 use crate::{
-    args::{Forget, Jobs},
+    args::{Cli, Forget, Jobs},
     exit::Failure,
-    output::{cut, ms, print, short},
+    output::{ms, print, short},
+    store,
+    table::{Column, Table},
     tick::utc,
 };
 
 /// By this much, correct clocks may differ.
 const CLOCKS: Duration = Duration::from_secs(60);
-/// The default of `--max-delay`.
-pub(crate) const MAX_DELAY: Duration = Duration::from_secs(3600);
+
+/// The flags that say when a job has a problem.
+#[derive(Clone, Copy)]
+pub(crate) struct Tolerance {
+    max_delay: Duration,
+    max_run_time: Option<Duration>,
+}
+
+impl Tolerance {
+    pub(crate) const DEFAULT: Self = Tolerance { max_delay: Duration::from_secs(3600), max_run_time: None };
+}
 
 /// `tasklock jobs`. With `--check`, the exit status is 1 if a job has a problem.
-pub(crate) async fn list(lock: &Locker, wanted: &Jobs) -> Result<u8, Failure> {
+pub(crate) async fn list(cli: &Cli, lock: &Locker, wanted: &Jobs) -> Result<u8, Failure> {
     let jobs = lock.job_statuses(&wanted.prefix).await?;
+    let tolerance = Tolerance { max_delay: wanted.max_delay, max_run_time: wanted.max_run_time };
     let line = |(key, status): &(Key, JobStatus)| {
-        let mut object = json!({ "key": key.name(), "missed": missed(status, wanted.max_delay).is_some() });
+        let mut object = json!({ "key": key.name(), "missed": missed(status, tolerance).is_some() });
+        object["hung"] = hung(status, tolerance).is_some().into();
         describe(&mut object, Some(status));
         format!("{object}\n")
     };
-    let problems: Vec<_> = jobs.iter().filter_map(|(key, status)| problem(key, status, wanted.max_delay)).collect();
-    let has_problem = wanted.check && !problems.is_empty();
+    let too_few = jobs.len() < wanted.min_jobs;
+    if wanted.check && (too_few || jobs.is_empty()) {
+        let (count, prefix, store) = (jobs.len(), &wanted.prefix, store::describe(cli, lock));
+        say!("warning: {count} jobs have a name that begins with {prefix:?}; the store is {store}");
+    }
+    let problems: Vec<_> = jobs.iter().filter_map(|(key, status)| problem(key, status, tolerance)).collect();
     let printed = print(&match (wanted.output.json, wanted.check) {
         (true, _) => jobs.iter().map(line).collect(),
-        (false, true) if has_problem => {
-            format!("FAILED: {} of {} jobs: {}\n", problems.len(), jobs.len(), problems.join("; "))
-        }
-        (false, true) => format!("OK: 0 of {} jobs have a problem\n", jobs.len()),
-        (false, false) => table(&jobs, wanted.max_delay),
+        (false, true) => verdict(jobs.len(), wanted.min_jobs, &problems),
+        (false, false) => table(&jobs, tolerance),
     });
-    if has_problem { Ok(1) } else { printed }
+    if wanted.check && (too_few || !problems.is_empty()) { Ok(1) } else { printed }
 }
 
-fn problem(key: &Key, status: &JobStatus, max_delay: Duration) -> Option<String> {
+/// Returns the line of `--check`.
+fn verdict(jobs: usize, min_jobs: usize, problems: &[String]) -> String {
+    let too_few = (jobs < min_jobs).then(|| format!("found {jobs} jobs, but --min-jobs is {min_jobs}"));
+    let failed = (!problems.is_empty()).then(|| format!("{} of {jobs} jobs: {}", problems.len(), problems.join("; ")));
+    match failed.into_iter().chain(too_few).collect::<Vec<_>>().as_slice() {
+        [] => format!("OK: 0 of {jobs} jobs have a problem\n"),
+        faults => format!("FAILED: {}\n", faults.join("; ")),
+    }
+}
+
+fn problem(key: &Key, status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let failure = status.is_failing.then(|| status.last_failure.as_ref().map_or("failed".to_owned(), failed));
-    let problems: Vec<_> = failure.into_iter().chain(missed(status, max_delay)).chain(early(status)).collect();
+    let all = [failure, missed(status, tolerance), hung(status, tolerance), early(status)];
+    let problems: Vec<_> = all.into_iter().flatten().collect();
     (!problems.is_empty()).then(|| format!("{} {}", key.name(), problems.join(", and ")))
 }
 
@@ -59,9 +81,27 @@ fn failed(failure: &JobFailure) -> String {
     format!("failed {when} for {tick} on {} ({cause}{times})", start.owner.name())
 }
 
-fn missed(status: &JobStatus, max_delay: Duration) -> Option<String> {
+fn missed(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let due = status.schedule.as_ref()?.next_due?;
-    (due.elapsed().ok()? > max_delay).then(|| format!("missed the run that was due {}, at {}", ago(due), utc(due)))
+    (due.elapsed().ok()? > tolerance.max_delay)
+        .then(|| format!("missed the run that was due {}, at {}", ago(due), utc(due)))
+}
+
+/// A job with a cron expression misses its next tick if it hangs. A job with a period has no known next tick, so its run time counts.
+fn hung(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
+    let running = status.running.as_ref()?;
+    let took = running.began.elapsed().ok()?;
+    // A weekly or monthly job has the period `1d`, so the distance from its last tick may say more.
+    let distance = status.last_run.as_ref().and_then(|run| running.tick.duration_since(run.tick).ok());
+    let interval = status.period.map(|period| period.max(distance.unwrap_or_default()));
+    let limit = match (tolerance.max_run_time, interval) {
+        (Some(longest), _) if took > longest => "longer than --max-run-time".to_owned(),
+        (_, Some(interval)) if took > interval.saturating_add(tolerance.max_delay) => {
+            format!("although it is due every {}", short(interval))
+        }
+        _ => return None,
+    };
+    Some(format!("has been running for {} on {}, {limit}", short(took), running.owner.name()))
 }
 
 /// `tasklock forget`. The exit status is 1 if nothing was forgotten.
@@ -91,7 +131,7 @@ pub(crate) async fn forget(lock: &Locker, forget: &Forget) -> Result<u8, Failure
 pub(crate) fn describe(object: &mut Value, status: Option<&JobStatus>) {
     let schedule = status.and_then(|status| status.schedule.as_ref());
     object["last_run"] = status.and_then(|status| status.last_run.as_ref()).map(of_run).into();
-    object["running"] = status.and_then(|status| status.running.as_ref()).map(of_start).into();
+    object["running"] = status.and_then(of_running).into();
     object["last_failure"] = status.and_then(|status| status.last_failure.as_ref()).map(of_failure).into();
     object["failing"] = status.is_some_and(|status| status.is_failing).into();
     object["schedule"] =
@@ -104,6 +144,12 @@ fn of_run(run: &JobRun) -> Value {
         json!({ "tick": utc(run.tick), "ended": ended, "took_ms": took, "failed": run.failed }),
         run.owner.as_ref(),
     )
+}
+
+fn of_running(status: &JobStatus) -> Option<Value> {
+    let mut object = of_start(status.running.as_ref()?);
+    object["failed_attempts"] = status.failed_attempts.into();
+    Some(object)
 }
 
 fn of_start(start: &JobStart) -> Value {
@@ -127,29 +173,47 @@ fn with_owner(mut object: Value, owner: Option<&Owner>) -> Value {
 }
 
 /// One line for each job, and below it an indented line for each further fact.
-pub(crate) fn table(jobs: &[(Key, JobStatus)], max_delay: Duration) -> String {
-    let mut text = format!("{:<20} {:<20} {:>9} {:>5}  {}\n", "JOB", "LAST TICK", "ENDED", "TOOK", "BY");
+pub(crate) fn table(jobs: &[(Key, JobStatus)], tolerance: Tolerance) -> String {
+    use Column::{Name, Number, Text};
+    let mut table = Table::new([
+        ("JOB", Name),
+        ("LAST TICK", Text),
+        ("ENDED", Number),
+        ("TOOK", Number),
+        ("NEXT", Number),
+        ("BY", Name),
+    ]);
     for (key, status) in jobs {
         let run = status.last_run.as_ref();
         let known = |text: Option<String>| text.unwrap_or_else(|| if run.is_some() { "?" } else { "-" }.to_owned());
-        let (ended, took) =
-            (known(run.and_then(|run| run.ended).map(ago)), known(run.and_then(|run| run.took).map(short)));
-        let owner = known(run.and_then(|run| run.owner.as_ref()).map(|owner| cut(owner.name(), 27)));
-        let (key, tick) = (cut(key.name(), 20), known(run.map(|run| utc(run.tick))));
         let has_failed = if run.is_some_and(|run| run.failed) { ", failed" } else { "" };
-        _ = writeln!(text, "{key:<20} {tick:<20} {ended:>9} {took:>5}  {owner}{has_failed}");
-        facts(status, max_delay).for_each(|fact| _ = writeln!(text, "  {fact}"));
+        let cells = [
+            key.name().to_owned(),
+            known(run.map(|run| utc(run.tick))),
+            known(run.and_then(|run| run.ended).map(ago)),
+            known(run.and_then(|run| run.took).map(short)),
+            status.schedule.as_ref().and_then(|schedule| schedule.next_due).map_or_else(|| "-".to_owned(), ago),
+            known(run.and_then(|run| run.owner.as_ref()).map(|owner| owner.name().to_owned())) + has_failed,
+        ];
+        table.add(cells, facts(status, tolerance));
     }
-    text
+    table.to_string()
 }
 
-fn facts(status: &JobStatus, max_delay: Duration) -> impl Iterator<Item = String> {
-    let running = status.running.as_ref();
-    let running =
-        running.map(|it| format!("is running for {} on {}, begun {}", utc(it.tick), it.owner.name(), ago(it.began)));
+fn facts(status: &JobStatus, tolerance: Tolerance) -> impl Iterator<Item = String> {
     let since = if status.is_failing { "" } else { ", and has succeeded since" };
     let failure = status.last_failure.as_ref().map(|failure| failed(failure) + since);
-    [running, failure, missed(status, max_delay), early(status)].into_iter().flatten()
+    [running(status), hung(status, tolerance), failure, missed(status, tolerance), early(status)].into_iter().flatten()
+}
+
+fn running(status: &JobStatus) -> Option<String> {
+    let JobStart { tick, began, owner, .. } = status.running.as_ref()?;
+    let attempts = match status.failed_attempts {
+        0 => String::new(),
+        1 => "; 1 attempt has failed".to_owned(),
+        count => format!("; {count} attempts have failed"),
+    };
+    Some(format!("is running for {} on {}, begun {}{attempts}", utc(*tick), owner.name(), ago(*began)))
 }
 
 fn early(status: &JobStatus) -> Option<String> {

@@ -1,12 +1,18 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
 use std::{
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
 use tasklock::{
-    __private::jobs::{Failed, delay_of, period_from, run_once, run_schedule, times_of},
+    __private::{
+        self,
+        jobs::{Failed, delay_of, period_from, run_once, run_schedule, times_of},
+    },
     LockError, Locker, OnLost, ReleaseMode, Wait,
     locks::{Cron, FailureCause, Once, ScheduleEvent},
 };
@@ -14,6 +20,7 @@ use tasklock::{
 use crate::{
     args::{self, Guarded},
     exit::{Failure, LOST, TOO_LONG},
+    input::Input,
     nesting::check_parents,
     store::retry,
     supervisor::{Limits, Link, Outcome},
@@ -38,7 +45,7 @@ pub(crate) async fn once(
     let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
     let times = cron.transpose().map_err(LockError::from)?.as_ref().map(times_of);
     let mut job = lock
-        .once(&once.key, if times.is_some() { tick.into() } else { period_from(tick) })
+        .once(&once.key, once.every.map_or(tick.into(), |period| period_from(tick, period)))
         .ttl(ttl)
         .wait(once.wait.limit())
         .jitter(once.job.jitter.unwrap_or_default())
@@ -49,13 +56,14 @@ pub(crate) async fn once(
         job = job.at_most_once();
     }
     let (job, has_succeeded) = (job.retries(once.job.retries), AtomicBool::new(false));
+    let runner = Runner::new(&once.guarded, &once.job, link);
     let command = || async {
         // If the store has failed after the end of the command, the tick only has to be marked as done.
         if has_succeeded.load(Relaxed) {
             return Ok(());
         }
         // After an error, the tick is not done: another machine, or the next call, runs the command again.
-        run_command(&once.guarded, &once.job, tick, link).await.inspect(|()| has_succeeded.store(true, Relaxed))
+        runner.attempt(tick).await.inspect(|()| has_succeeded.store(true, Relaxed))
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
     let run = async || {
@@ -123,7 +131,8 @@ pub(crate) async fn schedule(
     }
     check_parents(lock, &wanted.key, Wait::Forever).await?;
     announce_delay(&wanted.key, &wanted.job, verbose);
-    run_schedule(schedule.until(link.stop.cancelled()), |tick| run_for(wanted, limits, tick, link)).await?;
+    let runner = Runner::new(&wanted.guarded, &wanted.job, link);
+    run_schedule(schedule.until(link.stop.cancelled()), |tick| runner.attempt_until_lost(tick)).await?;
     if link.stop.is_cancelled() { Err(link.stopped()) } else { Ok(0) }
 }
 
@@ -133,38 +142,85 @@ fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
     }
 }
 
-async fn run_for(wanted: &args::Schedule, limits: Limits, tick: SystemTime, link: &Link) -> Result<(), Failed<()>> {
-    loop {
-        let Err(Failed { cause, text, .. }) = run_command(&wanted.guarded, &wanted.job, tick, link).await else {
-            return Ok(());
+/// Runs the command of a job, under the lock of the current task.
+struct Runner<'a> {
+    guarded: &'a Guarded,
+    job: &'a args::Job,
+    link: &'a Link,
+    /// The latest tick, and the input before its first attempt.
+    first_attempt: Mutex<Option<(SystemTime, Input)>>,
+}
+
+impl<'a> Runner<'a> {
+    fn new(guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
+        Runner { guarded, job, link, first_attempt: Mutex::default() }
+    }
+
+    /// Repeats a command that was ended for a lease which is then renewed after all. After a loss, the schedule acquires the lock again.
+    async fn attempt_until_lost(&self, tick: SystemTime) -> Result<(), Failed<()>> {
+        let limits = Limits::of(self.guarded);
+        loop {
+            let Err(failed) = self.attempt(tick).await else { return Ok(()) };
+            let may_repeat = failed.cause == FailureCause::Interrupted && !self.job.at_most_once;
+            match tasklock::current().filter(|_| may_repeat) {
+                Some(lease) if self.link.stop.run_until_cancelled(limits.recovers(&lease)).await == Some(true) => {}
+                _ => return Err(failed.map(drop)),
+            }
+        }
+    }
+
+    async fn attempt(&self, tick: SystemTime) -> Result<(), Failed<Failure>> {
+        let not_started = |error: Failure| {
+            let text = error.message.clone().unwrap_or_default();
+            Failed { text, ..Failed::new(error, FailureCause::Error) }
         };
-        // After a loss, the schedule acquires the lock again.
-        match tasklock::current().filter(|_| cause == FailureCause::Interrupted && !wanted.job.at_most_once) {
-            Some(lease) if link.stop.run_until_cancelled(limits.recovers(&lease)).await == Some(true) => {}
-            _ => return Err(Failed { error: (), cause, text }),
+        let lease = tasklock::current().ok_or_else(|| not_started(LockError::NoLocker.into()))?;
+        if let Err(obstacle) = self.prepare_input(tick) {
+            let error = Failure::new(1, not_again(obstacle));
+            return Err(Failed { obstacle: Some(obstacle), ..not_started(error) });
+        }
+        let outcome = self.link.run(self.guarded, &lease, Some(tick)).await.map_err(not_started)?;
+        let obstacle = __private::lock(&self.first_attempt).as_ref().and_then(|(_, input)| input.obstacle());
+        let failed = match outcome {
+            Outcome::Status(0) => return Ok(()),
+            Outcome::Status(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
+            Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
+            Outcome::Lost => {
+                let error = match obstacle {
+                    _ if self.job.at_most_once => Failure::silent(LOST),
+                    Some(obstacle) => Failure::new(LOST, not_again(obstacle)),
+                    None => Failure::lost(),
+                };
+                Failed {
+                    text: "the lock could not be kept".to_owned(),
+                    ..Failed::new(error, FailureCause::Interrupted)
+                }
+            }
+            Outcome::NotStarted => {
+                if self.job.at_most_once {
+                    let tick = utc(tick);
+                    say!(
+                        "the command has not run, but its tick {tick} is recorded as done: `tasklock forget` lets it run"
+                    );
+                }
+                Failed::new(self.link.stopped(), FailureCause::Interrupted)
+            }
+        };
+        Err(Failed { obstacle, ..failed })
+    }
+
+    /// Notes the input before the first attempt of a tick, and rewinds it before further ones.
+    fn prepare_input(&self, tick: SystemTime) -> Result<(), &'static str> {
+        match &mut *__private::lock(&self.first_attempt) {
+            Some((latest, input)) if *latest == tick => input.rewind(),
+            first_attempt => {
+                *first_attempt = Some((tick, Input::now()));
+                Ok(())
+            }
         }
     }
 }
 
-/// Runs the command under the lock of its job.
-async fn run_command(guarded: &Guarded, job: &args::Job, tick: SystemTime, link: &Link) -> Result<(), Failed<Failure>> {
-    let not_started =
-        |error: Failure| Failed { text: error.message.clone().unwrap_or_default(), cause: FailureCause::Error, error };
-    let lease = tasklock::current().ok_or_else(|| not_started(LockError::NoLocker.into()))?;
-    Err(match link.run(guarded, &lease, Some(tick)).await.map_err(not_started)? {
-        Outcome::Status(0) => return Ok(()),
-        Outcome::Status(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
-        Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
-        Outcome::Lost => {
-            let error = if job.at_most_once { Failure::silent(LOST) } else { Failure::lost() };
-            Failed { error, cause: FailureCause::Interrupted, text: "the lock could not be kept".to_owned() }
-        }
-        Outcome::NotStarted => {
-            if job.at_most_once {
-                let tick = utc(tick);
-                say!("the command has not run, but its tick {tick} is recorded as done: `tasklock forget` lets it run");
-            }
-            Failed::new(link.stopped(), FailureCause::Interrupted)
-        }
-    })
+fn not_again(obstacle: &str) -> String {
+    format!("the job is not run again, because {obstacle}")
 }

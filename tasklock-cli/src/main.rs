@@ -5,6 +5,7 @@
 //! | `args` | the arguments |
 //! | `guarded` | runs a command under a lock: `run` and `leader` |
 //! | `jobs` | runs a command once for each tick: `once` and `schedule` |
+//! | `input` | gives a retry the same standard input |
 //! | `shards` | runs one command for each shard of this machine: `shards` |
 //! | `tick` | the tick of `once`, and the coming ticks: `next` |
 //! | `nesting` | commands that would wait for the command that has started them |
@@ -15,7 +16,7 @@
 //! | `terminal` | the settings of the terminal |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
-//! | `output` | writes tables and JSON, without control characters |
+//! | `output`, `table` | write text, JSON and tables, without control characters |
 //! | `messages` | writes to stderr without blocking |
 //! | `doctor` | checks a store |
 //! | `sweep` | deletes idle records |
@@ -39,6 +40,7 @@ mod generate;
 mod guarded;
 mod history;
 mod holders;
+mod input;
 mod jobs;
 mod messages;
 mod nesting;
@@ -49,6 +51,7 @@ mod show;
 mod store;
 mod supervisor;
 mod sweep;
+mod table;
 mod terminal;
 mod tick;
 mod warnings;
@@ -195,7 +198,7 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Leader(leader) => guarded::lead(lock, leader, link, cli.verbose).await,
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
-        Task::Jobs(jobs) => history::list(lock, jobs).await,
+        Task::Jobs(jobs) => history::list(cli, lock, jobs).await,
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,

@@ -1,7 +1,7 @@
 //! Writes text for people and programs. Text from the store must not control the terminal.
 
 use std::{
-    io::{IsTerminal as _, Write as _, stdout},
+    io::{Write as _, stdout},
     time::Duration,
 };
 
@@ -21,7 +21,8 @@ pub(crate) fn print_on_empty_screen(text: &str) -> Result<u8, Failure> {
     write(&format!("{CLEAR}{}", escape_lines(text)))
 }
 
-fn write(text: &str) -> Result<u8, Failure> {
+/// Prints text of our own as it is.
+pub(crate) fn write(text: &str) -> Result<u8, Failure> {
     let mut out = stdout().lock();
     out.write_all(text.as_bytes())?;
     out.flush()?;
@@ -31,15 +32,6 @@ fn write(text: &str) -> Result<u8, Failure> {
 /// Escapes all control characters except line breaks.
 pub(crate) fn escape_lines(text: &str) -> String {
     text.split('\n').map(|line| Escaped(line).to_string()).collect::<Vec<_>>().join("\n")
-}
-
-/// Returns a name for a column of a table. It is cut only if somebody reads it on a terminal.
-pub(crate) fn cut(name: &str, width: usize) -> String {
-    let name = Escaped(name).to_string();
-    match name.char_indices().nth(width - 1) {
-        Some((at, last)) if at + last.len_utf8() < name.len() && stdout().is_terminal() => format!("{}…", &name[..at]),
-        _ => name,
-    }
 }
 
 pub(crate) fn ms(time: Duration) -> u64 {

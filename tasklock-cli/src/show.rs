@@ -21,7 +21,8 @@ use crate::{
     exit::Failure,
     history,
     holders::name_and_permits,
-    output::{cut, ms, print_on_empty_screen, short},
+    output::{ms, print_on_empty_screen, short},
+    table::{Column, Table},
     terminal::rows,
 };
 
@@ -82,7 +83,7 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool) -> Resul
     print(&match (json, jobs.is_empty()) {
         (true, _) => locks.iter().map(line).collect(),
         (false, true) => table(&locks),
-        (false, false) => format!("{}\n{}", table(&locks), history::table(&jobs, history::MAX_DELAY)),
+        (false, false) => format!("{}\n{}", table(&locks), history::table(&jobs, history::Tolerance::DEFAULT)),
     })?;
     for (key, state) in &locks {
         let permits: BTreeSet<_> = state.holders().filter_map(|holder| name_and_permits(&holder.owner).1).collect();
@@ -146,25 +147,22 @@ fn object(key: &Key, state: &LockState) -> Value {
     json!({ "key": key.name(), "holders": holders, "waiters": state.waiters })
 }
 
-/// One line for each holder. Fits in 80 columns, except for long names if nobody reads them on a terminal.
+/// One line for each holder.
 fn table(locks: &[(Key, LockState)]) -> String {
-    let mut text = format!("{:<30} {:>5} {:>7} {:>7}  {}\n", "KEY", "HELD", "EXPIRES", "WAITING", "HOLDER");
+    use Column::{Name, Number};
+    let mut table =
+        Table::new([("KEY", Name), ("HELD", Number), ("EXPIRES", Number), ("WAITING", Number), ("HOLDER", Name)]);
+    let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short);
     for (key, state) in locks {
-        let key = cut(key.name(), 30);
         let waiting = state.waiters.map_or_else(|| "?".to_owned(), |waiters| waiters.to_string());
-        let mut row = |held: String, expires: String, holder: &str| {
-            _ = writeln!(text, "{key:<30} {held:>5} {expires:>7} {waiting:>7}  {holder}");
-        };
+        let mut add =
+            |held, expires, holder| table.add([key.name().to_owned(), held, expires, waiting.clone(), holder], []);
         for holder in state.holders() {
-            let expires = holder.remaining.map_or_else(|| "?".to_owned(), short);
-            let (name, permits) = name_and_permits(&holder.owner);
-            let permits = permits.map_or_else(String::new, |permits| format!(" --permits {permits}"));
-            let name = cut(name, 27 - permits.len()) + &permits;
-            row(holder.held.map_or_else(|| "?".to_owned(), short), expires, &name);
+            add(time(holder.held), time(holder.remaining), holder.owner.name().to_owned());
         }
         if state.is_free() {
-            row("-".to_owned(), "-".to_owned(), "free");
+            add("-".to_owned(), "-".to_owned(), "free".to_owned());
         }
     }
-    text
+    table.to_string()
 }

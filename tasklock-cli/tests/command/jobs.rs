@@ -190,6 +190,70 @@ async fn a_check_finds_a_missed_tick() {
 }
 
 #[tokio::test]
+async fn a_check_finds_a_job_that_hangs() {
+    let shell = Shell::of_files();
+    let hang = "echo >> in; exec sleep 1000";
+    let _jobs = [
+        shell.start("once often --every 1s", hang),
+        shell.start("once weekly --every 1w", hang),
+        with_cron(&shell, "once monthly", "@monthly", hang).spawn().unwrap(),
+    ];
+    shell.lines("in", 3).await;
+    assert_eq!(status(&shell.show("jobs --check").await), 0);
+    eventually("one job hangs", async || status(&shell.show("jobs --check --max-delay 0.1").await) == 1).await;
+    let line = text(&shell.show("jobs --check --max-delay 0.1").await.stdout);
+    assert!(line.starts_with("FAILED: 1 of 3 jobs: often has been running for") && line.contains("every 1s"), "{line}");
+    assert_eq!(json(&shell, "jobs often --json --max-delay 0.1").await["hung"], true);
+    assert_eq!(json(&shell, "jobs monthly --json --max-run-time 1h").await["hung"], false);
+    let limited = shell.show("jobs monthly --check --max-run-time 1ms").await;
+    assert!(status(&limited) == 1 && text(&limited.stdout).contains("longer than --max-run-time"), "{limited:?}");
+}
+
+/// The job has the period `1s`, but starts only once in a while.
+#[tokio::test]
+async fn a_run_may_take_as_long_as_the_time_since_the_last_tick() {
+    let shell = Shell::of_files();
+    let lock = tasklock::connect(&shell.url).await.unwrap();
+    let yesterday = std::time::SystemTime::now() - Duration::from_secs(86_400);
+    _ = lock.once("job", yesterday).run(async {}).await.unwrap();
+    let _job = shell.start("once job --every 1s", "sleep 1.1; echo > in; exec sleep 1000");
+    shell.written("in").await;
+    assert_eq!(status(&shell.show("jobs --check --max-delay 0").await), 0);
+}
+
+#[tokio::test]
+async fn a_check_without_jobs_names_the_store_and_can_fail() {
+    let shell = Shell::of_files();
+    assert_eq!(status(&shell.run("once report --every 1w", "").await), 0);
+    for (words, code, warns) in [
+        ("jobs raport --check", 0, true),
+        ("jobs raport --check --min-jobs 1", 1, true),
+        ("jobs raport --check --min-jobs 1 --json", 1, true),
+        ("jobs report --check --min-jobs 1", 0, false),
+    ] {
+        let checked = shell.show(words).await;
+        let said = text(&checked.stderr);
+        let names_all =
+            ["\"raport\"", shell.folder.path().to_str().unwrap(), "prefix tasklock"].map(|it| said.contains(it));
+        assert_eq!((status(&checked), names_all), (code, [warns; 3]), "{checked:?}");
+    }
+    let line = text(&shell.show("jobs --check --min-jobs 2").await.stdout);
+    assert_eq!(line, "FAILED: found 1 jobs, but --min-jobs is 2\n");
+}
+
+#[tokio::test]
+async fn the_next_run_and_failed_attempts_are_shown() {
+    let shell = Shell::of_files();
+    let script = "test -e failed && exec sleep 1000; touch failed; exit 3";
+    let _job = with_cron(&shell, "once job --retries 3", "@yearly", script).spawn().unwrap();
+    let shown = async || text(&shell.show("jobs").await.stdout);
+    eventually("the attempt is shown", async || shown().await.contains("; 1 attempt has failed")).await;
+    assert_eq!(json(&shell, "jobs --json").await["running"]["failed_attempts"], 1);
+    let table = shown().await;
+    assert!(table.contains(" NEXT ") && table.lines().nth(1).unwrap().contains(" in "), "{table}");
+}
+
+#[tokio::test]
 async fn an_interrupt_between_two_attempts_ends_tasklock_by_that_signal() {
     use std::os::unix::process::ExitStatusExt as _;
     let shell = Shell::of_files();

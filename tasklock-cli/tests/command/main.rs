@@ -8,6 +8,7 @@ mod environment;
 mod flock;
 mod guarded;
 mod holders;
+mod input;
 mod jobs;
 mod loss;
 mod outage;

@@ -101,6 +101,24 @@ async fn a_command_cannot_be_suspended_if_tasklock_leads_the_session() {
     assert_eq!(typed_to(&shell, &format!("exec {TASKLOCK} run job -- sh script"), &keys).await, 7);
 }
 
+#[tokio::test]
+async fn tables_use_the_width_of_the_terminal() {
+    let shell = Shell::of_files();
+    let key = "billing:monthly-invoices-of-all-customers:eu-west-17";
+    assert_eq!(status(&shell.run(&format!("once {key} --cron @yearly"), "").await), 0);
+    let _holder = shell.start(&format!("run {key}"), "echo > in; exec sleep 1000");
+    shell.written("in").await;
+    for (columns, words) in [(80, "jobs"), (80, "ls"), (200, "jobs"), (200, "ls")] {
+        assert_eq!(typed_to(&shell, &format!("stty cols {columns}; {TASKLOCK} {words}"), &[]).await, 0);
+        let shown = shell.read("typescript");
+        let row = shown.lines().find(|line| line.starts_with("bil")).unwrap();
+        assert!(
+            row.chars().count() <= columns && row.contains("-17 ") && row.contains(key) == (columns == 200),
+            "{shown}"
+        );
+    }
+}
+
 /// There, the command has no process group of its own.
 #[tokio::test]
 async fn a_lost_lock_ends_the_command_and_its_children() {

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{select, time::sleep};
+use tokio::{join, select, time::sleep};
 
 use super::{job_status::FailureCause, persistence::Warn};
 use crate::retry::RetryPolicy;
@@ -27,12 +27,19 @@ pub struct Failed<E> {
     pub cause: FailureCause,
     /// For the log.
     pub text: String,
+    /// Why no retry may follow.
+    pub obstacle: Option<&'static str>,
 }
 
 impl<E> Failed<E> {
     /// Creates the error, with the text of its cause.
     pub fn new(error: E, cause: FailureCause) -> Self {
-        Failed { error, cause, text: cause.to_string() }
+        Failed { error, cause, text: cause.to_string(), obstacle: None }
+    }
+
+    /// Replaces the error for the caller.
+    pub fn map<F>(self, map: impl FnOnce(E) -> F) -> Failed<F> {
+        Failed { error: map(self.error), cause: self.cause, text: self.text, obstacle: self.obstacle }
     }
 }
 
@@ -40,11 +47,13 @@ impl<E> Failed<E> {
 pub(super) type Failure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
 
 /// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted one.
-pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>>(
+/// During each pause, `note` stores the number of failed attempts.
+pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: Future>(
     job: &mut impl FnMut() -> F,
     retries: u32,
     end: impl Future<Output = ()>,
     warn: Warn<'_>,
+    note: impl Fn(u32) -> N,
 ) -> Result<T, Failure<E>> {
     let (mut end, mut failures) = (pin!(end), 0);
     loop {
@@ -53,13 +62,17 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>>(
             Err(failure) if failures == retries || failure.cause == FailureCause::Interrupted => return Err(failure),
             Err(failure) => failure,
         };
+        if let Some(obstacle) = failure.obstacle {
+            warn(format!("the job failed, and is not retried, because {obstacle}"));
+            return Err(failure);
+        }
         failures += 1;
         let pause = PAUSES.pause(failures);
         let text =
             format!("the job failed, and retry {failures} of {retries} follows in {pause:.1?}: {}", failure.text);
         let pause = async {
             warn(text);
-            sleep(pause).await;
+            join!(sleep(pause), async { _ = note(failures).await });
         };
         select! { biased; () = &mut end => return Err(failure), () = pause => {} }
     }
@@ -69,7 +82,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>>(
 async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, Failure<E>> {
     let mut job = pin!(job);
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(cx))) {
-        Ok(polled) => polled.map_err(|Failed { error, cause, text }| Failed { error: Ok(error), cause, text }),
+        Ok(polled) => polled.map_err(|failed| failed.map(Ok)),
         Err(panic) => Poll::Ready(Err(Failed::new(Err(panic), FailureCause::Panic))),
     })
     .await

@@ -258,11 +258,9 @@ impl<'a> Follower<'a> {
 }
 
 /// Adds the loss of the lock to an error of the job, which has probably failed because of that loss.
-fn with_loss(Failed { cause, text, .. }: Failed<()>) -> Failed<Option<LockError>> {
+fn with_loss(failed: Failed<()>) -> Failed<Option<LockError>> {
     match current().map(|lease| lease.check()) {
-        None | Some(Ok(()) | Err(LockError::Lost { reason: LossReason::MaxHold, .. })) => {
-            Failed { error: None, cause, text }
-        }
-        Some(Err(lost)) => Failed { error: Some(lost), cause: FailureCause::Interrupted, text },
+        None | Some(Ok(()) | Err(LockError::Lost { reason: LossReason::MaxHold, .. })) => failed.map(|()| None),
+        Some(Err(lost)) => Failed { cause: FailureCause::Interrupted, ..failed.map(|()| Some(lost)) },
     }
 }

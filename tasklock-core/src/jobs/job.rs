@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use super::{
     job_index::JobIndex,
     job_status::{FailureCause, JobRun, JobSchedule, JobStatus},
-    status::{Start, Status, Times},
+    status::{Progress, Start, Status, Times},
     tick::{number_of, time_of},
     ticks::{Record, Ticks},
 };
@@ -137,7 +137,9 @@ impl Job {
         let last_run = self.run_of(ticks.latest()).await?;
         status.settle(ticks.latest(), is_running);
         let schedule = schedule_of(&status, &ticks);
-        let Status { running, failure, .. } = status;
+        let Status { running, progress, failure, .. } = status;
+        let Progress { period, failed_attempts } = if running.is_some() { progress } else { Progress::default() };
+        let period = (period > 0).then(|| Duration::from_millis(period));
         // A released version reports a failure only in the details.
         let is_only_in_details =
             |run: &JobRun| run.failed && failure.as_ref().is_none_or(|it| time_of(it.start.tick) < run.tick);
@@ -145,7 +147,15 @@ impl Job {
             failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_details);
         let (running, last_failure) = (running.map(Into::into), failure.map(Into::into));
         let is_known = last_run.is_some() || running.is_some() || last_failure.is_some();
-        Ok(is_known.then_some(JobStatus { last_run, running, last_failure, is_failing, schedule }))
+        Ok(is_known.then_some(JobStatus {
+            last_run,
+            running,
+            period,
+            failed_attempts,
+            last_failure,
+            is_failing,
+            schedule,
+        }))
     }
 
     async fn run_of(&self, latest: Option<u64>) -> Result<Option<JobRun>, LockError> {
@@ -206,12 +216,23 @@ impl Job {
         start: &Start,
         ticks: &Ticks,
         times: Option<&Times>,
+        period: Option<Duration>,
     ) -> Result<Option<Times>, LockError> {
         // A released version may have forgotten the job, and left its status.
         let is_new = !ticks.exist();
         self.change_status(is_new, |status| {
             status.begin(start, ticks.latest());
+            status.progress.period = period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
             status.set_times(times, start.began)
+        })
+        .await
+    }
+
+    pub(super) async fn note_failed_attempts(&self, start: &Start, count: u32) -> Result<(), LockError> {
+        self.change_status(false, |status| {
+            if status.running.as_ref().is_some_and(|running| running.run == start.run) {
+                status.progress.failed_attempts = count;
+            }
         })
         .await
     }

@@ -15,6 +15,10 @@ pub struct JobStatus {
     pub last_run: Option<JobRun>,
     /// The run that is in progress. The run of a process that has died stays here until its lease expires.
     pub running: Option<JobStart>,
+    /// The period of the run in progress, if its tick is a period. Older versions of tasklock do not store it.
+    pub period: Option<Duration>,
+    /// How many attempts of the run in progress have failed and are retried. Older versions of tasklock do not store it.
+    pub failed_attempts: u32,
     /// The last run that has failed, even if later runs have succeeded.
     pub last_failure: Option<JobFailure>,
     /// Whether the last run that has ended has failed.

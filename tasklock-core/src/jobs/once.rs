@@ -84,7 +84,7 @@ impl Locker {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
         };
-        OnceKey { lock, tick, rules: Rules::default() }
+        OnceKey { lock, tick, rules: Rules { period: tick.period(), ..Rules::default() } }
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) struct Rules {
     pub(super) retries: u32,
     pub(super) jitter: Duration,
     pub(super) times: Option<Times>,
+    pub(super) period: Option<Duration>,
 }
 
 impl Rules {
@@ -266,7 +267,8 @@ impl<'a> Run<'a> {
         let end = async {
             select! { () = self.caller.stop.cancelled() => {}, _ = lease.lost() => {} }
         };
-        let result = attempt(job, self.rules.retries, end, &|text| self.warn(text)).await;
+        let note = |failures| Box::pin(self.note_failed_attempts(&start, failures));
+        let result = attempt(job, self.rules.retries, end, &|text| self.warn(text), note).await;
         if self.lock.ending().0 == OnLost::Cancel && cause_of(&result) != Some(FailureCause::Panic) {
             lease.check()?;
         }
@@ -295,7 +297,7 @@ impl<'a> Run<'a> {
         }
         let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
         let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner: options.owner.clone() };
-        let note = || self.job.note_start(&start, &ticks, self.rules.times.as_ref());
+        let note = || self.job.note_start(&start, &ticks, self.rules.times.as_ref(), self.rules.period);
         if let (Some(Some(stored)), Some(here)) = (self.write_history("start", note).await, &self.rules.times) {
             (self.caller.warn)(Warning::Differs { here: here.clone(), stored });
         }
@@ -314,6 +316,10 @@ impl<'a> Run<'a> {
                 Ok(None)
             }
         }
+    }
+
+    async fn note_failed_attempts(&self, start: &Start, count: u32) {
+        self.write_history("failed attempts", || self.job.note_failed_attempts(start, count)).await;
     }
 
     /// Fails only if the tick is not recorded.

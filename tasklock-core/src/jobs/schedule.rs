@@ -200,7 +200,7 @@ impl<S: Future> Schedule<S> {
         let job = move |tick| {
             let job = job(tick);
             async move {
-                job.await.map_err(|error| Failed { error: (), cause: FailureCause::Error, text: error.to_string() })
+                job.await.map_err(|error| Failed { text: error.to_string(), ..Failed::new((), FailureCause::Error) })
             }
         };
         run_schedule(self, job).await

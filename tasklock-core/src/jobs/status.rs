@@ -22,6 +22,8 @@ const MAX_EXPRESSION: usize = 2000;
 pub(super) struct Status {
     /// A run that has not reported its end. Only the lock shows whether it still lives.
     pub(super) running: Option<Start>,
+    /// Counts only while there is such a run.
+    pub(super) progress: Progress,
     pub(super) failure: Option<Failure>,
     /// With the time since which the job has them.
     pub(super) times: Option<(Times, u64)>,
@@ -36,6 +38,14 @@ pub(super) struct Start {
     /// The latest tick that is done even if this run fails. A later one proves that a run has succeeded.
     pub(super) done: u64,
     pub(super) owner: Owner,
+}
+
+/// A line of its own, which a version that does not know it drops with its next write.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub(super) struct Progress {
+    /// 0 if the tick is no period.
+    pub(super) period: u64,
+    pub(super) failed_attempts: u32,
 }
 
 #[derive(Clone, PartialEq, Debug)]
@@ -76,6 +86,7 @@ impl Status {
         self.running.take_if(|running| running.run == start.run);
         self.settle(latest, false);
         self.running = Some(start.clone());
+        self.progress = Progress::default();
     }
 
     /// Without a cause, the run has succeeded.
@@ -106,6 +117,7 @@ impl Status {
         let line = |kind: &str| text.lines().find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
         Status {
             running: line("running\t").and_then(|mut fields| fields.start()),
+            progress: line("progress\t").and_then(|mut fields| fields.progress()).unwrap_or_default(),
             failure: line("failed\t").and_then(|mut fields| fields.failure()),
             times: line("times\t").and_then(|mut fields| fields.times()),
         }
@@ -132,6 +144,10 @@ impl Fields<'_> {
         Some(Start { run, tick, began, done, owner })
     }
 
+    fn progress(&mut self) -> Option<Progress> {
+        Some(Progress { period: self.next()?, failed_attempts: self.next()? })
+    }
+
     fn failure(&mut self) -> Option<Failure> {
         let (ended, cause) = (Some(self.next()?).filter(|ended| *ended > 0), self.0.next()?);
         let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
@@ -152,6 +168,9 @@ impl fmt::Display for Status {
         writeln!(f, "status")?;
         if let Some(start) = &self.running {
             writeln!(f, "running\t{start}")?;
+            if self.progress != Progress::default() {
+                writeln!(f, "progress\t{}\t{}", self.progress.period, self.progress.failed_attempts)?;
+            }
         }
         if let Some(Failure { start, ended, cause, in_a_row, is_last }) = &self.failure {
             let cause = if let FailureCause::Exit(status) = cause { &status.to_string() } else { cause.as_str() };
@@ -221,10 +240,22 @@ mod tests {
     }
 
     #[test]
+    fn progress_is_a_further_line_of_a_run() {
+        let mut status = status("a", "0 3 * * *", 9);
+        let without = status.to_string();
+        status.progress = Progress { period: 3_600_000, failed_attempts: 2 };
+        assert_eq!(status.to_string(), without.replace("\nfailed", "\nprogress\t3600000\t2\nfailed"));
+        assert_eq!(Status::read(&status.to_string()), status);
+        status.running = None;
+        assert!(!status.to_string().contains("progress"));
+    }
+
+    #[test]
     fn any_owner_and_expression_fit() {
         let name = format!("a\nb\t{}", "\u{10ffff}".repeat(5000));
         for length in [MAX_EXPRESSION, 5000] {
-            let text = status(&name, &"1".repeat(length), u64::MAX).to_string();
+            let progress = Progress { period: u64::MAX, failed_attempts: u32::MAX };
+            let text = Status { progress, ..status(&name, &"1".repeat(length), u64::MAX) }.to_string();
             check_value(&text).unwrap();
             assert!(Status::read(&text).running.unwrap().owner.application().starts_with("a\u{fffd}b"));
         }

@@ -18,8 +18,8 @@ pub struct Tick(Due);
 enum Due {
     At(SystemTime),
     Every(Duration),
-    /// A period that the caller has calculated.
-    Period(SystemTime),
+    /// The beginning of a period, which the caller has calculated, and its length.
+    Period(SystemTime, Duration),
 }
 
 impl From<SystemTime> for Tick {
@@ -34,17 +34,17 @@ impl From<Duration> for Tick {
     }
 }
 
-/// Returns the tick of the period with this beginning.
+/// Returns the tick of the period with this beginning and length.
 #[must_use]
-pub fn period_from(beginning: SystemTime) -> Tick {
-    Tick(Due::Period(beginning))
+pub fn period_from(beginning: SystemTime, length: Duration) -> Tick {
+    Tick(Due::Period(beginning, length))
 }
 
 impl Tick {
     /// Returns the tick in ms since 1970. A period has another tick each time it begins.
     pub(super) fn number(self) -> Result<u64, InvalidOption> {
         match self.0 {
-            Due::At(due) | Due::Period(due) => number_of(due),
+            Due::At(due) | Due::Period(due, _) => number_of(due),
             Due::Every(period) => {
                 let length = u64::try_from(period.as_millis()).ok().filter(|length| *length > 0);
                 let length = length.ok_or_else(|| InvalidOption::new("due", period, "a period is at least 1 ms"))?;
@@ -54,11 +54,18 @@ impl Tick {
         }
     }
 
+    pub(super) fn period(self) -> Option<Duration> {
+        match self.0 {
+            Due::At(_) => None,
+            Due::Every(length) | Due::Period(_, length) => Some(length),
+        }
+    }
+
     /// Returns how much of a delay is still to come. Calls come at any time of a period, so there the delay counts from the call.
     pub(super) fn rest_of(self, delay: Duration) -> Duration {
         match self.0 {
             Due::At(due) => delay.saturating_sub(due.elapsed().unwrap_or_default()),
-            Due::Every(_) | Due::Period(_) => delay,
+            Due::Every(_) | Due::Period(..) => delay,
         }
     }
 }

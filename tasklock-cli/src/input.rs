@@ -1,0 +1,128 @@
+//! [`Input`]: lets the retry of a job read the same standard input as its first attempt.
+//!
+//! A file is rewound. A pipe cannot be, so a retry needs to know that no byte was taken from it. `tasklock` never reads the pipe
+//! itself, because the bytes that the command leaves belong to the next program of the script.
+
+use std::{
+    io::stdin,
+    os::fd::{AsFd, OwnedFd},
+};
+
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{FileType, SeekFrom, fstat, seek},
+    io::ioctl_fionread,
+};
+
+const WAS_READ: &str =
+    "the command has read from a pipe, so it would get only the rest of its input; give it a file with `<`";
+const MAY_BE_READ: &str =
+    "the command may have read from a pipe, so it could get only the rest of its input; give it a file with `<`";
+
+/// The standard input as it was before the first attempt.
+pub(crate) enum Input {
+    File {
+        position: u64,
+    },
+    /// Also a socket.
+    Pipe {
+        before: Pipe,
+        /// Has an event after any read. Only Linux has this, and only for a pipe that this user owns.
+        reads: Option<OwnedFd>,
+    },
+    /// A terminal or a device.
+    Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Pipe {
+    unread: u64,
+    has_writer: bool,
+}
+
+impl Input {
+    pub(crate) fn now() -> Self {
+        match fstat(stdin()).map(|status| FileType::from_raw_mode(status.st_mode)) {
+            Ok(FileType::Fifo | FileType::Socket) => {
+                let before = Pipe::of(stdin());
+                Input::Pipe { before, reads: before.has_writer.then(watch_reads).flatten() }
+            }
+            Ok(FileType::RegularFile | FileType::BlockDevice) => {
+                seek(stdin(), SeekFrom::Current(0)).map_or(Input::Other, |position| Input::File { position })
+            }
+            _ => Input::Other,
+        }
+    }
+
+    /// Returns why another attempt would not get the same input.
+    pub(crate) fn obstacle(&self) -> Option<&'static str> {
+        let Input::Pipe { before, reads } = self else { return None };
+        let has_event = reads.as_ref().map(|events| ioctl_fionread(events) != Ok(0));
+        obstacle(*before, Pipe::of(stdin()), has_event)
+    }
+
+    /// Prepares another attempt, or returns why there must be none.
+    pub(crate) fn rewind(&self) -> Result<(), &'static str> {
+        match self {
+            Input::File { position } => {
+                seek(stdin(), SeekFrom::Start(*position)).map(drop).map_err(|_| "its input cannot be rewound")
+            }
+            _ => self.obstacle().map_or(Ok(()), Err),
+        }
+    }
+}
+
+impl Pipe {
+    fn of(pipe: impl AsFd) -> Self {
+        // In this order, the count of a pipe without a writer is final.
+        let mut polled = [PollFd::new(&pipe, PollFlags::IN)];
+        let is_closed =
+            poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::HUP);
+        Pipe { has_writer: !is_closed, unread: ioctl_fionread(&pipe).unwrap_or(0) }
+    }
+}
+
+fn obstacle(before: Pipe, after: Pipe, has_event: Option<bool>) -> Option<&'static str> {
+    if after.unread < before.unread || has_event == Some(true) {
+        return Some(WAS_READ);
+    }
+    // Otherwise, a writer may have replaced the bytes that the command has read. A pipe that is still open and was always found
+    // empty is the idle input of `ssh` or `docker -i`.
+    let is_idle = after == Pipe { unread: 0, has_writer: true };
+    (before.has_writer && has_event.is_none() && !is_idle).then_some(MAY_BE_READ)
+}
+
+#[cfg(target_os = "linux")]
+fn watch_reads() -> Option<OwnedFd> {
+    use rustix::fs::inotify::{CreateFlags, WatchFlags, add_watch, init};
+    let events = init(CreateFlags::CLOEXEC).ok()?;
+    add_watch(&events, "/proc/self/fd/0", WatchFlags::ACCESS | WatchFlags::ONESHOT).ok()?;
+    Some(events)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn watch_reads() -> Option<OwnedFd> {
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_events_only_a_closed_or_idle_pipe_is_known_to_be_whole() {
+        let open = |unread| Pipe { unread, has_writer: true };
+        let closed = |unread| Pipe { unread, has_writer: false };
+        for (before, after, expected) in [
+            (closed(0), closed(0), None),
+            (closed(5), closed(5), None),
+            (open(0), open(0), None),
+            (closed(5), closed(4), Some(WAS_READ)),
+            (open(5), open(0), Some(WAS_READ)),
+            (open(0), closed(0), Some(MAY_BE_READ)),
+            (open(5), open(5), Some(MAY_BE_READ)),
+        ] {
+            assert_eq!(obstacle(before, after, None), expected, "{before:?} {after:?}");
+        }
+    }
+}

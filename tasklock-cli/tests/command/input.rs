@@ -1,0 +1,103 @@
+//! The standard input of a job that is tried again.
+
+use std::{
+    fs,
+    io::{Read as _, Seek as _, SeekFrom, Write as _, pipe},
+    process::{Output, Stdio},
+};
+
+use tasklock_tests::{servers::RedisServer, soon};
+
+use super::{Shell, ended, json, status, text};
+
+const ONCE: &str = "once job --every 1w --retries 1";
+const SCHEDULE: &str = "schedule job --cron @yearly --catch-up --retries 1";
+/// Only its first attempt fails.
+const FAILS_ONCE: &str = "test -e failed || { touch failed; exit 3; }";
+
+async fn run(shell: &Shell, script: &str, input: impl Into<Stdio>) -> Output {
+    soon("the job ends", shell.guarding(ONCE, script).stdin(input).output()).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_file_is_rewound_to_where_the_job_began() {
+    for words in [ONCE, SCHEDULE] {
+        let shell = Shell::of_files();
+        fs::write(shell.folder.file("input"), "header\nrow\n").unwrap();
+        let mut input = fs::File::open(shell.folder.file("input")).unwrap();
+        input.seek(SeekFrom::Start(7)).unwrap();
+        let _job = shell.guarding(words, &format!("cat >> read; {FAILS_ONCE}")).stdin(input).spawn().unwrap();
+        assert_eq!(shell.lines("read", 2).await, ["row", "row"]);
+    }
+}
+
+/// The bytes arrive before the job or after its start, and their writer has ended or not.
+#[tokio::test]
+async fn no_retry_follows_after_a_pipe_was_read() {
+    for (is_early, stays_open) in [(true, false), (true, true), (false, false), (false, true)] {
+        let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        let start = || {
+            shell.guarding(ONCE, "echo >> runs; head -c 4; exit 3").stdin(reader.try_clone().unwrap()).spawn().unwrap()
+        };
+        let waiting = (!is_early).then(start);
+        if !is_early {
+            shell.written("runs").await;
+        }
+        writer.write_all(b"dump").unwrap();
+        let _writer = stays_open.then_some(writer);
+        let ended = ended(waiting.unwrap_or_else(start)).await;
+        let said = text(&ended.stderr);
+        assert_eq!((status(&ended), shell.read("runs").len()), (3, 1), "{said}");
+        assert!(
+            said.contains("is not retried, because the command has read from a pipe") && !said.contains("follows"),
+            "{said}"
+        );
+        assert!(json(&shell, "jobs --json").await["last_run"].is_null());
+    }
+}
+
+/// The empty pipe of cron, the idle one of `ssh`, and one whose bytes belong to the next program.
+#[tokio::test]
+async fn a_pipe_that_nobody_has_read_allows_a_retry() {
+    let retries = async |bytes: &str, stays_open: bool, first: &str| {
+        let (shell, (mut reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        writer.write_all(bytes.as_bytes()).unwrap();
+        let writer = stays_open.then_some(writer);
+        let ended = run(&shell, &format!("{first}; {FAILS_ONCE}"), reader.try_clone().unwrap()).await;
+        drop(writer);
+        let mut rest = String::new();
+        reader.read_to_string(&mut rest).unwrap();
+        assert_eq!((status(&ended), rest.as_str()), (0, bytes), "{ended:?}");
+    };
+    tokio::join!(
+        retries("", false, "cat"),
+        retries("", true, ":"),
+        retries("rest", false, ":"),
+        retries("rest", true, ":")
+    );
+}
+
+#[tokio::test]
+async fn a_job_that_has_read_a_pipe_is_not_repeated_after_a_loss() {
+    let server = RedisServer::start();
+    let (shell, (reader, mut writer)) = (Shell::new(server.url()), pipe().unwrap());
+    writer.write_all(b"dump\n").unwrap();
+    drop(writer);
+    let job = shell.guarding("once job --every 1w", "cat >> read; exec sleep 1000").stdin(reader).spawn().unwrap();
+    shell.written("read").await;
+    assert_eq!(status(&shell.show("break job").await), 0);
+    let ended = ended(job).await;
+    assert!(status(&ended) == 79 && text(&ended.stderr).contains("is not run again, because"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn a_later_tick_reads_on() {
+    let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+    writer.write_all(b"one\ntwo\n").unwrap();
+    let mut schedule = shell.command("schedule job --retries 1 --cron");
+    schedule.args(["* * * * * *", "-c", "read line; echo $TASKLOCK_TICK $line >> read; exit 3"]).env("SHELL", "sh");
+    let _schedule = schedule.stdin(reader).spawn().unwrap();
+    let lines = shell.lines("read", 2).await;
+    let [(first, one), (second, two)] = [0, 1].map(|at| lines[at].split_once(' ').unwrap());
+    assert!(first < second && [one, two] == ["one", "two"], "{lines:?}");
+}
