@@ -3,10 +3,7 @@
 //! A file is rewound. A pipe cannot be, so a retry needs to know that no byte was taken from it. `tasklock` never reads the pipe
 //! itself, because the bytes that the command leaves belong to the next program of the script.
 
-use std::{
-    io::stdin,
-    os::fd::{AsFd, OwnedFd},
-};
+use std::{io::stdin, os::fd::OwnedFd};
 
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -17,7 +14,9 @@ use rustix::{
 const WAS_READ: &str =
     "the command has read from a pipe, so it would get only the rest of its input; give it a file with `<`";
 const MAY_BE_READ: &str =
-    "the command may have read from a pipe, so it could get only the rest of its input; give it a file with `<`";
+    "tasklock cannot see whether the command has read from its pipe; give it a file, or `< /dev/null`";
+/// Cron closes its end of the pipe just after the start of the job, which takes a moment on a busy machine.
+const WRITER_ENDS: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 /// The standard input as it was before the first attempt.
 pub(crate) enum Input {
@@ -44,8 +43,11 @@ impl Input {
     pub(crate) fn now() -> Self {
         match fstat(stdin()).map(|status| FileType::from_raw_mode(status.st_mode)) {
             Ok(FileType::Fifo | FileType::Socket) => {
-                let before = Pipe::of(stdin());
-                Input::Pipe { before, reads: before.has_writer.then(watch_reads).flatten() }
+                let reads = Pipe::now().has_writer.then(watch_reads).flatten();
+                if reads.is_none() {
+                    _ = poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&WRITER_ENDS));
+                }
+                Input::Pipe { before: Pipe::now(), reads }
             }
             Ok(FileType::RegularFile | FileType::BlockDevice) => {
                 seek(stdin(), SeekFrom::Current(0)).map_or(Input::Other, |position| Input::File { position })
@@ -58,7 +60,7 @@ impl Input {
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         let Input::Pipe { before, reads } = self else { return None };
         let has_event = reads.as_ref().map(|events| ioctl_fionread(events) != Ok(0));
-        obstacle(*before, Pipe::of(stdin()), has_event)
+        obstacle(*before, Pipe::now(), has_event)
     }
 
     /// Prepares another attempt, or returns why there must be none.
@@ -73,7 +75,8 @@ impl Input {
 }
 
 impl Pipe {
-    fn of(pipe: impl AsFd) -> Self {
+    fn now() -> Self {
+        let pipe = stdin();
         // In this order, the count of a pipe without a writer is final.
         let mut polled = [PollFd::new(&pipe, PollFlags::IN)];
         let is_closed =
@@ -86,10 +89,8 @@ fn obstacle(before: Pipe, after: Pipe, has_event: Option<bool>) -> Option<&'stat
     if after.unread < before.unread || has_event == Some(true) {
         return Some(WAS_READ);
     }
-    // Otherwise, a writer may have replaced the bytes that the command has read. A pipe that is still open and was always found
-    // empty is the idle input of `ssh` or `docker -i`.
-    let is_idle = after == Pipe { unread: 0, has_writer: true };
-    (before.has_writer && has_event.is_none() && !is_idle).then_some(MAY_BE_READ)
+    // Without events, an idle writer looks like one whose bytes the command has taken at once.
+    (before.has_writer && has_event.is_none()).then_some(MAY_BE_READ)
 }
 
 #[cfg(target_os = "linux")]
@@ -110,15 +111,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn without_events_only_a_closed_or_idle_pipe_is_known_to_be_whole() {
+    fn without_events_only_a_closed_pipe_is_known_to_be_whole() {
         let open = |unread| Pipe { unread, has_writer: true };
         let closed = |unread| Pipe { unread, has_writer: false };
         for (before, after, expected) in [
             (closed(0), closed(0), None),
             (closed(5), closed(5), None),
-            (open(0), open(0), None),
             (closed(5), closed(4), Some(WAS_READ)),
             (open(5), open(0), Some(WAS_READ)),
+            (open(0), open(0), Some(MAY_BE_READ)),
             (open(0), closed(0), Some(MAY_BE_READ)),
             (open(5), open(5), Some(MAY_BE_READ)),
         ] {

@@ -6,9 +6,13 @@ use std::{
     process::{Output, Stdio},
 };
 
+use rustix::{
+    fs::{Mode, fchmod},
+    process::geteuid,
+};
 use tasklock_tests::{servers::RedisServer, soon};
 
-use super::{Shell, ended, json, status, text};
+use super::{Shell, TASKLOCK, ended, json, status, text};
 
 const ONCE: &str = "once job --every 1w --retries 1";
 const SCHEDULE: &str = "schedule job --cron @yearly --catch-up --retries 1";
@@ -75,6 +79,25 @@ async fn a_pipe_that_nobody_has_read_allows_a_retry() {
         retries("rest", false, ":"),
         retries("rest", true, ":")
     );
+}
+
+/// Only the owner of a pipe may observe its reads. Without capabilities, and with the mode 0, that is nobody.
+#[tokio::test]
+async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
+    for (stays_open, code) in [(false, 0), (true, 3)] {
+        let (shell, (reader, writer)) = (Shell::of_files(), pipe().unwrap());
+        let _writer = stays_open.then_some(writer);
+        fchmod(&reader, Mode::empty()).unwrap();
+        let mut job = shell.program("setpriv");
+        job.args(geteuid().is_root().then_some(["--bounding-set=-all", "--inh-caps=-all"]).into_iter().flatten());
+        job.arg(TASKLOCK).args(ONCE.split(' ')).args(["sh", "-c", FAILS_ONCE]).stdin(reader);
+        let ended = soon("the job ends", job.output()).await.unwrap();
+        assert_eq!(
+            (status(&ended), text(&ended.stderr).contains("cannot see whether")),
+            (code, stays_open),
+            "{ended:?}"
+        );
+    }
 }
 
 #[tokio::test]
