@@ -16,6 +16,7 @@ use std::{
 
 use nix::unistd::{chdir, close, setsid};
 use rustix::process::{Pid, WaitOptions, wait};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     processes::MARKS,
@@ -25,6 +26,8 @@ use crate::{exit::USAGE, messages, nesting::TOKENS};
 
 /// Runs a command under a keeper, and returns its exit status. The keeper stays for the processes that the command leaves behind.
 pub(crate) fn spare(command: &[OsString]) -> io::Result<u8> {
+    // With an inherited SIGCHLD that is ignored, the system would forget the exit status. A handler is not inherited.
+    _ = signal(SignalKind::child())?;
     let (mut socket, other_end) = UnixStream::pair()?;
     let mut keeper = Command::new(role::this_program()?);
     keeper.arg0(KEEPER).arg(role::KEEP).args(command).stdin(OwnedFd::from(other_end));

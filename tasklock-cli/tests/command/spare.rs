@@ -65,6 +65,9 @@ async fn spare_has_the_status_of_its_command() {
     let shell = Shell::of_files();
     assert_eq!(status(&shell.run("spare", "exit 3").await), 3);
     assert_eq!(status(&shell.run("spare", "kill $$").await), 143);
+    let mut ignoring = shell.program("env");
+    ignoring.args(["--ignore-signal=CHLD", TASKLOCK, "spare", "sh", "-c", "exit 3"]);
+    assert_eq!(status(&ignoring.output().await.unwrap()), 3);
     let missing = shell.show("spare no-such-program").await;
     assert!(status(&missing) == 127 && text(&missing.stderr).contains("cannot run no-such-program"), "{missing:?}");
 }
