@@ -45,8 +45,9 @@ pub(crate) async fn list(cli: &Cli, lock: &Locker, wanted: &Jobs) -> Result<u8, 
     };
     let too_few = jobs.len() < wanted.min_jobs;
     if wanted.check && (too_few || jobs.is_empty()) {
-        let (count, prefix, store) = (jobs.len(), &wanted.prefix, store::describe(cli, lock));
-        say!("warning: {count} jobs have a name that begins with {prefix:?}; the store is {store}");
+        let prefix = &wanted.prefix;
+        let selection = if prefix.is_empty() { String::new() } else { format!(" that begin with {prefix:?}") };
+        say!("warning: found {} jobs{selection} in the store {}", jobs.len(), store::describe(cli, lock));
     }
     let problems: Vec<_> = jobs.iter().filter_map(|(key, status)| problem(key, status, tolerance)).collect();
     let printed = print(&match (wanted.output.json, wanted.check) {
@@ -87,21 +88,22 @@ fn missed(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
         .then(|| format!("missed the run that was due {}, at {}", ago(due), utc(due)))
 }
 
-/// A job with a cron expression misses its next tick if it hangs. A job with a period has no known next tick, so its run time counts.
 fn hung(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let running = status.running.as_ref()?;
     let took = running.began.elapsed().ok()?;
-    // A weekly or monthly job has the period `1d`, so the distance from its last tick may say more.
+    // A job with a period has no known next tick. Monthly jobs have the period `1d`, so the distance from the last tick may say more.
     let distance = status.last_run.as_ref().and_then(|run| running.tick.duration_since(run.tick).ok());
     let interval = status.period.map(|period| period.max(distance.unwrap_or_default()));
-    let limit = match (tolerance.max_run_time, interval) {
-        (Some(longest), _) if took > longest => "longer than --max-run-time".to_owned(),
-        (_, Some(interval)) if took > interval.saturating_add(tolerance.max_delay) => {
-            format!("although it is due every {}", short(interval))
-        }
-        _ => return None,
+    let outlasts_interval = interval.is_some_and(|interval| took > interval.saturating_add(tolerance.max_delay));
+    let blocks_a_tick = missed(status, tolerance).is_some() && took > tolerance.max_delay;
+    let limit = if tolerance.max_run_time.is_some_and(|longest| took > longest) {
+        "longer than --max-run-time"
+    } else if outlasts_interval || blocks_a_tick {
+        "and delays its next run"
+    } else {
+        return None;
     };
-    Some(format!("has been running for {} on {}, {limit}", short(took), running.owner.name()))
+    Some(format!("hangs on {}: it has been running for {}, {limit}", running.owner.name(), short(took)))
 }
 
 /// `tasklock forget`. The exit status is 1 if nothing was forgotten.
@@ -203,17 +205,18 @@ pub(crate) fn table(jobs: &[(Key, JobStatus)], tolerance: Tolerance) -> String {
 fn facts(status: &JobStatus, tolerance: Tolerance) -> impl Iterator<Item = String> {
     let since = if status.is_failing { "" } else { ", and has succeeded since" };
     let failure = status.last_failure.as_ref().map(|failure| failed(failure) + since);
-    [running(status), hung(status, tolerance), failure, missed(status, tolerance), early(status)].into_iter().flatten()
+    [running(status, tolerance), failure, missed(status, tolerance), early(status)].into_iter().flatten()
 }
 
-fn running(status: &JobStatus) -> Option<String> {
+fn running(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let JobStart { tick, began, owner, .. } = status.running.as_ref()?;
     let attempts = match status.failed_attempts {
         0 => String::new(),
         1 => "; 1 attempt has failed".to_owned(),
         count => format!("; {count} attempts have failed"),
     };
-    Some(format!("is running for {} on {}, begun {}{attempts}", utc(*tick), owner.name(), ago(*began)))
+    let hangs = if hung(status, tolerance).is_some() { ", and hangs" } else { "" };
+    Some(format!("is running for {} on {}, begun {}{hangs}{attempts}", utc(*tick), owner.name(), ago(*began)))
 }
 
 fn early(status: &JobStatus) -> Option<String> {

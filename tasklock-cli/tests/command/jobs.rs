@@ -202,11 +202,20 @@ async fn a_check_finds_a_job_that_hangs() {
     assert_eq!(status(&shell.show("jobs --check").await), 0);
     eventually("one job hangs", async || status(&shell.show("jobs --check --max-delay 0.1").await) == 1).await;
     let line = text(&shell.show("jobs --check --max-delay 0.1").await.stdout);
-    assert!(line.starts_with("FAILED: 1 of 3 jobs: often has been running for") && line.contains("every 1s"), "{line}");
+    assert!(line.starts_with("FAILED: 1 of 3 jobs: often hangs on ") && line.contains("delays its next run"), "{line}");
     assert_eq!(json(&shell, "jobs often --json --max-delay 0.1").await["hung"], true);
     assert_eq!(json(&shell, "jobs monthly --json --max-run-time 1h").await["hung"], false);
     let limited = shell.show("jobs monthly --check --max-run-time 1ms").await;
     assert!(status(&limited) == 1 && text(&limited.stdout).contains("longer than --max-run-time"), "{limited:?}");
+}
+
+#[tokio::test]
+async fn a_run_that_blocks_a_tick_hangs() {
+    let shell = Shell::of_files();
+    let _job = with_cron(&shell, "schedule job", "* * * * * *", "echo > in; exec sleep 1000").spawn().unwrap();
+    shell.written("in").await;
+    eventually("it hangs", async || json(&shell, "jobs --json --max-delay 0.1").await["hung"] == true).await;
+    assert!(text(&shell.show("jobs --max-delay 0.1").await.stdout).contains(", and hangs"));
 }
 
 /// The job has the period `1s`, but starts only once in a while.
