@@ -12,12 +12,29 @@ use humantime::DurationError;
 use jiff::Timestamp;
 use tasklock::Ttl;
 
+/// Ends the long help and the first manual page.
+const REFERENCE: &str = "\
+Example:
+  TASKLOCK_URL=redis://host tasklock run backup -- /usr/local/bin/backup.sh
+
+The command finds its lock in TASKLOCK_KEY, and its fencing token in TASKLOCK_TOKEN.
+
+The exit status is that of the command, or one of these:
+   64  the arguments or settings are wrong
+   69  the store failed, or did not answer
+   75  the lock was held
+   79  the lock was lost, and the command was ended
+  124  the command was ended after --max-hold
+  126  the command cannot be executed
+  127  the command does not exist";
+
 /// Locks for programs on any number of machines.
 ///
 /// All machines must use the same store: a Redis or PostgreSQL server, for example. Without a store, the locks are files on this
 /// machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
+#[command(after_long_help = REFERENCE)]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST, else files on this machine. The process list shows this flag to all users: put a password into
