@@ -89,11 +89,16 @@ impl Descendants {
         self.is_subreaper
     }
 
+    /// Returns the command if this user may not send it signals.
+    pub(super) fn unreachable_command(&self) -> Option<Process> {
+        self.command.filter(|command| kill(*command, None) == Err(Errno::EPERM)).map(Process::of)
+    }
+
     pub(super) fn signal_command(&self, signal: Signal) {
         _ = self.command.map(|command| kill(command, signal));
     }
 
-    /// Sends TERM to all processes. Returns the detached ones, whose end the user may not expect.
+    /// Sends TERM to all processes. Returns those in the background, whose end the user may not expect.
     pub(super) fn terminate(&self) -> Vec<Process> {
         self.signal(Signal::SIGTERM, &[KEEPER])
     }
@@ -116,12 +121,12 @@ impl Descendants {
             (None, Some(command)) => send(command),
             (None, None) => {}
         }
-        let (others, detached) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
+        let (others, in_background) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
         others.into_iter().for_each(send);
-        detached
+        in_background
     }
 
-    /// Returns the processes that need a signal of their own, and the detached processes.
+    /// Returns the processes that need a signal of their own, and those in the background: orphans, and other sessions.
     fn list(&self, tree: &Tree, except: &[&str]) -> (Vec<Pid>, Vec<Process>) {
         let mut processes = tree.below(getpid(), except);
         let is_reached = |id: Pid| match self.group {
@@ -130,9 +135,10 @@ impl Descendants {
         };
         let others = processes.iter().map(|process| process.id).filter(|id| !is_reached(*id)).collect();
         let children = tree.children(getpid());
-        let is_detached = |id: Pid| children.contains(&id) || getsid(Some(id)).is_ok_and(|it| Ok(it) != self.session);
+        let is_in_background =
+            |id: Pid| children.contains(&id) || getsid(Some(id)).is_ok_and(|it| Ok(it) != self.session);
         processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
-        processes.retain(|process| is_detached(process.id));
+        processes.retain(|process| is_in_background(process.id));
         (others, processes)
     }
 

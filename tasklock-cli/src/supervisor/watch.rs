@@ -153,7 +153,7 @@ impl Watch {
             (State::Dismissed, _) => {}
             (_, Order::SignalAll(number)) => {
                 let Ok(signal) = Signal::try_from(number) else { return };
-                self.log_detached(signal, &self.descendants.pass_on(signal));
+                self.log_signal(signal, &self.descendants.pass_on(signal));
             }
             (_, Order::SignalCommand(number)) => {
                 _ = Signal::try_from(number).map(|signal| self.descendants.signal_command(signal));
@@ -176,7 +176,7 @@ impl Watch {
         }
         if now >= times.term && !self.has_sent_term {
             self.has_sent_term = true;
-            self.log_detached(Signal::SIGTERM, &self.descendants.terminate());
+            self.log_signal(Signal::SIGTERM, &self.descendants.terminate());
             return Duration::ZERO; // that has taken some time
         }
         let next = if self.has_sent_term { times.kill } else { times.first() };
@@ -193,13 +193,13 @@ impl Watch {
         }
     }
 
-    fn log_detached(&self, signal: Signal, detached: &[Process]) {
-        let name = signal.as_str().trim_start_matches("SIG");
-        for processes in lines(detached) {
-            say!(
-                "sent {name} to the detached {processes} of {:?}; `tasklock spare` starts a daemon that stays",
-                self.key
-            );
+    fn log_signal(&self, signal: Signal, in_background: &[Process]) {
+        let (name, key) = (signal.as_str().trim_start_matches("SIG"), &self.key);
+        if let Some(process) = self.descendants.unreachable_command() {
+            say!("cannot send {name} to process {process} of {key:?}, which belongs to another user");
+        }
+        for processes in lines(in_background) {
+            say!("sent {name} to the background {processes} of {key:?}; `tasklock spare` starts a daemon that stays");
         }
     }
 }

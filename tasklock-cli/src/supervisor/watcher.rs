@@ -83,6 +83,8 @@ impl Watcher {
             let belongs = |id| Some(id) == command || is_in_group(id) || has_mark(id, &mark);
             // Stopped processes do no harm during the search, and keep their children.
             _ = group.map(|group| killpg(group, Signal::SIGSTOP));
+            // Linux has usually killed the command already, so the search would not name it.
+            command.into_iter().for_each(|command| kills.kill(Process::of(command)));
             loop {
                 let found = search(belongs);
                 _ = group.map(|group| killpg(group, Signal::SIGKILL));

@@ -18,7 +18,7 @@ async fn a_daemon_that_ends_with_its_job_is_named() {
     let daemon = shell.written("daemon").await;
     signal(command.id().unwrap(), Signal::TERM);
     let said = text(&ended(command).await.stderr);
-    let line = format!("tasklock: sent TERM to the detached process {daemon} (");
+    let line = format!("tasklock: sent TERM to the background process {daemon} (");
     assert!(said.starts_with(&line) && said.contains("`tasklock spare`") && said.lines().count() == 1, "{said}");
     assert!(!is_alive(&daemon));
 }

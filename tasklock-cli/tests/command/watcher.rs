@@ -20,12 +20,12 @@ fn watcher_of(command: &Child) -> u32 {
 /// One child is only in the group of the command, and one has only its mark.
 #[tokio::test]
 async fn a_killed_watcher_counts_as_a_lost_lock() {
-    let script = "env -i sh -c 'echo $$ > one; exec sleep 1000' & \
+    let script = "echo $$ > zero; env -i sh -c 'echo $$ > one; exec sleep 1000' & \
                   setsid --fork sh -c 'echo $$ > two; exec sleep 1000'; wait";
     for words in ["run job", "run job --on-lost keep", "once job --every 1w --at-most-once"] {
         let shell = Shell::of_files();
         let command = shell.start(words, script);
-        let processes = [shell.written("one").await, shell.written("two").await];
+        let processes = [shell.written("zero").await, shell.written("one").await, shell.written("two").await];
         signal(watcher_of(&command), Signal::KILL);
         let ended = ended(command).await;
         let said = text(&ended.stderr);
