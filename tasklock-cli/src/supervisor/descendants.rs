@@ -78,10 +78,10 @@ impl Descendants {
 
     /// Whether all processes but the spared ones had ended at the last `reap`.
     pub(super) fn have_ended(&self) -> bool {
-        if !self.is_subreaper {
-            return self.command.is_none() && self.group.is_none();
+        if self.command.is_some() || self.group.is_some() {
+            return false;
         }
-        !self.has_children || self.command.is_none() && has_only_spared_children()
+        !self.is_subreaper || !self.has_children || has_only_spared_children()
     }
 
     /// Whether the end of the last process comes with SIGCHLD.
