@@ -53,7 +53,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
     retries: u32,
     end: impl Future<Output = ()>,
     warn: Warn<'_>,
-    note: impl Fn(u32) -> N,
+    note: impl Fn(u32) -> N + Sync,
 ) -> Result<T, Failure<E>> {
     let (mut end, mut failures) = (pin!(end), 0);
     loop {
