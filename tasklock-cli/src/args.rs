@@ -140,11 +140,13 @@ pub(crate) struct Run {
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("times").args(["cron", "every"]).required(true))]
+// The generated line is too long for 80 columns.
+#[command(override_usage = "tasklock once [OPTIONS] <KEY> <--cron EXPRESSION|--every TIME> <CMD>...")]
 pub(crate) struct Once {
     /// Name of the job
     pub(crate) key: String,
     /// The times of the job, as in its crontab line, such as '0 3 * * *'
-    #[arg(long, value_name = "EXPR")]
+    #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: Option<String>,
     /// Instead of --cron: the period, such as 1d or 15min. Days begin at midnight, local time
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
@@ -162,7 +164,7 @@ pub(crate) struct Schedule {
     /// Name of the job
     pub(crate) key: String,
     /// The times of the job, as in a crontab, such as '0 3 * * *'. With six fields, the first one is the second
-    #[arg(long, value_name = "EXPR")]
+    #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: String,
     /// At the start, run the latest tick that was due, unless it or a later tick is done
     #[arg(long)]

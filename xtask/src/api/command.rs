@@ -40,7 +40,7 @@ fn collect(program: &Path, words: &[&str], found: &mut Entries) -> Result<(), Fa
         entries.extend(json(program, words)?);
     }
     found.extend(entries.iter().map(|entry| format!("{name}  {entry}")));
-    for subcommand in rows(&help, "Commands:").filter_map(|row| row.split(' ').next()).filter(|name| *name != "help") {
+    for (subcommand, _) in rows(&help, "Commands:").into_iter().filter(|(name, _)| *name != "help") {
         collect(program, &[words, &[subcommand]].concat(), found)?;
     }
     Ok(())
@@ -49,21 +49,33 @@ fn collect(program: &Path, words: &[&str], found: &mut Entries) -> Result<(), Fa
 /// Returns the arguments and flags in a help text, with their defaults and possible values.
 fn usage(help: &str) -> Vec<String> {
     let mut entries = Vec::new();
-    for row in rows(help, "Arguments:").chain(rows(help, "Options:")) {
-        let spelling = row.split("  ").next().unwrap_or_default();
+    for (spelling, text) in
+        ["Arguments:", "Options:", "Options of all commands:"].iter().flat_map(|title| rows(help, title))
+    {
         let (short, name) = spelling.split_once(", ").unzip();
         let name = name.unwrap_or(spelling);
         entries.push(name.to_owned());
         entries.extend(short.map(|short| format!("{name}: also {short}")));
-        entries.extend(between(row, "[default: ", "]").map(|default| format!("{name}: default {default}")));
-        let values = between(row, "[possible values: ", "]").flat_map(|values| values.split(", "));
+        entries.extend(between(&text, "[default: ", "]").map(|default| format!("{name}: default {default}")));
+        let values = between(&text, "[possible values: ", "]").flat_map(|values| values.split(", "));
         entries.extend(values.map(|value| format!("{name}: value {value}")));
     }
     entries
 }
 
-fn rows<'a>(help: &'a str, title: &'a str) -> impl Iterator<Item = &'a str> {
-    help.lines().skip_while(move |line| *line != title).skip(1).take_while(|line| line.starts_with(' ')).map(str::trim)
+/// Returns each name under a title, and its description, which may continue on lines that are indented further.
+fn rows<'a>(help: &'a str, title: &str) -> Vec<(&'a str, String)> {
+    let mut rows: Vec<(&str, String)> = Vec::new();
+    for line in help.lines().skip_while(|line| *line != title).skip(1).take_while(|line| line.starts_with(' ')) {
+        match rows.last_mut() {
+            Some((_, text)) if line.starts_with("        ") => text.extend([" ", line.trim()]),
+            _ => {
+                let (name, text) = line.trim().split_once("  ").unwrap_or((line.trim(), ""));
+                rows.push((name, text.trim().to_owned()));
+            }
+        }
+    }
+    rows
 }
 
 fn json(program: &Path, words: &[&str]) -> Result<Vec<String>, Failure> {
