@@ -7,6 +7,7 @@ use tasklock::{
     Locker, RedisConfig, RedisLock, connector,
     redis::{FromRedisValue as _, Value},
 };
+use tokio::time::timeout;
 
 use super::{PATIENCE, PATIENT, RedisServer, RedisSettings, Server, free_port};
 use crate::eventually;
@@ -125,6 +126,19 @@ impl RedisCluster {
             })
             .await;
         }
+    }
+
+    /// Lets one of the original masters and its replica swap their roles, and waits until all nodes agree on that.
+    pub async fn fail_over(&self, master: usize) {
+        let has_swapped = async || self.is_replica(master).await && !self.is_replica(MASTERS + master).await;
+        // Redis refuses the order while its nodes reconnect, and gives the failover up after 5 s.
+        eventually("the replica has taken over", async || {
+            _ = self.nodes[MASTERS + master].try_ask::<Value>(&["CLUSTER", "FAILOVER"]).await;
+            timeout(Duration::from_secs(6), eventually("the roles swap", &has_swapped)).await.is_ok()
+        })
+        .await;
+        // For a moment, a node may know no master for the slots, and answer "Hash slot not served".
+        self.until_well().await;
     }
 
     /// The URL, with the addresses of all nodes.

@@ -1,7 +1,5 @@
 //! Masters of a Redis Cluster that are killed, paused and replaced. Every call ends, and fencing tokens rise.
 
-use std::time::Duration;
-
 use tasklock::{
     LossReason, Renew,
     backend::{AcquireReply, AsyncLock, Claim, Intent, WaitReply},
@@ -16,7 +14,6 @@ use tasklock_tests::{
     soon,
     wait_queue::{got, waiting},
 };
-use tokio::time::timeout;
 
 use super::slots::{LONG, MASTERS, request};
 
@@ -152,17 +149,9 @@ async fn a_manual_failover_loses_no_lock() {
     let cluster = <RedisCluster as Server>::start().await;
     let (here, there) = (cluster.locker().await, cluster.locker().await);
     let [_, key, _] = cluster.key_in_each("job").await;
-    let slot = cluster.slot_of(&key).await;
     let held = here.key(&key).ttl(LONG).acquire().await.unwrap();
     let waiter = waiting(&there, &key, &here, 0).await;
-    let new = &cluster.nodes()[MASTERS + 1];
-    // Redis refuses the order while its nodes reconnect, and gives the failover up after 5 s.
-    eventually("the replica has taken over", async || {
-        _ = new.try_ask::<Value>(&["CLUSTER", "FAILOVER"]).await;
-        let has_changed = eventually("the master changes", async || cluster.master_of(slot).await == MASTERS + 1);
-        timeout(Duration::from_secs(6), has_changed).await.is_ok()
-    })
-    .await;
+    cluster.fail_over(1).await;
     eventually("the holder can extend its lease at the new master", async || held.extend(LONG).await.is_ok()).await;
     let token = held.fencing_token();
     drop(held);

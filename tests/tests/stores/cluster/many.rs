@@ -90,7 +90,6 @@ async fn renewals_follow_a_failover_together() {
     let (old, new) = (&cluster.nodes()[master], &cluster.nodes()[MASTERS + master]);
     let keys = keys_of(&cluster, master, 101).await;
     let (last, keys) = keys.split_last().unwrap();
-    let slot = cluster.slot_of(last).await;
     let mut claims = Vec::new();
     for key in keys {
         let (owner, now, key) = (Owner::named("test"), Clock::current().now(), format!("tasklock:{key}"));
@@ -99,9 +98,7 @@ async fn renewals_follow_a_failover_together() {
         assert!(matches!(client.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
         claims.push(Claim::of(&request));
     }
-    let _: String = new.ask(&["CLUSTER", "FAILOVER"]).await;
-    eventually("the replica has taken over", async || cluster.master_of(slot).await == MASTERS + master).await;
-    eventually("the former master has become a replica", async || cluster.is_replica(master).await).await;
+    cluster.fail_over(master).await;
     // Another client loads the script at the new master. Otherwise the renewals would have to send it.
     let other = cluster.locker().await;
     other.acquire(last).await.unwrap().release().await.unwrap();
