@@ -202,12 +202,14 @@ impl Draft {
 
     /// Lets `ld` be at least `ttl`. An update has no maximum, so the condition checks what was seen.
     fn cover(&mut self, ttl: Option<Duration>, seen: Option<&Group>) -> &mut Self {
-        match (ttl, seen.map_or(ttl, |group| group.longest_ttl)) {
+        // The item has whole milliseconds. A finer comparison would choose a condition that is never true.
+        let longest = seen.map_or(ttl, |group| group.longest_ttl);
+        match (ttl.map(millis), longest.map(millis)) {
             (None, _) => self.store_ttl(None),
             (Some(_), None) => self.require("attribute_not_exists(ld)"),
             (Some(own), Some(longest)) if own > longest => self.require("ld < :ld").store_ttl(ttl),
             (Some(own), Some(_)) => {
-                self.require("ld >= :ld").value(":ld", number(millis(own)));
+                self.require("ld >= :ld").value(":ld", number(own));
                 self.set(format!("{PURGE_AT} = :purge")).value(":purge", purge_at())
             }
         }

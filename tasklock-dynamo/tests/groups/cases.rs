@@ -1,6 +1,6 @@
 //! The rules that random worlds reach too seldom, and the cost of each step.
 
-use std::{num::NonZeroU32, slice};
+use std::{num::NonZeroU32, slice, time::Duration};
 
 use tasklock_core::{
     LockError, Locker, Ttl,
@@ -278,4 +278,20 @@ async fn a_step_costs_one_write_unless_another_client_has_changed_the_group() {
     here.release(&first).await.unwrap();
     there.release(&second).await.unwrap();
     assert_eq!((requests(), table.item().get("own")), (2 + 2, None));
+}
+
+/// The item has whole milliseconds.
+#[tokio::test(start_paused = true)]
+async fn members_with_any_valid_ttl_join_and_renew() {
+    let nanosecond = Duration::from_nanos(1);
+    for ttl in [seconds(10) / 3, Duration::from_millis(50) + nanosecond, seconds(24 * 3600) - nanosecond] {
+        for mode in [Mode::Shared, PERMIT] {
+            let table = Table::new();
+            let (here, there) = (table.client(), table.client());
+            let first = hold(&here, mode, ttl).await;
+            assert!(is_renewed(&here, &first).await, "{ttl:?}");
+            let second = hold(&there, mode, ttl).await;
+            assert!(is_renewed(&there, &second).await, "{ttl:?}");
+        }
+    }
 }
