@@ -140,6 +140,7 @@ fn object(key: &Key, state: &LockState) -> Value {
             "token": holder.token.map(|token| token.get()),
             "held_ms": holder.held.map(ms),
             "expires_in_ms": holder.remaining.map(ms),
+            "overdue": holder.overdue,
             "permits": permits,
         })
     };
@@ -158,11 +159,36 @@ fn table(locks: &[(Key, LockState)]) -> String {
         let mut add =
             |held, expires, holder| table.add([key.name().to_owned(), held, expires, waiting.clone(), holder], []);
         for holder in state.holders() {
-            add(time(holder.held), time(holder.remaining), holder.owner.name().to_owned());
+            // For an overdue holder, `remaining` is the time that this process would have to observe it, and not an expiry.
+            let expires = if holder.overdue { "overdue".to_owned() } else { time(holder.remaining) };
+            add(time(holder.held), expires, holder.owner.name().to_owned());
         }
         if state.is_free() {
             add("-".to_owned(), "-".to_owned(), "free".to_owned());
         }
     }
     table.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use tasklock::inspect::Owner;
+
+    use super::*;
+
+    #[test]
+    fn an_overdue_holder_has_no_expiry_in_the_table_and_keeps_it_in_json() {
+        let remaining = Duration::from_secs(30);
+        for (overdue, expires) in [(false, short(remaining)), (true, "overdue".to_owned())] {
+            let holder = Holder::new(Owner::recorded("a", "web", 7, "api")).remaining(Some(remaining)).overdue(overdue);
+            let (key, state) = (Key::new("job").unwrap(), LockState::new(Some(Arc::new(holder)), None));
+            let json = &object(&key, &state)["holders"][0];
+            assert_eq!((&json["overdue"], &json["expires_in_ms"]), (&json!(overdue), &json!(30_000)));
+            let text = table(&[(key, state)]);
+            let row: Vec<_> = text.lines().nth(1).unwrap().split_whitespace().collect();
+            assert_eq!(row.join(" "), format!("job ? {expires} ? a"));
+        }
+    }
 }

@@ -18,6 +18,7 @@ async fn holders_are_shown() {
     assert!(lines[2].ends_with("free") && lines.iter().all(|line| line.len() <= 80), "{table}");
     let json = text(&shell.show("who team/7 --json").await.stdout);
     assert!(json.contains(r#""key":"team/7""#) && json.contains(r#""application":"tasklock""#), "{json}");
+    assert!(json.contains(r#""overdue":false"#) && !table.contains("overdue"), "{json}\n{table}");
     assert_eq!(status(&shell.show("who team/8").await), 1);
     holder.kill().await.unwrap();
 }
