@@ -3,6 +3,7 @@
 mod checkup;
 pub(crate) mod client;
 mod credentials;
+mod date;
 mod repeat;
 
 use std::{
@@ -23,6 +24,7 @@ use tasklock_core::{
     backend::{BackendError, Keys},
 };
 
+pub(crate) use self::date::{DateReader, Snapshot};
 use self::repeat::repeat_if;
 use crate::{
     error::DynamoError,
@@ -46,9 +48,9 @@ pub(crate) struct Connection {
 
 /// The result of a conditional write.
 pub(crate) enum Written {
-    Done(Option<Item>),
+    Done(Option<Snapshot>),
     /// The condition was false. The item is missing if the table does not have it, and with some emulators.
-    Refused(Option<Item>),
+    Refused(Option<Snapshot>),
 }
 
 impl Connection {
@@ -105,6 +107,8 @@ impl Connection {
 
     pub(crate) async fn write(&self, key: &str, change: Change, reply: ReturnValue) -> Result<Written, DynamoError> {
         let Connection { writer: (client, limit), table, .. } = self;
+        let date = DateReader::start();
+        let snapshot = |item: Option<Item>| item.map(|item| date.snapshot(item));
         let write = client
             .update_item()
             .table_name(table)
@@ -114,15 +118,19 @@ impl Connection {
             .set_expression_attribute_values(Some(change.values))
             .return_values(reply)
             .return_values_on_condition_check_failure(ReturnValuesOnConditionCheckFailure::AllOld)
+            .customize()
+            .interceptor(date.clone())
             .send();
         match reply_within(*limit, write).await.ok_or_else(|| DynamoError::unanswered_write(*limit))? {
             Ok(output) => {
                 self.was_accepted.store(true, Ordering::Relaxed);
-                Ok(Written::Done(output.attributes))
+                Ok(Written::Done(snapshot(output.attributes)))
             }
             Err(SdkError::ServiceError(refused)) if refused.err().is_conditional_check_failed_exception() => {
                 match refused.into_err() {
-                    UpdateItemError::ConditionalCheckFailedException(refused) => Ok(Written::Refused(refused.item)),
+                    UpdateItemError::ConditionalCheckFailedException(refused) => {
+                        Ok(Written::Refused(snapshot(refused.item)))
+                    }
                     _ => Ok(Written::Refused(None)),
                 }
             }
@@ -130,11 +138,13 @@ impl Connection {
         }
     }
 
-    pub(crate) async fn read(&self, key: &str) -> Result<Option<Item>, DynamoError> {
+    pub(crate) async fn read(&self, key: &str) -> Result<Option<Snapshot>, DynamoError> {
         let Connection { client, table, .. } = self;
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(key)).consistent_read(true);
+        let date = DateReader::start();
+        let get = get.customize().interceptor(date.clone());
         let output = get.send().await.map_err(|error| DynamoError::from_sdk("GetItem", table, &error))?;
-        Ok(output.item)
+        Ok(output.item.map(|item| date.snapshot(item)))
     }
 
     /// Reads one page of the table, and returns the keys of the held locks on it.

@@ -5,6 +5,7 @@ mod draft;
 pub(crate) mod group;
 mod item;
 mod lock;
+pub(crate) mod note;
 pub(crate) mod value;
 
 pub(crate) use self::{

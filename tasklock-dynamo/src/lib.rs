@@ -24,7 +24,8 @@
 //! | `grp` (S) | a random stand-in, which is also in `own`. The group exists only while both are equal. |
 //! | `gm` (S) | `shared` or `permit` |
 //! | `gt` (N) | the token at the start of the group |
-//! | `hs` (M) | for `m` and the lease ID of each member: its writes `b`, its ttl `ld` or 0, the time `wt` of its last write, and the fields of `holder` |
+//! | `hs` (M) | for `m` and the lease ID of each member: its writes `b`, its ttl `ld` or 0, the time `wt` of its last write, the fields of `holder`, and perhaps a note `nt` |
+//! | `nt` (M), in an entry of `hs` | the member had made its write `b` by the second `s` of DynamoDB's clock, and `c` of the clock of the note's writer |
 //! | `ht` (M) | for each member: its token, or 0 for `gt` |
 //! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members out, and its lease ID |
 //!
@@ -73,9 +74,19 @@
 //! | leave | the lease ID is a member, and it is or is not the last one | removes the member, or else `own` and the group |
 //! | downgrade | `own` is the lease ID | a new stand-in, with this one member; raises `hb` |
 //! | wait as a writer | the group exists | sets `ww` to 4 s from now |
+//! | note | the group exists; `b` and the token of each silent member are unchanged | sets `nt` for up to 25 members; `hb` stays |
 //!
 //! `ld` never falls within a group. A member is dead if a client has seen its `b` and its token unchanged for its ttl. A join or a
 //! renewal also removes dead members, on condition that they are still unchanged. If all members are dead, step 3 replaces the group.
+//!
+//! A short process cannot observe a member for its ttl, so processes share their observations through *notes*:
+//!
+//! 1. An attempt writes a note for each member whose `wt` differs from the client's clock by more than half the member's ttl and 1 s.
+//!    `s` is the header `Date` of the reply that has shown `b`, plus 1 s for its resolution, plus the round trip.
+//! 2. A note counts only while it has the member's `b`. It is part of the entry, so the third release removes it with its member, too.
+//! 3. The member is also dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since `s`, and the
+//!    client's clock since `c` or `wt`, whichever is earlier. So a single wrong clock ends no lease.
+//! 4. A client neither writes nor uses notes after a reply without a `Date`. It replaces a note whose `s` is in the future.
 //!
 //! # Cost
 //!
@@ -83,6 +94,7 @@
 //! |---|---|
 //! | acquire, renew, release | 1 write each |
 //! | the same as a member of a group | 1 write each; 2 or more if another client has changed the group |
+//! | note silent members | 1 write for 25 members, once for each silence |
 //! | poll a lock of another process | 1 read; the first attempt is a rejected write |
 //! | withdraw | 1 to 3 writes |
 //! | acquire *n* locks together | *n* writes at double price, *n* reads |
@@ -95,6 +107,9 @@
 //!
 //! - *The holder dies*: a process gets the lock after it has watched the item for one ttl, by waiting or by repeated
 //!   attempts.
+//! - *A member dies*: it is also freed by the first attempt that comes its ttl and 8 s after its note.
+//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a note can end the lease of a member before
+//!   its deadline. The next holder has a higher token.
 //! - *A process dies while its attempt is under way*: the lock may stay taken for one ttl, without a holder.
 //! - *The table throttles*: core tries again. A lease that cannot be renewed in time is lost before another holder gets
 //!   it.

@@ -1,6 +1,7 @@
 //! The steps of the protocol that the [crate] describes. Each step reads and writes items of the table.
 
 mod attempt;
+mod notes;
 mod observations;
 mod transaction;
 mod values;
@@ -20,9 +21,9 @@ use tasklock_core::{
 };
 
 use crate::{
-    connection::{Connection, Written},
+    connection::{Connection, Snapshot, Written},
     error::DynamoError,
-    layout::{Change, Item, StoredLock, group::MOST_REMOVED},
+    layout::{Change, StoredLock, group::MOST_REMOVED},
 };
 
 use self::observations::{Observation, Observations};
@@ -93,13 +94,13 @@ impl Locks {
     }
 
     /// Returns the write to try after a refusal, or `None` if the lease is lost.
-    async fn next_renewal(&self, claim: &Claim, item: Option<Item>) -> Result<Option<Change>, DynamoError> {
+    async fn next_renewal(&self, claim: &Claim, item: Option<Snapshot>) -> Result<Option<Change>, DynamoError> {
         Ok(self.refusal(claim, item).await?.and_then(|seen| renewal(claim, &seen)))
     }
 
     /// Returns the item that has refused a write of this claim. `None` if this version cannot read it: then it has no lease of
     /// this version.
-    async fn refusal(&self, claim: &Claim, item: Option<Item>) -> Result<Option<Arc<Observation>>, DynamoError> {
+    async fn refusal(&self, claim: &Claim, item: Option<Snapshot>) -> Result<Option<Arc<Observation>>, DynamoError> {
         let item = match item {
             // Some emulators do not return the item.
             None if claim.mode != Mode::Exclusive => self.connection.read(claim.key.as_str()).await?,
@@ -192,13 +193,14 @@ impl Locks {
         Ok(page)
     }
 
-    fn stored_lock(&self, key: &Key, item: Option<&Item>) -> Result<StoredLock, DynamoError> {
-        StoredLock::read(&self.connection.table, key.as_str(), item)
+    fn stored_lock(&self, key: &Key, item: Option<&Snapshot>) -> Result<StoredLock, DynamoError> {
+        StoredLock::read(&self.connection.table, key.as_str(), item.map(|snapshot| &snapshot.item))
     }
 
     /// Reads the item of a reply, and records its holders for later calls.
-    fn observe(&self, key: &Key, item: Option<&Item>) -> Result<Arc<Observation>, DynamoError> {
-        Ok(self.observations.record(key, self.stored_lock(key, item)?, self.now()))
+    fn observe(&self, key: &Key, item: Option<&Snapshot>) -> Result<Arc<Observation>, DynamoError> {
+        let time = item.and_then(|snapshot| snapshot.time);
+        Ok(self.observations.record(key, self.stored_lock(key, item)?, time, self.now()))
     }
 
     fn now(&self) -> Mono {

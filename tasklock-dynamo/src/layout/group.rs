@@ -18,12 +18,15 @@ use super::{
         Change, Heartbeat, Item, PURGE_AT, StoredLease, details, millis, number, parse_lease_id, purge_at, read_number,
         read_owner, text,
     },
+    note::{NOTE, Note},
 };
 
 /// Each write of a member pays for the entries of all members.
 pub(crate) const MOST_MEMBERS: usize = 100;
 /// How many dead members one write removes. A condition has at most 4 KB.
 pub(crate) const MOST_REMOVED: usize = 8;
+/// How many members get a note in one write, within the same limit.
+pub(crate) const MOST_NOTED: usize = 25;
 /// For this time, the mark of a waiting writer keeps new members out.
 pub(crate) const WRITER_MARK: Duration = Duration::from_secs(4);
 
@@ -39,6 +42,8 @@ pub(crate) struct Group {
     has_permits: bool,
     /// In the order of their tokens. Never empty.
     pub(crate) members: Vec<StoredLease>,
+    /// The notes of the members that have not renewed their leases since.
+    pub(crate) notes: HashMap<LeaseId, Note>,
     /// The token at the start of the group.
     first_token: u64,
     /// The attribute `ld`. `None` if the group never expires.
@@ -78,8 +83,14 @@ impl Group {
         let mut members: Vec<_> =
             entries.iter().map(member).collect::<Option<_>>().ok_or("an entry of `hs` is incomplete")?;
         members.sort_unstable_by_key(|member| member.token);
+        let note = |member: &StoredLease| {
+            let Heartbeat { lease_id, count } = member.heartbeat;
+            let entry = entries.get(&name_of(lease_id))?.as_m().ok()?;
+            Some((lease_id, Note::read(entry, count)?))
+        };
+        let notes = members.iter().filter_map(note).collect();
         let has_permits = item.get("gm") == Some(&mode_name(true));
-        Ok(Some(Group { has_permits, members, first_token, longest_ttl }))
+        Ok(Some(Group { has_permits, members, notes, first_token, longest_ttl }))
     }
 
     /// Returns how many members the group may have with a request in this mode. 0: the modes exclude each other.
@@ -170,6 +181,18 @@ impl Change {
         draft.finish()
     }
 
+    /// Gives these members a note. A note is no sign of life, so `hb` stays.
+    pub(crate) fn note_members(seen: &Group, members: &[&StoredLease], note: Note) -> Self {
+        let mut draft = Draft::default();
+        draft.require(EXISTS).require_unchanged(seen, members);
+        for (n, member) in members.iter().enumerate() {
+            let name = name_of(member.heartbeat.lease_id);
+            draft.set(format!("hs.{name}.{NOTE} = :note{n}"));
+            draft.value(format!(":note{n}"), note.stored(member.heartbeat.count));
+        }
+        draft.finish()
+    }
+
     /// Keeps new members out for [`WRITER_MARK`].
     pub(crate) fn mark_writer(lease_id: LeaseId) -> Self {
         let mut draft = Draft::default();
@@ -215,16 +238,23 @@ impl Draft {
         }
     }
 
-    /// `b` starts anew if a late request adds a member again. Its token is then another one.
     fn remove_dead(&mut self, seen: &Group, dead: &[&StoredLease]) -> &mut Self {
-        for (n, member) in dead.iter().enumerate() {
+        for member in dead {
+            let name = name_of(member.heartbeat.lease_id);
+            self.remove(format!("hs.{name}, ht.{name}"));
+        }
+        self.require_unchanged(seen, dead)
+    }
+
+    /// `b` starts anew if a late request adds a member again. Its token is then another one.
+    fn require_unchanged(&mut self, seen: &Group, members: &[&StoredLease]) -> &mut Self {
+        for (n, member) in members.iter().enumerate() {
             let name = name_of(member.heartbeat.lease_id);
             let token = if member.token == seen.first_token { 0 } else { member.token };
-            self.remove(format!("hs.{name}, ht.{name}"));
             self.require(format!("hs.{name}.b = :b{n}")).value(format!(":b{n}"), number(member.heartbeat.count));
             self.require(format!("ht.{name} = :t{n}")).value(format!(":t{n}"), number(token));
         }
-        if !dead.is_empty() {
+        if !members.is_empty() {
             self.require("gt = :first").value(":first", number(seen.first_token));
         }
         self

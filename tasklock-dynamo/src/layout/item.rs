@@ -63,7 +63,7 @@ pub(crate) struct StoredLease {
     pub(super) owner: Owner,
     /// In seconds since 1970.
     pub(super) acquired_at: Option<u64>,
-    /// The last write of the holder, by its clock, in seconds since 1970. No grant depends on it.
+    /// The last write of the holder, by its clock, in seconds since 1970. No grant depends on it alone.
     pub(super) written_at: u64,
 }
 

@@ -10,10 +10,10 @@ use tasklock_core::{
 
 use super::{CONFLICT, Locks, MOST_WRITES, observations::Observation};
 use crate::{
-    connection::Written,
+    connection::{Snapshot, Written},
     error::DynamoError,
     layout::{
-        Change, Heartbeat, Item,
+        Change, Heartbeat,
         group::{MOST_MEMBERS, MOST_REMOVED, WRITER_MARK, room_of},
     },
 };
@@ -35,7 +35,7 @@ impl Locks {
         check_mode(request.mode)?;
         let key = request.key.as_str();
         let mut status = match request.intent {
-            Intent::Poll { .. } => self.status(request, self.connection.read(key).await?.as_ref())?,
+            Intent::Poll { .. } => self.status(request, self.connection.read(key).await?).await?,
             _ => Status::Open { change: self.first_attempt(request), is_free: true },
         };
         for _ in 0..MOST_WRITES {
@@ -51,7 +51,7 @@ impl Locks {
                 // Some emulators do not return the item.
                 Written::Refused(None) => self.connection.read(key).await?,
             };
-            status = self.status(request, item.as_ref())?;
+            status = self.status(request, item).await?;
         }
         Err(CONFLICT)
     }
@@ -63,19 +63,25 @@ impl Locks {
         change.unwrap_or_else(|| take_lock(request, None))
     }
 
-    fn granted(&self, request: &Request, item: Option<&Item>, sent: Mono) -> Result<AcquireReply, DynamoError> {
+    fn granted(&self, request: &Request, item: Option<&Snapshot>, sent: Mono) -> Result<AcquireReply, DynamoError> {
         let lock = self.stored_lock(&request.key, item)?;
         let grant = Grant::new(Some(lock.token()), Validity::Until(request.until(sent)));
+        let time = item.and_then(|snapshot| snapshot.time);
         match lock.group {
-            Some(_) => drop(self.observations.record(&request.key, lock, self.now())),
+            Some(_) => drop(self.observations.record(&request.key, lock, time, self.now())),
             None => self.observations.forget(&request.key),
         }
         Ok(AcquireReply::Granted(grant))
     }
 
-    /// Returns what an item means for this request.
-    pub(super) fn status(&self, request: &Request, item: Option<&Item>) -> Result<Status, DynamoError> {
-        let (seen, now) = (self.observe(&request.key, item)?, self.now());
+    /// Returns what an item means for this request. Gives its silent members a note first.
+    pub(super) async fn status(&self, request: &Request, item: Option<Snapshot>) -> Result<Status, DynamoError> {
+        let mut seen = self.observe(&request.key, item.as_ref())?;
+        // Notes come before a grant, so that they take no time from its lease.
+        if seen.lock.holder(request.lease_id).is_none() {
+            seen = self.note_silent_members(&request.key, seen).await;
+        }
+        let now = self.now();
         let lock = &seen.lock;
         if lock.is_withdrawn(request.lease_id) {
             return Err(DynamoError::Withdrawn);

@@ -8,13 +8,16 @@ use std::{
 
 use tasklock_core::{__private::lock, backend::Mono, keys::Key};
 
-use crate::layout::{Heartbeat, StoredLease, StoredLock};
+use crate::layout::{
+    Heartbeat, StoredLease, StoredLock,
+    note::{Note, ReplyTime},
+};
 
 /// The locks that other clients hold, and the groups that this client has met.
 ///
-/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client. A lock is *stale* if all its
-/// holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder that an earlier call
-/// has observed.
+/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client or by a [`Note`]. A lock is
+/// *stale* if all its holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder
+/// that an earlier call has observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations(Mutex<Table>);
 
@@ -28,10 +31,21 @@ struct Table {
 #[derive(Debug)]
 pub(crate) struct Observation {
     pub(crate) lock: StoredLock,
-    /// For each holder: when the first reply with its heartbeat had arrived.
-    first_seen: Vec<Mono>,
+    /// One for each holder.
+    silences: Vec<Silence>,
     /// When the reply with this item had arrived.
     last_seen: Mono,
+    /// The other clocks at that moment, if the reply had a date.
+    time: Option<ReplyTime>,
+}
+
+/// What this client knows about the time since the last heartbeat of a holder.
+#[derive(Debug, Clone, Copy)]
+struct Silence {
+    /// When the first reply with the heartbeat had arrived.
+    first_seen: Mono,
+    /// When the holder is dead by its note.
+    noted_end: Option<Mono>,
 }
 
 /// A cleanup removes observations of this age. It is longer than any ttl.
@@ -42,10 +56,10 @@ const SMALL_COUNT: usize = 1_024;
 
 impl Observations {
     /// Records the item in a reply that arrived before `now`.
-    pub(crate) fn record(&self, key: &Key, item: StoredLock, now: Mono) -> Arc<Observation> {
+    pub(crate) fn record(&self, key: &Key, item: StoredLock, time: Option<ReplyTime>, now: Mono) -> Arc<Observation> {
         if item.lease.is_none() {
             self.forget(key);
-            return Arc::new(Observation { lock: item, first_seen: Vec::new(), last_seen: now });
+            return Arc::new(Observation { lock: item, silences: Vec::new(), last_seen: now, time });
         }
         let mut table = lock(&self.0);
         if !table.observations.contains_key(key) {
@@ -53,8 +67,16 @@ impl Observations {
         }
         // After a downgrade, a holder counts its renewals anew.
         let known = table.observations.get(key).filter(|known| known.lock.group.is_some() == item.group.is_some());
-        let first_seen = item.holders().iter().map(|holder| known?.first_seen(holder)).map(|seen| seen.unwrap_or(now));
-        let new = Arc::new(Observation { first_seen: first_seen.collect(), lock: item, last_seen: now });
+        let silence = |holder| {
+            let earlier = known.and_then(|known| known.silence(holder));
+            let mut silence = earlier.unwrap_or(Silence { first_seen: now, noted_end: None });
+            let noted_end = left_by_note(&item, holder, time).map(|left| now.after(left));
+            // Dates are coarse, but the end must never move back: `take_over` would take that for a renewal.
+            silence.noted_end = silence.noted_end.into_iter().chain(noted_end).min();
+            silence
+        };
+        let silences = item.holders().iter().map(silence).collect();
+        let new = Arc::new(Observation { silences, lock: item, last_seen: now, time });
         table.observations.insert(key.clone(), new.clone());
         new
     }
@@ -97,8 +119,17 @@ impl Table {
 impl Observation {
     /// Returns each holder with the time until it is dead, or `None` if its lease never expires.
     pub(crate) fn holders(&self, now: Mono) -> impl Iterator<Item = (&StoredLease, Option<Duration>)> {
-        let holders = self.lock.holders().iter().zip(&self.first_seen);
-        holders.map(move |(holder, since)| (holder, holder.ttl.map(|ttl| ttl.saturating_sub(now.since(*since)))))
+        self.silences().map(move |(holder, silence)| (holder, silence.left(holder, now)))
+    }
+
+    /// Returns the note that this observation justifies, and the silent holders that lack one. `None` without a date.
+    pub(crate) fn without_note(&self) -> Option<(Note, impl Iterator<Item = &StoredLease>)> {
+        let time = self.time?;
+        let needs_note = move |(holder, silence): &(&StoredLease, &Silence)| {
+            let is_undecided = silence.noted_end.is_none() && !silence.is_dead(holder, self.last_seen);
+            is_undecided && time.suspects(holder)
+        };
+        Some((Note::at(time), self.silences().filter(needs_note).map(|(holder, _)| holder)))
     }
 
     /// Returns the holders that were dead when the item was seen.
@@ -112,11 +143,33 @@ impl Observation {
         self.lock.lease.as_ref().filter(|_| is_stale).map(|lease| lease.heartbeat)
     }
 
-    fn first_seen(&self, holder: &StoredLease) -> Option<Mono> {
+    fn silences(&self) -> impl Iterator<Item = (&StoredLease, &Silence)> {
+        self.lock.holders().iter().zip(&self.silences)
+    }
+
+    fn silence(&self, holder: &StoredLease) -> Option<Silence> {
         // A member counts its renewals, and gets a new token if a late request adds it again.
         let is_unchanged = |known: &StoredLease| (known.heartbeat, known.token) == (holder.heartbeat, holder.token);
-        self.first_seen.get(self.lock.holders().iter().position(is_unchanged)?).copied()
+        self.silences.get(self.lock.holders().iter().position(is_unchanged)?).copied()
     }
+}
+
+impl Silence {
+    /// Returns the time until the holder is dead, or `None` if its lease never expires.
+    fn left(self, holder: &StoredLease, now: Mono) -> Option<Duration> {
+        let observed = holder.ttl?.saturating_sub(now.since(self.first_seen));
+        Some(self.noted_end.map_or(observed, |end| observed.min(end.since(now))))
+    }
+
+    fn is_dead(self, holder: &StoredLease, now: Mono) -> bool {
+        self.left(holder, now) == Some(Duration::ZERO)
+    }
+}
+
+/// Returns the time from a reply until a member is dead by its note.
+fn left_by_note(item: &StoredLock, holder: &StoredLease, time: Option<ReplyTime>) -> Option<Duration> {
+    let note = item.group.as_ref()?.notes.get(&holder.heartbeat.lease_id)?;
+    note.time_left(holder, time?)
 }
 
 #[cfg(test)]
@@ -148,7 +201,8 @@ mod tests {
     #[test]
     fn a_lock_is_stale_after_one_ttl_without_a_heartbeat() {
         let (observations, job) = (Observations::default(), key("job"));
-        let left = |beat, now| observations.record(&job, held(beat, Some(10)), at(now)).holders(at(now)).next()?.1;
+        let left =
+            |beat, now| observations.record(&job, held(beat, Some(10)), None, at(now)).holders(at(now)).next()?.1;
         assert_eq!(left(1, 1), Some(Duration::from_secs(10)));
         assert_eq!(left(1, 9), Some(Duration::from_secs(2)));
         assert_eq!(left(2, 10), Some(Duration::from_secs(10)), "a new heartbeat must start the ttl again");
@@ -161,7 +215,7 @@ mod tests {
     #[test]
     fn a_lock_that_never_expires_is_never_stale() {
         let (observations, job) = (Observations::default(), key("job"));
-        observations.record(&job, held(1, None), at(1));
+        observations.record(&job, held(1, None), None, at(1));
         assert_eq!(stale_beat(&observations, &job, Mono::NEVER), None);
     }
 
@@ -169,14 +223,14 @@ mod tests {
     fn the_number_of_observations_is_limited() {
         let (observations, item) = (Observations::default(), held(1, Some(10)));
         for n in 0..3 * MAX_COUNT as u64 {
-            observations.record(&key(&format!("job:{n}")), item.clone(), Mono::from_nanos(n));
+            observations.record(&key(&format!("job:{n}")), item.clone(), None, Mono::from_nanos(n));
             assert!(observations.len() <= MAX_COUNT);
         }
         let last = key(&format!("job:{}", 3 * MAX_COUNT - 1));
         assert!(observations.last(&last).is_some(), "the latest observation must remain");
         let late = Mono::from_nanos(0).after(MAX_AGE * 2);
         for n in 0..MAX_COUNT as u64 {
-            observations.record(&key(&format!("new:{n}")), item.clone(), late);
+            observations.record(&key(&format!("new:{n}")), item.clone(), None, late);
         }
         assert!(observations.last(&last).is_none(), "unused observations must be forgotten");
     }

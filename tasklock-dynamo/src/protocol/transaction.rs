@@ -1,6 +1,6 @@
 //! Acquires several locks in one transaction: all of them or none.
 
-use std::collections::HashSet;
+use std::{collections::HashSet, time::Duration};
 
 use aws_sdk_dynamodb::{
     error::SdkError,
@@ -12,6 +12,7 @@ use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Request, Validi
 
 use super::{Locks, MAX_CONCURRENT, MAX_TRANSACTION, attempt::Status};
 use crate::{
+    connection::DateReader,
     error::DynamoError,
     layout::{self, Change},
 };
@@ -22,7 +23,7 @@ const ACTION: &str = "TransactWriteItems";
 pub(super) enum Outcome {
     Committed,
     /// Nothing was written. There is one reason for each write.
-    Cancelled(Vec<CancellationReason>),
+    Cancelled(Vec<CancellationReason>, DateReader),
 }
 
 impl Locks {
@@ -31,11 +32,21 @@ impl Locks {
         if requests.is_empty() {
             return Ok(AcquireAllReply::Granted(Vec::new()));
         }
+        match self.attempt_all(requests).await? {
+            // The second transaction replaces the dead holders. A process that only tries would not come back for that.
+            AcquireAllReply::Busy(locks) if locks.iter().all(|(_, busy)| is_stale(busy)) => {
+                self.attempt_all(requests).await
+            }
+            reply => Ok(reply),
+        }
+    }
+
+    async fn attempt_all(&self, requests: &[Request]) -> Result<AcquireAllReply, DynamoError> {
         let sent = self.now();
         let writes: Result<Vec<_>, _> = requests.iter().map(|request| self.acquisition(request)).collect();
         match self.send_transaction(writes?).await? {
             Outcome::Committed => self.read_grants(requests, sent).await,
-            Outcome::Cancelled(reasons) => self.explain_cancellation(requests, &reasons).await,
+            Outcome::Cancelled(reasons, date) => self.explain_cancellation(requests, &reasons, &date).await,
         }
     }
 
@@ -43,14 +54,15 @@ impl Locks {
         // The SDK adds a new idempotency token to each call. With the token of an earlier call, DynamoDB would repeat
         // the old reply, even if the locks were released since. The lease IDs show whether an earlier call was granted.
         let call = self.connection.client.transact_write_items().set_transact_items(Some(writes));
-        let error = match call.send().await {
+        let date = DateReader::start();
+        let error = match call.customize().interceptor(date.clone()).send().await {
             Ok(_) => return Ok(Outcome::Committed),
             Err(error) => error,
         };
         if let SdkError::ServiceError(reply) = &error
             && let TransactWriteItemsError::TransactionCanceledException(cancelled) = reply.err()
         {
-            return Ok(Outcome::Cancelled(cancelled.cancellation_reasons().to_vec()));
+            return Ok(Outcome::Cancelled(cancelled.cancellation_reasons().to_vec(), date));
         }
         Err(DynamoError::from_sdk(ACTION, &self.connection.table, &error))
     }
@@ -86,7 +98,7 @@ impl Locks {
     ) -> Result<AcquireAllReply, DynamoError> {
         let read = |request: Request| async move {
             let item = self.connection.read(request.key.as_str()).await?;
-            match self.status(&request, item.as_ref())? {
+            match self.status(&request, item).await? {
                 Status::Granted(mut grant) => {
                     grant.validity = Validity::Until(request.until(sent));
                     grant.provisional = false;
@@ -106,6 +118,7 @@ impl Locks {
         &self,
         requests: &[Request],
         reasons: &[CancellationReason],
+        date: &DateReader,
     ) -> Result<AcquireAllReply, DynamoError> {
         let (mut granted, mut busy): (Vec<Grant>, Vec<(usize, Busy)>) = Default::default();
         for (n, request) in requests.iter().enumerate() {
@@ -114,15 +127,19 @@ impl Locks {
                 continue;
             }
             let item = match reason.item() {
-                Some(item) => Some(item.clone()),
+                Some(item) => Some(date.snapshot(item.clone())),
                 None => self.connection.read(request.key.as_str()).await?,
             };
-            match self.status(request, item.as_ref())? {
+            match self.status(request, item).await? {
                 Status::Granted(grant) => granted.push(grant),
                 Status::Busy(held) => busy.push((n, held)),
-                Status::Open { is_free: false, .. } => busy.push((n, Busy::new(None, Some(std::time::Duration::ZERO)))),
+                Status::Open { is_free: false, .. } => busy.push((n, Busy::new(None, Some(Duration::ZERO)))),
                 Status::Open { .. } => return Err(DynamoError::Conflict { action: ACTION }),
             }
+        }
+        // Core reports one of the locks, and `take_over` acts on its holder. So a stale lock must not hide a held one.
+        if !busy.iter().all(|(_, busy)| is_stale(busy)) {
+            busy.retain(|(_, busy)| !is_stale(busy));
         }
         match (granted.len(), busy.is_empty()) {
             (n, true) if n == requests.len() => Ok(AcquireAllReply::Granted(granted)),
@@ -147,6 +164,11 @@ impl Locks {
             code => Err(DynamoError::Throttled { action: ACTION, code: code.to_owned() }),
         }
     }
+}
+
+/// Whether all holders of the lock are dead.
+fn is_stale(busy: &Busy) -> bool {
+    busy.holder.is_none() && busy.retry_in == Some(Duration::ZERO)
 }
 
 fn check_requests(requests: &[Request]) -> Result<(), DynamoError> {

@@ -66,16 +66,17 @@ impl Locks {
                 self.transaction_item(claim.key.as_str(), renewal.clone())?,
                 self.transaction_item(&key, Change::set_value(text, keep, LeaseId::fresh()))?,
             ];
-            let mut reasons = match self.send_transaction(writes).await {
+            let (mut reasons, date) = match self.send_transaction(writes).await {
                 Ok(Outcome::Committed) => return Ok(RenewReply::held(Validity::Until(until), None)),
-                Ok(Outcome::Cancelled(reasons)) => reasons.into_iter(),
+                Ok(Outcome::Cancelled(reasons, date)) => (reasons.into_iter(), date),
                 Err(DynamoError::Conflict { .. }) => continue,
                 Err(error) => return Err(error),
             };
             if let Some(reason) = reasons.next()
                 && is_refused(claim.key.as_str(), &reason)?
             {
-                let Some(next) = self.next_renewal(claim, reason.item).await? else { return Ok(RenewReply::NotHeld) };
+                let item = reason.item.map(|item| date.snapshot(item));
+                let Some(next) = self.next_renewal(claim, item).await? else { return Ok(RenewReply::NotHeld) };
                 renewal = next;
             } else if let Some(reason) = reasons.next()
                 && is_refused(&key, &reason)?
@@ -88,6 +89,6 @@ impl Locks {
 
     async fn stored_value(&self, key: &str) -> Result<StoredValue, DynamoError> {
         let item = self.connection.repeat(|| self.connection.read(key)).await?;
-        StoredValue::read(&self.connection.table, key, item.as_ref())
+        StoredValue::read(&self.connection.table, key, item.as_ref().map(|snapshot| &snapshot.item))
     }
 }

@@ -14,21 +14,21 @@ use crate::{
     table::{Fault, KEY, PERMIT, Table, address, request, seconds},
 };
 
-async fn is_granted(client: &DynamoLock, request: &Request) -> bool {
+pub(crate) async fn is_granted(client: &DynamoLock, request: &Request) -> bool {
     matches!(client.try_acquire(request).await.unwrap(), AcquireReply::Granted(_))
 }
 
-async fn hold(client: &DynamoLock, mode: Mode, ttl: impl Into<Ttl>) -> Claim {
+pub(crate) async fn hold(client: &DynamoLock, mode: Mode, ttl: impl Into<Ttl>) -> Claim {
     let request = request(mode, ttl);
     assert!(is_granted(client, &request).await);
     Claim::of(&request)
 }
 
-async fn is_renewed(client: &DynamoLock, claim: &Claim) -> bool {
+pub(crate) async fn is_renewed(client: &DynamoLock, claim: &Claim) -> bool {
     matches!(client.renew(slice::from_ref(claim)).await.remove(0).unwrap(), RenewReply::Held { .. })
 }
 
-fn members(table: &Table) -> usize {
+pub(crate) fn members(table: &Table) -> usize {
     table.item()["hs"]["M"].as_object().map_or(0, serde_json::Map::len)
 }
 

@@ -4,6 +4,9 @@
 #![allow(clippy::unwrap_used)]
 
 mod cases;
+mod clocks;
+mod notes;
 mod random;
 mod released;
+mod short_processes;
 mod table;

@@ -11,8 +11,9 @@ use tasklock_dynamo::DynamoLock;
 use tokio::time::sleep;
 
 use crate::{
+    clocks::Clocks,
     released::Released,
-    table::{Fault, PERMIT, Table, request, seconds},
+    table::{Dice, Fault, PERMIT, Table, request, seconds},
 };
 
 const SEEDS: u64 = 4;
@@ -32,7 +33,7 @@ struct Client {
 
 struct World {
     seed: u64,
-    random: u64,
+    dice: Dice,
     table: Table,
     clients: Vec<Client>,
     highest_token: u64,
@@ -43,34 +44,33 @@ struct World {
 impl World {
     fn new(seed: u64) -> Self {
         let table = Table::new();
-        let backend =
-            |number| if number < 2 { Backend::Released(Released::new(&table)) } else { Backend::New(table.client()) };
+        let backend = |number| match number {
+            0 | 1 => Backend::Released(Released::new(&table)),
+            2 | 3 => Backend::New(table.client()),
+            // These clients write and use notes. Their clocks are an hour behind, right, and an hour ahead.
+            _ => Backend::New(table.process(Clocks { client: (number - 5) * 3_600, ..Clocks::RIGHT })),
+        };
         let client =
             |number| Client { backend: backend(number), request: request(Mode::Exclusive, seconds(4)), lease: None };
         let clients = (0..7).map(client).collect();
-        World { seed, random: seed, table, clients, highest_token: 0, counts: (0, 0) }
-    }
-
-    fn next(&mut self, below: usize) -> usize {
-        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) as usize % below
+        World { seed, dice: Dice(seed), table, clients, highest_token: 0, counts: (0, 0) }
     }
 
     async fn step(&mut self) {
-        sleep(Duration::from_millis([0, 0, 100, 400, 1_500][self.next(5)])).await;
+        sleep(Duration::from_millis([0, 0, 100, 400, 1_500][self.dice.below(5)])).await;
         let late = self.table.network().late.len();
-        if late > 0 && self.next(8) < late {
-            let index = self.next(late);
+        if late > 0 && self.dice.below(8) < late {
+            let index = self.dice.below(late);
             self.table.deliver(index);
         }
-        let (index, fault) = (self.next(self.clients.len()), self.next(16));
-        match self.next(60) {
+        let (index, fault) = (self.dice.below(self.clients.len()), self.dice.below(16));
+        match self.dice.below(60) {
             0 => return self.break_lock(index).await,
             1..6 if late == 0 && self.table.item().get("own").is_none() => return self.table.purge(),
             _ => {}
         }
         self.table.network().next = [Fault::LoseReply, Fault::Delay, Fault::Repeat, Fault::Repeat].get(fault).copied();
-        match (self.clients[index].lease, self.next(12)) {
+        match (self.clients[index].lease, self.dice.below(12)) {
             (None, 0) | (Some(_), 0..4) => self.release(index).await,
             (None, _) => self.acquire(index).await,
             // The task dies, and its process keeps what it has observed.
@@ -90,14 +90,14 @@ impl World {
     fn begin_anew(&mut self, index: usize) {
         // Each world prefers one kind of group, so that groups grow.
         let usual = [Mode::Shared, PERMIT][self.seed as usize % 2];
-        let mode = [Mode::Exclusive, Mode::Shared, PERMIT, usual, usual, usual, usual, usual][self.next(8)];
-        let (ttl, client) = (seconds([2, 4, 4, 12][self.next(4)]), &mut self.clients[index]);
+        let mode = [Mode::Exclusive, Mode::Shared, PERMIT, usual, usual, usual, usual, usual][self.dice.below(8)];
+        let (ttl, client) = (seconds([2, 4, 4, 12][self.dice.below(4)]), &mut self.clients[index]);
         let mode = if matches!(client.backend, Backend::New(_)) { mode } else { Mode::Exclusive };
         (client.request, client.lease) = (request(mode, ttl), None);
     }
 
     async fn acquire(&mut self, index: usize) {
-        let (polls, Client { backend, request, .. }) = (self.next(2) == 0, &mut self.clients[index]);
+        let (polls, Client { backend, request, .. }) = (self.dice.below(2) == 0, &mut self.clients[index]);
         // The mark of a waiting writer ends by the wall clock, which does not follow paused time.
         request.intent =
             if polls && request.mode != Mode::Exclusive { Intent::Poll { attempt: 1 } } else { Intent::Try };

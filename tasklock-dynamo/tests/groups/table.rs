@@ -12,6 +12,7 @@ use aws_sdk_dynamodb::{
 };
 use aws_smithy_http_client::test_util::infallible_client_fn;
 use dynoxide::{Database, DynoxideError};
+use futures_util::FutureExt as _;
 use serde_json::{Value, from_value, json, to_value};
 use tasklock_core::{
     Ttl,
@@ -20,6 +21,9 @@ use tasklock_core::{
     keys::Key,
 };
 use tasklock_dynamo::DynamoLock;
+use tokio::time::{Instant, advance};
+
+use crate::clocks::Clocks;
 
 pub(crate) const KEY: &str = "job";
 pub(crate) const PERMIT: Mode = Mode::Permit { of: NonZeroU32::new(2).unwrap() };
@@ -28,12 +32,15 @@ pub(crate) const PERMIT: Mode = Mode::Permit { of: NonZeroU32::new(2).unwrap() }
 pub(crate) struct Table {
     database: Database,
     network: Arc<Mutex<Network>>,
+    started: Instant,
 }
 
 #[derive(Default)]
 pub(crate) struct Network {
     /// What happens to the next write.
     pub(crate) next: Option<Fault>,
+    /// The next request waits this long at the server, after its `Date` was set. The late writes overtake it.
+    pub(crate) slow: Option<Duration>,
     /// Writes that have not arrived.
     pub(crate) late: Vec<Value>,
     pub(crate) requests: usize,
@@ -57,20 +64,23 @@ impl Table {
             "AttributeDefinitions": [{"AttributeName": "pk", "AttributeType": "S"}],
         });
         database.create_table(from_value(table).unwrap()).unwrap();
-        Table { database, network: Arc::default() }
+        Table { database, network: Arc::default(), started: Instant::now() }
     }
 
-    /// Returns a client that has seen nothing.
+    /// Returns a client that has seen nothing. Its replies have no `Date`, so it ignores notes, as the third release does.
     pub(crate) fn client(&self) -> DynamoLock {
+        self.connect(None)
+    }
+
+    /// Returns a client that has seen nothing, and whose clocks follow paused time.
+    pub(crate) fn process(&self, clocks: Clocks) -> DynamoLock {
+        self.connect(Some(clocks))
+    }
+
+    fn connect(&self, clocks: Option<Clocks>) -> DynamoLock {
         let table = self.clone();
         let http = infallible_client_fn(move |request| {
-            let body: Value = serde_json::from_slice(request.body().bytes().unwrap()).unwrap();
-            let (status, body) = match table.send(body) {
-                Some(Ok(reply)) => (200, reply.to_string()),
-                Some(Err(error)) => (error.status_code(), error.to_json()),
-                None => (500, json!({"__type": "InternalServerError"}).to_string()),
-            };
-            http::Response::builder().status(status).body(body).unwrap()
+            table.answer(serde_json::from_slice(request.body().bytes().unwrap()).unwrap(), clocks)
         });
         let config = Config::builder()
             .behavior_version(BehaviorVersion::latest())
@@ -81,9 +91,42 @@ impl Table {
         DynamoLock::new(Client::from_conf(config.http_client(http).build()), "locks").unwrap()
     }
 
+    fn answer(&self, mut request: Value, clocks: Option<Clocks>) -> http::Response<String> {
+        let mut response = http::Response::builder();
+        if let Some(clocks) = clocks {
+            clocks.translate_request(&mut request, self.started.elapsed());
+            if let Some(date) = clocks.date_header(self.started.elapsed()) {
+                response = response.header("date", date);
+            }
+        }
+        self.wait_if_slow();
+        let (status, mut reply) = match self.send(request) {
+            Some(Ok(reply)) => (200, reply),
+            Some(Err(error)) => (error.status_code(), serde_json::from_str(&error.to_json()).unwrap()),
+            None => (500, json!({"__type": "InternalServerError"})),
+        };
+        if let Some(clocks) = clocks {
+            clocks.translate_reply(&mut reply, self.started.elapsed());
+        }
+        response.status(status).body(reply.to_string()).unwrap()
+    }
+
+    fn wait_if_slow(&self) {
+        let Some(delay) = self.network().slow.take() else { return };
+        // The first poll moves the clock.
+        advance(delay).now_or_never();
+        while !self.network().late.is_empty() {
+            self.deliver(0);
+        }
+    }
+
     /// Sends a read or a write through the network. `None`: there is no reply.
     pub(crate) fn send(&self, request: Value) -> Option<Result<Value, DynoxideError>> {
         self.network().requests += 1;
+        if request.get("TransactItems").is_some() {
+            let reply = self.database.transact_write_items(from_value(request).unwrap());
+            return Some(reply.map(|reply| to_value(reply).unwrap()));
+        }
         if request.get("UpdateExpression").is_none() {
             return Some(self.database.get_item(from_value(request).unwrap()).map(|reply| to_value(reply).unwrap()));
         }
@@ -114,8 +157,30 @@ impl Table {
         self.database.delete_item(from_value(address()).unwrap()).unwrap();
     }
 
+    /// Dates the last write of a single holder back. [`Clocks`] only translates the times of members.
+    pub(crate) fn age_purge_time(&self, by: Duration) {
+        let mut write = address();
+        write["UpdateExpression"] = "SET purge_at = purge_at - :age".into();
+        write["ExpressionAttributeValues"] = json!({":age": {"N": by.as_secs().to_string()}});
+        self.write(write).unwrap();
+    }
+
     pub(crate) fn network(&self) -> MutexGuard<'_, Network> {
         self.network.lock().unwrap()
+    }
+}
+
+/// The random numbers of a world, from its seed.
+pub(crate) struct Dice(pub(crate) u64);
+
+impl Dice {
+    pub(crate) fn below(&mut self, limit: usize) -> usize {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) as usize % limit
+    }
+
+    pub(crate) fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
     }
 }
 

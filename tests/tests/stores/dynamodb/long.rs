@@ -3,3 +3,4 @@
 mod cancellation;
 mod conformance;
 mod keeping;
+mod short_processes;

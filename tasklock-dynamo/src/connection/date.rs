@@ -1,0 +1,70 @@
+//! [`DateReader`]: reads DynamoDB's time from the header `Date` of a reply.
+
+use std::{
+    error::Error,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use aws_sdk_dynamodb::{
+    config::{ConfigBag, Intercept, RuntimeComponents, interceptors::BeforeDeserializationInterceptorContextRef},
+    primitives::{DateTime, DateTimeFormat},
+};
+use tasklock_core::{
+    __private::lock,
+    backend::{Clock, Mono},
+};
+
+use crate::layout::{Item, note::ReplyTime};
+
+/// An item, as one reply has shown it.
+pub(crate) struct Snapshot {
+    pub(crate) item: Item,
+    /// `None` if the reply has no valid header `Date`.
+    pub(crate) time: Option<ReplyTime>,
+}
+
+/// The interceptor for one call of the SDK, whose outputs have no headers.
+#[derive(Debug, Clone)]
+pub(crate) struct DateReader {
+    clock: Clock,
+    sent: Mono,
+    /// Of the last reply, because a client may repeat requests.
+    date: Arc<Mutex<Option<Duration>>>,
+}
+
+impl DateReader {
+    /// Call this before the request is sent.
+    pub(crate) fn start() -> Self {
+        let clock = Clock::current();
+        DateReader { clock, sent: clock.now(), date: Arc::default() }
+    }
+
+    /// Adds the time to an item of the reply.
+    pub(crate) fn snapshot(&self, item: Item) -> Snapshot {
+        let round_trip = self.clock.now().since(self.sent);
+        let time = lock(&self.date).map(|date| ReplyTime::new(date, round_trip));
+        Snapshot { item, time }
+    }
+}
+
+impl Intercept for DateReader {
+    fn name(&self) -> &'static str {
+        "DateReader"
+    }
+
+    fn read_after_transmit(
+        &self,
+        context: &BeforeDeserializationInterceptorContextRef<'_>,
+        _: &RuntimeComponents,
+        _: &mut ConfigBag,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        *lock(&self.date) = context.response().headers().get("date").and_then(since_1970);
+        Ok(())
+    }
+}
+
+fn since_1970(header: &str) -> Option<Duration> {
+    let date = DateTime::from_str(header, DateTimeFormat::HttpDate).ok()?;
+    u64::try_from(date.secs()).ok().map(Duration::from_secs)
+}

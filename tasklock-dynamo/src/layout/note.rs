@@ -1,0 +1,95 @@
+//! [`Note`]: lets one process begin to observe a member of a group, and another process finish.
+//!
+//! A note says that the member had made its write number `b` by a certain time. The member's deadline counts from before that
+//! write. So if `b` is unchanged one ttl after the time of the note, the member no longer relies on its lease.
+//!
+//! The time is measured twice: by DynamoDB's header `Date`, and by the wall clocks of the clients. Both must show that the ttl
+//! has passed. So neither a wrong clock of a client nor a proxy with a wrong `Date` can end a lease alone.
+
+use std::time::Duration;
+
+use aws_sdk_dynamodb::types::AttributeValue;
+use tasklock_core::backend::wall_micros;
+
+use super::item::{Item, StoredLease, number, read_number, values};
+
+/// The attribute in the entry of a member. Every version removes the entry with its member, so no note is left over.
+pub(super) const NOTE: &str = "nt";
+/// The clocks of DynamoDB's servers may differ by this time.
+const MARGIN: Duration = Duration::from_secs(5);
+/// The header `Date` and the attribute `wt` are rounded down to whole seconds.
+const RESOLUTION: Duration = Duration::from_secs(1);
+
+/// The clocks at the arrival of a reply, as times since 1970.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplyTime {
+    /// DynamoDB's clock shows at least this time.
+    earliest: Duration,
+    /// DynamoDB's clock shows at most this time.
+    latest: Duration,
+    /// The wall clock of this client.
+    wall: Duration,
+}
+
+/// The times since 1970 by which a member had made its last write.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Note {
+    by_store: Duration,
+    /// By the wall clock of the client that has written the note.
+    by_client: Duration,
+}
+
+impl ReplyTime {
+    /// For a reply that has just arrived. The server may have read its clock at any moment of the round trip, also before it
+    /// read the item.
+    pub(crate) fn new(date: Duration, round_trip: Duration) -> Self {
+        let latest = date.saturating_add(RESOLUTION).saturating_add(round_trip);
+        ReplyTime { earliest: date, latest, wall: Duration::from_micros(wall_micros()) }
+    }
+
+    /// Whether the member is silent for so long that a note is worth a write. A healthy member renews after a third of its ttl.
+    pub(crate) fn suspects(self, member: &StoredLease) -> bool {
+        // A time in the future counts, too: it comes from a wrong clock, and could hide a long silence.
+        let silence = self.wall.abs_diff(Duration::from_secs(member.written_at));
+        member.ttl.is_some_and(|ttl| silence > ttl / 2 + RESOLUTION)
+    }
+}
+
+impl Note {
+    /// Returns the note for the members in a reply.
+    pub(crate) fn at(time: ReplyTime) -> Self {
+        Note { by_store: time.latest, by_client: time.wall }
+    }
+
+    /// Reads the note in the entry of a member with `count` writes. A damaged note is no error, because a new one replaces it.
+    pub(super) fn read(entry: &Item, count: u64) -> Option<Self> {
+        let fields = entry.get(NOTE)?.as_m().ok()?;
+        let field = |name| read_number(fields, name).ok().flatten();
+        // A renewal leaves the note in place.
+        if field("b")? != count {
+            return None;
+        }
+        Some(Note { by_store: Duration::from_secs(field("s")?), by_client: Duration::from_secs(field("c")?) })
+    }
+
+    /// Returns the attribute for a member with `count` writes.
+    pub(super) fn stored(self, count: u64) -> AttributeValue {
+        let rounded_up = |time: Duration| number(time.as_secs() + u64::from(time.subsec_nanos() > 0));
+        let fields = [("b", number(count)), ("s", rounded_up(self.by_store)), ("c", rounded_up(self.by_client))];
+        AttributeValue::M(values(fields))
+    }
+
+    /// Returns the time from a reply until the member is dead, unless it renews its lease. `None`: the note does not tell.
+    pub(crate) fn time_left(self, member: &StoredLease, now: ReplyTime) -> Option<Duration> {
+        // One of the two headers was wrong. Such a note could keep the member for ever.
+        if self.by_store > now.latest.saturating_add(MARGIN) {
+            return None;
+        }
+        let lifetime = member.ttl?.saturating_add(MARGIN);
+        let left_by_store = self.by_store.saturating_add(lifetime).saturating_sub(now.earliest);
+        // Either time is late enough if the clocks are right. With the earlier one, a single clock that is ahead delays nothing.
+        let written_by = self.by_client.min(Duration::from_secs(member.written_at) + RESOLUTION);
+        let left_by_clients = written_by.saturating_add(lifetime).saturating_sub(now.wall);
+        Some(left_by_store.max(left_by_clients))
+    }
+}
