@@ -58,7 +58,7 @@ fn watch_three_instances() -> Result<(), Box<dyn Error>> {
         instance.env("INSTANCE", name).env("OUTBOX", &outbox).env("TASKLOCK_URL", &url).stdin(Stdio::piped());
         instances.push(instance.spawn()?);
     }
-    thread::sleep(Duration::from_secs(2));
+    thread::sleep(Duration::from_secs(4)); // an instance gets its share after it has shown that it lives
     println!("-- Three instances share {SHARDS} shards.");
     send_orders(&outbox, 0)?;
 

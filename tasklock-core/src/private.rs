@@ -19,12 +19,13 @@ pub use crate::{
     escape::Escaped, key::encode::KeyBuilder, locker::current::lend, mutex::lock, workers::let_others_run,
 };
 
-/// What the command needs of jobs and standbys.
+/// What the command needs of jobs, standbys and shards.
 pub mod jobs {
     pub use crate::jobs::{
         attempts::Failed,
         once::run_once,
         persistence::Persistence,
+        shards::overview::{Listed, Overview},
         status::Times,
         tick::{delay_of, period_from},
     };

@@ -5,31 +5,41 @@
 //! | file | content |
 //! |---|---|
 //! | `shard`, `settings` | what the work receives, and what the user has chosen |
-//! | `roster` | the list of instances, and the share that follows from it |
+//! | `entry` | what the store knows about an instance |
+//! | `roster` | joins the list of instances, unless they use another count |
+//! | `trust` | which instances have shown that they live |
+//! | `plan` | **start here:** which shards an instance takes and gives up |
+//! | `vacancies` | the free shards, and whether other instances take what this one gives up |
+//! | `failures` | the pauses and the limit that follow from failing work |
 //! | `owned` | the shards of this instance, each with its task |
-//! | `instance` | the rounds that acquire and release shards |
+//! | `instance` | the rounds that connect all of this |
+//! | `overview` | the fleet, as `tasklock fleet` shows it |
 
+mod entry;
+mod failures;
 mod instance;
+pub(crate) mod overview;
 mod owned;
+mod plan;
 mod roster;
 mod settings;
 pub(crate) mod shard;
+mod trust;
+mod vacancies;
 
-use std::{fmt, future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{fmt, future::Future, pin::pin, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::{select, sync::watch};
 use tokio_util::sync::CancellationToken;
 
-use self::{instance::Instance, settings::Settings, shard::Shard};
+use self::{instance::Instance, owned::WorkResult, settings::Settings, shard::Shard};
 use crate::{
-    error::{InvalidOption, LockError, missing},
+    error::{InvalidOption, LockError},
     key::name::IntoKey,
     locker::locker::Locker,
-    options::{Options, Wait, setters},
+    options::{Options, ReleaseMode, Wait, setters},
 };
-
-/// An instance below its share inspects every shard in each round.
-const MOST_SHARDS: u32 = 256;
 
 /// Work that is spread over all processes that use one key. Made by [`Locker::shards`]. Cheap to clone.
 ///
@@ -69,15 +79,10 @@ impl Locker {
     /// Spreads `count` shards over all processes that use this `key`: up to 256 shards, over up to 64 instances. The store needs
     /// [read-write locks](Locker::rw).
     ///
-    /// **All instances must use the same `count`.** Another count maps data to other shards, so stop the old instances first.
+    /// **The oldest instance sets the count**, because another count maps data to other shards. An instance with another count logs
+    /// a warning, and takes no shard until those instances have stopped.
     pub fn shards(&self, key: impl IntoKey, count: u32) -> Shards {
-        let mut lock = self.key(key).warn_after(Duration::MAX);
-        if !(1..=MOST_SHARDS).contains(&count) {
-            lock = lock.failing(InvalidOption::new("count", count, format!("there are 1 to {MOST_SHARDS} shards")));
-        } else if !self.capabilities().shared {
-            lock = lock.failing(self.driver().unsupported(missing::SHARDS));
-        }
-        Shards(Settings { lock, count, grace: Duration::ZERO, status: Arc::default() })
+        Shards(Settings::checked(self.key(key).warn_after(Duration::MAX), count))
     }
 }
 
@@ -93,7 +98,19 @@ impl Shards {
         self
     }
 
-    /// Shows the shards that this process owns, in the order of their numbers.
+    /// The most shards that this process takes: at least 1, and no limit by default. The other instances share the rest.
+    ///
+    /// If the limits of all instances add up to less than the count, some shards have no owner.
+    pub fn max_shards(mut self, max: u32) -> Self {
+        if max == 0 {
+            self.0.lock = self.0.lock.failing(InvalidOption::new("max_shards", max, "it is at least 1"));
+        }
+        self.0.max_shards = Some(max as usize);
+        self
+    }
+
+    /// Shows the shards that this process owns, in the order of their numbers. That includes a shard whose work pauses before its
+    /// restart.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Vec<Shard>> {
         self.0.status.subscribe()
@@ -103,9 +120,14 @@ impl Shards {
     ///
     /// Begin one run at a time with each `Shards`, because they would share its status.
     pub fn until<S: Future>(&self, stop: S) -> Sharding<S> {
-        // A round must not wait for one shard, and a shard that moves must be free at once.
-        let set =
-            |options: &mut Options| (options.wait, options.take_over, options.min_hold) = (Wait::Try, false, None);
+        let set = |options: &mut Options| {
+            // A round must not wait for one shard.
+            options.wait = Wait::Try;
+            options.take_over = false;
+            // A shard that moves or restarts must be free when its task has ended.
+            options.min_hold = None;
+            options.release = ReleaseMode::Await;
+        };
         Sharding { shards: self.clone().set(set), stop }
     }
 
@@ -119,7 +141,7 @@ impl<S: Future> Sharding<S> {
     /// stop, and returns when all tasks have ended.
     ///
     /// - If the lock of a shard is lost, only its work is cancelled, at its current `.await`.
-    /// - If `work` ends, it begins again after 2 s, with a new fencing token.
+    /// - If `work` ends, it begins again after 2 s, with a new fencing token. Meanwhile, its lock stays taken.
     /// - The lock is released after `work` has ended. Tasks that `work` has spawned must stop with
     ///   [`Term::cancellation_token`](crate::locks::Term::cancellation_token).
     /// - A panic of `work` cancels the other shards, and continues in the caller.
@@ -128,16 +150,72 @@ impl<S: Future> Sharding<S> {
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::acquire`](crate::locks::KeyLock::acquire), but only if a retry cannot help. [`LockError::InvalidOption`] if the count is not 1 to 256, or if 64
-    /// other instances run. [`LockError::Unsupported`] if the store has no read-write locks.
+    /// As [`KeyLock::acquire`](crate::locks::KeyLock::acquire), but only if a retry cannot help. [`LockError::InvalidOption`] if the
+    /// count is not 1 to 256, or if 64 other instances run for a whole ttl. [`LockError::Unsupported`] if the store has no read-write
+    /// locks.
     ///
     /// # Cancel safety
     ///
     /// If this future is dropped, all tasks are aborted, and the locks are released in the background.
-    pub async fn run<F, Fut>(self, work: F) -> Result<(), LockError>
+    pub async fn run<F, Fut>(self, mut work: F) -> Result<(), LockError>
     where
         F: FnMut(Shard) -> Fut,
         Fut: Future<Output = ()> + Send + 'static,
+    {
+        self.run_instance(move |shard| work(shard).map(Ok)).await
+    }
+
+    /// [`run`](Self::run) for work that can fail. Each shard gets a clone of `work`, so the closure can own a connection pool.
+    ///
+    /// - An error is logged as a warning, and counted in the metric `shards.failures`. An error after the
+    ///   [cancellation](crate::locks::Term::cancellation_token) of the work is ignored.
+    /// - The pause before the restart doubles with each failure in a row, from 2 s to 1 min.
+    /// - After three failures in a row, this process leaves the shard to the others, and tries again later. If the work fails
+    ///   everywhere, the shard keeps its owner.
+    ///
+    /// # Errors
+    ///
+    /// As [`run`](Self::run). An error of `work` does not end this call.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`run`](Self::run).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use tasklock_core as tasklock;
+    /// # use tasklock::{Locker, MemoryLock};
+    /// # #[derive(Clone)] struct Pool(std::sync::Arc<()>);
+    /// # async fn send_batch(_: &Pool, _: u32) -> std::io::Result<()> { std::future::pending().await }
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
+    /// # let (lock, pool) = (Locker::new(MemoryLock::new())?, Pool(Default::default()));
+    /// let outbox = lock.shards("outbox", 16);
+    /// # let mut owned = outbox.watch();
+    /// # let shutdown = async { _ = owned.wait_for(|owned| owned.len() == 16).await };
+    /// let work = outbox.until(shutdown).run_result(async move |shard| -> std::io::Result<()> {
+    ///     loop {
+    ///         send_batch(&pool, shard.index()).await?;
+    ///     }
+    /// });
+    /// work.await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn run_result<F, Fut, E>(self, work: F) -> Result<(), LockError>
+    where
+        F: FnOnce(Shard) -> Fut + Clone,
+        Fut: Future<Output = Result<(), E>> + Send + 'static,
+        E: fmt::Display + 'static,
+    {
+        // With `#`, the errors of `anyhow` and `eyre` show their causes.
+        let describe = |result: Result<(), E>| result.map_err(|error| format!("{error:#}"));
+        self.run_instance(move |shard| work.clone()(shard).map(describe)).await
+    }
+
+    async fn run_instance<F, Fut>(self, work: F) -> Result<(), LockError>
+    where
+        F: FnMut(Shard) -> Fut,
+        Fut: Future<Output = WorkResult> + Send + 'static,
     {
         let stop = CancellationToken::new();
         let mut run = pin!(Instance::new(&self.shards.0, &stop, work)?.run());

@@ -36,6 +36,7 @@ const JOB_LAST_DONE: &str = "tasklock.job.last_done";
 const JOB_OVERDUE: &str = "tasklock.job.overdue";
 const LEADER_STATUS: &str = "tasklock.leader.status";
 const SHARDS_OWNED: &str = "tasklock.shards.owned";
+const SHARDS_FAILURES: &str = "tasklock.shards.failures";
 
 // Each counter starts at 0, or `increase()` of Prometheus would miss its first step.
 const REASONS: [LossReason; 6] = {
@@ -100,6 +101,7 @@ impl Metrics {
         describe_counter!(JOB_OVERDUE, "Times that a tick was found waiting for the job of an earlier tick");
         describe_gauge!(LEADER_STATUS, "1 while this process leads, 0 otherwise");
         describe_gauge!(SHARDS_OWNED, "Shards that this process owns");
+        describe_counter!(SHARDS_FAILURES, "Times that the work of a shard has failed");
         for gauge in [ACQUIRE_ACTIVE, LEASE_ACTIVE] {
             gauge!(gauge, self.grouped(&[], None)).increment(0);
         }
@@ -192,7 +194,11 @@ impl Observer for Metrics {
             Observed::CampaignStarted { key } => gauge!(LEADER_STATUS, self.named(key)).increment(0),
             Observed::TermStarted { key, .. } => gauge!(LEADER_STATUS, self.named(key)).increment(1),
             Observed::TermEnded { key, .. } => gauge!(LEADER_STATUS, self.named(key)).decrement(1),
-            Observed::ShardingStarted { key } => gauge!(SHARDS_OWNED, self.named(key)).increment(0),
+            Observed::ShardingStarted { key } => {
+                gauge!(SHARDS_OWNED, self.named(key)).increment(0);
+                counter!(SHARDS_FAILURES, self.named(key)).increment(0);
+            }
+            Observed::ShardFailed { key, .. } => counter!(SHARDS_FAILURES, self.named(key)).increment(1),
             Observed::ShardStarted { key, .. } => gauge!(SHARDS_OWNED, self.named(key)).increment(1),
             Observed::ShardEnded { key, .. } => gauge!(SHARDS_OWNED, self.named(key)).decrement(1),
             Observed::Waiting { .. } | Observed::TimedOut { .. } | Observed::Renewed { .. } => {}

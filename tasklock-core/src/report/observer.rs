@@ -190,6 +190,13 @@ pub enum Observed<'a> {
         /// For how long this process has owned the shard.
         owned: Duration,
     },
+    /// The work of a shard has returned an error. It begins again after a pause.
+    ShardFailed {
+        /// The key of all shards.
+        key: &'a Key,
+        /// The number of the shard.
+        index: u32,
+    },
 }
 
 impl<'a> Observed<'a> {
@@ -213,6 +220,7 @@ impl<'a> Observed<'a> {
             | Observed::ShardingStarted { key }
             | Observed::ShardStarted { key, .. }
             | Observed::ShardEnded { key, .. }
+            | Observed::ShardFailed { key, .. }
             | Observed::Deadlock { key, .. } => slice::from_ref(key),
         }
     }

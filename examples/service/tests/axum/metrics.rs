@@ -162,6 +162,24 @@ async fn a_tick_that_waits_for_an_earlier_one_is_counted() {
 }
 
 #[tokio::test]
+async fn shards_and_their_failures_are_counted() {
+    const OWNED: &str = r#"tasklock_shards_owned{name="outbox"}"#;
+    const FAILURES: &str = r#"tasklock_shards_failures_total{name="outbox"}"#;
+    recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
+        let shards = lock.shards("outbox", 2);
+        let mut owned = shards.watch();
+        let counted = async {
+            owned.wait_for(|owned| owned.len() == 2).await.expect("both shards");
+            // The shards keep their owner while their work pauses.
+            tasklock_tests::eventually("both have failed", async || read(FAILURES) >= 2.0 && read(OWNED) == 2.0).await;
+        };
+        shards.until(counted).run_result(async |_| Err("no database")).await.expect("a run");
+        assert_eq!(read(OWNED), 0.0);
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn the_status_of_a_leader_follows_its_term() {
     const STATUS: &str = r#"tasklock_leader_status{name="billing"}"#;
     recorded(Locker::builder(MemoryLock::new()), async |lock, read| {

@@ -1,11 +1,10 @@
-//! [`Instance`]: the rounds in which one process acquires and releases shards.
-//!
-//! 1. Each round reads the list of instances. Above its share, an instance lets shards move. Below it, the instance tries free shards.
-//! 2. An instance may be listed and take no shard, for example because its process is stopped. So the two oldest instances inspect
-//!    all shards once in six rounds, and *adopt* a shard that was free twice. They keep it until the list changes.
-//! 3. An instance that finds no free shard for a long time joins the list again. That ends the adoptions.
+//! [`Instance`]: the rounds of one process. Each round reads the store, lets [`decide`] make a plan, and carries it out.
 
-use std::{future::Future, time::Duration};
+use std::{
+    future::Future,
+    mem::{self, Discriminant},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{
@@ -15,92 +14,95 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    owned::Owned,
-    roster::{Roster, Seen},
-    settings::Settings,
+    failures::Trouble,
+    owned::{Owned, WorkResult},
+    plan::{Demand, Member, Standing, State, View, decide},
+    roster::{Admission, Roster},
+    settings::{Settings, round_of},
     shard::Shard,
+    trust::Trust,
+    vacancies::Vacancies,
 };
-use crate::{
-    error::LockError,
-    jobs::{events::log, persistence::Persistence},
-    locker::locker::Locker,
-    locks::keyed::KeyLock,
-    options::DEFAULT_TTL,
-    report::observer::Observed,
-};
+use crate::{error::LockError, jobs::persistence::Persistence, locks::keyed::KeyLock, report::observer::Observed};
 
-/// A round takes a sixth of the ttl, within these limits.
-const SHORTEST_ROUND: Duration = Duration::from_millis(250);
-const LONGEST_ROUND: Duration = Duration::from_secs(5);
-/// The number of instances that adopt shards.
-const GUARDIANS: usize = 2;
+/// While shards move, this many rounds take the time of one.
+const HASTE: u32 = 4;
+/// An instance that stays below its share for this many rounds asks for shards again.
+const PATIENT_ROUNDS: u32 = 12;
 
 pub(super) struct Instance<'a, F> {
     settings: &'a Settings,
-    locker: &'a Locker,
+    stop: &'a CancellationToken,
     /// The lock of each shard.
     locks: Vec<KeyLock>,
-    roster: Roster,
-    owned: Owned<'a, F>,
-    stop: &'a CancellationToken,
     round: Duration,
-    /// The time between two searches for shards to adopt.
-    patrol: Duration,
-    seen: Option<Seen>,
-    /// The shards that were free in the last search, and the time of the next one.
-    orphans: (Vec<u32>, Instant),
-    shortage: Shortage,
+    roster: Roster<'a>,
+    trust: Trust<'a>,
+    owned: Owned<'a, F>,
+    vacancies: Vacancies,
+    trouble: Trouble,
+    /// The number of instances in the last plan. `None` before the first one.
+    fleet_size: Option<usize>,
+    /// The kind of the last admission. The log names an obstacle only once.
+    admission: Option<Discriminant<Admission>>,
+    /// `None` while this instance has its share.
+    shortage: Option<Shortage>,
 }
 
-/// Whether this instance has fewer shards than its share.
 #[derive(Clone, Copy)]
-enum Shortage {
-    None,
-    Since(Instant),
-    /// The instance has joined again, so no shard is adopted in its place.
-    Announced,
+struct Shortage {
+    since: Instant,
+    last_gain: Option<Instant>,
 }
 
 impl<'a, F, Fut> Instance<'a, F>
 where
     F: FnMut(Shard) -> Fut,
-    Fut: Future<Output = ()> + Send + 'static,
+    Fut: Future<Output = WorkResult> + Send + 'static,
 {
     pub(super) fn new(settings: &'a Settings, stop: &'a CancellationToken, work: F) -> Result<Self, LockError> {
-        let options = settings.lock.wanted()?.1;
-        options.check()?;
-        let ttl = options.ttl.duration().unwrap_or(DEFAULT_TTL);
-        let round = (ttl / 6).clamp(SHORTEST_ROUND, LONGEST_ROUND);
+        settings.lock.wanted()?.1.check()?;
+        let ttl = settings.ttl()?;
+        let round = round_of(ttl);
         Ok(Instance {
             settings,
-            locker: settings.lock.locker()?,
-            locks: (0..settings.count).map(|index| settings.part(index)).collect::<Result<_, _>>()?,
-            roster: Roster::new(settings.part("workers")?, ttl),
-            owned: Owned::new(settings, settings.key()?, stop, work),
             stop,
+            locks: (0..settings.count).map(|index| settings.part(index)).collect::<Result<_, _>>()?,
             round,
-            patrol: round * 6,
-            seen: None,
-            orphans: (Vec::new(), Instant::now()),
-            shortage: Shortage::None,
+            roster: Roster::new(settings)?,
+            trust: Trust::new(settings, ttl),
+            owned: Owned::new(settings, stop, work),
+            vacancies: Vacancies::new(round),
+            trouble: Trouble::new(round),
+            fleet_size: None,
+            admission: None,
+            shortage: None,
         })
     }
 
     pub(super) async fn run(mut self) -> Result<(), LockError> {
-        self.locker.driver().reporter().audience.observe(&Observed::ShardingStarted { key: self.settings.key()? });
+        self.settings.observe(|key| Observed::ShardingStarted { key });
         let stop = self.stop;
-        let ended = select! { biased; () = stop.cancelled() => Ok(()), error = self.balance() => Err(error) };
+        let ended = select! {
+            biased;
+            () = stop.cancelled() => Ok(()),
+            error = self.rounds() => Err(error),
+        };
         stop.cancel();
         // The other instances take each shard as soon as its work has ended.
-        tokio::join!(self.roster.leave(), self.owned.all_ended());
-        ended.or_else(|error| if matches!(error, LockError::ShutDown) { Ok(()) } else { Err(error) })
+        tokio::join!(self.roster.leave_list(), self.owned.all_ended());
+        self.roster.withdraw_statement().await;
+        match ended {
+            Err(LockError::ShutDown) => Ok(()),
+            ended => ended,
+        }
     }
 
-    async fn balance(&mut self) -> LockError {
+    async fn rounds(&mut self) -> LockError {
         let settings = self.settings;
-        let warn = |text| log(&settings.lock, text, true);
-        let (mut persistence, mut next_round, mut is_shut_out) =
-            (Persistence::new(false, &warn), Instant::now(), false);
+        let warn = |text| settings.warn(text);
+        let mut persistence = Persistence::new(false, &warn);
+        let mut next_round = Instant::now();
         loop {
             let wake = self.owned.next_restart().map_or(next_round, |restart| restart.min(next_round));
             select! {
@@ -108,98 +110,193 @@ where
                 () = self.owned.ended() => continue,
                 () = sleep_until(wake) => {}
             }
-            let due = self.owned.take_due();
-            // After an error, the next round tries these shards again.
-            _ = self.acquire(due).await;
+            // After an error, these shards are free like any others.
+            _ = self.acquire(&self.owned.due(Instant::now())).await;
             if wake < next_round {
                 continue;
             }
-            let outcome = self.round().await;
-            next_round = Instant::now() + self.round;
-            match outcome {
-                Ok(()) => {
-                    persistence.worked();
-                    is_shut_out = false;
-                }
-                Err(error @ LockError::Held { .. }) if !is_shut_out => {
-                    warn(format!(
-                        "this instance takes no further shards while it cannot join the list of instances: {error}"
-                    ));
-                    is_shut_out = true;
-                }
-                Err(error) if persistence.outlasts(&error) => self.orphans.0.clear(),
+            match self.round().await {
+                Ok(()) => persistence.worked(),
+                Err(error) if persistence.outlasts(&error) => self.vacancies.forget_times(),
                 Err(error) => return error,
             }
+            next_round = Instant::now() + self.pause();
         }
     }
 
     async fn round(&mut self) -> Result<(), LockError> {
-        let Some(seen) = self.roster.read().await? else { return Ok(()) };
-        let (count, is_guardian) = (self.locks.len(), seen.rank < GUARDIANS);
-        let (share, first) = (seen.share(count), seen.first_choice(count));
-        if self.seen.as_ref() != Some(&seen) {
-            self.owned.end_adoptions();
-            (self.seen, self.orphans) = (Some(seen), (Vec::new(), Instant::now() + self.round));
+        let Some(members) = self.read_members().await? else { return Ok(()) };
+        let mut view = self.view(members).await?;
+        self.fleet_size = Some(view.members.len());
+        let lack = view.lack();
+
+        // Another instance may win a shard. The next plan then chooses among the rest.
+        loop {
+            let plan = decide(&view);
+            for index in plan.give {
+                self.give_up(index, &view);
+            }
+            if plan.take.is_empty() && plan.rescue.is_empty() {
+                break;
+            }
+            self.acquire(&plan.take).await?;
+            self.rescue(&plan.rescue, &view).await?;
+            view.free.retain(|shard| !plan.take.contains(&shard.index) && !plan.rescue.contains(&shard.index));
+            view.owned = self.owned.shards(Instant::now());
+            view.demand = Demand::Missing;
         }
-        self.owned.shrink_to(share);
-        if self.owned.count() < share {
-            let mut free = self.free_shards(first).await?.into_iter();
-            while self.owned.count() < share && free.len() > 0 {
-                let tries = free.by_ref().take(share - self.owned.count());
-                self.acquire(tries.map(|index| (index, false)).collect()).await?;
+        self.note_shortage(lack, view.lack());
+        Ok(())
+    }
+
+    /// Returns the instances that get a share, or `None` if this instance must take no shard.
+    async fn read_members(&mut self) -> Result<Option<Vec<Member>>, LockError> {
+        let limit = self.limit();
+        let admission = self.roster.read(limit).await?;
+        let kind = mem::discriminant(&admission);
+        if self.admission.replace(kind) != Some(kind) {
+            self.explain(&admission);
+        }
+        match admission {
+            Admission::Listed { entries, own } if self.roster.was_admitted() => {
+                let mut members = self.trust.members(&entries, own, Instant::now());
+                // The list was read before this round's statement.
+                for own in members.iter_mut().filter(|member| member.standing == Standing::Own) {
+                    own.limit = limit;
+                }
+                Ok(Some(members))
+            }
+            // Without the list, an instance keeps its shards, and rescues others.
+            Admission::ShutOut(_) if self.roster.was_admitted() => Ok(Some(Vec::new())),
+            Admission::OtherCount(_) => {
+                // Two counts can meet after an outage, or after an operator has broken the lock of the statements.
+                (0..self.settings.count).for_each(|index| self.owned.give_up(index));
+                Ok(None)
+            }
+            Admission::Listed { .. } | Admission::ShutOut(_) | Admission::OtherShards(_) | Admission::Undecided => {
+                Ok(None)
             }
         }
-        self.note_shortage(self.owned.count() < share).await;
-        if is_guardian && self.orphans.1 <= Instant::now() {
-            let free = self.free_shards(first).await?;
-            let twice =
-                free.iter().filter(|index| self.orphans.0.contains(index)).map(|index| (*index, true)).collect();
-            self.acquire(twice).await?;
-            self.orphans =
-                (free.into_iter().filter(|index| !self.owned.has(*index)).collect(), Instant::now() + self.patrol);
+    }
+
+    /// Returns the most shards that this instance wants.
+    fn limit(&mut self) -> Option<usize> {
+        let now = Instant::now();
+        let equal_share = self.locks.len() / self.fleet_size.unwrap_or(1).max(1);
+        let by_trouble = self.trouble.limit(&self.owned.shards(now), equal_share, now);
+        by_trouble.into_iter().chain(self.settings.max_shards).min()
+    }
+
+    fn explain(&self, admission: &Admission) {
+        let count = self.settings.count;
+        let text = match admission {
+            Admission::Listed { .. } | Admission::Undecided => return,
+            Admission::ShutOut(error) => {
+                format!("this instance gets no share while it cannot join the list of instances: {error}")
+            }
+            Admission::OtherCount(other) => format!(
+                "this instance takes no shard, because its count is {count}, but process {} on {} has the count {}; it begins when \
+                 all instances with that count have stopped",
+                other.holder.owner.pid(),
+                other.holder.owner.host(),
+                other.statement.count,
+            ),
+            Admission::OtherShards(other) => {
+                format!(
+                    "this instance takes no shard until the locks of all {other} shards of the earlier count are free"
+                )
+            }
+        };
+        self.settings.warn(text);
+    }
+
+    async fn view(&mut self, members: Vec<Member>) -> Result<View, LockError> {
+        let mut view = View {
+            count: self.locks.len(),
+            max_shards: self.settings.max_shards,
+            members,
+            owned: self.owned.shards(Instant::now()),
+            free: Vec::new(),
+            demand: Demand::Missing,
+            is_first_round: self.fleet_size.is_none(),
+        };
+        let inspected = self.vacancies.choose_inspections(&view, Instant::now());
+        let states = inspected.iter().zip(self.settings.inspect(&inspected).await?);
+        let free: Vec<_> = states.filter(|(_, state)| state.is_free()).map(|(index, _)| *index).collect();
+
+        let now = Instant::now();
+        view.free = self.vacancies.record(&inspected, &free, &view, now);
+        view.free.retain(|shard| !self.trouble.avoids(shard.index, now));
+        view.demand = self.vacancies.demand(&view);
+        Ok(view)
+    }
+
+    fn give_up(&mut self, index: u32, view: &View) {
+        if view.owned.iter().any(|shard| shard.index == index && shard.state == State::Failing) {
+            self.settings
+                .warn(format!("the work of shard {index} keeps failing, so this instance leaves it to the others"));
+            self.trouble.avoid(index, Instant::now());
+        }
+        self.owned.give_up(index);
+        self.vacancies.note_offer(index);
+    }
+
+    async fn rescue(&mut self, shards: &[u32], view: &View) -> Result<(), LockError> {
+        let rescued = self.acquire(shards).await?;
+        if !rescued.is_empty() {
+            self.settings.warn(format!("this instance takes the shards {rescued:?}, which were free for two rounds"));
+            self.vacancies.note_refusal(view);
         }
         Ok(())
     }
 
-    async fn note_shortage(&mut self, is_short: bool) {
-        self.shortage = match self.shortage {
-            _ if !is_short => Shortage::None,
-            Shortage::None => Shortage::Since(Instant::now()),
-            Shortage::Since(since) if since.elapsed() >= self.patrol * 2 => {
-                self.roster.leave().await;
-                Shortage::Announced
-            }
-            shortage => shortage,
-        };
-    }
-
-    /// Returns the shards without an owner, beginning at `first`.
-    async fn free_shards(&mut self, first: usize) -> Result<Vec<u32>, LockError> {
-        let indices = (0..self.settings.count).cycle().skip(first).take(self.locks.len());
-        let others: Vec<_> = indices.filter(|index| !self.owned.has(*index)).collect();
-        if others.is_empty() {
-            return Ok(others);
-        }
-        let keys = others.iter().map(|index| Ok(self.locks[*index as usize].wanted()?.0.clone()));
-        let states = self.locker.inspect_all(keys.collect::<Result<Vec<_>, LockError>>()?).await?;
-        Ok(others.into_iter().zip(states).filter(|(_, (_, state))| state.is_free()).map(|(index, _)| index).collect())
-    }
-
-    /// Tries these shards, each with whether it is adopted. Starts the work of each shard that is granted.
-    async fn acquire(&mut self, shards: Vec<(u32, bool)>) -> Result<(), LockError> {
+    /// Tries these shards. Starts the work of each shard that is granted, and returns those.
+    async fn acquire(&mut self, shards: &[u32]) -> Result<Vec<u32>, LockError> {
         let locks = &self.locks;
-        let attempt = |(index, is_adopted): (u32, bool)| async move {
-            (index, is_adopted, locks[index as usize].try_acquire().await)
-        };
-        let mut attempts: FuturesUnordered<_> = shards.into_iter().map(attempt).collect();
-        let mut outcome = Ok(());
-        while let Some((index, is_adopted, guard)) = attempts.next().await {
-            match guard {
-                Ok(Some(guard)) => self.owned.start(index, guard, is_adopted),
-                Ok(None) => {}
-                Err(error) => outcome = Err(error),
+        let attempt = |index: u32| async move { (index, locks[index as usize].try_acquire().await) };
+        let mut attempts: FuturesUnordered<_> = shards.iter().copied().map(attempt).collect();
+        let since = Instant::now();
+        let mut granted = Vec::new();
+        let mut failure = None;
+        while let Some((index, outcome)) = attempts.next().await {
+            match outcome {
+                Ok(Some(guard)) => {
+                    self.owned.start(index, guard, since, self.trouble.new_streak());
+                    self.vacancies.note_taken(index);
+                    granted.push(index);
+                }
+                Ok(None) => self.owned.give_up(index),
+                Err(error) => {
+                    self.owned.give_up(index);
+                    failure = Some(error);
+                }
             }
         }
-        outcome
+        granted.sort_unstable();
+        failure.map_or(Ok(granted), Err)
+    }
+
+    /// `before` and `after` are the shards that this instance has lacked around this round.
+    fn note_shortage(&mut self, before: usize, after: usize) {
+        if after == 0 {
+            self.shortage = None;
+            return;
+        }
+        let now = Instant::now();
+        let shortage = self.shortage.get_or_insert(Shortage { since: now, last_gain: None });
+        if after < before {
+            *shortage = Shortage { since: now, last_gain: Some(now) };
+        } else if now - shortage.since >= self.round * PATIENT_ROUNDS {
+            // The others may have stopped their offers while this instance could not take them.
+            shortage.since = now;
+            self.roster.ask_again();
+        }
+    }
+
+    /// Returns the time until the next round.
+    fn pause(&self) -> Duration {
+        let last_gain = self.shortage.and_then(|shortage| shortage.last_gain);
+        let expects_more = last_gain.is_some_and(|gain| gain.elapsed() < self.round);
+        if expects_more || self.vacancies.has_offers() { self.round / HASTE } else { self.round }
     }
 }

@@ -1,109 +1,129 @@
 //! [`Owned`]: the shards of this instance, each with its task.
+//!
+//! A task runs the work once, pauses, and releases the lock. The instance then tries the lock again at once, for a new token. So
+//! the shard is free only for a moment, and other instances do not take it for a free one.
 
 use std::{
     collections::BTreeMap,
     future::{Future, pending},
     panic::resume_unwind,
-    sync::Arc,
+    sync::{Arc, Mutex},
+    time::Duration,
 };
 
-use tokio::{sync::watch, task::JoinSet, time::Instant};
+use tokio::{
+    select,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{settings::Settings, shard::Shard};
+use super::{
+    failures::Streak,
+    plan::{OwnedShard, State},
+    settings::Settings,
+    shard::Shard,
+};
 use crate::{
     jobs::term::{BETWEEN_TERMS, Term},
-    key::name::Key,
-    locker::{guard::Guard, locker::Locker, running, scope},
+    locker::{guard::Guard, running, scope},
+    mutex::lock,
     report::observer::Observed,
 };
 
+/// The end of the work of a shard, with the text of its error.
+pub(super) type WorkResult = Result<(), String>;
+
 pub(super) struct Owned<'a, F> {
     settings: &'a Settings,
-    key: &'a Key,
     work: F,
     slots: BTreeMap<u32, Slot>,
-    /// Each task returns the number of its shard.
-    tasks: JoinSet<u32>,
+    /// Each task returns the number of its shard, and the time until the lock is to be tried again.
+    tasks: JoinSet<(u32, Duration)>,
     stop: &'a CancellationToken,
 }
 
 struct Slot {
     /// Cancelled when the shard is to move.
     stop: CancellationToken,
-    /// The work has ended, and begins again at this time. Meanwhile, the lock is free.
+    since: Instant,
+    streak: Arc<Mutex<Streak>>,
+    /// The task has ended, and the lock is to be tried at this time.
     restart: Option<Instant>,
-    /// The shard belongs to the share of another instance, which does not take it.
-    is_adopted: bool,
+}
+
+/// One run of the work of a shard.
+struct Run {
+    settings: Settings,
+    shard: Shard,
+    stop: CancellationToken,
+    streak: Arc<Mutex<Streak>>,
 }
 
 /// Shows a shard in the status and the gauge, until this is dropped.
 struct Shown {
-    status: Arc<watch::Sender<Vec<Shard>>>,
-    locker: Locker,
-    key: Key,
+    settings: Settings,
     shard: Shard,
 }
 
 impl<'a, F, Fut> Owned<'a, F>
 where
     F: FnMut(Shard) -> Fut,
-    Fut: Future<Output = ()> + Send + 'static,
+    Fut: Future<Output = WorkResult> + Send + 'static,
 {
-    pub(super) fn new(settings: &'a Settings, key: &'a Key, stop: &'a CancellationToken, work: F) -> Self {
-        Owned { settings, key, work, slots: BTreeMap::new(), tasks: JoinSet::new(), stop }
+    pub(super) fn new(settings: &'a Settings, stop: &'a CancellationToken, work: F) -> Self {
+        Owned { settings, work, slots: BTreeMap::new(), tasks: JoinSet::new(), stop }
     }
 
-    /// Whether the shard has a task here, or is about to get one.
-    pub(super) fn has(&self, index: u32) -> bool {
-        self.slots.contains_key(&index)
+    /// Returns the shards that have a task here, or are about to get one.
+    pub(super) fn shards(&self, now: Instant) -> Vec<OwnedShard> {
+        let shard = |(index, slot): (&u32, &Slot)| {
+            let state = if slot.stop.is_cancelled() { State::Leaving } else { lock(&slot.streak).state(now) };
+            OwnedShard { index: *index, since: slot.since, state }
+        };
+        self.slots.iter().map(shard).collect()
     }
 
-    /// Returns the number of shards that count for the share of this instance.
-    pub(super) fn count(&self) -> usize {
-        self.slots.values().filter(|slot| slot.counts()).count()
-    }
+    /// Starts the work of a shard. `since` and `streak` apply unless this is a restart.
+    pub(super) fn start(&mut self, index: u32, guard: Guard, since: Instant, streak: Streak) {
+        let new = || Slot { stop: self.stop.child_token(), since, streak: Arc::new(Mutex::new(streak)), restart: None };
+        let slot = self.slots.entry(index).or_insert_with(new);
+        slot.restart = None;
+        lock(&slot.streak).start(Instant::now());
 
-    pub(super) fn start(&mut self, index: u32, guard: Guard, is_adopted: bool) {
-        let Ok(locker) = self.settings.lock.locker() else { return };
         let shard = Shard { index, count: self.settings.count, term: Term::new(guard.lease().clone()) };
-        let (stop, grace, ending) = (self.stop.child_token(), self.settings.grace, self.settings.lock.ending());
-        self.slots.insert(index, Slot { stop: stop.clone(), restart: None, is_adopted });
-        let shown = Shown::new(self.settings.status.clone(), locker.clone(), self.key.clone(), shard.clone());
+        let shown = Shown::new(self.settings.clone(), shard.clone());
         let work = (self.work)(shard.clone());
+        let run = Run { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
         let task = async move {
-            _ = running::run(guard, ending, |_| shard.limit(work, &stop, grace, || drop(shown))).await;
-            index
+            let ending = run.settings.lock.ending();
+            let was_held = running::run(guard, ending, |_| run.work_and_pause(work, shown)).await;
+            lock(&run.streak).interrupt(Instant::now());
+            // An operator who breaks the lock gets the time to take it.
+            let delay = if matches!(was_held, Ok(true)) { Duration::ZERO } else { BETWEEN_TERMS };
+            (index, delay)
         };
         self.tasks.spawn(scope::carried(task).in_current_span());
     }
 
-    /// Lets shards move until at most `share` remain. Shards that have no work at the moment move first.
-    pub(super) fn shrink_to(&mut self, share: usize) {
-        let surplus = self.count().saturating_sub(share);
-        let mut slots: Vec<_> = self.slots.values().rev().filter(|slot| slot.counts()).collect();
-        slots.sort_by_key(|slot| slot.restart.is_none());
-        slots.iter().take(surplus).for_each(|slot| slot.stop.cancel());
-        self.slots.retain(|_, slot| slot.restart.is_none() || !slot.stop.is_cancelled());
-    }
-
-    /// From now on, the adopted shards count for the share.
-    pub(super) fn end_adoptions(&mut self) {
-        self.slots.values_mut().for_each(|slot| slot.is_adopted = false);
+    /// Ends the work of a shard within the grace period, and releases its lock. Does nothing if the shard is not here.
+    pub(super) fn give_up(&mut self, index: u32) {
+        let Some(slot) = self.slots.get(&index) else { return };
+        slot.stop.cancel();
+        if slot.restart.is_some() {
+            self.slots.remove(&index);
+        }
     }
 
     pub(super) fn next_restart(&self) -> Option<Instant> {
         self.slots.values().filter_map(|slot| slot.restart).min()
     }
 
-    /// Removes the shards whose work is to begin again. Returns their numbers, and whether they are adopted.
-    pub(super) fn take_due(&mut self) -> Vec<(u32, bool)> {
-        let is_due = |slot: &Slot| slot.restart.is_some_and(|restart| restart <= Instant::now());
-        let due = self.slots.iter().filter(|(_, slot)| is_due(slot)).map(|(index, slot)| (*index, slot.is_adopted));
-        let due: Vec<_> = due.collect();
-        due.iter().for_each(|(index, _)| _ = self.slots.remove(index));
-        due
+    /// Returns the shards whose work is to begin again. The caller starts each of them, or gives it up.
+    pub(super) fn due(&self, now: Instant) -> Vec<u32> {
+        let is_due = |slot: &Slot| slot.restart.is_some_and(|restart| restart <= now);
+        self.slots.iter().filter(|(_, slot)| is_due(slot)).map(|(index, _)| *index).collect()
     }
 
     /// Waits for the end of one task.
@@ -112,15 +132,15 @@ where
     ///
     /// No end is lost if this future is dropped.
     pub(super) async fn ended(&mut self) {
-        let index = match self.tasks.join_next().await {
-            Some(Ok(index)) => index,
+        let (index, delay) = match self.tasks.join_next().await {
+            Some(Ok(ended)) => ended,
             Some(Err(error)) if error.is_panic() => resume_unwind(error.into_panic()),
             // The runtime ends.
             Some(Err(_)) => return,
             None => pending().await,
         };
         match self.slots.get_mut(&index).filter(|slot| !slot.stop.is_cancelled()) {
-            Some(slot) => slot.restart = Some(Instant::now() + BETWEEN_TERMS),
+            Some(slot) => slot.restart = Some(Instant::now() + delay),
             None => _ = self.slots.remove(&index),
         }
     }
@@ -132,26 +152,56 @@ where
     }
 }
 
-impl Slot {
-    fn counts(&self) -> bool {
-        !self.is_adopted && !self.stop.is_cancelled()
+impl Run {
+    /// Returns whether the lock is still held.
+    async fn work_and_pause(&self, work: impl Future<Output = WorkResult>, shown: Shown) -> bool {
+        let mut shown = Some(shown);
+        let mut result = None;
+        let work = async { result = Some(work.await) };
+        self.shard.limit(work, &self.stop, self.settings.grace, || shown = None).await;
+
+        // Work that was told to end often reports that as an error.
+        let was_told_to_end = self.stop.is_cancelled() || self.shard.end.is_cancelled();
+        // Stops the tasks that the work has spawned.
+        self.shard.end.cancel();
+        if let Some(result) = result.filter(|_| !was_told_to_end) {
+            let pause = self.record(result);
+            select! {
+                () = sleep(pause) => {}
+                () = self.stop.cancelled() => {}
+                _ = self.shard.ended() => {}
+            }
+        }
+        self.shard.is_held()
+    }
+
+    /// Returns the pause before the restart.
+    fn record(&self, result: WorkResult) -> Duration {
+        let Err(error) = result else { return lock(&self.streak).succeed() };
+        let pause = lock(&self.streak).fail(Instant::now());
+        let index = self.shard.index;
+        self.settings.observe(|key| Observed::ShardFailed { key, index });
+        self.settings.warn(format!("the work of shard {index} has failed, and pauses for {pause:?}: {error}"));
+        pause
     }
 }
 
 impl Shown {
-    fn new(status: Arc<watch::Sender<Vec<Shard>>>, locker: Locker, key: Key, shard: Shard) -> Self {
-        let (index, token) = (shard.index, shard.fencing_token());
-        locker.driver().reporter().audience.observe(&Observed::ShardStarted { key: &key, index, token });
-        status.send_modify(|owned| owned.insert(owned.partition_point(|other| other.index < index), shard.clone()));
-        Shown { status, locker, key, shard }
+    fn new(settings: Settings, shard: Shard) -> Self {
+        let index = shard.index;
+        settings.observe(|key| Observed::ShardStarted { key, index, token: shard.fencing_token() });
+        settings.status.send_modify(|owned| {
+            let position = owned.partition_point(|other| other.index < index);
+            owned.insert(position, shard.clone());
+        });
+        Shown { settings, shard }
     }
 }
 
 impl Drop for Shown {
     fn drop(&mut self) {
-        let Shown { status, locker, key, shard } = &*self;
-        let ended = Observed::ShardEnded { key, index: shard.index, owned: shard.held() };
-        locker.driver().reporter().audience.observe(&ended);
-        status.send_modify(|owned| owned.retain(|other| other.end != shard.end));
+        let Shown { settings, shard } = &*self;
+        settings.observe(|key| Observed::ShardEnded { key, index: shard.index, owned: shard.held() });
+        settings.status.send_modify(|owned| owned.retain(|other| other.end != shard.end));
     }
 }

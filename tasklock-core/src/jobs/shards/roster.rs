@@ -1,81 +1,235 @@
-//! [`Roster`]: the instances of a key are the readers of the lock `key:workers`.
+//! [`Roster`]: joins the list of instances, unless they use another count.
+//!
+//! A newcomer first states its count, and then reads the statements again. So of two newcomers with different counts, at least
+//! one sees the other. The newcomer joins the list only after that, because the third release gives a share to every entry.
+//!
+//! A statement outlasts the work of its instance: it is released last, and it has a longer ttl than the shards.
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
+use super::{
+    entry::{ENTRIES, Entry, MOST_INSTANCES, STATEMENTS, Stated, Statement},
+    settings::Settings,
+};
 use crate::{
     error::{InvalidOption, LockError},
+    holder::{LockState, Owner},
     locker::guard::Guard,
     locks::keyed::KeyLock,
-    options::{Options, Renew},
+    options::{Options, Renew, TTL},
     token::FencingToken,
 };
 
-/// Every store allows more readers, so dead instances leave room for their successors.
-const MOST_INSTANCES: usize = 64;
+pub(super) struct Roster<'a> {
+    settings: &'a Settings,
+    ttl: Duration,
+    entry: Reader,
+    statement: Reader,
+    /// What `statement` says, or `None` if it is to be replaced.
+    stated: Option<Statement>,
+    /// The count of the instances that this one has waited for, until their shards were free.
+    other_count: Option<u32>,
+    room: Room,
+}
 
-pub(super) struct Roster {
+/// What an instance may do in this round.
+pub(super) enum Admission {
+    Listed {
+        /// Dead entries, too. The oldest comes first.
+        entries: Vec<Entry>,
+        own: FencingToken,
+    },
+    /// Another program holds one of the two locks, or the store allows no further reader.
+    ShutOut(LockError),
+    /// An older instance uses another count.
+    OtherCount(Stated),
+    /// The instances with this other count have gone, but some of their shards are still locked.
+    OtherShards(u32),
+    /// A newcomer with another count is about to withdraw.
+    Undecided,
+}
+
+/// Whether this instance is among the first 64.
+#[derive(Clone, Copy)]
+enum Room {
+    Unknown,
+    LacksSince(Instant),
+    Found,
+}
+
+/// A lease of this instance as a reader.
+struct Reader {
     lock: KeyLock,
-    entry: Option<Guard>,
-    was_listed: bool,
+    guard: Option<Guard>,
 }
 
-/// The instances, as one of them has seen them.
-#[derive(PartialEq, Debug)]
-pub(super) struct Seen {
-    /// The oldest instance comes first.
-    tokens: Vec<FencingToken>,
-    /// The position of this instance.
-    pub(super) rank: usize,
-}
-
-impl Roster {
-    pub(super) fn new(lock: KeyLock, ttl: Duration) -> Self {
-        let set = |options: &mut Options| (options.renew, options.max_hold) = (Renew::Auto, None);
-        Roster { lock: lock.for_reader().ttl(ttl).set(set), entry: None, was_listed: false }
+impl<'a> Roster<'a> {
+    pub(super) fn new(settings: &'a Settings) -> Result<Self, LockError> {
+        let ttl = settings.ttl()?;
+        let longest = settings.lock.locker()?.capabilities().max_ttl.map_or(TTL.1, |longest| longest.min(TTL.1));
+        Ok(Roster {
+            settings,
+            ttl,
+            entry: Reader::new(settings.part(ENTRIES)?, ttl),
+            statement: Reader::new(settings.part(STATEMENTS)?, (ttl * 3 / 2).min(longest)),
+            stated: None,
+            other_count: None,
+            room: Room::Unknown,
+        })
     }
 
-    /// Joins the list if necessary, and reads it. Returns `None` if this instance is missing in it.
-    pub(super) async fn read(&mut self) -> Result<Option<Seen>, LockError> {
-        if !self.entry.as_ref().is_some_and(|entry| entry.is_held()) {
-            self.leave().await;
-            self.entry = Some(self.lock.acquire().await?);
+    /// Joins the list if necessary, states `limit`, and reads the list.
+    pub(super) async fn read(&mut self, limit: Option<usize>) -> Result<Admission, LockError> {
+        match self.join_and_read(limit).await {
+            Err(error @ LockError::Held { .. }) => Ok(Admission::ShutOut(error)),
+            outcome => outcome,
         }
-        let state = self.lock.locker()?.inspect(self.lock.wanted()?.0).await?;
-        let own = self.entry.as_ref().map(|entry| entry.fencing_token());
-        let mut tokens: Vec<_> = state.holders().filter_map(|holder| holder.token).collect();
-        tokens.sort_unstable();
-        let Some(rank) = tokens.iter().position(|token| Some(*token) == own) else {
-            // An operator has broken the lock, and the next renewal would find that out.
-            self.leave().await;
-            return Ok(None);
+    }
+
+    /// Replaces the statement in the next round. The other instances then offer shards again.
+    pub(super) fn ask_again(&mut self) {
+        self.stated = None;
+    }
+
+    /// Whether this instance has ever been among those that share the shards.
+    pub(super) fn was_admitted(&self) -> bool {
+        matches!(self.room, Room::Found)
+    }
+
+    pub(super) async fn leave_list(&mut self) {
+        self.entry.release().await;
+    }
+
+    pub(super) async fn withdraw_statement(&mut self) {
+        self.statement.release().await;
+    }
+
+    async fn join_and_read(&mut self, limit: Option<usize>) -> Result<Admission, LockError> {
+        let wanted = Statement { count: self.settings.count, ttl: self.ttl, entry: None, limit };
+        let mut statements = Stated::all(&self.statement.read().await?);
+        if let Some(obstacle) = self.find_obstacle(&statements).await? {
+            return Ok(obstacle);
+        }
+        if self.statement.token().is_none() {
+            self.state(wanted).await?;
+            statements = Stated::all(&self.statement.read().await?);
+            if let Some(obstacle) = self.find_obstacle(&statements).await? {
+                return Ok(obstacle);
+            }
+        }
+
+        let mut list = self.entry.read().await?;
+        if self.entry.token().is_none() {
+            self.entry.replace(self.entry.lock.clone()).await?;
+            list = self.entry.read().await?;
+        }
+        // An operator may have broken the lock just now.
+        let Some(own) = self.entry.token() else { return Ok(Admission::Undecided) };
+
+        let wanted = Statement { entry: Some(own.get()), ..wanted };
+        if self.stated != Some(wanted) {
+            // The earlier statement still protects the count, and the next round tries again.
+            _ = self.state(wanted).await;
+        }
+
+        let entries = Entry::all(&list, &statements, self.ttl, self.settings.lock.locker()?.capabilities().expiry);
+        self.check_room(&entries, own)?;
+        Ok(Admission::Listed { entries, own })
+    }
+
+    /// Returns why this instance must not work with its count now.
+    async fn find_obstacle(&mut self, statements: &[Stated]) -> Result<Option<Admission>, LockError> {
+        let count = self.settings.count;
+        if let Some(first) = statements.first() {
+            if first.statement.count != count {
+                self.other_count = Some(first.statement.count);
+                self.leave_list().await;
+                self.withdraw_statement().await;
+                return Ok(Some(Admission::OtherCount(first.clone())));
+            }
+            if first.statement.entry.is_some() {
+                // That instance has passed the checks below, and may hold shards already.
+                self.other_count = None;
+                return Ok(None);
+            }
+        }
+        // The other newcomer may have seen no statement of ours, and be about to join.
+        if statements.iter().any(|other| other.statement.count != count) {
+            return Ok(Some(Admission::Undecided));
+        }
+        if let Some(other_count) = self.other_count {
+            if !self.settings.inspect(0..other_count).await?.iter().all(LockState::is_free) {
+                return Ok(Some(Admission::OtherShards(other_count)));
+            }
+            self.other_count = None;
+        }
+        Ok(None)
+    }
+
+    async fn state(&mut self, statement: Statement) -> Result<(), LockError> {
+        let owner = Owner::named(statement.to_string());
+        let lock = self.statement.lock.clone().set(|options| options.owner = owner.clone());
+        self.statement.replace(lock).await?;
+        self.stated = Some(statement);
+        Ok(())
+    }
+
+    /// Fails if 64 older instances live for a whole ttl. An instance that has just died looks alive.
+    fn check_room(&mut self, entries: &[Entry], own: FencingToken) -> Result<(), LockError> {
+        let older = entries.iter().filter(|entry| entry.token < own && entry.is_living()).count();
+        match self.room {
+            _ if older < MOST_INSTANCES => self.room = Room::Found,
+            Room::Unknown => self.room = Room::LacksSince(Instant::now()),
+            Room::LacksSince(since) if since.elapsed() >= self.ttl => {
+                let limit = format!(
+                    "at most {MOST_INSTANCES} instances share the shards of one key: run fewer, or use several keys"
+                );
+                return Err(InvalidOption::new("instances", older + 1, limit).into());
+            }
+            Room::LacksSince(_) | Room::Found => {}
+        }
+        Ok(())
+    }
+}
+
+impl Reader {
+    fn new(lock: KeyLock, ttl: Duration) -> Self {
+        let renew_forever = |options: &mut Options| {
+            options.renew = Renew::Auto;
+            options.max_hold = None;
         };
-        let before = state.holders().filter(|holder| holder.token < own && !holder.overdue).count();
-        if !self.was_listed && before >= MOST_INSTANCES {
-            let limit = format!(
-                "at most {MOST_INSTANCES} instances share the shards of one key: run fewer, or use several keys"
-            );
-            return Err(InvalidOption::new("instances", before + 1, limit).into());
+        Reader { lock: lock.for_reader().ttl(ttl).set(renew_forever), guard: None }
+    }
+
+    fn token(&self) -> Option<FencingToken> {
+        self.guard.as_ref().map(|guard| guard.fencing_token())
+    }
+
+    /// Inspects the lock. Gives up a lease that is lost, or that is missing there because an operator has broken the lock.
+    async fn read(&mut self) -> Result<LockState, LockError> {
+        let state = self.lock.locker()?.inspect(self.lock.wanted()?.0).await?;
+        let is_held = self.guard.as_ref().is_some_and(|guard| guard.is_held());
+        if !is_held || !state.holders().any(|holder| holder.token == self.token()) {
+            self.release().await;
         }
-        self.was_listed = true;
-        Ok(Some(Seen { tokens, rank }))
+        Ok(state)
+    }
+
+    /// Acquires the new lease before it releases the old one, so that other instances always see one.
+    async fn replace(&mut self, lock: KeyLock) -> Result<(), LockError> {
+        let new = lock.acquire().await?;
+        if let Some(old) = self.guard.replace(new) {
+            _ = old.release().await;
+        }
+        Ok(())
     }
 
     /// If the release fails, it continues in the background.
-    pub(super) async fn leave(&mut self) {
-        if let Some(entry) = self.entry.take() {
-            _ = entry.release().await;
+    async fn release(&mut self) {
+        if let Some(guard) = self.guard.take() {
+            _ = guard.release().await;
         }
-    }
-}
-
-impl Seen {
-    /// The oldest instances take the remainder, so a new instance moves no shard between the others.
-    pub(super) fn share(&self, shards: usize) -> usize {
-        shards / self.tokens.len() + usize::from(self.rank < shards % self.tokens.len())
-    }
-
-    /// Returns the shard that this instance tries first, so that instances seldom try the same one.
-    pub(super) fn first_choice(&self, shards: usize) -> usize {
-        self.rank * shards / self.tokens.len()
     }
 }

@@ -1,0 +1,140 @@
+//! What the store knows about an instance: its [`Entry`] and its [`Statement`].
+//!
+//! Both are readers, because every store with shards lists the readers of a lock, and ends their leases.
+//!
+//! | lock | owner name of the reader | ttl |
+//! |---|---|---|
+//! | `key:workers` | that of the instance | that of the shards |
+//! | `key:fleet` | a statement, such as `count=16 ttl_ms=30000 entry=7 limit=4` | one and a half times as long |
+//!
+//! The third release has only the first lock.
+
+use std::{fmt, sync::Arc, time::Duration};
+
+use super::settings::MOST_SHARDS;
+use crate::{
+    backend::Expiry,
+    holder::{Holder, LockState},
+    token::FencingToken,
+};
+
+pub(super) const ENTRIES: &str = "workers";
+pub(super) const STATEMENTS: &str = "fleet";
+/// Every store allows more readers, so dead instances leave room for their successors.
+pub(super) const MOST_INSTANCES: usize = 64;
+
+/// The settings of an instance that the others must know.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Statement {
+    pub(super) count: u32,
+    pub(super) ttl: Duration,
+    /// The token of the entry. `None` until the instance has joined the list.
+    pub(super) entry: Option<u64>,
+    /// The most shards that the instance wants.
+    pub(super) limit: Option<usize>,
+}
+
+/// A statement at the store.
+#[derive(Clone, Debug)]
+pub(super) struct Stated {
+    pub(super) statement: Statement,
+    pub(super) token: FencingToken,
+    pub(super) holder: Arc<Holder>,
+}
+
+/// An instance in the list.
+#[derive(Clone, Debug)]
+pub(super) struct Entry {
+    pub(super) token: FencingToken,
+    pub(super) holder: Arc<Holder>,
+    pub(super) stated: Option<Stated>,
+    pub(super) ttl: Duration,
+    /// The time since the last renewal, if the store shows it.
+    pub(super) silence: Option<Duration>,
+}
+
+impl Statement {
+    /// Ignores unknown words, so that later versions can add some.
+    fn parse(text: &str) -> Option<Self> {
+        let number = |name: &str| {
+            let value = text.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
+            value.parse::<u64>().ok()
+        };
+        let count = u32::try_from(number("count")?).ok().filter(|count| (1..=MOST_SHARDS).contains(count))?;
+        let ttl = Duration::from_millis(number("ttl_ms")?);
+        let limit = number("limit").and_then(|limit| usize::try_from(limit).ok());
+        Some(Statement { count, ttl, entry: number("entry"), limit })
+    }
+}
+
+impl fmt::Display for Statement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "count={} ttl_ms={}", self.count, self.ttl.as_millis())?;
+        if let Some(entry) = self.entry {
+            write!(f, " entry={entry}")?;
+        }
+        if let Some(limit) = self.limit {
+            write!(f, " limit={limit}")?;
+        }
+        Ok(())
+    }
+}
+
+impl Stated {
+    /// Returns the statements in the lock `key:fleet`. The first one sets the count: it belongs to the oldest instance that has
+    /// joined the list, or else to the first instance that is about to join.
+    pub(super) fn all(state: &LockState) -> Vec<Stated> {
+        let read = |holder: &Arc<Holder>| {
+            let statement = Statement::parse(holder.owner.name())?;
+            Some(Stated { statement, token: holder.token?, holder: holder.clone() })
+        };
+        let mut all: Vec<_> = state.holders().filter_map(read).collect();
+        all.sort_unstable_by_key(|stated| (stated.statement.entry.unwrap_or(u64::MAX), stated.token));
+        all
+    }
+}
+
+impl Entry {
+    /// Returns the entries in the lock `key:workers`, the oldest first. `assumed_ttl` applies to an entry without a statement.
+    pub(super) fn all(state: &LockState, statements: &[Stated], assumed_ttl: Duration, expiry: Expiry) -> Vec<Entry> {
+        let read = |holder: &Arc<Holder>| {
+            let token = holder.token?;
+            // An instance has two statements while it replaces one.
+            let stated = statements.iter().rfind(|stated| stated.statement.entry == Some(token.get()));
+            let ttl = stated.map_or(assumed_ttl, |stated| stated.statement.ttl);
+            let silence = match expiry {
+                Expiry::Server => holder.remaining.map(|remaining| ttl.saturating_sub(remaining)),
+                // The entry would have gone with its process.
+                Expiry::Process => Some(Duration::ZERO),
+            };
+            Some(Entry { token, holder: holder.clone(), stated: stated.cloned(), ttl, silence })
+        };
+        let mut all: Vec<_> = state.holders().filter_map(read).collect();
+        all.sort_unstable_by_key(|entry| entry.token);
+        all
+    }
+
+    /// A living instance renews its entry after a third of the ttl, so its death shows long before the entry expires.
+    pub(super) fn is_living(&self) -> bool {
+        !self.holder.overdue && self.silence.is_none_or(|silence| silence < self.ttl / 2)
+    }
+
+    pub(super) fn limit(&self) -> Option<usize> {
+        self.stated.as_ref()?.statement.limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_text_of_a_statement_is_stable() {
+        let statement = Statement { count: 16, ttl: Duration::from_secs(30), entry: Some(7), limit: Some(4) };
+        assert_eq!(statement.to_string(), "count=16 ttl_ms=30000 entry=7 limit=4");
+        assert_eq!(Statement::parse("limit=4 counts=2 count=16 zone=b entry=7 ttl_ms=30000"), Some(statement));
+        for other in ["backup@host:17", "count=16", "count=0 ttl_ms=1", "count=257 ttl_ms=1", "count=x ttl_ms=1"] {
+            assert_eq!(Statement::parse(other), None, "{other}");
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! [`Overview`]: the fleet of one key, as an operator sees it.
+
+use std::{sync::Arc, time::Duration};
+
+use super::{
+    entry::{ENTRIES, Entry, MOST_INSTANCES, STATEMENTS, Stated},
+    plan::deal,
+    settings::{Settings, round_of},
+};
+use crate::{
+    error::LockError,
+    holder::{Holder, LockState},
+    locks::keyed::KeyLock,
+};
+
+/// The shards and instances of one key.
+#[derive(Debug)]
+pub struct Overview {
+    /// The count of the oldest instance. `None` if no instance states one.
+    pub stated_count: Option<u32>,
+    /// The owner of each shard. Empty if the count is unknown.
+    pub shards: Vec<Option<Arc<Holder>>>,
+    /// The oldest comes first.
+    pub instances: Vec<Listed>,
+    /// A shard that moves is free for up to this time.
+    pub round: Duration,
+}
+
+/// An instance in the list.
+#[derive(Debug)]
+pub struct Listed {
+    /// Its entry in the list.
+    pub holder: Arc<Holder>,
+    /// Whether it renews its entry in time.
+    pub is_living: bool,
+    /// The number of shards that it should own.
+    pub share: usize,
+    /// The most shards that it wants: by `max_shards`, or because its work fails.
+    pub limit: Option<usize>,
+}
+
+impl Overview {
+    /// Reads the fleet of the shards whose key is that of `lock`. `assumed_count` applies if no instance states a count.
+    ///
+    /// # Errors
+    ///
+    /// As [`Locker::inspect`](crate::Locker::inspect).
+    pub async fn read(lock: KeyLock, assumed_count: Option<u32>) -> Result<Self, LockError> {
+        let settings = Settings::checked(lock, assumed_count.unwrap_or(1));
+        let locker = settings.lock.locker()?;
+        let lists = settings.inspect([STATEMENTS, ENTRIES]).await?;
+        let statements = Stated::all(&lists[0]);
+        let entries = Entry::all(&lists[1], &statements, settings.ttl()?, locker.capabilities().expiry);
+
+        let stated_count = statements.first().map(|stated| stated.statement.count);
+        let count = stated_count.or(assumed_count).unwrap_or(0);
+        let owner = |state: LockState| state.holder.filter(|holder| !holder.overdue);
+        let shards: Vec<_> = settings.inspect(0..count).await?.into_iter().map(owner).collect();
+
+        // Without a statement, the ttl of an instance is unknown, and so is the time of its last renewal.
+        let is_living = |entry: &Entry| if entry.stated.is_some() { entry.is_living() } else { !entry.holder.overdue };
+        let limits: Vec<_> =
+            entries.iter().filter(|entry| is_living(entry)).map(Entry::limit).take(MOST_INSTANCES).collect();
+        let mut shares = deal(shards.len(), &limits).into_iter();
+        let listed = |entry: &Entry| {
+            let is_living = is_living(entry);
+            let share = if is_living { shares.next().unwrap_or(0) } else { 0 };
+            Listed { holder: entry.holder.clone(), is_living, share, limit: entry.limit() }
+        };
+        let instances = entries.iter().map(listed).collect();
+        let round = round_of(entries.iter().map(|entry| entry.ttl).max().unwrap_or_default());
+        Ok(Overview { stated_count, shards, instances, round })
+    }
+}

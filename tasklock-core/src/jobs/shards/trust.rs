@@ -1,0 +1,122 @@
+//! [`Trust`]: which instances have shown that they live.
+//!
+//! A shard that goes to an instance shortly before its crash has no worker for a ttl. So an instance is *proven* only after its
+//! second renewal. A restart loop may have a longer period. It shows when an instance ends that has started after the end of
+//! another one. From then on, a newcomer counts only after it has outlived that instance.
+
+use std::{collections::BTreeMap, mem, time::Duration};
+
+use tokio::time::Instant;
+
+use super::{
+    entry::{Entry, MOST_INSTANCES},
+    plan::{Member, Standing},
+    settings::Settings,
+};
+use crate::token::FencingToken;
+
+/// An instance that lives for this many ttls is worth its share, even if it crashes then.
+const LONG_LIFE: u32 = 10;
+/// The end of an instance is remembered for this many ttls.
+const MEMORY: u32 = 20;
+
+pub(super) struct Trust<'a> {
+    settings: &'a Settings,
+    ttl: Duration,
+    /// The entry with which this instance has seen `lives`.
+    own: Option<FencingToken>,
+    lives: BTreeMap<FencingToken, Life>,
+    ends: Vec<End>,
+}
+
+/// What this instance has seen of one entry.
+#[derive(Clone, Copy)]
+struct Life {
+    first_seen: Instant,
+    age_when_first_seen: Duration,
+    /// The age at the last renewal.
+    lived: Duration,
+}
+
+struct End {
+    life: Life,
+    noticed: Instant,
+    /// For how long a newcomer must live because of this end.
+    probation: Duration,
+}
+
+impl<'a> Trust<'a> {
+    pub(super) fn new(settings: &'a Settings, ttl: Duration) -> Self {
+        Trust { settings, ttl, own: None, lives: BTreeMap::new(), ends: Vec::new() }
+    }
+
+    /// Returns the instances that get a share, the oldest first.
+    pub(super) fn members(&mut self, entries: &[Entry], own: FencingToken, now: Instant) -> Vec<Member> {
+        self.observe(entries, own, now);
+        let probation = self.probation();
+        let member = |entry: &Entry| {
+            let lived = self.lives.get(&entry.token)?.lived;
+            let standing = if entry.token == own {
+                Standing::Own
+            } else if !entry.is_living() || lived < probation {
+                return None;
+            } else if lived >= entry.ttl * 3 / 5 {
+                Standing::Proven
+            } else {
+                Standing::New
+            };
+            let id = (entry.token, entry.stated.as_ref().map(|stated| stated.token));
+            Some(Member { id, standing, limit: entry.limit() })
+        };
+        entries.iter().filter_map(member).take(MOST_INSTANCES).collect()
+    }
+
+    fn observe(&mut self, entries: &[Entry], own: FencingToken, now: Instant) {
+        let mut earlier = mem::take(&mut self.lives);
+        for entry in entries {
+            let age_when_first_seen = entry.holder.held.unwrap_or_default();
+            let new = Life { first_seen: now, age_when_first_seen, lived: Duration::ZERO };
+            let mut life = earlier.remove(&entry.token).unwrap_or(new);
+            if entry.is_living() {
+                // An entry that exists was renewed within its ttl.
+                life.lived = life.lived.max(life.age(now).saturating_sub(entry.silence.unwrap_or(entry.ttl)));
+            }
+            self.lives.insert(entry.token, life);
+        }
+
+        self.ends.retain(|end| now - end.noticed < self.ttl * MEMORY);
+        // If this instance has lost its own entry, then an outage or an operator has probably ended the others, too.
+        if self.own.replace(own) == Some(own) {
+            for life in earlier.into_values() {
+                self.note_end(life, now);
+            }
+        }
+    }
+
+    fn note_end(&mut self, life: Life, now: Instant) {
+        let was_restarted = self.ends.iter().any(|end| life.age(now) <= end.life.since_last_renewal(now));
+        let is_loop = was_restarted && life.lived < self.ttl * LONG_LIFE;
+        // The instance has lived for up to a third of the ttl after its last renewal.
+        let probation = if is_loop { life.lived + self.ttl / 2 } else { Duration::ZERO };
+        if is_loop && self.probation().is_zero() {
+            self.settings.warn(format!(
+                "an instance seems to restart in a loop, so new instances get shards only after they have run for {probation:.0?}"
+            ));
+        }
+        self.ends.push(End { life, noticed: now, probation });
+    }
+
+    fn probation(&self) -> Duration {
+        self.ends.iter().map(|end| end.probation).max().unwrap_or_default()
+    }
+}
+
+impl Life {
+    fn age(self, now: Instant) -> Duration {
+        self.age_when_first_seen.saturating_add(now - self.first_seen)
+    }
+
+    fn since_last_renewal(self, now: Instant) -> Duration {
+        self.age(now).saturating_sub(self.lived)
+    }
+}

@@ -1,0 +1,72 @@
+//! The requests of a fleet in which nothing happens.
+
+use std::{
+    future::pending,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
+
+use tasklock::{
+    Locker, MemoryLock,
+    backend::{AcquireReply, AsyncLock, Capabilities, Claim, ReleaseReply, RenewReply, Request, StepResult},
+    inspect::LockState,
+    keys::Key,
+};
+use tokio::time::sleep;
+
+use super::S;
+
+/// Counts one request for each key of each call.
+#[derive(Clone, Debug)]
+struct Counted(MemoryLock, Arc<AtomicUsize>);
+
+impl AsyncLock for Counted {
+    fn capabilities(&self) -> &Capabilities {
+        self.0.capabilities()
+    }
+
+    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.try_acquire(request).await
+    }
+
+    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
+        self.1.fetch_add(claims.len(), Relaxed);
+        self.0.renew(claims).await
+    }
+
+    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.release(claim).await
+    }
+
+    async fn ping(&self) -> StepResult<()> {
+        self.0.ping().await
+    }
+
+    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
+        self.1.fetch_add(1, Relaxed);
+        self.0.inspect(key).await
+    }
+}
+
+/// `docs/shards.md` has this formula.
+#[tokio::test(start_paused = true)]
+async fn a_calm_fleet_makes_nine_requests_for_each_shard_and_seventeen_for_each_instance_in_a_ttl() {
+    for (count, size) in [(16, 1), (16, 3), (64, 2), (16, 8), (4, 8)] {
+        let store = Counted(MemoryLock::new(), Arc::default());
+        let start = |_| {
+            let shards = Locker::new(store.clone()).unwrap().shards("outbox", count);
+            tokio::spawn(shards.until(pending::<()>()).run(|_| pending()))
+        };
+        let instances: Vec<_> = (0..size).map(start).collect();
+        sleep(S(121)).await;
+        store.1.store(0, Relaxed);
+        sleep(S(8 * 30)).await;
+        let requests = store.1.load(Relaxed) / 8;
+        assert!(requests <= 9 * count as usize + 17 * size, "{requests} for {count} shards on {size} instances");
+        instances.iter().for_each(|instance| instance.abort());
+    }
+}
