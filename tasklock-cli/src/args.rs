@@ -77,6 +77,8 @@ pub(crate) enum Task {
     },
     /// List the jobs, each with its last run, its last failure and a run in progress
     Jobs(Jobs),
+    /// Show the owner of each shard, and the share of each machine
+    Fleet(Fleet),
     /// Print the next ticks of a cron expression. Needs no store
     Next(Next),
     /// Forget that a job is done, so that it can run again
@@ -260,11 +262,28 @@ pub(crate) struct Leader {
 pub(crate) struct Shards {
     /// Name of the shards. Shard 3 has the lock KEY:3, and its command finds 3 in TASKLOCK_SHARD
     pub(crate) key: String,
-    /// Number of shards: 1 to 256. Give all machines the same number
+    /// Number of shards: 1 to 256. A machine with another number waits until the older ones have stopped
     #[arg(long, value_name = "N")]
     pub(crate) count: u32,
+    /// Highest number of shards that this machine takes. Default: no limit
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_shards: Option<u32>,
     #[command(flatten)]
     pub(crate) guarded: Guarded,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Fleet {
+    /// Name of the shards
+    pub(crate) key: String,
+    /// Number of shards, in case no running instance states it
+    #[arg(long, value_name = "N")]
+    pub(crate) count: Option<u32>,
+    /// For monitoring: print one line, and exit with 1 if a shard has no owner. Waits up to 10s for a shard that moves
+    #[arg(long)]
+    pub(crate) check: bool,
+    #[command(flatten)]
+    pub(crate) output: Output,
 }
 
 /// What to do if the lock is held.

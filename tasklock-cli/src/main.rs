@@ -15,6 +15,7 @@
 //! | `descriptors` | raises the limit of open files |
 //! | `terminal` | the settings of the terminal |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
+//! | `fleet` | shows the owners of shards: `fleet` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
 //! | `output`, `table` | write text, JSON and tables, without control characters |
 //! | `messages` | writes to stderr without blocking |
@@ -36,6 +37,7 @@ mod args;
 mod descriptors;
 mod doctor;
 mod exit;
+mod fleet;
 mod generate;
 mod guarded;
 mod history;
@@ -199,6 +201,7 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Ls(list) => show::list(lock, list).await,
         Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
         Task::Jobs(jobs) => history::list(cli, lock, jobs).await,
+        Task::Fleet(fleet) => fleet::show(lock, fleet).await,
         Task::Forget(forget) => history::forget(lock, forget).await,
         Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,

@@ -42,10 +42,13 @@ pub(crate) async fn run(
     let stop = CancellationToken::new();
     let common =
         Arc::new(Common { guarded, verbose, signals: broadcast::Sender::new(64), stop, status: OnceLock::new() });
+    let mut shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded).ttl);
+    if let Some(max) = wanted.max_shards {
+        shards = shards.max_shards(max);
+    }
     // Each supervisor ends its command in time. The library must wait for that.
-    let shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded).ttl);
     let shards = shards.grace(Duration::MAX).on_lost(OnLost::Finish).until(common.stop.cancelled());
-    let work = shards.run(|shard| Common::supervise(common.clone(), shard, common.signals.subscribe()));
+    let work = shards.run_result(|shard| Common::supervise(common.clone(), shard, common.signals.subscribe()));
     select! { biased; never = common.pass_on(signals) => match never {}, ended = work => ended? }
     Ok(common.status.get().copied().unwrap_or(0))
 }
@@ -66,7 +69,8 @@ impl Common {
         self.stop.cancel();
     }
 
-    async fn supervise(self: Arc<Self>, shard: Shard, signals: broadcast::Receiver<Signal>) {
+    /// Runs the command of a shard once. The library logs the error.
+    async fn supervise(self: Arc<Self>, shard: Shard, signals: broadcast::Receiver<Signal>) -> Result<(), String> {
         let (mut supervisor, link) = Supervisor::new(Signals::Passed(signals), None);
         let (guarded, key) =
             (Guarded { shard: Some((shard.index(), shard.count())), ..self.guarded.clone() }, shard.key().name());
@@ -92,11 +96,20 @@ impl Common {
                 }
             }
             Ok(Outcome::Status(status)) if CANNOT_RUN.contains(&status) => self.end_with(status),
-            Ok(Outcome::Status(status)) if status != 0 || self.verbose => {
-                say!("the command of {key:?} has ended with status {status}, and begins again in 2s");
+            Ok(Outcome::Status(0)) => {
+                if self.verbose {
+                    say!("the command of {key:?} has ended with status 0, and begins again in 2s");
+                }
             }
-            Ok(_) => {}
-            Err(failure) => _ = failure.report(),
+            Ok(Outcome::Status(status)) => {
+                return Err(format!("the command of {key:?} has ended with status {status}"));
+            }
+            Ok(Outcome::TooLong) => return Err(format!("the command of {key:?} has reached --max-hold")),
+            Ok(Outcome::Lost | Outcome::NotStarted) => {}
+            Err(failure) => {
+                return Err(failure.message.unwrap_or_else(|| format!("the command of {key:?} has failed")));
+            }
         }
+        Ok(())
     }
 }

@@ -130,22 +130,23 @@ pub(crate) async fn end(lock: &Locker, key: &str, if_silent: Option<Duration>, j
 }
 
 fn object(key: &Key, state: &LockState) -> Value {
-    let holder = |holder: &Holder| {
-        let (name, permits) = name_and_permits(&holder.owner);
-        json!({
-            "owner": name,
-            "host": holder.owner.host(),
-            "pid": holder.owner.pid(),
-            "application": holder.owner.application(),
-            "token": holder.token.map(|token| token.get()),
-            "held_ms": holder.held.map(ms),
-            "expires_in_ms": holder.remaining.map(ms),
-            "overdue": holder.overdue,
-            "permits": permits,
-        })
-    };
-    let holders: Vec<Value> = state.holders().map(|one| holder(one)).collect();
+    let holders: Vec<Value> = state.holders().map(|one| holder_object(one)).collect();
     json!({ "key": key.name(), "holders": holders, "waiters": state.waiters })
+}
+
+pub(crate) fn holder_object(holder: &Holder) -> Value {
+    let (name, permits) = name_and_permits(&holder.owner);
+    json!({
+        "owner": name,
+        "host": holder.owner.host(),
+        "pid": holder.owner.pid(),
+        "application": holder.owner.application(),
+        "token": holder.token.map(|token| token.get()),
+        "held_ms": holder.held.map(ms),
+        "expires_in_ms": holder.remaining.map(ms),
+        "overdue": holder.overdue,
+        "permits": permits,
+    })
 }
 
 /// One line for each holder.

@@ -14,6 +14,7 @@ pub mod holding;
 pub mod jobs;
 pub mod keeping;
 pub mod processes;
+pub mod shards;
 pub mod suites;
 
 use std::time::Duration;
@@ -80,13 +81,17 @@ macro_rules! shared_tests {
             #[cfg(feature = "cli")]
             $crate::shared_tests! { @if [$processes $jobs] $server $type: command::schedule_runs_each_tick_once }
             #[cfg(feature = "cli")]
-            $crate::shared_tests! { @if [$processes $readers] $server $type: command::two_processes_share_the_shards }
+            $crate::shared_tests! { @if [$processes $readers] $server $type: shards::two_processes_share_the_shards }
 
             $($crate::shared_tests! { @long [$long] $server $type: $processes $ttl $queue $readers $jobs $remote })?
 
             #[cfg(feature = "stress")]
             mod long {
                 use super::*;
+                $crate::shared_tests! { @if [$processes $readers] $server $type:
+                    shards::a_restart_loop_disturbs_no_shard
+                    shards::work_that_ends_stays_on_its_process
+                }
                 $crate::shared_tests! { @long [true] $server $type: $processes $ttl $queue $readers $jobs $remote }
             }
 
@@ -125,7 +130,7 @@ macro_rules! shared_tests {
             jobs::there_is_one_leader_at_a_time
         }
         $crate::shared_tests! { @if [$processes $readers] $server $type:
-            command::shards_spread_over_the_living_processes
+            shards::shards_spread_over_the_living_processes
             command::a_killed_command_frees_its_permit
         }
         $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }

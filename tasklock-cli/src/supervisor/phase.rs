@@ -26,11 +26,17 @@ pub(super) enum Event {
     /// The time of `--drain`, or for the last writes of a job, is over.
     TimeIsOver,
     Limit(Limit),
-    CommandEnded {
-        by_signal: bool,
-    },
+    CommandEnded(Leftovers),
     /// The watcher has nothing left to do.
     AllEnded,
+}
+
+/// What becomes of the processes that a command leaves behind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Leftovers {
+    Stay,
+    /// A signal has ended the command, or the command of a shard has failed.
+    End,
 }
 
 /// Why `tasklock` ends a command.
@@ -112,8 +118,8 @@ pub(super) fn react(phase: Phase, event: Event, facts: Facts) -> Step {
         (Draining, Event::TimeIsOver) => step(Action::SignalAll(SIGTERM), Ending),
         (Running | Draining | Ending, Event::Limit(limit)) => step(Action::End(limit), Ending),
 
-        (Running | Draining, Event::CommandEnded { by_signal: false }) => step(Action::LeaveChildren, Ending),
-        (Running | Draining | Ending, Event::CommandEnded { .. }) => step(Action::EndChildren, Ending),
+        (Running | Draining, Event::CommandEnded(Leftovers::Stay)) => step(Action::LeaveChildren, Ending),
+        (Running | Draining | Ending, Event::CommandEnded(_)) => step(Action::EndChildren, Ending),
         (Running | Draining | Ending, Event::AllEnded) => step(Action::Report, Recording),
         _ => step(Action::Nothing, phase),
     }
@@ -151,8 +157,8 @@ mod tests {
             ("another signal", signals(&[Signal::SIGUSR1, Signal::SIGWINCH, Signal::SIGCONT]), JOB),
             ("the time of `--drain`, or the 5 s to record, are over", vec![Event::TimeIsOver], JOB),
             ("a lost lock, or `--max-hold`", vec![Event::Limit(Limit::Lease), Event::Limit(Limit::MaxHold)], JOB),
-            ("the command exits", vec![Event::CommandEnded { by_signal: false }], JOB),
-            ("a signal ends the command", vec![Event::CommandEnded { by_signal: true }], JOB),
+            ("the command exits", vec![Event::CommandEnded(Leftovers::Stay)], JOB),
+            ("a signal ends the command", vec![Event::CommandEnded(Leftovers::End)], JOB),
         ];
         let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploys.md")).unwrap();
         assert!(manual.contains("| event | connecting | waiting | running | draining | ending | recording |"));

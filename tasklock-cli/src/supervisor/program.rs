@@ -25,7 +25,7 @@ use tokio::{
 
 use super::{
     limits::{Limits, POLL},
-    phase::{Event, Limit},
+    phase::{Event, Leftovers, Limit},
     protocol::{Group, Launch, Order, Report, Times},
     signals::forward,
     watcher::Watcher,
@@ -60,6 +60,7 @@ pub(super) struct Program {
     substitute: Option<JoinHandle<()>>,
     lease: Lease,
     limits: Limits,
+    is_shard: bool,
     terminal: Option<Terminal>,
     clock: Clock,
     started: Mono,
@@ -98,6 +99,7 @@ impl Program {
             substitute: None,
             lease,
             limits,
+            is_shard: guarded.shard.is_some(),
             terminal,
             clock,
             started: clock.now(),
@@ -224,7 +226,9 @@ impl Program {
         self.status = Some(status);
         let was_signalled = self.heard.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
         let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
-        Event::CommandEnded { by_signal }
+        // The restart of a shard would run concurrently with what the failed command has left.
+        let has_failed_shard = self.is_shard && !status.success();
+        Event::CommandEnded(if by_signal || has_failed_shard { Leftovers::End } else { Leftovers::Stay })
     }
 
     /// Returns when no process needs the lock any more.

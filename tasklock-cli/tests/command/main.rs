@@ -5,6 +5,7 @@
 mod deploys;
 mod descendants;
 mod environment;
+mod fleet;
 mod flock;
 mod guarded;
 mod holders;

@@ -1,6 +1,6 @@
 //! `tasklock shards`. The shared scenarios run it on each store.
 
-use std::{collections::HashSet, process::Stdio};
+use std::{collections::HashSet, fs::File, process::Stdio};
 
 use rustix::process::Signal;
 use tasklock_tests::{Shell, eventually, processes::signal, status, text};
@@ -42,7 +42,7 @@ async fn a_command_whose_shard_moves_is_killed_after_the_grace_period() {
     let _first = shell.start("shards outbox --count 2 --ttl 6 --grace 0.5", deaf);
     let (stays, moves) = (shell.written("pid0").await, shell.written("pid1").await);
     let script = format!("kill -0 {moves} || echo alone >> second; exec sleep 1000");
-    let _second = shell.start("shards outbox --count 2 --ttl 6", &script);
+    let _second = shell.start("shards outbox --count 2 --ttl 3", &script);
     assert_eq!(shell.lines("second", 1).await, ["alone"]);
     assert!(tasklock_tests::servers::is_alive(&stays));
 }
@@ -58,6 +58,36 @@ async fn a_command_that_ends_or_loses_its_lock_begins_again_alone() {
     gone(&broken).await;
     eventually("both begin again", async || shell.read("started").lines().count() == 5).await;
     assert_eq!(shell.read("started").matches("outbox:2").count(), 1);
+}
+
+#[tokio::test]
+async fn only_a_failed_command_loses_its_descendants_before_the_restart() {
+    let shell = Shell::of_files();
+    let script = "for pid in $(cat pids$TASKLOCK_SHARD); do kill -0 $pid && echo $TASKLOCK_SHARD >> left; done
+                  sleep 10 >&- 2>&- & echo $! >> pids$TASKLOCK_SHARD; exit $TASKLOCK_SHARD";
+    let instance = shell.start("shards outbox --count 2", script);
+    shell.lines("pids0", 2).await;
+    shell.lines("pids1", 2).await;
+    signal(instance.id().unwrap(), Signal::TERM);
+    let log = text(&ended(instance).await.stderr);
+    assert_eq!(HashSet::from_iter(shell.read("left").lines()), HashSet::from(["0"]));
+    let failure =
+        r#"the work of shard 1 has failed, and pauses for 2s: the command of "outbox:1" has ended with status 1"#;
+    assert!(log.contains(failure) && !log.contains("shard 0"), "{log}");
+}
+
+#[tokio::test]
+async fn an_instance_with_another_count_says_why_it_waits() {
+    let shell = Shell::of_files();
+    let old = shell.start("shards outbox --count 2 --ttl 6", "echo >> old; exec sleep 1000");
+    shell.lines("old", 2).await;
+    let mut new = shell.guarding("shards outbox --count 3 --ttl 6", "echo >> new; exec sleep 1000");
+    let _new = new.stderr(File::create(shell.folder.file("log")).unwrap()).spawn().unwrap();
+    let reason = format!("its count is 3, but process {} on ", old.id().unwrap());
+    assert!(shell.written("log").await.contains(&reason), "{}", shell.read("log"));
+    assert_eq!(shell.read("new"), "");
+    signal(old.id().unwrap(), Signal::TERM);
+    shell.lines("new", 3).await;
 }
 
 #[tokio::test]
@@ -78,8 +108,6 @@ async fn tasklock_raises_only_its_own_limit_of_open_files() {
 }
 
 mod load {
-    use std::fs::File;
-
     use tasklock_tests::servers::RedisServer;
     use tokio::process::Child;
 

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use rustix::process::Signal;
 use serde_json::Value;
 use tasklock::backend::AsyncLock as _;
@@ -10,7 +9,7 @@ use tokio::{process::Child, time::sleep};
 
 use super::suites::Has;
 use crate::{
-    Scene, eventually,
+    Scene,
     processes::signal,
     servers::{Server, built},
     soon, status, text, until_waiting,
@@ -116,58 +115,6 @@ pub async fn leader_passes_to_the_standby(server: &dyn Server) {
     terminate(standby).await;
 }
 
-/// A second process joins, and gets half of the shards.
-pub async fn two_processes_share_the_shards(server: &dyn Server) {
-    let scene = Scene::on(server);
-    let shards = Shards { scene: &scene, count: 4 };
-    let first = shards.start("a");
-    shards.until_shared_by(&["a"]).await;
-    let second = shards.start("b");
-    shards.until_shared_by(&["a", "b"]).await;
-    shards.end([first, second]).await;
-}
-
-/// Three processes share 16 shards, while one is killed and another one joins.
-pub async fn shards_spread_over_the_living_processes(server: &dyn Server) {
-    let scene = Scene::on(server);
-    let shards = Shards { scene: &scene, count: 16 };
-    let [mut killed, second, third] = ["a", "b", "c"].map(|name| shards.start(name));
-    shards.until_shared_by(&["a", "b", "c"]).await;
-    killed.kill().await.unwrap();
-    let fourth = shards.start("d");
-    shards.until_shared_by(&["b", "c", "d"]).await;
-    shards.end([second, third, fourth]).await;
-}
-
-/// Processes of `tasklock shards`. The program of each shard writes the name of its process to a file.
-struct Shards<'a> {
-    scene: &'a Scene<'a>,
-    count: usize,
-}
-
-impl Shards<'_> {
-    fn start(&self, name: &str) -> Child {
-        // The kernel's own lock shows two programs of one shard.
-        let script =
-            format!("exec 9> s$TASKLOCK_SHARD; flock -n 9 || echo twice > twice; echo {name} >&9; exec sleep 1000");
-        self.scene.start(&format!("shards outbox --count {} --ttl 8 --grace 1 --name {name}", self.count), &script)
-    }
-
-    async fn until_shared_by(&self, names: &[&str]) {
-        let is_even = async || {
-            let owners: Vec<_> = (0..self.count).map(|shard| self.scene.read(&format!("s{shard}"))).collect();
-            let shares = names.iter().map(|name| owners.iter().filter(|owner| owner.trim() == *name).count());
-            shares.clone().sum::<usize>() == self.count && shares.min() >= Some(self.count / names.len())
-        };
-        eventually(&format!("{names:?} share the shards"), is_even).await;
-    }
-
-    async fn end(&self, processes: impl IntoIterator<Item = Child>) {
-        join_all(processes.into_iter().map(terminate)).await;
-        assert_eq!(self.scene.read("twice"), "");
-    }
-}
-
 /// Two commands have the two permits, and a third one waits.
 pub async fn a_killed_command_frees_its_permit(server: &dyn Server) {
     let scene = Scene::on(server);
@@ -213,7 +160,7 @@ async fn until_one_waits(scene: &Scene<'_>, key: &str) {
     }
 }
 
-async fn terminate(mut command: Child) {
+pub(super) async fn terminate(mut command: Child) {
     signal(command.id().expect("a running command"), Signal::TERM);
     soon("the command ends", command.wait()).await.unwrap();
 }

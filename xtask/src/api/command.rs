@@ -12,11 +12,12 @@ use super::{Entries, html::between};
 use crate::{Failure, cargo, target};
 
 /// Each subcommand that has `--json`, with arguments that make it print all fields while the job `job` runs,
-/// after a failed and a successful run.
+/// after a failed and a successful run. `fleet` runs as the work of a shard instead.
 const JSON: &[&[&str]] = &[
     &["ls"],
     &["who", "job"],
     &["jobs"],
+    &["fleet", "outbox"],
     &["forget", "job"],
     &["break", "other"],
     &["doctor"],
@@ -83,8 +84,13 @@ fn json(program: &Path, words: &[&str]) -> Result<Vec<String>, Failure> {
     let arguments = JSON.iter().find(|arguments| arguments.starts_with(words)).ok_or(unknown)?;
     let locks = target()?.join("api-locks");
     let mut command = Command::new("/bin/sh");
-    let runs = r#"for status in 1 0; do "$0" once job --every 1w -- /bin/sh -c "exit $status"; done
-                  exec "$0" once job --cron '* * * * * *' -- "$@""#;
+    let runs = if words == ["fleet"] {
+        // The status 127 ends `shards`.
+        r#"exec "$0" shards outbox --count 1 -- /bin/sh -c '"$@"; exit 127' sh "$@""#
+    } else {
+        r#"for status in 1 0; do "$0" once job --every 1w -- /bin/sh -c "exit $status"; done
+           exec "$0" once job --cron '* * * * * *' -- "$@""#
+    };
     command.args(["-c", runs]).arg(program).arg(program).args(*arguments).arg("--json");
     command.env_clear().env("TASKLOCK_URL", format!("file://{}", locks.display())).stderr(Stdio::inherit());
     // The exit status may be 1, for example if no lock was broken.

@@ -1,8 +1,8 @@
-//! The command of each later release shares a job with the present one.
+//! The command of each later release shares a job and shards with the present one.
 
 use std::path::Path;
 
-use tasklock_tests::{Shell, servers::built, status, text};
+use tasklock_tests::{Shell, eventually, servers::built, status, text};
 
 use crate::peer::Version;
 
@@ -43,6 +43,53 @@ async fn old_and_new_commands_share_a_job() {
             assert_eq!(tasklock(&shell, old, "once job --every 1s -- echo ran").await, ran);
             assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 0);
             assert!(tasklock(&shell, old, "jobs").await.1.contains("\njob "));
+        }
+    }
+}
+
+#[tokio::test]
+async fn old_and_new_commands_share_shards() {
+    let new = built("tasklock");
+    let mut with_shards = Vec::new();
+    for old in Version::released().iter().filter_map(Version::tasklock) {
+        if tasklock(&Shell::of_files(), &old, "help shards").await.0 == 0 {
+            with_shards.push(old);
+        }
+    }
+    assert!(!with_shards.is_empty(), "no release has shards");
+
+    for old in &with_shards {
+        for (first, second) in [(old, &new), (&new, old)] {
+            let shell = Shell::of_files();
+            let start = |program: &Path, name: &str, flags: &[&str]| {
+                // The kernel's own lock shows two programs of one shard.
+                let script =
+                    format!("exec 9> s$TASKLOCK_SHARD; flock -n 9 || echo > twice; echo {name} >&9; exec sleep 1000");
+                let mut command = shell.program(program);
+                command.args(["shards", "outbox", "--count", "6", "--ttl", "3"]).args(flags);
+                command.args(["--", "sh", "-c", &script]).spawn().unwrap()
+            };
+            let until_owned_by = async |names: &str| {
+                eventually(&format!("the owners are {names}"), async || {
+                    let mut owners: Vec<_> = (0..6).map(|shard| shell.read(&format!("s{shard}"))).collect();
+                    owners.sort();
+                    owners.concat().replace('\n', "") == names
+                })
+                .await;
+                let check = async || tasklock(&shell, &new, "fleet outbox --count 6 --check").await.0 == 0;
+                eventually("each shard has an owner", check).await;
+            };
+
+            let mut replaced = start(first, "a", &[]);
+            until_owned_by("aaaaaa").await;
+            let _staying = start(second, "b", &[]);
+            until_owned_by("aaabbb").await;
+            replaced.kill().await.unwrap();
+            until_owned_by("bbbbbb").await;
+            // An old instance does not know the limit, and gives up three shards. It must take two of them back.
+            let _limited = start(&new, "c", &["--max-shards", "1"]);
+            until_owned_by("bbbbbc").await;
+            assert_eq!(shell.read("twice"), "");
         }
     }
 }

@@ -1,0 +1,128 @@
+//! Shows the owners of shards, and the shares of the instances: `fleet`.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tasklock::{
+    __private::jobs::{Listed, Overview},
+    Locker,
+    inspect::Holder,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    args::Fleet,
+    exit::Failure,
+    output::{print, short},
+    show::holder_object,
+    table::{Column, Table},
+};
+
+/// `tasklock fleet`. With `--check`, the exit status is 1 if a shard has no owner.
+pub(crate) async fn show(lock: &Locker, wanted: &Fleet) -> Result<u8, Failure> {
+    let read = || Overview::read(lock.key(&wanted.key), wanted.count);
+    let mut fleet = read().await?;
+    let mut unowned = unowned_shards(&fleet);
+
+    // A shard that moves is free for a moment. So the check counts only the shards that are free each time.
+    let end = Instant::now() + fleet.round * 2;
+    while wanted.check && !unowned.is_empty() && !fleet.instances.is_empty() && Instant::now() < end {
+        sleep(fleet.round / 2).await;
+        fleet = read().await?;
+        let still_unowned = unowned_shards(&fleet);
+        unowned.retain(|shard| still_unowned.contains(shard));
+    }
+
+    if let (Some(assumed), Some(stated)) = (wanted.count, fleet.stated_count)
+        && assumed != stated
+    {
+        say!("warning: --count is {assumed}, but the instances of {:?} have the count {stated}", wanted.key);
+    }
+    let problem = problem(&wanted.key, &fleet, &unowned);
+    let text = match (wanted.output.json, wanted.check, &problem) {
+        (true, ..) => format!("{}\n", object(&wanted.key, &fleet, &unowned)),
+        (false, true, Some(problem)) => format!("FAILED: {problem}\n"),
+        (false, true, None) => format!("OK: all {} shards have an owner\n", fleet.shards.len()),
+        (false, false, _) => tables(&fleet, problem.as_deref()),
+    };
+    let printed = print(&text);
+    if wanted.check && problem.is_some() { Ok(1) } else { printed }
+}
+
+fn unowned_shards(fleet: &Overview) -> Vec<usize> {
+    (0..fleet.shards.len()).filter(|shard| fleet.shards[*shard].is_none()).collect()
+}
+
+fn shards_of(instance: &Listed, fleet: &Overview) -> Vec<usize> {
+    let is_owner = |shard: &usize| fleet.shards[*shard].as_ref().is_some_and(|it| it.owner == instance.holder.owner);
+    (0..fleet.shards.len()).filter(is_owner).collect()
+}
+
+fn problem(key: &str, fleet: &Overview, unowned: &[usize]) -> Option<String> {
+    if fleet.instances.is_empty() && unowned.len() == fleet.shards.len() {
+        Some(format!("no instance runs the shards of {key:?}"))
+    } else if fleet.shards.is_empty() {
+        Some(format!("the instances of {key:?} are too old to state their count: add --count"))
+    } else if unowned.is_empty() {
+        None
+    } else {
+        let numbers: Vec<_> = unowned.iter().map(usize::to_string).collect();
+        Some(format!("{} of {} shards have no owner: {}", unowned.len(), fleet.shards.len(), numbers.join(", ")))
+    }
+}
+
+fn object(key: &str, fleet: &Overview, unowned: &[usize]) -> Value {
+    let instance = |instance: &Listed| {
+        json!({
+            "holder": holder_object(&instance.holder),
+            "living": instance.is_living,
+            "shards": shards_of(instance, fleet),
+            "share": instance.share,
+            "limit": instance.limit,
+        })
+    };
+    let shard =
+        |(shard, holder): (usize, Option<&Holder>)| json!({ "shard": shard, "holder": holder.map(holder_object) });
+    json!({
+        "key": key,
+        "count": (!fleet.shards.is_empty()).then_some(fleet.shards.len()),
+        "instances": fleet.instances.iter().map(instance).collect::<Value>(),
+        "shards": fleet.shards.iter().map(Option::as_deref).enumerate().map(shard).collect::<Value>(),
+        "unowned": unowned,
+    })
+}
+
+fn tables(fleet: &Overview, problem: Option<&str>) -> String {
+    use Column::{Name, Number, Text};
+    let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short);
+    let mut parts = Vec::new();
+
+    let columns =
+        [("INSTANCE", Name), ("AGE", Number), ("OWNS", Number), ("SHARE", Number), ("LIMIT", Number), ("STATE", Text)];
+    let mut instances = Table::new(columns);
+    for instance in &fleet.instances {
+        let cells = [
+            instance.holder.owner.name().to_owned(),
+            time(instance.holder.held),
+            shards_of(instance, fleet).len().to_string(),
+            instance.share.to_string(),
+            instance.limit.map_or_else(|| "-".to_owned(), |limit| limit.to_string()),
+            if instance.is_living { "living" } else { "silent" }.to_owned(),
+        ];
+        instances.add(cells, []);
+    }
+    parts.extend((!fleet.instances.is_empty()).then(|| instances.to_string()));
+
+    let mut shards = Table::new([("SHARD", Number), ("HELD", Number), ("OWNER", Name)]);
+    for (shard, holder) in fleet.shards.iter().enumerate() {
+        let cells = match holder {
+            Some(holder) => [shard.to_string(), time(holder.held), holder.owner.name().to_owned()],
+            None => [shard.to_string(), "-".to_owned(), "none".to_owned()],
+        };
+        shards.add(cells, []);
+    }
+    parts.extend((!fleet.shards.is_empty()).then(|| shards.to_string()));
+
+    parts.extend(problem.map(|problem| format!("{problem}\n")));
+    parts.join("\n")
+}
