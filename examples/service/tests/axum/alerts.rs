@@ -11,8 +11,8 @@ use super::{
 };
 
 const PAGE: &str = include_str!("../../../../docs/operations.md");
-/// The service has no job and no leader, so these always fire.
-const ABSENT: [&str; 2] = ["JobOverdue", "NobodyLeads"];
+/// The service has no job, no leader and no shards, so these always fire.
+const ABSENT: [&str; 3] = ["JobOverdue", "NobodyLeads", "ShardsWithoutOwner"];
 /// Each scrape stands for one minute. The rules need a quarter of an hour.
 const MINUTES: usize = 20;
 
