@@ -99,7 +99,10 @@ impl Clock {
             Source::Boot => Mono(nanos(boot_time())),
             Source::Tokio => {
                 let now = tokio::time::Instant::now().into_std() + HEAD_START;
-                Mono(nanos(now.saturating_duration_since(*ORIGIN)))
+                let origin = *ORIGIN;
+                #[cfg(feature = "testing")]
+                let origin = crate::replay::start().unwrap_or(origin);
+                Mono(nanos(now.saturating_duration_since(origin)))
             }
         }
     }

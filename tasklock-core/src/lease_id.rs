@@ -51,6 +51,14 @@ impl LeaseId {
     }
 }
 
+/// Makes the lease IDs, the pauses and the paused clock of this thread repeat. Only for a test whose store is its own. Call this
+/// first in its runtime.
+#[cfg(feature = "testing")]
+pub fn seed_this_thread(seed: u64) {
+    NEXT.set(u128::from(seed) << 64);
+    crate::replay::begin();
+}
+
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.as_u128())

@@ -50,6 +50,8 @@ pub mod memory;
 mod mode;
 mod mutex;
 mod options;
+#[cfg(feature = "testing")]
+mod replay;
 mod report;
 mod retry;
 mod shards;

@@ -19,6 +19,9 @@ pub use crate::{
     escape::Escaped, key::encode::KeyBuilder, locker::current::lend, mutex::lock, workers::let_others_run,
 };
 
+#[cfg(feature = "testing")]
+pub use crate::lease_id::seed_this_thread;
+
 /// What the command needs of jobs, standbys and shards.
 pub mod jobs {
     pub use crate::jobs::{

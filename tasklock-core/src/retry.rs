@@ -108,6 +108,12 @@ impl RetryPolicy {
     pub(crate) fn pause(&self, attempts: u32) -> Duration {
         let growth = self.factor.powi(attempts.saturating_sub(1).min(1_000) as i32);
         let grown = (self.first.as_secs_f64() * growth).min(self.cap.as_secs_f64());
+        // The crate `backoff` takes no seed.
+        #[cfg(feature = "testing")]
+        if crate::replay::start().is_some() {
+            let variation = crate::lease_id::LeaseId::fresh().jitter() as f64 / 512.0 - 1.0;
+            return Duration::from_secs_f64(grown * (1.0 + self.jitter * variation));
+        }
         self.backoff_from(Duration::from_secs_f64(grown)).next_backoff().unwrap_or(self.cap)
     }
 

@@ -65,7 +65,7 @@ impl Driver {
         let (driver, question) = (self.clone(), question(self.services.store.backend.clone()));
         let end = self.now().after(queues_for);
         let asked = self.runtime().spawn(async move {
-            let _admitted = driver.admission(limit.priority, end, ANSWER_WAIT).await?;
+            let _admitted = driver.admission(limit.priority, end, ANSWER_WAIT, is_of_holder).await?;
             let silent = |waited| Err(BackendError::unknown(format!("the store did not answer within {waited:?}")));
             let sent = driver.now();
             let answer = driver

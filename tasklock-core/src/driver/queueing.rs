@@ -67,6 +67,7 @@ impl Driver {
         priority: Priority,
         end: Mono,
         patience: Duration,
+        is_of_holder: bool,
     ) -> Result<Admitted, LockError> {
         let Services { admission, liveness, .. } = &self.services;
         let mut queued = match admission.enter(priority) {
@@ -77,7 +78,9 @@ impl Driver {
         let entered = self.now();
         let admitted = loop {
             let admitted = timeout(end.since(self.now()).min(OUTAGE_CHECK), &mut queued).await.ok();
-            self.check_open()?;
+            if !is_of_holder {
+                self.check_open()?;
+            }
             let now = self.now();
             let is_impatient = |since: Mono| now.since(since.max(entered)) >= patience;
             if admitted.is_some() || now >= end || liveness.outage_since(now).is_some_and(is_impatient) {

@@ -51,6 +51,7 @@ impl Renewer {
         tokio::pin!(drained);
         loop {
             tokio::select! {
+                biased;
                 () = &mut drained => break,
                 () = driver.services.alarm.moved() => {}
                 () = driver.sleep() => driver.handle_timers(),

@@ -15,7 +15,14 @@ const MAX_PREFIX: usize = 64;
 /// Separates prefix and name. No prefix may contain this character, so a key has only one possible prefix.
 const JOIN: char = ':';
 
-static HASHER: LazyLock<hashbrown::DefaultHashBuilder> = LazyLock::new(Default::default);
+/// Random for each process, so that no input can choose keys that collide.
+#[cfg(not(feature = "testing"))]
+type Hashes = hashbrown::DefaultHashBuilder;
+/// The hash decides the order in which the driver visits keys, and a seeded test must be able to repeat that order.
+#[cfg(feature = "testing")]
+type Hashes = std::hash::BuildHasherDefault<std::hash::DefaultHasher>;
+
+static HASHER: LazyLock<Hashes> = LazyLock::new(Hashes::default);
 
 /// The text that names a lock: 1 to 512 bytes without control characters. Cheap to clone.
 ///

@@ -188,7 +188,7 @@ impl InOneStep {
         let (driver, end) = (self.locker.driver(), self.options.end_of_queueing(self.started));
         let admitted = tokio::select! {
             biased;
-            admitted = driver.admission(priority, end, self.options.patience) => admitted,
+            admitted = driver.admission(priority, end, self.options.patience, false) => admitted,
             // No caller receives this error.
             () = caller.closed() => Err(LockError::ShutDown),
             () = driver.closes() => Err(LockError::ShutDown),

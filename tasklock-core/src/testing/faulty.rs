@@ -326,6 +326,7 @@ impl<B: AsyncLock> AsyncLock for Faulty<B> {
             match event {
                 Some(event) => return event,
                 None => tokio::select! {
+                    biased;
                     () = self.faults.0.told.notified() => {}
                     event = self.inner.event() => return event,
                 },

@@ -34,6 +34,7 @@ mod overload;
 mod panics;
 mod polled;
 mod pools;
+mod programs;
 mod reentrant;
 mod release;
 mod renewals;

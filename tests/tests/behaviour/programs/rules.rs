@@ -1,0 +1,152 @@
+//! [`Rules`]: records what the programs do, and which rules that breaks.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex},
+};
+
+use tasklock::{Lease, LockError, LossReason};
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Weather {
+    Calm,
+    Stormy,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Access {
+    Exclusive,
+    Shared,
+}
+
+/// What may excuse the error of a call in a calm world.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Circumstances {
+    pub(super) process: usize,
+    /// Other tasks use the key, too.
+    pub(super) is_contended: bool,
+    pub(super) has_max_hold: bool,
+}
+
+pub(super) struct Rules {
+    pub(super) weather: Weather,
+    start: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    trace: Vec<String>,
+    violations: Vec<String>,
+    keys: BTreeMap<String, Holders>,
+    shut_down: BTreeSet<usize>,
+    begun_ticks: BTreeSet<u64>,
+}
+
+#[derive(Default)]
+struct Holders {
+    present: Vec<(Lease, Access)>,
+    last_exclusive_token: u64,
+    last_token: u64,
+}
+
+/// A task that relies on its lease, until this is dropped.
+pub(super) struct Inside(Arc<Rules>, Lease);
+
+impl Rules {
+    pub(super) fn new(weather: Weather) -> Self {
+        Rules { weather, start: Instant::now(), state: Mutex::default() }
+    }
+
+    pub(super) fn note(&self, event: &str) {
+        self.state.lock().unwrap().trace.push(format!("{:?}: {event}", self.start.elapsed()));
+    }
+
+    pub(super) fn require(&self, holds: bool, violation: impl FnOnce() -> String) {
+        if !holds {
+            self.state.lock().unwrap().violations.push(format!("{:?}: {}", self.start.elapsed(), violation()));
+        }
+    }
+
+    pub(super) fn require_if_calm(&self, holds: bool, violation: impl FnOnce() -> String) {
+        self.require(holds || self.weather == Weather::Stormy, violation);
+    }
+
+    pub(super) fn note_shutdown(&self, process: usize) {
+        self.note(&format!("process {process} shuts down"));
+        self.state.lock().unwrap().shut_down.insert(process);
+    }
+
+    pub(super) fn is_shut_down(&self, process: usize) -> bool {
+        self.state.lock().unwrap().shut_down.contains(&process)
+    }
+
+    /// For a job with `at_most_once`.
+    pub(super) fn begin_tick(&self, tick: u64) {
+        let is_first = self.state.lock().unwrap().begun_ticks.insert(tick);
+        self.require(is_first, || format!("the tick {tick} begins twice"));
+    }
+
+    pub(super) fn enter(self: &Arc<Self>, lease: &Lease, access: Access) -> Inside {
+        let key = lease.key().name();
+        let token = lease.fencing_token().get();
+        if lease.is_held() {
+            let mut state = self.state.lock().unwrap();
+            let holders = state.keys.entry(key.to_owned()).or_default();
+            let excludes =
+                |(other, its): &(Lease, Access)| other.is_held() && [access, *its].contains(&Access::Exclusive);
+            let is_alone = !holders.present.iter().any(excludes);
+            let floor = if access == Access::Exclusive { holders.last_token } else { holders.last_exclusive_token };
+            holders.present.push((lease.clone(), access));
+            holders.last_token = holders.last_token.max(token);
+            if access == Access::Exclusive {
+                holders.last_exclusive_token = token;
+            }
+            drop(state);
+            self.require(is_alone, || format!("{key} has two holders"));
+            self.require(token > floor, || format!("the token of {key} has not risen"));
+        }
+        Inside(self.clone(), lease.clone())
+    }
+
+    /// Checks that the circumstances explain the error of a call.
+    pub(super) fn judge(&self, call: &str, outcome: Result<(), LockError>, circumstances: Circumstances) {
+        // The text of an error has times and tokens that come from the wall clock.
+        let Err(error) = outcome else { return self.note(&format!("{call} ends")) };
+        self.note(&format!("{call} fails: {:?}", std::mem::discriminant(&error)));
+        let is_shut_down = self.is_shut_down(circumstances.process);
+        let is_explained = match &error {
+            LockError::Held { .. } | LockError::Timeout { .. } => circumstances.is_contended,
+            LockError::Lost { reason: LossReason::MaxHold, .. } => circumstances.has_max_hold,
+            LockError::ShutDown | LockError::Lost { reason: LossReason::ShutDown, .. } => is_shut_down,
+            // A shutdown may come between a job and the record of its tick.
+            LockError::Backend(_) if call.starts_with("job") && is_shut_down => true,
+            error => error.is_overloaded(),
+        };
+        self.require_if_calm(is_explained, || format!("{call} fails with: {error}, in {circumstances:?}"));
+    }
+
+    /// Returns the trace.
+    pub(super) fn verdict(&self) -> Vec<String> {
+        let state = self.state.lock().unwrap();
+        assert!(
+            state.violations.is_empty(),
+            "{}\n\nviolations:\n{}",
+            state.trace.join("\n"),
+            state.violations.join("\n")
+        );
+        state.trace.clone()
+    }
+}
+
+impl Drop for Inside {
+    fn drop(&mut self) {
+        let Inside(rules, lease) = self;
+        if let Ok(mut state) = rules.state.lock()
+            && let Some(holders) = state.keys.get_mut(lease.key().name())
+        {
+            holders.present.retain(|(other, _)| other.fencing_token() != lease.fencing_token());
+        }
+    }
+}
