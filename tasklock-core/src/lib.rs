@@ -54,7 +54,7 @@ mod options;
 mod replay;
 mod report;
 mod retry;
-mod shards;
+mod stripes;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod token;

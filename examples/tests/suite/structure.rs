@@ -9,7 +9,7 @@ use std::{
 use super::documents::{root, rust_files};
 
 /// The modules of the core. Each module imports only from modules before it.
-const CORE: &str = "workers mutex ending key token replay clock shards lease_id mode escape holder error http retry connect options \
+const CORE: &str = "workers mutex ending key token replay clock stripes lease_id mode escape holder error http retry connect options \
                     report backend engine driver memory locker locks jobs blocking testing private";
 
 /// Every other published crate is the backend of a store.

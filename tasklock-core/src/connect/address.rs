@@ -6,7 +6,7 @@ use percent_encoding::percent_decode_str;
 use url::Url;
 
 use super::{
-    doubt::{self, Doubt},
+    ambiguity::{self, Ambiguity},
     hint::{self, EXAMPLES},
     keywords,
     parameters::{self, Parameter, nearest},
@@ -128,20 +128,20 @@ impl Address {
     fn new(parts: Parts, parameters: Vec<Parameter>, is_keywords: bool) -> Result<Self, InvalidUrl> {
         let broken = |reason: &str| InvalidUrl::new("the address", reason);
         let scheme = Scheme::named(&parts.scheme);
-        let doubt = doubt::find(&parts, &parameters);
-        let refusal = match (scheme, doubt) {
+        let ambiguity = ambiguity::find(&parts, &parameters);
+        let refusal = match (scheme, ambiguity) {
             (Some(scheme), _) if scheme.has_host() && parts.hosts.is_empty() => Some(hint::slashes(scheme, &parts)),
-            (_, Some(Doubt { advice, is_certain: true })) => Some(advice.to_owned()),
+            (_, Some(Ambiguity { advice, is_certain: true })) => Some(advice.to_owned()),
             _ => None,
         };
-        let url = match (parts.url(), &refusal, doubt) {
+        let url = match (parts.url(), &refusal, ambiguity) {
             (url, Some(refusal), _) if url.is_err() || scheme.is_some_and(Scheme::is_reserved) => Err(broken(refusal)),
-            (Err(_), _, Some(Doubt { advice, .. })) => Err(broken(advice)),
+            (Err(_), _, Some(Ambiguity { advice, .. })) => Err(broken(advice)),
             (Err(error), _, None) => Err(broken(&format!("is not a URL ({error}): {EXAMPLES}"))),
             (Ok(url), ..) => Ok(url),
         }?;
-        let shown = match doubt {
-            Some(doubt) => Shown::hidden(doubt.advice),
+        let shown = match ambiguity {
+            Some(ambiguity) => Shown::hidden(ambiguity.advice),
             None => Shown::harmless(printable(&harmless(&parts, &parameters, is_keywords))),
         };
         for (n, parameter) in parameters.iter().enumerate() {
@@ -301,7 +301,7 @@ fn respell(text: &str) -> String {
 fn is_userinfo(text: &str) -> bool {
     let (place, query) = text.split_once('?').unwrap_or((text, ""));
     let last = parameters::of_query(&format!("{query}@"), false).pop();
-    let is_in_value = last.is_some_and(|last| !doubt::has_stray_at_sign(&last));
+    let is_in_value = last.is_some_and(|last| !ambiguity::has_stray_at_sign(&last));
     place.contains(':') && !text.contains('/') && !is_in_value
 }
 

@@ -1,7 +1,7 @@
 //! Suggests an address if the user wrote something similar. No suggestion repeats a text that may contain a password.
 
 use super::{
-    doubt::names_password,
+    ambiguity::names_password,
     parts::{Host, Parts},
     schemes::Scheme,
     stores::Store,

@@ -15,13 +15,13 @@
 //! | warn of a setting | [`warn`] |
 
 mod address;
+mod ambiguity;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;
 #[cfg(feature = "tls")]
 mod common_name;
 pub(crate) mod credentials;
-mod doubt;
 mod files;
 #[cfg(feature = "tls")]
 mod handshake;

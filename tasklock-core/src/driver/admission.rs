@@ -61,7 +61,7 @@ pub(crate) struct Admitted {
 pub(super) struct Queued {
     admitted: BoxFuture<'static, Admitted>,
     queued: Arc<AtomicUsize>,
-    /// Set later, because metrics are foreign code, which must not run under the mutex of a shard.
+    /// Set later, because metrics are foreign code, which must not run under the mutex of a stripe.
     pub(super) gauge: Option<QueueGauge>,
 }
 

@@ -7,11 +7,11 @@ use tokio::{runtime::Handle, time::timeout};
 
 use super::{
     admission::Admitted,
-    after::After,
+    followup::Followup,
     hold::Place,
-    own_call::{Caller, OwnCall, Run},
+    own_call::{OwnCall, OwnCallFuture, Run},
     services::Services,
-    shard::{Shard, Slot},
+    slots::{Slot, SlotTable},
     store::{PendingCall, Reply, caught, no_answer, runtime_ended},
     tasks::PICK_UP,
     time_limit::TimeLimit,
@@ -28,7 +28,7 @@ use crate::{
         acquisition::Acquisition,
         reporter::{Report, Reporter},
     },
-    shards::Shards,
+    stripes::Stripes,
 };
 
 /// All keys of one locker. The locker, its guards and its background tasks share it.
@@ -36,7 +36,7 @@ pub(crate) struct Driver {
     pub(super) services: Services,
     /// Each task waits in the store's queue.
     pub(super) strict: bool,
-    pub(super) shards: Shards<Shard>,
+    pub(super) stripes: Stripes<SlotTable>,
 }
 
 impl Driver {
@@ -81,9 +81,9 @@ impl Driver {
     }
 
     pub(super) fn input(self: &Arc<Self>, place: Place, input: Input) {
-        let mut after = After::default();
-        self.shards.at(place.shard.into()).step(&self.services, place, self.now(), input, &mut after);
-        self.finish(&mut after);
+        let mut followup = Followup::default();
+        self.stripes.at(place.stripe.into()).step(&self.services, place, self.now(), input, &mut followup);
+        self.finish(&mut followup);
     }
 
     /// Passes an input to every lock in use.
@@ -94,33 +94,38 @@ impl Driver {
     }
 
     pub(super) fn in_use(&self) -> Vec<Place> {
-        let of_shard = |(number, shard): (usize, std::sync::MutexGuard<'_, Shard>)| -> Vec<_> {
-            shard.in_use().map(|(slot, _)| Place { shard: number as u16, slot }).collect()
+        let of_stripe = |(number, stripe): (usize, std::sync::MutexGuard<'_, SlotTable>)| -> Vec<_> {
+            stripe.in_use().map(|(slot, _)| Place { stripe: number as u16, slot }).collect()
         };
-        self.shards.iter().enumerate().flat_map(of_shard).collect()
+        self.stripes.iter().enumerate().flat_map(of_stripe).collect()
     }
 
     /// Does what a step has left to do. Calls run in tasks of their own.
-    pub(super) fn finish(self: &Arc<Self>, after: &mut After) {
-        if !after.queued.is_empty() {
-            self.queue_attempts(after);
+    pub(super) fn finish(self: &Arc<Self>, followup: &mut Followup) {
+        if !followup.queued.is_empty() {
+            self.queue_attempts(followup);
         }
-        after.finish(&self.services, |call| spawn(self, call));
+        followup.finish(&self.services, |call| spawn(self, call));
     }
 
     /// Lets a task make the call that it needs, if no other task needs the lock.
-    pub(super) fn own_call(self: &Arc<Self>, slot: &mut Slot, now: Mono, after: &mut After) -> Option<Caller> {
-        let StoreCall { call, options, .. } = &after.calls.last()?.call;
+    pub(super) fn own_call(
+        self: &Arc<Self>,
+        slot: &mut Slot,
+        now: Mono,
+        followup: &mut Followup,
+    ) -> Option<OwnCallFuture> {
+        let StoreCall { call, options, .. } = &followup.calls.last()?.call;
         // With strict order and in pools, tasks with other slots may need the lock, too.
         let is_alone = slot.tasks.is_alone() && !self.strict && options.mode != Mode::Member;
         if !is_alone || !matches!(call, Call::TryAcquire { .. } | Call::Release { .. }) {
             return None;
         }
-        let call = OwnCall::new(&self.services.runtime, run(self, after.calls.pop()?));
+        let call = OwnCall::new(&self.services.runtime, run(self, followup.calls.pop()?));
         slot.own_call = Some(call.clone());
         // The timer moves the call to the runtime if the task hangs.
         slot.tasks.check_at = slot.tasks.check_at.min(now.after(PICK_UP));
-        Some(Caller(call))
+        Some(OwnCallFuture(call))
     }
 
     fn call(&self, call: &PendingCall) -> impl Future<Output = Reply> {
@@ -154,18 +159,18 @@ impl Driver {
     }
 
     pub(super) fn answered(self: &Arc<Self>, call: PendingCall, reply: Reply) {
-        let (mut after, now) = (After::default(), self.now());
-        let mut shard = self.shards.at(call.place.shard.into());
-        if let Some(slot) = shard.slot(call.place.slot) {
-            slot.tasks.note(&self.services, now, &call.call, &reply, &mut after);
-            shard.step(&self.services, call.place, now, Input::Answered(call.call.id, reply.answer), &mut after);
+        let (mut followup, now) = (Followup::default(), self.now());
+        let mut stripe = self.stripes.at(call.place.stripe.into());
+        if let Some(slot) = stripe.slot(call.place.slot) {
+            slot.tasks.note(&self.services, now, &call.call, &reply, &mut followup);
+            stripe.step(&self.services, call.place, now, Input::Answered(call.call.id, reply.answer), &mut followup);
             if self.services.closing.has_stopped() {
                 // No timer will repeat a call that has failed.
-                shard.step(&self.services, call.place, now, Input::Recheck, &mut after);
+                stripe.step(&self.services, call.place, now, Input::Recheck, &mut followup);
             }
         }
-        drop(shard);
-        self.finish(&mut after);
+        drop(stripe);
+        self.finish(&mut followup);
     }
 }
 

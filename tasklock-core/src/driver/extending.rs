@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::{after::After, driver::Driver, extension_queue::Extension, hold::Hold};
+use super::{driver::Driver, extension_queue::Extension, followup::Followup, hold::Hold};
 use crate::{engine::Change, error::LockError, options::Ttl};
 
 impl Driver {
@@ -16,18 +16,18 @@ impl Driver {
         value: Option<(String, Ttl)>,
     ) -> Result<(), LockError> {
         let (reply, extended) = oneshot::channel();
-        let (mut after, now) = (After::default(), self.now());
+        let (mut followup, now) = (Followup::default(), self.now());
         {
-            let mut shard = self.shards.at(hold.place.shard.into());
-            if let Some(slot) = shard.slot(hold.place.slot) {
+            let mut stripe = self.stripes.at(hold.place.stripe.into());
+            if let Some(slot) = stripe.slot(hold.place.slot) {
                 if let Some(input) =
-                    slot.tasks.with_rare().extensions.push(Extension { task: hold.task, change, value, reply })
+                    slot.tasks.extras_mut().extensions.push(Extension { task: hold.task, change, value, reply })
                 {
-                    shard.step(&self.services, hold.place, now, input, &mut after);
+                    stripe.step(&self.services, hold.place, now, input, &mut followup);
                 }
             }
         }
-        self.finish(&mut after);
+        self.finish(&mut followup);
         match extended.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(Some(error))) => Err(error.into()),

@@ -2,7 +2,7 @@
 
 use tokio::sync::oneshot;
 
-use super::after::Extended;
+use super::followup::Extended;
 use crate::{
     engine::{Change, Input, TaskId},
     options::Ttl,

@@ -6,7 +6,7 @@ use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
     admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, liveness::Liveness, renewer::Renewer,
-    services::Services, shard::Shard, store::Store,
+    services::Services, slots::SlotTable, store::Store,
 };
 use crate::{
     backend::{Expiry, erased::DynLock},
@@ -15,7 +15,7 @@ use crate::{
     engine::Policy,
     options::Fairness,
     report::{audience::Reporting, reporter::Reporter},
-    shards::Shards,
+    stripes::Stripes,
 };
 
 /// Lockers and guards hold this. The background task ends after the last one.
@@ -62,7 +62,7 @@ impl DriverHandle {
             alarm: Alarm::new(clock, runtime.clone()),
             closing: Closing::within(shutdown_timeout),
         };
-        let driver = Arc::new(Driver { services, strict, shards: Shards::new(Shard::new) });
+        let driver = Arc::new(Driver { services, strict, stripes: Stripes::new(SlotTable::new) });
         runtime.spawn(Renewer::new(driver.clone()).run(last_dropped));
         DriverHandle { driver, _alive: alive }
     }

@@ -27,7 +27,7 @@ use crate::{
 /// Where a lock has its state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Place {
-    pub(super) shard: u16,
+    pub(super) stripe: u16,
     pub(super) slot: u32,
 }
 

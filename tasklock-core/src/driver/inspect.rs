@@ -11,9 +11,9 @@ use crate::{
 impl Driver {
     /// Adds what the store does not know: the waiters of this process, and the task that has its lock now.
     pub(crate) fn complete(&self, key: &Key, mut state: LockState) -> LockState {
-        let mut shard = self.shards.of(key);
-        let Some(number) = shard.find(key) else { return state };
-        let Some(slot) = shard.slot(number) else { return state };
+        let mut stripe = self.stripes.of(key);
+        let Some(number) = stripe.find(key) else { return state };
+        let Some(slot) = stripe.slot(number) else { return state };
         let unseen = slot.tasks.waiting().saturating_sub(slot.state.enqueued());
         state.waiters = state.waiters.map(|seen| seen.saturating_add(unseen as u64));
         if let Some(holder) = &mut state.holder {
@@ -31,7 +31,7 @@ impl Driver {
     pub(crate) fn lose_all(self: &Arc<Self>, key: &Key, reason: crate::ending::LossReason) -> usize {
         let mut lost = 0;
         for place in self.in_use() {
-            let leases: Vec<_> = match self.shards.at(place.shard.into()).slot(place.slot) {
+            let leases: Vec<_> = match self.stripes.at(place.stripe.into()).slot(place.slot) {
                 Some(slot) if slot.tasks.key == *key => slot.tasks.holds().map(|(_, lease)| lease).collect(),
                 _ => continue,
             };
@@ -43,24 +43,24 @@ impl Driver {
 
     /// Whether tasks of this process wait for this lock, or hold it.
     pub(crate) fn is_in_use(&self, key: &Key) -> bool {
-        let mut shard = self.shards.of(key);
-        shard.find(key).and_then(|slot| shard.slot(slot)).is_some_and(|slot| slot.is_in_use())
+        let mut stripe = self.stripes.of(key);
+        stripe.find(key).and_then(|slot| stripe.slot(slot)).is_some_and(|slot| slot.is_in_use())
     }
 
     /// Whether a task of this process is known to hold this lock.
     pub(crate) fn holds(&self, key: &Key) -> bool {
-        let mut shard = self.shards.of(key);
-        shard.find(key).and_then(|slot| shard.slot(slot)).is_some_and(|slot| slot.tasks.holds().next().is_some())
+        let mut stripe = self.stripes.of(key);
+        stripe.find(key).and_then(|slot| stripe.slot(slot)).is_some_and(|slot| slot.tasks.holds().next().is_some())
     }
 
     pub(crate) fn stats(&self) -> Stats {
         let background = self.services.closing.background.load(Ordering::Acquire);
         let mut stats = Stats { background, queued_calls: self.services.admission.queued(), ..Stats::default() };
-        for shard in self.shards.iter() {
-            for (_, slot) in shard.in_use() {
+        for stripe in self.stripes.iter() {
+            for (_, slot) in stripe.in_use() {
                 stats.held += slot.tasks.holds().count() + slot.state.deferred();
                 stats.queued_keys += usize::from(slot.tasks.waiting() > 0);
-                let dropped = slot.tasks.rare.as_ref().map_or(0, |rare| rare.extensions.dropped());
+                let dropped = slot.tasks.extras.as_ref().map_or(0, |extras| extras.extensions.dropped());
                 stats.background += slot.state.ending().count() + dropped;
             }
         }

@@ -2,17 +2,17 @@
 //! for locks.
 //!
 //! ```text
-//! Locker, Guard ── input ──► Driver ──► Shard: a KeyState and its Tasks for each key ── calls ──► Store
+//! Locker, Guard ── input ──► Driver ──► SlotTable: a KeyState and its Tasks for each key ── calls ──► Store
 //!       ▲                                   ▲      │
 //!       │                             Wake, │      │ effects
 //!       │                           answers │      ▼
-//!       └──────────── Hold, Seat ◄──────────┴── Performer
+//!       └──────────── Hold, Mailbox ◄──────────┴── Performer
 //! ```
 //!
-//! 1. A task locks the shard of its key, and makes one step of the engine: [`waiting`], [`extending`], [`releasing`].
+//! 1. A task locks the stripe of its key, and makes one step of the engine: [`waiting`], [`extending`], [`releasing`].
 //! 2. The [`Performer`](perform) writes what the engine decides to the [`Hold`](hold::Hold) of each task, or to the
-//!    [`Seat`](seat::Seat) of a task that waits.
-//! 3. Calls, wakers, the log and the observer run [after](after::After) the shard is unlocked, because they are foreign code.
+//!    [`Mailbox`](mailbox::Mailbox) of a task that waits.
+//! 3. Calls, wakers, the log and the observer run [after](followup::Followup) the stripe is unlocked, because they are foreign code.
 //!    Only stores that answer without waiting, such as memory and files, are called within the step.
 //! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
@@ -21,18 +21,19 @@
 //! 7. [`Liveness`](liveness::Liveness) says whether the store answers. A slow store gets more time: [`limiting`], [`renewing`].
 
 pub(crate) mod admission;
-mod after;
 mod alarm;
 mod closing;
 #[allow(clippy::module_inception)]
 pub(crate) mod driver;
 mod extending;
 mod extension_queue;
+mod followup;
 pub(crate) mod handle;
 pub(crate) mod hold;
 pub(crate) mod inspect;
 mod limiting;
 mod liveness;
+pub(crate) mod mailbox;
 mod notes;
 mod own_call;
 mod perform;
@@ -41,10 +42,9 @@ mod queueing;
 mod releasing;
 mod renewer;
 mod renewing;
-pub(crate) mod seat;
 mod services;
-mod shard;
 pub(crate) mod shutdown;
+mod slots;
 mod stalls;
 pub(crate) mod store;
 mod task_timers;

@@ -3,7 +3,7 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use super::{
-    after::After,
+    followup::Followup,
     services::Services,
     store::Reply,
     tasks::{Stage, Tasks, twice},
@@ -24,45 +24,59 @@ const SEARCHED: usize = 64;
 
 impl Tasks {
     /// Keeps what errors and the log need of a reply.
-    pub(super) fn note(&mut self, services: &Services, now: Mono, call: &StoreCall, reply: &Reply, after: &mut After) {
+    pub(super) fn note(
+        &mut self,
+        services: &Services,
+        now: Mono,
+        call: &StoreCall,
+        reply: &Reply,
+        followup: &mut Followup,
+    ) {
         let Reply { answer, error, holder, position } = reply;
         if let Some(error) = error.as_ref().filter(|_| services.reporter.audience.is_present()) {
-            after.report(&self.key, Report::StoreFailed { operation: call.call.name(), error: error.clone() });
+            followup.report(&self.key, Report::StoreFailed { operation: call.call.name(), error: error.clone() });
         }
         if let Call::Wait { .. } = call.call {
             return self.waits_ended(|id| id == call.id);
         }
         match error {
-            None => after.answered = true,
+            None => followup.answered = true,
             Some(error) => {
                 if error.is_retryable() {
-                    after.report(&self.key, Report::CallFailed { call: call.call.name(), error: error.clone() });
+                    followup.report(&self.key, Report::CallFailed { call: call.call.name(), error: error.clone() });
                 }
-                self.with_rare().error = Some(error.clone());
+                self.extras_mut().error = Some(error.clone());
             }
         }
         match (answer, &call.call) {
             (Answer::Busy { .. }, Call::TryAcquire { intent, .. }) => {
-                self.with_rare().holder = holder.clone().map(|holder| (now, holder));
+                self.extras_mut().holder = holder.clone().map(|holder| (now, holder));
                 if *intent != Intent::Try {
-                    self.observe_waiters(*position, after);
+                    self.observe_waiters(*position, followup);
                 }
             }
             (Answer::Renewed(_) | Answer::Failed(_), Call::Renew { .. }) => {
                 if services.reporter.is_observed() {
-                    after.report(&self.key, Report::Renewed { error: error.clone() });
+                    followup.report(&self.key, Report::Renewed { error: error.clone() });
                 }
                 if error.is_none() {
                     self.overdue_ended(call.id.lease);
                 }
-                self.renewal_ended(services, now, call, error.is_some(), after);
+                self.renewal_ended(services, now, call, error.is_some(), followup);
             }
             _ => {}
         }
     }
 
     /// Warns of a renewal that was late, and of a lock that is held for long.
-    fn renewal_ended(&mut self, services: &Services, now: Mono, call: &StoreCall, failed: bool, after: &mut After) {
+    fn renewal_ended(
+        &mut self,
+        services: &Services,
+        now: Mono,
+        call: &StoreCall,
+        failed: bool,
+        followup: &mut Followup,
+    ) {
         let key = self.key.clone();
         let Some(task) = call.holder.and_then(|task| self.get(task)) else { return };
         let Stage::Holding { hold, renewed, .. } = &mut task.stage else { return };
@@ -79,11 +93,11 @@ impl Tasks {
             && deadline != hold.max_until()
             && !services.reporter.outage.is_ongoing()
         {
-            after.report(&key, Report::LateRenewal { left });
+            followup.report(&key, Report::LateRenewal { left });
         }
         let ttl = hold.options.ttl.length();
         if task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
-            after.report(&key, Report::LongHold { held: now.since(hold.acquired), ttl });
+            followup.report(&key, Report::LongHold { held: now.since(hold.acquired), ttl });
             task.warn_at = twice(hold.acquired, now);
         }
     }
@@ -101,18 +115,18 @@ impl Tasks {
             Arc::new(holder.remaining((hold.deadline() != Mono::NEVER).then_some(left)))
         });
         own.or_else(|| {
-            let (seen, holder) = self.rare.as_ref()?.holder.as_ref()?;
+            let (seen, holder) = self.extras.as_ref()?.holder.as_ref()?;
             Some(Arc::new(holder.aged(now.since(*seen))))
         })
     }
 
     /// Reports the waiters of a held lock to the observer.
-    fn observe_waiters(&mut self, position: Option<u32>, after: &mut After) {
+    fn observe_waiters(&mut self, position: Option<u32>, followup: &mut Followup) {
         for task in &mut self.tasks {
             task.has_waited = true;
             if let Stage::Waiting { observed: observed @ false, .. } = &mut task.stage {
                 *observed = true;
-                after.report(&self.key, Report::Waiting { position });
+                followup.report(&self.key, Report::Waiting { position });
             }
         }
     }

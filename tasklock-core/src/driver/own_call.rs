@@ -11,7 +11,7 @@ use std::{
 
 use tokio::runtime::Handle;
 
-use super::seat::wake;
+use super::mailbox::wake;
 use crate::{mutex::lock, workers::share_woken_task};
 
 /// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an acquisition.
@@ -55,9 +55,9 @@ impl OwnCall {
 }
 
 /// The task's part of an [`OwnCall`]. It completes when the call has ended or is in the runtime.
-pub(crate) struct Caller(pub(super) Arc<OwnCall>);
+pub(crate) struct OwnCallFuture(pub(super) Arc<OwnCall>);
 
-impl Future for Caller {
+impl Future for OwnCallFuture {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
@@ -73,8 +73,8 @@ impl Future for Caller {
             // Timers panic if their runtime ends. The engine then receives an error, as from a call in the runtime.
             let polled = catch_unwind(AssertUnwindSafe(|| run.as_mut().poll(cx)));
             let is_pending = polled.is_ok_and(|polled| polled.is_pending());
-            let after = if is_pending { Progress::Pending(run, Some(cx.waker().clone())) } else { Progress::Gone };
-            if !matches!(replace(&mut *lock(state), after), Progress::Polled { moves: true }) {
+            let followup = if is_pending { Progress::Pending(run, Some(cx.waker().clone())) } else { Progress::Gone };
+            if !matches!(replace(&mut *lock(state), followup), Progress::Polled { moves: true }) {
                 if is_pending {
                     return Poll::Pending;
                 }
@@ -88,7 +88,7 @@ impl Future for Caller {
     }
 }
 
-impl Drop for Caller {
+impl Drop for OwnCallFuture {
     fn drop(&mut self) {
         self.0.move_to_runtime();
     }

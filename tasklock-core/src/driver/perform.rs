@@ -12,9 +12,9 @@ use std::{
 
 use super::{
     admission::Admitted,
-    after::{After, Later, QueuedAttempt},
+    followup::{Followup, Later, QueuedAttempt},
     hold::{End, Hold, Place, Status},
-    seat::Acquired,
+    mailbox::Acquired,
     services::Services,
     store::PendingCall,
     tasks::{PICK_UP, Stage, Task, Tasks},
@@ -37,7 +37,7 @@ pub(super) struct Performer<'a> {
     pub(super) place: Place,
     pub(super) now: Mono,
     pub(super) tasks: &'a mut Tasks,
-    pub(super) after: &'a mut After,
+    pub(super) followup: &'a mut Followup,
     /// The admission for the attempt that the engine makes next.
     pub(super) admitted: Admitted,
 }
@@ -56,12 +56,12 @@ impl Effects for Performer<'_> {
                 }
             }
             Effect::Extended { task, result } => {
-                let Some(extension) = self.tasks.with_rare().extensions.end(task) else { return };
+                let Some(extension) = self.tasks.extras_mut().extensions.end(task) else { return };
                 let result = result.map_err(|error| match error {
                     ExtendError::Store(failure) => Some(self.store_error(failure)),
                     ExtendError::NotHeld | ExtendError::InProgress => None,
                 });
-                self.after.push(Later::Extended(extension.reply, result));
+                self.followup.push(Later::Extended(extension.reply, result));
             }
             Effect::Lost { task, reason } => {
                 let Some(Task { stage: Stage::Holding { hold, .. } | Stage::Releasing { hold, .. }, .. }) =
@@ -70,12 +70,12 @@ impl Effects for Performer<'_> {
                     return;
                 };
                 let is_awaited = hold.finish(Status::Lost(reason));
-                self.after.lost += 1;
+                self.followup.lost += 1;
                 let held = self.now.since(hold.acquired);
-                self.after
+                self.followup
                     .report(&hold.key, Report::Lost { token: hold.token, held, reason, stall: hold.stall(reason) });
                 if is_awaited {
-                    self.after.push(Later::Signal(hold.clone()));
+                    self.followup.push(Later::Signal(hold.clone()));
                 }
             }
             Effect::Released { task, outcome } => self.released(task, outcome),
@@ -85,7 +85,7 @@ impl Effects for Performer<'_> {
                 // A shutdown that reaches its time limit has one line for all of them.
                 if !closing.is_over() {
                     let error = self.store_error(failure);
-                    self.after.report(&self.tasks.key, Report::NotReleased { error });
+                    self.followup.report(&self.tasks.key, Report::NotReleased { error });
                 }
             }
             Effect::Cut => _ = self.services.closing.cut_short.fetch_add(1, Ordering::AcqRel),
@@ -93,14 +93,21 @@ impl Effects for Performer<'_> {
     }
 
     fn admit(&mut self, id: CallId, priority: Priority) -> bool {
-        let Performer { services, place, tasks, after, .. } = self;
-        if after.admitted.as_ref().is_some_and(|admitted| admitted.0 == id) || services.closing.is_closed_for_calls() {
+        let Performer { services, place, tasks, followup, .. } = self;
+        if followup.admitted.as_ref().is_some_and(|admitted| admitted.0 == id) || services.closing.is_closed_for_calls()
+        {
             return true;
         }
         match services.admission.enter(priority) {
             Ok(admitted) => self.admitted = admitted,
             Err(queued) => {
-                after.queued.push(QueuedAttempt { place: *place, id, priority, queued, stopped: tasks.waits_for(id) });
+                followup.queued.push(QueuedAttempt {
+                    place: *place,
+                    id,
+                    priority,
+                    queued,
+                    stopped: tasks.waits_for(id),
+                });
                 return false;
             }
         }
@@ -108,22 +115,22 @@ impl Effects for Performer<'_> {
     }
 
     fn call(&mut self, call: &StoreCall) -> Option<Answer> {
-        let Performer { services, place, now, tasks, after, admitted } = self;
-        let admitted = after.admitted.take_if(|it| it.0 == call.id).map_or_else(|| take(admitted), |it| it.1);
+        let Performer { services, place, now, tasks, followup, admitted } = self;
+        let admitted = followup.admitted.take_if(|it| it.0 == call.id).map_or_else(|| take(admitted), |it| it.1);
         if let Call::Release { .. } = call.call {
             tasks.overdue_ended(call.id.lease);
         }
         if let Some(reply) = services.store.call_now(&tasks.key, call, services.closing.is_closed_for_calls()) {
-            tasks.note(services, *now, call, &reply, after);
+            tasks.note(services, *now, call, &reply, followup);
             return Some(reply.answer);
         }
         tasks.waits_ended(|id| id.lease == call.id.lease);
         let stopped = matches!(call.call, Call::Wait { .. }).then(|| tasks.waits_for(call.id));
         let is_plain_renewal = matches!(call.call, Call::Renew { .. }) && call.extends.is_none();
         let is_kept = is_plain_renewal && call.longest > call.within && !tasks.is_overdue(call.id.lease);
-        let value = call.extends.and_then(|task| tasks.with_rare().extensions.under_way(task)?.value.take());
+        let value = call.extends.and_then(|task| tasks.extras_mut().extensions.under_way(task)?.value.take());
         let (place, key, call) = (*place, tasks.key.clone(), call.clone());
-        after.call(PendingCall { place, key, call, value, stopped, is_kept, admitted });
+        followup.call(PendingCall { place, key, call, value, stopped, is_kept, admitted });
         None
     }
 
@@ -135,10 +142,10 @@ impl Effects for Performer<'_> {
 impl Performer<'_> {
     fn granted(&mut self, granted: Granted) {
         let Granted { task: id, options, lease, token, member, deadline } = granted;
-        let Performer { services, place, now, tasks, after, .. } = self;
+        let Performer { services, place, now, tasks, followup, .. } = self;
         let (key, now) = (tasks.key.clone(), *now);
-        if let Some(rare) = &mut tasks.rare {
-            rare.holder = None;
+        if let Some(extras) = &mut tasks.extras {
+            extras.holder = None;
         }
         let Some(task) = tasks.get(id) else { return };
         let hold = Arc::new(Hold {
@@ -160,16 +167,16 @@ impl Performer<'_> {
         });
         task.warn_at = now;
         if services.reporter.is_observed() {
-            after.report(&hold.key, Report::Acquired { token: hold.token, waited: now.since(task.since) });
+            followup.report(&hold.key, Report::Acquired { token: hold.token, waited: now.since(task.since) });
         }
-        let seat = if let Stage::Waiting { seat, .. } = &mut task.stage { seat.take() } else { None };
-        task.stage = Stage::Holding { hold: hold.clone(), lease, renewed: now, offered: seat.clone() };
-        match seat {
-            Some(seat) => {
-                after.wake(seat.put(Acquired::Lock(hold)));
+        let mailbox = if let Stage::Waiting { mailbox, .. } = &mut task.stage { mailbox.take() } else { None };
+        task.stage = Stage::Holding { hold: hold.clone(), lease, renewed: now, offered: mailbox.clone() };
+        match mailbox {
+            Some(mailbox) => {
+                followup.wake(mailbox.put(Acquired::Lock(hold)));
                 tasks.check_at = tasks.check_at.min(now.after(PICK_UP));
             }
-            None => after.acquired = Some(Acquired::Lock(hold)),
+            None => followup.acquired = Some(Acquired::Lock(hold)),
         }
     }
 
@@ -185,14 +192,16 @@ impl Performer<'_> {
             }
             AcquireError::NotAdmitted => {
                 let error = self.services.not_admitted(self.now, self.now.since(task.since));
-                self.after.report(&key, Report::NotAdmitted { error: error.clone() });
+                self.followup.report(&key, Report::NotAdmitted { error: error.clone() });
                 error.into()
             }
             AcquireError::Store(_) | AcquireError::ShutDown => LockError::ShutDown,
         };
         match task.stage {
-            Stage::Waiting { seat: Some(seat), .. } => self.after.wake(seat.put(Acquired::Failed(error.into()))),
-            _ => self.after.acquired = Some(Acquired::Failed(error.into())),
+            Stage::Waiting { mailbox: Some(mailbox), .. } => {
+                self.followup.wake(mailbox.put(Acquired::Failed(error.into())))
+            }
+            _ => self.followup.acquired = Some(Acquired::Failed(error.into())),
         }
     }
 
@@ -205,12 +214,12 @@ impl Performer<'_> {
                 Ok(outcome) => Report::Released { token: hold.token, held, outcome },
                 Err(failure) => Report::ReleaseFailed { held, error: self.store_error(failure) },
             };
-            self.after.report(&hold.key, report);
+            self.followup.report(&hold.key, report);
         }
         let outcome = outcome.map_err(|failure| Box::new(self.store_error(failure).into()));
         match reply {
-            Some((_, reply)) => self.after.push(Later::Released(reply, outcome)),
-            None => self.after.released_by(id, outcome),
+            Some((_, reply)) => self.followup.push(Later::Released(reply, outcome)),
+            None => self.followup.released_by(id, outcome),
         }
     }
 
@@ -219,9 +228,9 @@ impl Performer<'_> {
         let is_fatal = failure == Failure::Fatal;
         let error = self
             .tasks
-            .rare
+            .extras
             .as_ref()
-            .and_then(|rare| rare.error.as_ref())
+            .and_then(|extras| extras.error.as_ref())
             .filter(|error| error.is_retryable() != is_fatal);
         error.cloned().unwrap_or_else(|| match failure {
             Failure::Fatal => BackendError::fatal("the store refused the call"),

@@ -6,8 +6,8 @@ use tokio::time::timeout;
 
 use super::{
     admission::Admitted,
-    after::{After, QueuedAttempt},
     driver::Driver,
+    followup::{Followup, QueuedAttempt},
     services::Services,
 };
 use crate::{
@@ -24,8 +24,8 @@ const TELLING_SILENCE: (Duration, Duration) = (Duration::from_millis(500), Durat
 
 impl Driver {
     /// Lets the attempts of a step wait in tasks of their own. So no task that hangs can block the queue.
-    pub(super) fn queue_attempts(self: &Arc<Self>, after: &mut After) {
-        for mut attempt in after.queued.drain(..) {
+    pub(super) fn queue_attempts(self: &Arc<Self>, followup: &mut Followup) {
+        for mut attempt in followup.queued.drain(..) {
             attempt.queued.gauge = self.reporter().audience.queued();
             self.runtime().spawn(self.clone().admit(attempt));
         }
@@ -50,15 +50,15 @@ impl Driver {
             self.services.admission.after_releases(priority).await;
         }
         drop(queued);
-        let (mut after, needs) = (After::admitting(id, admitted), self.services.admission.time_needed(priority));
+        let (mut followup, needs) = (Followup::admitting(id, admitted), self.services.admission.time_needed(priority));
         let outage_since = outage();
-        let mut shard = self.shards.at(place.shard.into());
-        if let Some(slot) = shard.slot(place.slot) {
+        let mut stripe = self.stripes.at(place.stripe.into());
+        if let Some(slot) = stripe.slot(place.slot) {
             slot.tasks.waits_ended(|wait| wait == id);
-            shard.step(&self.services, place, self.now(), Input::Admitted { id, needs, outage_since }, &mut after);
+            stripe.step(&self.services, place, self.now(), Input::Admitted { id, needs, outage_since }, &mut followup);
         }
-        drop(shard);
-        self.finish(&mut after);
+        drop(stripe);
+        self.finish(&mut followup);
     }
 
     /// Waits for the admission of a call that the engine does not know of: until `end`, or for `patience` of an outage.

@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 use super::{
-    after::{After, Released},
     driver::Driver,
+    followup::{Followup, Released},
     hold::{Hold, Status},
-    own_call::Caller,
+    own_call::OwnCallFuture,
 };
 use crate::{ending::ReleaseOutcome, engine::Input, error::LockError, workers::share_woken_task};
 
@@ -18,7 +18,7 @@ const RELEASE_WAIT: Duration = Duration::from_secs(5);
 /// A release. It continues in the background if this is dropped.
 pub(crate) enum Releasing {
     Ended(Released),
-    Pending { outcome: oneshot::Receiver<Released>, own_call: Option<Caller> },
+    Pending { outcome: oneshot::Receiver<Released>, own_call: Option<OwnCallFuture> },
     InBackground,
 }
 
@@ -30,27 +30,27 @@ impl Driver {
             return Releasing::Ended(Ok(outcome));
         }
         let now = self.now();
-        let mut after = After::release_of(is_awaited.then_some(hold.task));
-        let mut shard = self.shards.at(hold.place.shard.into());
-        let Some(slot) = shard.slot(hold.place.slot) else { return Releasing::Ended(Ok(ReleaseOutcome::AlreadyLost)) };
+        let mut followup = Followup::release_of(is_awaited.then_some(hold.task));
+        let mut stripe = self.stripes.at(hold.place.stripe.into());
+        let Some(slot) = stripe.slot(hold.place.slot) else { return Releasing::Ended(Ok(ReleaseOutcome::AlreadyLost)) };
         slot.tasks.end(hold.task);
         let input = if was_used { Input::Done(hold.task) } else { Input::Cancelled(hold.task) };
-        shard.step(&self.services, hold.place, now, input, &mut after);
+        stripe.step(&self.services, hold.place, now, input, &mut followup);
         let has_watchers = hold.finish(Status::Released);
-        let releasing = match (after.released.take(), shard.slot(hold.place.slot)) {
+        let releasing = match (followup.released.take(), stripe.slot(hold.place.slot)) {
             (Some(outcome), _) => Releasing::Ended(outcome),
             (None, Some(slot)) if is_awaited => {
                 let (reply, outcome) = oneshot::channel();
                 slot.tasks.reply_to(hold.task, now.after(RELEASE_WAIT), reply);
-                let own_call = self.own_call(slot, now, &mut after);
-                shard.schedule(&self.services, hold.place.slot);
+                let own_call = self.own_call(slot, now, &mut followup);
+                stripe.schedule(&self.services, hold.place.slot);
                 Releasing::Pending { outcome, own_call }
             }
             _ => Releasing::InBackground,
         };
-        drop(shard);
-        let calls_in_background = !is_awaited && !after.calls.is_empty();
-        self.finish(&mut after);
+        drop(stripe);
+        let calls_in_background = !is_awaited && !followup.calls.is_empty();
+        self.finish(&mut followup);
         if calls_in_background {
             // Code that blocks often follows the drop of a guard.
             share_woken_task(self.runtime());

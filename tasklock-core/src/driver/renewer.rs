@@ -9,8 +9,8 @@ use tokio::{
 };
 
 use super::{
-    after::After,
     driver::{Driver, spawn},
+    followup::Followup,
     hold::Place,
 };
 use crate::{
@@ -100,23 +100,23 @@ impl Driver {
         if let Some(time) = self.services.reporter.check_outage(now) {
             self.services.alarm.set_by(time);
         }
-        let (mut after, mut due) = (After::default(), Vec::new());
-        for number in 0..self.shards.len() {
-            let mut shard = self.shards.at(number);
-            let next = shard.take_due(now, &mut due);
+        let (mut followup, mut due) = (Followup::default(), Vec::new());
+        for number in 0..self.stripes.len() {
+            let mut stripe = self.stripes.at(number);
+            let next = stripe.take_due(now, &mut due);
             for slot in due.drain(..) {
-                let place = Place { shard: number as u16, slot };
-                let inputs = shard.slot(slot).map(|slot| slot.tasks.check(now, &mut after)).unwrap_or_default();
+                let place = Place { stripe: number as u16, slot };
+                let inputs = stripe.slot(slot).map(|slot| slot.tasks.check(now, &mut followup)).unwrap_or_default();
                 for input in inputs.into_iter().chain([Input::Wake]) {
-                    shard.step(&self.services, place, now, input, &mut after);
+                    stripe.step(&self.services, place, now, input, &mut followup);
                 }
             }
-            drop(shard);
+            drop(stripe);
             self.services.alarm.set_by(next);
         }
-        self.queue_attempts(&mut after);
+        self.queue_attempts(&mut followup);
         let mut renewals = Vec::new();
-        after.finish(&self.services, |call| match call.call.call {
+        followup.finish(&self.services, |call| match call.call.call {
             Call::Renew { .. } if call.value.is_none() => renewals.push(call),
             _ => spawn(self, call),
         });
@@ -132,7 +132,7 @@ impl Driver {
             }
         }
         for place in self.in_use() {
-            let inputs: Vec<_> = match self.shards.at(place.shard.into()).slot(place.slot) {
+            let inputs: Vec<_> = match self.stripes.at(place.stripe.into()).slot(place.slot) {
                 Some(slot) => {
                     let losses = slot.state.lease_ids().filter_map(|id| Some(Input::Lost(id, *lost.get(&id)?)));
                     losses.chain(recheck.then_some(Input::Recheck)).collect()
@@ -160,13 +160,13 @@ mod tests {
         let place = driver.in_use()[0];
         let mut due = Mono::NEVER;
         // Every step takes this call away.
-        if let Some(slot) = driver.shards.at(place.shard.into()).slot(place.slot) {
+        if let Some(slot) = driver.stripes.at(place.stripe.into()).slot(place.slot) {
             due = slot.state.wake_at();
             slot.own_call = Some(OwnCall::new(&driver.services.runtime, Box::pin(async {})));
         }
         let is_woken = || {
-            let mut shard = driver.shards.at(place.shard.into());
-            shard.slot(place.slot).is_some_and(|slot| slot.own_call.is_none())
+            let mut stripe = driver.stripes.at(place.stripe.into());
+            stripe.slot(place.slot).is_some_and(|slot| slot.own_call.is_none())
         };
         advance(due.since(driver.now()) - Duration::from_millis(10)).await;
         driver.services.alarm.set_by(driver.now());

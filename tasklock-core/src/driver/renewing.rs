@@ -10,8 +10,8 @@ use tokio::{sync::oneshot, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    after::After,
     driver::{Driver, Unanswered},
+    followup::Followup,
     hold::Place,
     store::{PendingCall, Reply, caught, claim, no_answer},
 };
@@ -47,26 +47,26 @@ impl Driver {
     /// Returns a signal that completes when the lease no longer needs this renewal.
     fn keep_overdue(&self, place: Place, call: &StoreCall) -> oneshot::Receiver<()> {
         let (stop, stopped) = oneshot::channel();
-        if let Some(slot) = self.shards.at(place.shard.into()).slot(place.slot) {
+        if let Some(slot) = self.stripes.at(place.stripe.into()).slot(place.slot) {
             slot.tasks.overdue_ended(call.id.lease);
-            slot.tasks.with_rare().overdue.push((call.id.lease, stop));
+            slot.tasks.extras_mut().overdue.push((call.id.lease, stop));
         }
         stopped
     }
 
     /// Passes the reply to an overdue renewal to the engine.
     fn renewed_late(self: &Arc<Self>, (place, call): &(Place, StoreCall), sent: Mono, reply: Reply) {
-        let (mut after, now) = (After::default(), self.now());
-        let mut shard = self.shards.at(place.shard.into());
+        let (mut followup, now) = (Followup::default(), self.now());
+        let mut stripe = self.stripes.at(place.stripe.into());
         // The slot may belong to another key by now.
-        let slot = shard.slot(place.slot).filter(|slot| slot.state.lease_ids().any(|id| id == call.id.lease));
+        let slot = stripe.slot(place.slot).filter(|slot| slot.state.lease_ids().any(|id| id == call.id.lease));
         if let (Some(slot), Call::Renew { ttl, .. }, None) = (slot, call.call, &reply.error) {
-            slot.tasks.note(&self.services, now, call, &reply, &mut after);
+            slot.tasks.note(&self.services, now, call, &reply, &mut followup);
             let input = Input::RenewedLate { lease: call.id.lease, sent, ttl, answer: reply.answer };
-            shard.step(&self.services, *place, now, input, &mut after);
+            stripe.step(&self.services, *place, now, input, &mut followup);
         }
-        drop(shard);
-        self.finish(&mut after);
+        drop(stripe);
+        self.finish(&mut followup);
     }
 }
 

@@ -18,11 +18,11 @@ use std::{
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{
-    after::After,
     driver::Driver,
+    followup::Followup,
     hold::{Hold, Status},
     questions::ANSWER_WAIT,
-    shard::Slot,
+    slots::Slot,
 };
 use crate::{clock::Mono, ending::LossReason, engine::Input};
 
@@ -82,7 +82,7 @@ impl Driver {
         };
         Drained {
             lost,
-            left: self.shards.iter().map(|shard| shard.in_use().map(|(_, slot)| guards(slot)).sum::<usize>()).sum(),
+            left: self.stripes.iter().map(|stripe| stripe.in_use().map(|(_, slot)| guards(slot)).sum::<usize>()).sum(),
             cut_short: self.services.closing.cut_short.load(Ordering::Acquire),
             unconfirmed: self.services.closing.unconfirmed.load(Ordering::Acquire),
         }
@@ -91,17 +91,17 @@ impl Driver {
     /// Ends all acquisitions, and all leases that are not spared. Minimum holds that end with this process are cut at
     /// `cut_at`. Returns how many holders have lost their locks.
     pub(super) fn close(self: &Arc<Self>, cut_at: Mono, is_spared: fn(&Hold) -> bool) -> usize {
-        // An acquisition reads this mark under the mutex of its shard. So it is either refused, or found below.
+        // An acquisition reads this mark under the mutex of its stripe. So it is either refused, or found below.
         self.services.closing.close();
         let (now, mut lost) = (self.now(), 0);
         for place in self.in_use() {
-            let (mut after, mut shard) = (After::default(), self.shards.at(place.shard.into()));
-            let holds = shard.slot(place.slot).into_iter().flat_map(|slot| slot.tasks.guards());
+            let (mut followup, mut stripe) = (Followup::default(), self.stripes.at(place.stripe.into()));
+            let holds = stripe.slot(place.slot).into_iter().flat_map(|slot| slot.tasks.guards());
             let spared = holds.filter(|hold| is_spared(hold)).map(|hold| hold.task).collect();
-            shard.step(&self.services, place, now, Input::ShutDown { cut_at, spared }, &mut after);
-            drop(shard);
-            lost += after.lost;
-            self.finish(&mut after);
+            stripe.step(&self.services, place, now, Input::ShutDown { cut_at, spared }, &mut followup);
+            drop(stripe);
+            lost += followup.lost;
+            self.finish(&mut followup);
         }
         lost
     }
@@ -140,7 +140,7 @@ impl Driver {
     /// Waits until every slot is so. No slot gets a new task in the meantime.
     async fn until_each(&self, is_so: impl Fn(&Slot) -> bool + Send + Sync) {
         for place in self.in_use() {
-            let is_done = || self.shards.at(place.shard.into()).slot(place.slot).is_none_or(|slot| is_so(slot));
+            let is_done = || self.stripes.at(place.stripe.into()).slot(place.slot).is_none_or(|slot| is_so(slot));
             self.services.closing.until(is_done).await;
         }
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    after::{After, Later},
+    followup::{Followup, Later},
     tasks::{PICK_UP, SIGN_OF_LIFE, Stage, Tasks, twice},
 };
 use crate::{clock::Mono, engine::Input, error::BackendError, report::reporter::Report};
@@ -13,7 +13,7 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 
 impl Tasks {
     /// Finds tasks that the runtime does not poll, and tasks that wait for long. Returns inputs for the engine.
-    pub(super) fn check(&mut self, now: Mono, after: &mut After) -> Vec<Input> {
+    pub(super) fn check(&mut self, now: Mono, followup: &mut Followup) -> Vec<Input> {
         let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, None);
         if self.check_at > now {
             return inputs;
@@ -24,14 +24,14 @@ impl Tasks {
         }
         for task in &mut self.tasks {
             let next = match &mut task.stage {
-                Stage::Waiting { seat: Some(seat), .. } => {
+                Stage::Waiting { mailbox: Some(mailbox), .. } => {
                     if task.warn_at <= now {
                         warned = warned.max(Some(now.since(task.since)));
                         task.warn_at = twice(task.since, now);
                     }
                     if are_signs_due {
-                        match seat.check() {
-                            Some(waker) => after.wake(waker),
+                        match mailbox.check() {
+                            Some(waker) => followup.wake(waker),
                             None => inputs.push(Input::Silent(task.id)),
                         }
                     }
@@ -41,7 +41,7 @@ impl Tasks {
                     hold.acquired.after(PICK_UP)
                 }
                 Stage::Holding { offered, hold, .. } => {
-                    if offered.take().is_some_and(|seat| seat.take_back()) {
+                    if offered.take().is_some_and(|mailbox| mailbox.take_back()) {
                         inputs.push(Input::Cancelled(task.id));
                         task.stage = Stage::Releasing { hold: hold.clone(), reply: None };
                         // The next waiters may hang, too.
@@ -54,7 +54,7 @@ impl Tasks {
                     if let Some((_, to)) = reply.take_if(|(until, _)| *until <= now) {
                         let message =
                             "the store has not confirmed the release in time: tasklock continues in the background";
-                        after.push(Later::Released(to, Err(Box::new(BackendError::unknown(message).into()))));
+                        followup.push(Later::Released(to, Err(Box::new(BackendError::unknown(message).into()))));
                     }
                     reply.as_ref().map_or(Mono::NEVER, |(until, _)| *until)
                 }
@@ -65,7 +65,7 @@ impl Tasks {
         self.check_at = check_at;
         if let Some(waited) = warned {
             let (waiters, holder) = (self.waiting(), self.known_holder(now));
-            after.report(&self.key, Report::StillWaiting { waited, waiters, holder });
+            followup.report(&self.key, Report::StillWaiting { waited, waiters, holder });
         }
         inputs
     }

@@ -5,10 +5,10 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use tokio::sync::oneshot;
 
 use super::{
-    after::{After, Released},
     extension_queue::ExtensionQueue,
+    followup::{Followup, Released},
     hold::{Hold, Status},
-    seat::Seat,
+    mailbox::Mailbox,
     services::Services,
 };
 use crate::{
@@ -27,7 +27,7 @@ pub(super) struct Tasks {
     pub(super) key: Key,
     /// In the order of their IDs.
     pub(super) tasks: VecDeque<Task>,
-    pub(super) rare: Option<Box<Rare>>,
+    pub(super) extras: Option<Box<Extras>>,
     /// When to call [`Tasks::check`].
     pub(super) check_at: Mono,
     /// When the waiters have to show the next sign of life.
@@ -36,7 +36,7 @@ pub(super) struct Tasks {
 
 /// What most locks never need. A process can hold very many locks, so each one should be small.
 #[derive(Default)]
-pub(super) struct Rare {
+pub(super) struct Extras {
     /// Waits under way, for a notification or for admission. A dropped sender ends its wait.
     pub(super) waits: Vec<(CallId, oneshot::Sender<()>)>,
     /// The leases with an overdue renewal. A dropped sender ends the wait for its reply.
@@ -62,7 +62,7 @@ pub(super) struct Task {
 pub(super) enum Stage {
     Waiting {
         /// `None` during the step that enqueues the task.
-        seat: Option<Arc<Seat>>,
+        mailbox: Option<Arc<Mailbox>>,
         /// No observer needs to learn that this task waits.
         observed: bool,
     },
@@ -72,7 +72,7 @@ pub(super) enum Stage {
         /// The time of the grant, or of the reply to the last renewal.
         renewed: Mono,
         /// Where the lock is until the task picks it up.
-        offered: Option<Arc<Seat>>,
+        offered: Option<Arc<Mailbox>>,
     },
     Releasing {
         hold: Arc<Hold>,
@@ -91,7 +91,7 @@ const MOST_KEPT: usize = 16;
 impl Tasks {
     pub(super) fn new(key: Key) -> Self {
         // Most locks have one task at a time.
-        Tasks { key, tasks: VecDeque::with_capacity(1), rare: None, check_at: Mono::NEVER, signs_due: Mono::NEVER }
+        Tasks { key, tasks: VecDeque::with_capacity(1), extras: None, check_at: Mono::NEVER, signs_due: Mono::NEVER }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -104,7 +104,7 @@ impl Tasks {
 
     /// No task needs the lock. The next one starts with a clean slate.
     pub(super) fn forget(&mut self) {
-        (self.rare, self.check_at, self.signs_due) = (None, Mono::NEVER, Mono::NEVER);
+        (self.extras, self.check_at, self.signs_due) = (None, Mono::NEVER, Mono::NEVER);
     }
 
     /// Whether the lists of this key have grown for many tasks.
@@ -114,7 +114,7 @@ impl Tasks {
 
     pub(super) fn add(&mut self, services: &Services, id: TaskId, since: Mono, options: &Options) {
         let observed = !services.reporter.audience.is_present() || options.is_try();
-        let (warn_at, stage) = (since.after(options.warn_after), Stage::Waiting { seat: None, observed });
+        let (warn_at, stage) = (since.after(options.warn_after), Stage::Waiting { mailbox: None, observed });
         let task = Task { id, since, warn_at, has_waited: false, stage };
         if self.tasks.back().is_none_or(|last| last.id < id) {
             return self.tasks.push_back(task);
@@ -125,14 +125,14 @@ impl Tasks {
     }
 
     /// The task has to wait. Returns where it will receive its lock.
-    pub(super) fn seat(&mut self, id: TaskId, now: Mono, is_held: bool, after: &mut After) -> Arc<Seat> {
-        let new = Arc::<Seat>::default();
-        if let Some(Task { warn_at, has_waited, stage: Stage::Waiting { seat, observed }, .. }) = self.get(id) {
+    pub(super) fn mailbox(&mut self, id: TaskId, now: Mono, is_held: bool, followup: &mut Followup) -> Arc<Mailbox> {
+        let new = Arc::<Mailbox>::default();
+        if let Some(Task { warn_at, has_waited, stage: Stage::Waiting { mailbox, observed }, .. }) = self.get(id) {
             *has_waited |= is_held;
-            *seat = Some(new.clone());
+            *mailbox = Some(new.clone());
             let (warn_at, is_news) = (*warn_at, is_held && !std::mem::replace(observed, true));
             if is_news {
-                after.report(&self.key, Report::Waiting { position: None });
+                followup.report(&self.key, Report::Waiting { position: None });
             }
             if self.signs_due == Mono::NEVER {
                 self.signs_due = now.after(SIGN_OF_LIFE);
@@ -146,7 +146,7 @@ impl Tasks {
     pub(super) fn end(&mut self, id: TaskId) {
         let Some(task) = self.get(id) else { return };
         // The stage is taken out of the task, because the hold moves from one stage to the next.
-        match std::mem::replace(&mut task.stage, Stage::Waiting { seat: None, observed: true }) {
+        match std::mem::replace(&mut task.stage, Stage::Waiting { mailbox: None, observed: true }) {
             Stage::Waiting { .. } => drop(self.remove(id)),
             Stage::Holding { hold, .. } => task.stage = Stage::Releasing { hold, reply: None },
             // A lock that was taken back from this task.
@@ -162,33 +162,33 @@ impl Tasks {
         }
     }
 
-    pub(super) fn with_rare(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+    pub(super) fn extras_mut(&mut self) -> &mut Extras {
+        self.extras.get_or_insert_default()
     }
 
     /// Forgets these waits, and ends those under way.
     pub(super) fn waits_ended(&mut self, ended: impl Fn(CallId) -> bool) {
-        if let Some(rare) = &mut self.rare {
-            rare.waits.retain(|(id, _)| !ended(*id));
+        if let Some(extras) = &mut self.extras {
+            extras.waits.retain(|(id, _)| !ended(*id));
         }
     }
 
     /// Returns a signal for the end of this wait.
     pub(super) fn waits_for(&mut self, id: CallId) -> oneshot::Receiver<()> {
         let (stop, stopped) = oneshot::channel();
-        self.with_rare().waits.push((id, stop));
+        self.extras_mut().waits.push((id, stop));
         stopped
     }
 
     /// Whether the driver waits for an overdue renewal of this lease.
     pub(super) fn is_overdue(&self, lease: LeaseId) -> bool {
-        self.rare.iter().flat_map(|rare| &rare.overdue).any(|(id, stop)| *id == lease && !stop.is_closed())
+        self.extras.iter().flat_map(|extras| &extras.overdue).any(|(id, stop)| *id == lease && !stop.is_closed())
     }
 
     /// The lease no longer needs the reply to its overdue renewal.
     pub(super) fn overdue_ended(&mut self, lease: LeaseId) {
-        if let Some(rare) = &mut self.rare {
-            rare.overdue.retain(|(id, _)| *id != lease);
+        if let Some(extras) = &mut self.extras {
+            extras.overdue.retain(|(id, _)| *id != lease);
         }
     }
 
@@ -196,7 +196,7 @@ impl Tasks {
     pub(super) fn holds(&self) -> impl Iterator<Item = (&Arc<Hold>, LeaseId)> {
         self.tasks.iter().filter_map(|task| match &task.stage {
             Stage::Holding { hold, lease, offered, .. } if hold.status() == Status::Held => {
-                let is_picked_up = offered.as_ref().is_none_or(|seat| !seat.has_lock());
+                let is_picked_up = offered.as_ref().is_none_or(|mailbox| !mailbox.has_lock());
                 is_picked_up.then_some((hold, *lease))
             }
             _ => None,
@@ -266,8 +266,8 @@ mod tests {
         }
         let driver = locker.driver();
         for place in driver.in_use() {
-            let mut shard = driver.shards.at(place.shard.into());
-            assert_eq!(shard.slot(place.slot).map(|slot| slot.tasks.with_rare().waits.len()), Some(0));
+            let mut stripe = driver.stripes.at(place.stripe.into());
+            assert_eq!(stripe.slot(place.slot).map(|slot| slot.tasks.extras_mut().waits.len()), Some(0));
         }
     }
 }

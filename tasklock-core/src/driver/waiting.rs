@@ -8,11 +8,11 @@ use std::{
 };
 
 use super::{
-    after::After,
     driver::Driver,
+    followup::Followup,
     hold::Place,
-    own_call::Caller,
-    seat::{Acquired, Seat},
+    mailbox::{Acquired, Mailbox},
+    own_call::OwnCallFuture,
 };
 use crate::{
     clock::Mono,
@@ -48,18 +48,18 @@ impl Driver {
         attempt: Option<Attempt>,
     ) -> Enqueued<'_> {
         let queue = options.queue_key(key);
-        let mut after = After::default();
-        let (number, mut shard) = self.shards.numbered(&queue);
-        // A shutdown sets this mark before it locks the shard. The engine still receives a finished attempt, to release its lease.
+        let mut followup = Followup::default();
+        let (number, mut stripe) = self.stripes.numbered(&queue);
+        // A shutdown sets this mark before it locks the stripe. The engine still receives a finished attempt, to release its lease.
         if attempt.is_none() && self.services.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
-        let place = Place { shard: number as u16, slot: shard.slot_for(&queue, key, self.strict) };
+        let place = Place { stripe: number as u16, slot: stripe.slot_for(&queue, key, self.strict) };
         // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still under way.
-        let task = task.filter(|task| shard.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
-        let task = task.unwrap_or_else(|| shard.new_task());
+        let task = task.filter(|task| stripe.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
+        let task = task.unwrap_or_else(|| stripe.new_task());
         let waiter = Waiter { task, since, options: options.clone() };
-        if let Some(slot) = shard.slot(place.slot) {
+        if let Some(slot) = stripe.slot(place.slot) {
             slot.tasks.add(&self.services, task, since, options);
         }
         let input = match attempt {
@@ -68,32 +68,32 @@ impl Driver {
                 Input::Attempted { waiter, lease, sent, answer, in_doubt }
             }
         };
-        shard.step(&self.services, place, now, input, &mut after);
-        let result = match (after.acquired.take(), shard.slot(place.slot)) {
+        stripe.step(&self.services, place, now, input, &mut followup);
+        let result = match (followup.acquired.take(), stripe.slot(place.slot)) {
             (Some(acquired), _) => Enqueued::Ended(acquired),
             (None, Some(slot)) => {
-                let own_call = self.own_call(slot, now, &mut after);
-                let seat = Some(slot.tasks.seat(task, now, slot.state.is_held(), &mut after));
-                shard.schedule(&self.services, place.slot);
-                Enqueued::Waiting(Waiting { driver: self, place, task, seat, own_call })
+                let own_call = self.own_call(slot, now, &mut followup);
+                let mailbox = Some(slot.tasks.mailbox(task, now, slot.state.is_held(), &mut followup));
+                stripe.schedule(&self.services, place.slot);
+                Enqueued::Waiting(Waiting { driver: self, place, task, mailbox, own_call })
             }
             (None, None) => Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into())),
         };
-        drop(shard);
-        self.finish(&mut after);
+        drop(stripe);
+        self.finish(&mut followup);
         result
     }
 
     /// A task no longer waits for the lock.
     fn leave(self: &Arc<Self>, place: Place, task: TaskId) {
-        let (mut after, now) = (After::default(), self.now());
-        let mut shard = self.shards.at(place.shard.into());
-        if let Some(slot) = shard.slot(place.slot) {
+        let (mut followup, now) = (Followup::default(), self.now());
+        let mut stripe = self.stripes.at(place.stripe.into());
+        if let Some(slot) = stripe.slot(place.slot) {
             slot.tasks.end(task);
-            shard.step(&self.services, place, now, Input::Cancelled(task), &mut after);
+            stripe.step(&self.services, place, now, Input::Cancelled(task), &mut followup);
         }
-        drop(shard);
-        self.finish(&mut after);
+        drop(stripe);
+        self.finish(&mut followup);
     }
 }
 
@@ -103,8 +103,8 @@ pub(crate) struct Waiting<'a> {
     place: Place,
     task: TaskId,
     /// `None` once the task has its result.
-    seat: Option<Arc<Seat>>,
-    own_call: Option<Caller>,
+    mailbox: Option<Arc<Mailbox>>,
+    own_call: Option<OwnCallFuture>,
 }
 
 impl Future for Waiting<'_> {
@@ -115,20 +115,20 @@ impl Future for Waiting<'_> {
             ready!(Pin::new(call).poll(cx));
             self.own_call = None;
         }
-        let Some(seat) = &self.seat else { return Poll::Pending };
-        let (polled, was_silent) = seat.poll(cx);
+        let Some(mailbox) = &self.mailbox else { return Poll::Pending };
+        let (polled, was_silent) = mailbox.poll(cx);
         if was_silent && polled.is_pending() {
             self.driver.input(self.place, Input::Responsive(self.task));
         }
         let acquired = ready!(polled);
-        self.seat = None;
+        self.mailbox = None;
         Poll::Ready(acquired)
     }
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
-        if self.seat.is_some() {
+        if self.mailbox.is_some() {
             self.driver.leave(self.place, self.task);
         }
     }

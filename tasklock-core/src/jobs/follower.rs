@@ -23,7 +23,7 @@ use super::{
     job::Job,
     job_status::FailureCause,
     once::OnceKey,
-    run::{Caller, Once, Rules, Run, Undone},
+    run::{Once, Rules, Run, RunContext, Undone},
     schedule_event::ScheduleEvent,
     tick::{number_of, utc},
     ticks::Ticks,
@@ -157,7 +157,7 @@ impl<'a> Follower<'a> {
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
         let caller =
-            Caller { clock: &*self.plan.clock, warn: &warn, stop: self.stop, has_worked, recording: Duration::MAX };
+            RunContext { clock: &*self.plan.clock, warn: &warn, stop: self.stop, has_worked, recording: Duration::MAX };
         let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, caller);
         let job = || {
             let job = Box::pin(job(tick));

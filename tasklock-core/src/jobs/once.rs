@@ -14,7 +14,7 @@ use super::{
     job::Job,
     job_status::FailureCause,
     persistence::{LONGEST_REFUSAL, Warn},
-    run::{Caller, Once, Rules, Run, Undone},
+    run::{Once, Rules, Run, RunContext, Undone},
     status::Times,
     tick::{Tick, delay_of, time_of},
     warning::Warning,
@@ -204,7 +204,7 @@ impl OnceKey {
                 report(&self.lock, &warning);
                 warn(warning.to_string());
             };
-            let caller = Caller {
+            let caller = RunContext {
                 clock: &SystemTime::now,
                 warn: &warn,
                 stop: &stop,

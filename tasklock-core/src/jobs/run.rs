@@ -90,7 +90,7 @@ impl Rules {
 }
 
 /// What a run takes from `once`, or from a schedule.
-pub(super) struct Caller<'a> {
+pub(super) struct RunContext<'a> {
     pub(super) clock: &'a (dyn Fn() -> SystemTime + Sync),
     pub(super) warn: &'a (dyn Fn(Warning) + Sync),
     /// Ends a wait. A job that runs may finish.
@@ -106,7 +106,7 @@ pub(super) struct Run<'a> {
     /// Its calls come before new acquisitions.
     job: Job,
     rules: &'a Rules,
-    caller: Caller<'a>,
+    caller: RunContext<'a>,
     tick: u64,
     id: u64,
     /// With `at_most_once`: the tick may be recorded in the name of this run, and the job has not begun.
@@ -122,7 +122,7 @@ enum Stage<T, E> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, caller: Caller<'a>) -> Self {
+    pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, caller: RunContext<'a>) -> Self {
         let (job, id) = (Job(lock.clone().set(|options| options.is_begun = true)), LeaseId::fresh().as_u128() as u64);
         Run { lock, job, rules, caller, tick, id, owes_the_job: AtomicBool::new(false) }
     }

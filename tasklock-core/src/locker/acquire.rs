@@ -6,7 +6,7 @@ use super::{current, deadlock::watch::Watch, guard::Guard, lease::Lease, locker:
 use crate::{
     clock::Mono,
     driver::{
-        seat::Acquired,
+        mailbox::Acquired,
         waiting::{Enqueued, Waiting},
     },
     error::LockError,

@@ -11,7 +11,7 @@ use crate::{
     connect::Priority,
     driver::{
         admission::Admitted,
-        seat::Acquired,
+        mailbox::Acquired,
         shutdown::InBackground,
         store::{caught, failure},
         time_limit::TimeLimit,

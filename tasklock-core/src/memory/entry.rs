@@ -171,7 +171,7 @@ impl Entry {
     }
 }
 
-/// What remains to do without the shard's mutex, because wakers run foreign code when they wake or are dropped.
+/// What remains to do without the stripe's mutex, because wakers run foreign code when they wake or are dropped.
 #[derive(Default)]
 pub(super) struct After {
     woken: Vec<Waker>,

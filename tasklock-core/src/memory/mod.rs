@@ -2,7 +2,7 @@
 //!
 //! # What the store keeps
 //!
-//! - The keys are spread over shards. Each shard has a mutex, a table of keys, and a counter for fencing tokens. Tokens
+//! - The keys are spread over stripes. Each stripe has a mutex, a table of keys, and a counter for fencing tokens. Tokens
 //!   therefore rise even if the table forgets a key.
 //! - A key is in the table while it has a holder, a waiter, or members of a pool.
 //! - Values beside locks have a table of their own.
@@ -27,7 +27,7 @@
 //!
 //! # What it costs
 //!
-//! Each step takes the mutex of one shard. There is no background task.
+//! Each step takes the mutex of one stripe. There is no background task.
 //!
 //! # Limits
 //!
@@ -73,7 +73,7 @@ use crate::{
     mode::Mode,
     mutex::lock,
     options::Ttl,
-    shards::{Shards, give_back_room},
+    stripes::{Stripes, give_back_room},
     token::FencingToken,
 };
 
@@ -85,9 +85,9 @@ pub struct MemoryLock {
 }
 
 struct Store {
-    shards: Shards<Shard>,
+    stripes: Stripes<LockTable>,
     clock: OnceLock<Clock>,
-    /// Used only under the mutex of the key's shard, so that no attempt passes a withdrawal.
+    /// Used only under the mutex of the key's stripe, so that no attempt passes a withdrawal.
     withdrawn: Withdrawn,
     values: Mutex<Table>,
     losses: Losses,
@@ -98,9 +98,9 @@ struct Slot {
     entry: Entry,
 }
 
-struct Shard {
+struct LockTable {
     slots: HashTable<Slot>,
-    /// The last fencing token of this shard.
+    /// The last fencing token of this stripe.
     token: u64,
 }
 
@@ -120,10 +120,10 @@ impl MemoryLock {
     #[must_use]
     pub fn new() -> Self {
         let token = wall_micros().max(HIGHEST.load(Ordering::Relaxed));
-        let shards = Shards::new(|| Shard { slots: HashTable::new(), token });
+        let stripes = Stripes::new(|| LockTable { slots: HashTable::new(), token });
         let (clock, values) = (OnceLock::new(), Mutex::default());
         let (withdrawn, losses) = (Withdrawn::default(), Losses::default());
-        Self::over(Arc::new(Store { shards, clock, withdrawn, values, losses }))
+        Self::over(Arc::new(Store { stripes, clock, withdrawn, values, losses }))
     }
 
     /// Returns the store with this name. It is shared by all callers in this process, and ends with its last clone.
@@ -148,7 +148,7 @@ impl MemoryLock {
     /// Returns the number of keys that have a holder, a waiter, or members of a pool.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.store.shards.iter().map(|shard| shard.slots.len()).sum()
+        self.store.stripes.iter().map(|stripe| stripe.slots.len()).sum()
     }
 
     /// Returns whether no key has a holder, a waiter, or members of a pool.
@@ -161,7 +161,7 @@ impl MemoryLock {
     #[cfg(feature = "testing")]
     #[must_use]
     pub fn room(&self) -> usize {
-        self.store.shards.iter().map(|shard| shard.slots.capacity()).sum()
+        self.store.stripes.iter().map(|stripe| stripe.slots.capacity()).sum()
     }
 
     fn now(&self) -> Mono {
@@ -171,8 +171,8 @@ impl MemoryLock {
     fn attempt(&self, request: &Request) -> StepResult<AcquireReply> {
         // The clock was read just before a first attempt. If the attempt was delayed, its lease is shorter, which is safe.
         let now = if let Intent::Poll { .. } = request.intent { self.now() } else { request.first_sent };
-        let mut guard = self.store.shards.of(&request.key);
-        let Shard { slots, token } = &mut *guard;
+        let mut guard = self.store.stripes.of(&request.key);
+        let LockTable { slots, token } = &mut *guard;
         self.store.withdrawn.check(request.lease_id, || self.now())?;
         let slot = slots.entry(request.key.hash64(), |slot| slot.key == request.key, |slot| slot.key.hash64());
         let entry = match slot {
@@ -220,15 +220,15 @@ impl MemoryLock {
     }
 
     fn free(&self, claim: &Claim) -> ReleaseReply {
-        let shard = self.store.shards.of(&claim.key);
+        let stripe = self.store.stripes.of(&claim.key);
         if claim.in_doubt {
             self.store.withdrawn.note(claim.lease_id, self.now());
         }
-        self.free_in(shard, &claim.key, claim.lease_id)
+        self.free_in(stripe, &claim.key, claim.lease_id)
     }
 
-    fn free_in(&self, mut shard: MutexGuard<'_, Shard>, key: &Key, lease_id: LeaseId) -> ReleaseReply {
-        let Shard { slots, token } = &mut *shard;
+    fn free_in(&self, mut stripe: MutexGuard<'_, LockTable>, key: &Key, lease_id: LeaseId) -> ReleaseReply {
+        let LockTable { slots, token } = &mut *stripe;
         let Ok(mut found) = slots.find_entry(key.hash64(), |slot| slot.key == *key) else {
             return ReleaseReply::NotHeld;
         };
@@ -244,15 +244,15 @@ impl MemoryLock {
             found.remove();
             give_back_room(slots, |slot| slot.key.hash64());
         }
-        drop(shard);
+        drop(stripe);
         after.into_iter().for_each(After::run);
         if released { ReleaseReply::Released } else { ReleaseReply::NotHeld }
     }
 
     fn extend(&self, claim: &Claim) -> RenewReply {
         let now = self.now();
-        let mut shard = self.store.shards.of(&claim.key);
-        let Shard { slots, token } = &mut *shard;
+        let mut stripe = self.store.stripes.of(&claim.key);
+        let LockTable { slots, token } = &mut *stripe;
         let slot = slots.find_mut(claim.key.hash64(), |slot| slot.key == claim.key);
         let Some(Slot { entry, .. }) = slot else { return RenewReply::NotHeld };
         let waiters = u32::try_from(entry.waiters.len()).unwrap_or(u32::MAX);
@@ -267,20 +267,20 @@ impl MemoryLock {
             ReservedTokens { first, count }
         });
         let after = if entry.downgrade(claim.mode) { entry.settle(token, None, now) } else { After::default() };
-        drop(shard);
+        drop(stripe);
         after.run();
         RenewReply::held(Validity::Until(expires), Some(held)).with_reserved(more).with_waiters(waiters)
     }
 
     fn look<T>(&self, key: &Key, at: impl FnOnce(&Entry) -> T) -> Option<T> {
-        let shard = self.store.shards.of(key);
-        Some(at(&shard.slots.find(key.hash64(), |slot| slot.key == *key)?.entry))
+        let stripe = self.store.stripes.of(key);
+        Some(at(&stripe.slots.find(key.hash64(), |slot| slot.key == *key)?.entry))
     }
 
     fn poll_wait(&self, request: &Request, waker: &Waker) -> Poll<WaitReply> {
         let now = self.now();
-        let mut shard = self.store.shards.of(&request.key);
-        let slot = shard.slots.find_mut(request.key.hash64(), |slot| slot.key == request.key);
+        let mut stripe = self.store.stripes.of(&request.key);
+        let slot = stripe.slots.find_mut(request.key.hash64(), |slot| slot.key == request.key);
         let Some(Slot { entry, .. }) = slot else { return Poll::Ready(WaitReply::Retry) };
         if let Some(held) = entry.held_by(request.lease_id, now) {
             (held.expires, held.heard) = (request.until(now), now);
@@ -292,7 +292,7 @@ impl MemoryLock {
             Some(waiter) => {
                 waiter.seen = now;
                 let before = waiter.waker.replace(waker.clone());
-                drop(shard);
+                drop(stripe);
                 drop(before);
                 Poll::Pending
             }
@@ -317,7 +317,7 @@ fn busy(entry: &Entry, request: &Request, now: Mono) -> Busy {
 
 impl Drop for Store {
     fn drop(&mut self) {
-        let highest = self.shards.iter().map(|shard| shard.token).max().unwrap_or(0);
+        let highest = self.stripes.iter().map(|stripe| stripe.token).max().unwrap_or(0);
         HIGHEST.fetch_max(highest, Ordering::Relaxed);
     }
 }
@@ -381,14 +381,14 @@ impl AsyncLock for MemoryLock {
     }
 }
 
-/// Each shard is a page.
+/// Each stripe is a page.
 impl LockList for MemoryLock {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
         let number = from.and_then(|from| from.parse().ok()).unwrap_or(0);
-        let shards = &self.store.shards;
+        let stripes = &self.store.stripes;
         let listed = |slot: &&Slot| !slot.key.is_pool() && slot.key.as_str().starts_with(prefix);
-        let keys = shards.at(number).slots.iter().filter(listed).map(|slot| slot.key.as_str().to_owned()).collect();
-        let next = (number + 1 < shards.len()).then(|| (number + 1).to_string());
+        let keys = stripes.at(number).slots.iter().filter(listed).map(|slot| slot.key.as_str().to_owned()).collect();
+        let next = (number + 1 < stripes.len()).then(|| (number + 1).to_string());
         Box::pin(ready(Ok(Keys { keys, next })))
     }
 }

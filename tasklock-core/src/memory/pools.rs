@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use super::{MemoryLock, Shard, Slot, entry::Entry};
+use super::{LockTable, MemoryLock, Slot, entry::Entry};
 use crate::{
     backend::{BoxFuture, Page, PoolChange, PoolStore, StepResult, pool_store::Health},
     holder::LockState,
     key::name::Key,
-    shards::give_back_room,
+    stripes::give_back_room,
 };
 
 impl PoolStore for MemoryLock {
     fn change<'a>(&'a self, pool: &'a Key, change: &'a PoolChange) -> BoxFuture<'a, StepResult<()>> {
         Box::pin(async move {
             let now = self.now();
-            let mut shard = self.store.shards.of(pool);
-            let Shard { slots, token } = &mut *shard;
+            let mut stripe = self.store.stripes.of(pool);
+            let LockTable { slots, token } = &mut *stripe;
             let slot = slots.entry(pool.hash64(), |slot| slot.key == *pool, |slot| slot.key.hash64());
             let mut found = slot.or_insert_with(|| Slot { key: pool.clone(), entry: Entry::pool() });
             let entry = &mut found.get_mut().entry;
@@ -27,7 +27,7 @@ impl PoolStore for MemoryLock {
                 found.remove();
                 give_back_room(slots, |slot| slot.key.hash64());
             }
-            drop(shard);
+            drop(stripe);
             after.run();
             Ok(())
         })

@@ -16,8 +16,8 @@ use tokio_util::sync::CancellationToken;
 use super::{
     failures::Trouble,
     owned::{Owned, WorkResult},
-    plan::{Demand, Member, Standing, State, View, decide},
-    roster::{Admission, Roster},
+    plan::{Demand, Peer, Standing, State, View, decide},
+    roster::{Membership, Roster},
     settings::{Settings, round_of},
     shard::Shard,
     trust::Trust,
@@ -43,8 +43,8 @@ pub(super) struct Instance<'a, F> {
     trouble: Trouble,
     /// The number of instances in the last plan. `None` before the first one.
     fleet_size: Option<usize>,
-    /// The kind of the last admission. The log names an obstacle only once.
-    admission: Option<Discriminant<Admission>>,
+    /// The kind of the last membership. The log names an obstacle only once.
+    membership: Option<Discriminant<Membership>>,
     /// `None` while this instance has its share.
     shortage: Option<Shortage>,
 }
@@ -75,7 +75,7 @@ where
             vacancies: Vacancies::new(round),
             trouble: Trouble::new(round),
             fleet_size: None,
-            admission: None,
+            membership: None,
             shortage: None,
         })
     }
@@ -125,9 +125,9 @@ where
     }
 
     async fn round(&mut self) -> Result<(), LockError> {
-        let Some(members) = self.read_members().await? else { return Ok(()) };
-        let mut view = self.view(members).await?;
-        self.fleet_size = Some(view.members.len());
+        let Some(peers) = self.read_peers().await? else { return Ok(()) };
+        let mut view = self.view(peers).await?;
+        self.fleet_size = Some(view.peers.len());
         let lack = view.lack();
 
         // Another instance may win a shard. The next plan then chooses among the rest.
@@ -150,30 +150,30 @@ where
     }
 
     /// Returns the instances that get a share, or `None` if this instance must take no shard.
-    async fn read_members(&mut self) -> Result<Option<Vec<Member>>, LockError> {
+    async fn read_peers(&mut self) -> Result<Option<Vec<Peer>>, LockError> {
         let limit = self.limit();
-        let admission = self.roster.read(limit).await?;
-        let kind = mem::discriminant(&admission);
-        if self.admission.replace(kind) != Some(kind) {
-            self.explain(&admission);
+        let membership = self.roster.read(limit).await?;
+        let kind = mem::discriminant(&membership);
+        if self.membership.replace(kind) != Some(kind) {
+            self.explain(&membership);
         }
-        match admission {
-            Admission::Listed { entries, own } if self.roster.was_admitted() => {
-                let mut members = self.trust.members(&entries, own, Instant::now());
+        match membership {
+            Membership::Listed { entries, own } if self.roster.was_admitted() => {
+                let mut peers = self.trust.peers(&entries, own, Instant::now());
                 // The list was read before this round's statement.
-                for own in members.iter_mut().filter(|member| member.standing == Standing::Own) {
+                for own in peers.iter_mut().filter(|peer| peer.standing == Standing::Own) {
                     own.limit = limit;
                 }
-                Ok(Some(members))
+                Ok(Some(peers))
             }
             // Without the list, an instance keeps its shards, and rescues others.
-            Admission::ShutOut(_) if self.roster.was_admitted() => Ok(Some(Vec::new())),
-            Admission::OtherCount(_) => {
+            Membership::ShutOut(_) if self.roster.was_admitted() => Ok(Some(Vec::new())),
+            Membership::OtherCount(_) => {
                 // Two counts can meet after an outage, or after an operator has broken the lock of the statements.
                 (0..self.settings.count).for_each(|index| self.owned.give_up(index));
                 Ok(None)
             }
-            Admission::Listed { .. } | Admission::ShutOut(_) | Admission::OtherShards(_) | Admission::Undecided => {
+            Membership::Listed { .. } | Membership::ShutOut(_) | Membership::OtherShards(_) | Membership::Undecided => {
                 Ok(None)
             }
         }
@@ -187,21 +187,21 @@ where
         by_trouble.into_iter().chain(self.settings.max_shards).min()
     }
 
-    fn explain(&self, admission: &Admission) {
+    fn explain(&self, membership: &Membership) {
         let count = self.settings.count;
-        let text = match admission {
-            Admission::Listed { .. } | Admission::Undecided => return,
-            Admission::ShutOut(error) => {
+        let text = match membership {
+            Membership::Listed { .. } | Membership::Undecided => return,
+            Membership::ShutOut(error) => {
                 format!("this instance gets no share while it cannot join the list of instances: {error}")
             }
-            Admission::OtherCount(other) => format!(
+            Membership::OtherCount(other) => format!(
                 "this instance takes no shard, because its count is {count}, but process {} on {} has the count {}; it begins when \
                  all instances with that count have stopped",
                 other.holder.owner.pid(),
                 other.holder.owner.host(),
                 other.statement.count,
             ),
-            Admission::OtherShards(other) => {
+            Membership::OtherShards(other) => {
                 format!(
                     "this instance takes no shard until the locks of all {other} shards of the earlier count are free"
                 )
@@ -210,11 +210,11 @@ where
         self.settings.warn(text);
     }
 
-    async fn view(&mut self, members: Vec<Member>) -> Result<View, LockError> {
+    async fn view(&mut self, peers: Vec<Peer>) -> Result<View, LockError> {
         let mut view = View {
             count: self.locks.len(),
             max_shards: self.settings.max_shards,
-            members,
+            peers,
             owned: self.owned.shards(Instant::now()),
             free: Vec::new(),
             demand: Demand::Missing,

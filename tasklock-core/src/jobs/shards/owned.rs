@@ -54,7 +54,7 @@ struct Slot {
 }
 
 /// One run of the work of a shard.
-struct Run {
+struct ShardRun {
     settings: Settings,
     shard: Shard,
     stop: CancellationToken,
@@ -95,7 +95,8 @@ where
         let shard = Shard { index, count: self.settings.count, term: Term::new(guard.lease().clone()) };
         let shown = Shown::new(self.settings.clone(), shard.clone());
         let work = (self.work)(shard.clone());
-        let run = Run { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
+        let run =
+            ShardRun { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
         let task = async move {
             let ending = run.settings.lock.ending();
             let was_held = running::run(guard, ending, |_| run.work_and_pause(work, shown)).await;
@@ -152,7 +153,7 @@ where
     }
 }
 
-impl Run {
+impl ShardRun {
     /// Returns whether the lock is still held.
     async fn work_and_pause(&self, work: impl Future<Output = WorkResult>, shown: Shown) -> bool {
         let mut shown = Some(shown);

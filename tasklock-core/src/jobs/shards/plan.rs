@@ -22,7 +22,7 @@ pub(super) struct View {
     pub(super) count: usize,
     pub(super) max_shards: Option<usize>,
     /// The oldest comes first. Empty if this instance cannot join the list.
-    pub(super) members: Vec<Member>,
+    pub(super) peers: Vec<Peer>,
     pub(super) owned: Vec<OwnedShard>,
     /// Without those that this instance avoids, because their work has failed here.
     pub(super) free: Vec<FreeShard>,
@@ -32,14 +32,14 @@ pub(super) struct View {
 
 /// An instance that gets a share.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Member {
-    pub(super) id: MemberId,
+pub(super) struct Peer {
+    pub(super) id: PeerId,
     pub(super) standing: Standing,
     pub(super) limit: Option<usize>,
 }
 
 /// The tokens of an entry and of its statement.
-pub(super) type MemberId = (FencingToken, Option<FencingToken>);
+pub(super) type PeerId = (FencingToken, Option<FencingToken>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Standing {
@@ -88,13 +88,13 @@ pub(super) enum Demand {
 }
 
 #[derive(Default, PartialEq, Eq, Debug)]
-pub(super) struct Plan {
+pub(super) struct Moves {
     pub(super) take: Vec<u32>,
     pub(super) rescue: Vec<u32>,
     pub(super) give: Vec<u32>,
 }
 
-pub(super) fn decide(view: &View) -> Plan {
+pub(super) fn decide(view: &View) -> Moves {
     let mut room = view.room();
     let mut lack = view.lack();
     // An instance in a restart loop starts when the shards of its predecessor become free. The others get them first.
@@ -103,11 +103,11 @@ pub(super) fn decide(view: &View) -> Plan {
     }
 
     // Each instance begins at another shard, so that instances seldom try the same one.
-    let first_choice = view.rank().unwrap_or(0) * view.count / view.members.len().max(1);
+    let first_choice = view.rank().unwrap_or(0) * view.count / view.peers.len().max(1);
     let mut free = view.free.clone();
     free.sort_by_key(|shard| ((shard.index as usize) < first_choice, shard.index));
 
-    let mut plan = Plan::default();
+    let mut plan = Moves::default();
     for shard in free {
         if room == 0 {
             break;
@@ -147,11 +147,11 @@ pub(super) fn deal(count: usize, limits: &[Option<usize>]) -> Vec<usize> {
 
 impl View {
     pub(super) fn rank(&self) -> Option<usize> {
-        self.members.iter().position(|member| member.standing == Standing::Own)
+        self.peers.iter().position(|peer| peer.standing == Standing::Own)
     }
 
-    pub(super) fn proven(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.standing == Standing::Proven)
+    pub(super) fn proven(&self) -> impl Iterator<Item = &Peer> {
+        self.peers.iter().filter(|peer| peer.standing == Standing::Proven)
     }
 
     /// Returns how many more shards `max_shards` allows.
@@ -173,7 +173,7 @@ impl View {
         let for_balance = kept.saturating_sub(to_keep + in_state(State::Retrying));
 
         // A failing shard moves even if the shares are equal, unless all other instances are at their limits.
-        let capacity: usize = self.proven().map(|member| member.limit.unwrap_or(self.count).min(self.count)).sum();
+        let capacity: usize = self.proven().map(|peer| peer.limit.unwrap_or(self.count).min(self.count)).sum();
         let for_failure = in_state(State::Failing).min(capacity.saturating_sub(self.count - kept));
 
         // The shard that has been here longest moves first. So a restart loop does not hit the same shard again and again.
@@ -187,9 +187,9 @@ impl View {
     }
 
     fn shares_of(&self, standing: Standing) -> usize {
-        let limits: Vec<_> = self.members.iter().map(|member| member.limit).collect();
-        let shares = self.members.iter().zip(deal(self.count, &limits));
-        shares.filter(|(member, _)| member.standing == standing).map(|(_, share)| share).sum()
+        let limits: Vec<_> = self.peers.iter().map(|peer| peer.limit).collect();
+        let shares = self.peers.iter().zip(deal(self.count, &limits));
+        shares.filter(|(peer, _)| peer.standing == standing).map(|(_, share)| share).sum()
     }
 }
 
@@ -199,13 +199,12 @@ mod tests {
 
     /// This instance owns the first `owned` of 12 shards.
     fn view(standings: &[Standing], owned: u32) -> View {
-        let member =
-            |standing: &Standing| Member { id: (FencingToken::new(1), None), standing: *standing, limit: None };
+        let peer = |standing: &Standing| Peer { id: (FencingToken::new(1), None), standing: *standing, limit: None };
         let since = Instant::now();
         View {
             count: 12,
             max_shards: None,
-            members: standings.iter().map(member).collect(),
+            peers: standings.iter().map(peer).collect(),
             owned: (0..owned).map(|index| OwnedShard { index, since, state: State::Working }).collect(),
             free: Vec::new(),
             demand: Demand::Shown,
@@ -223,7 +222,7 @@ mod tests {
 
     #[test]
     fn shards_are_given_only_to_proven_instances_that_take_them() {
-        assert_eq!(decide(&view(&[Own, New], 12)), Plan::default());
+        assert_eq!(decide(&view(&[Own, New], 12)), Moves::default());
         assert_eq!(view(&[Own, Proven, New], 12).surplus().len(), 4);
         let gifts = |demand| decide(&View { demand, ..view(&[Own, Proven], 12) }).give;
         assert_eq!([Demand::Missing, Demand::Untested, Demand::Shown].map(gifts), [vec![], vec![11], vec![11, 10]]);
@@ -234,8 +233,8 @@ mod tests {
         let free = vec![FreeShard { index: 7, is_orphan: false }, FreeShard { index: 8, is_orphan: true }];
         for standings in [&[Own, Proven][..], &[]] {
             let view = View { free: free.clone(), ..view(standings, 6) };
-            assert_eq!(decide(&view), Plan { rescue: vec![8], ..Plan::default() });
-            assert_eq!(decide(&View { max_shards: Some(6), ..view }), Plan::default());
+            assert_eq!(decide(&view), Moves { rescue: vec![8], ..Moves::default() });
+            assert_eq!(decide(&View { max_shards: Some(6), ..view }), Moves::default());
         }
     }
 }

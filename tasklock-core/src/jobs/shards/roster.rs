@@ -35,7 +35,7 @@ pub(super) struct Roster<'a> {
 }
 
 /// What an instance may do in this round.
-pub(super) enum Admission {
+pub(super) enum Membership {
     Listed {
         /// Dead entries, too. The oldest comes first.
         entries: Vec<Entry>,
@@ -81,9 +81,9 @@ impl<'a> Roster<'a> {
     }
 
     /// Joins the list if necessary, states `limit`, and reads the list.
-    pub(super) async fn read(&mut self, limit: Option<usize>) -> Result<Admission, LockError> {
+    pub(super) async fn read(&mut self, limit: Option<usize>) -> Result<Membership, LockError> {
         match self.join_and_read(limit).await {
-            Err(error @ LockError::Held { .. }) => Ok(Admission::ShutOut(error)),
+            Err(error @ LockError::Held { .. }) => Ok(Membership::ShutOut(error)),
             outcome => outcome,
         }
     }
@@ -106,7 +106,7 @@ impl<'a> Roster<'a> {
         self.statement.release().await;
     }
 
-    async fn join_and_read(&mut self, limit: Option<usize>) -> Result<Admission, LockError> {
+    async fn join_and_read(&mut self, limit: Option<usize>) -> Result<Membership, LockError> {
         let wanted = Statement { count: self.settings.count, ttl: self.ttl, entry: None, limit };
         let mut statements = Stated::all(&self.statement.read().await?);
         if let Some(obstacle) = self.find_obstacle(&statements).await? {
@@ -126,7 +126,7 @@ impl<'a> Roster<'a> {
             list = self.entry.read().await?;
         }
         // An operator may have broken the lock just now.
-        let Some(own) = self.entry.token() else { return Ok(Admission::Undecided) };
+        let Some(own) = self.entry.token() else { return Ok(Membership::Undecided) };
 
         let wanted = Statement { entry: Some(own.get()), ..wanted };
         if self.stated != Some(wanted) {
@@ -136,18 +136,18 @@ impl<'a> Roster<'a> {
 
         let entries = Entry::all(&list, &statements, self.ttl, self.settings.lock.locker()?.capabilities().expiry);
         self.check_room(&entries, own)?;
-        Ok(Admission::Listed { entries, own })
+        Ok(Membership::Listed { entries, own })
     }
 
     /// Returns why this instance must not work with its count now.
-    async fn find_obstacle(&mut self, statements: &[Stated]) -> Result<Option<Admission>, LockError> {
+    async fn find_obstacle(&mut self, statements: &[Stated]) -> Result<Option<Membership>, LockError> {
         let count = self.settings.count;
         if let Some(first) = statements.first() {
             if first.statement.count != count {
                 self.other_count = Some(first.statement.count);
                 self.leave_list().await;
                 self.withdraw_statement().await;
-                return Ok(Some(Admission::OtherCount(first.clone())));
+                return Ok(Some(Membership::OtherCount(first.clone())));
             }
             if first.statement.entry.is_some() {
                 // That instance has passed the checks below, and may hold shards already.
@@ -157,11 +157,11 @@ impl<'a> Roster<'a> {
         }
         // The other newcomer may have seen no statement of ours, and be about to join.
         if statements.iter().any(|other| other.statement.count != count) {
-            return Ok(Some(Admission::Undecided));
+            return Ok(Some(Membership::Undecided));
         }
         if let Some(other_count) = self.other_count {
             if !self.settings.inspect(0..other_count).await?.iter().all(LockState::is_free) {
-                return Ok(Some(Admission::OtherShards(other_count)));
+                return Ok(Some(Membership::OtherShards(other_count)));
             }
             self.other_count = None;
         }

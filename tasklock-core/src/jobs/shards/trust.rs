@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     entry::{Entry, MOST_INSTANCES},
-    plan::{Member, Standing},
+    plan::{Peer, Standing},
     settings::Settings,
 };
 use crate::token::FencingToken;
@@ -51,10 +51,10 @@ impl<'a> Trust<'a> {
     }
 
     /// Returns the instances that get a share, the oldest first.
-    pub(super) fn members(&mut self, entries: &[Entry], own: FencingToken, now: Instant) -> Vec<Member> {
+    pub(super) fn peers(&mut self, entries: &[Entry], own: FencingToken, now: Instant) -> Vec<Peer> {
         self.observe(entries, own, now);
         let probation = self.probation();
-        let member = |entry: &Entry| {
+        let peer = |entry: &Entry| {
             let lived = self.lives.get(&entry.token)?.lived;
             let standing = if entry.token == own {
                 Standing::Own
@@ -66,9 +66,9 @@ impl<'a> Trust<'a> {
                 Standing::New
             };
             let id = (entry.token, entry.stated.as_ref().map(|stated| stated.token));
-            Some(Member { id, standing, limit: entry.limit() })
+            Some(Peer { id, standing, limit: entry.limit() })
         };
-        entries.iter().filter_map(member).take(MOST_INSTANCES).collect()
+        entries.iter().filter_map(peer).take(MOST_INSTANCES).collect()
     }
 
     fn observe(&mut self, entries: &[Entry], own: FencingToken, now: Instant) {

@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::plan::{Demand, FreeShard, MemberId, View};
+use super::plan::{Demand, FreeShard, PeerId, View};
 
 pub(super) struct Vacancies {
     round: Duration,
@@ -24,7 +24,7 @@ enum Response {
     Unknown,
     Accepted,
     /// A shard has stayed free although these instances were proven. Only another instance or statement gets a new offer.
-    Refused(BTreeSet<MemberId>),
+    Refused(BTreeSet<PeerId>),
 }
 
 /// The instances take turns to inspect all shards, so that the fleet does that once in a round.
@@ -50,7 +50,7 @@ impl Vacancies {
 
     /// Returns the shards to inspect in this round.
     pub(super) fn choose_inspections(&mut self, view: &View, now: Instant) -> Vec<u32> {
-        let is_patrol = self.patrol.is_due((view.rank().unwrap_or(0), view.members.len()), self.round, now);
+        let is_patrol = self.patrol.is_due((view.rank().unwrap_or(0), view.peers.len()), self.round, now);
         let inspects_all = is_patrol || view.lack() > 0;
         let is_wanted = |index: &u32| {
             let may_be_taken = inspects_all || self.free_since.contains_key(index);
@@ -89,7 +89,7 @@ impl Vacancies {
     pub(super) fn demand(&mut self, view: &View) -> Demand {
         let is_balanced = self.offered.is_empty() && view.surplus().is_empty();
         let has_new_taker =
-            matches!(&self.response, Response::Refused(by) if view.proven().any(|member| !by.contains(&member.id)));
+            matches!(&self.response, Response::Refused(by) if view.proven().any(|peer| !by.contains(&peer.id)));
         if is_balanced || has_new_taker {
             self.response = Response::Unknown;
         }
@@ -114,7 +114,7 @@ impl Vacancies {
 
     /// The instances that should have taken a shard have not done so.
     pub(super) fn note_refusal(&mut self, view: &View) {
-        self.response = Response::Refused(view.proven().map(|member| member.id).collect());
+        self.response = Response::Refused(view.proven().map(|peer| peer.id).collect());
     }
 
     pub(super) fn has_offers(&self) -> bool {

@@ -1,4 +1,4 @@
-//! [`Shard`]: a part of a locker's keys, with the engine's state of each.
+//! [`SlotTable`]: a part of a locker's keys, with the engine's state of each.
 
 use std::{collections::BTreeSet, iter, sync::Arc};
 
@@ -7,7 +7,7 @@ use slab::Slab;
 
 use super::{
     admission::Admitted,
-    after::{After, Later},
+    followup::{Followup, Later},
     hold::Place,
     own_call::OwnCall,
     perform::Performer,
@@ -21,7 +21,7 @@ use crate::{
     lease_id::LeaseId,
 };
 
-pub(super) struct Shard {
+pub(super) struct SlotTable {
     /// With strict order this table is empty, because each task has a slot of its own.
     by_key: HashTable<u32>,
     slots: Slab<Box<Slot>>,
@@ -46,15 +46,15 @@ pub(super) struct Slot {
 
 const MOST_SPARES: usize = 16;
 
-impl Shard {
+impl SlotTable {
     pub(super) fn new() -> Self {
-        Shard {
+        SlotTable {
             by_key: HashTable::new(),
             slots: Slab::new(),
             spares: Vec::new(),
             timers: BTreeSet::new(),
             last_task: 0,
-            // The multiplication spreads consecutive numbers, so that no shard reaches the lease IDs of another one.
+            // The multiplication spreads consecutive numbers, so that no stripe reaches the lease IDs of another one.
             next_lease: LeaseId::from_u128(
                 LeaseId::fresh().as_u128().wrapping_mul(0xDA94_2042_E4DD_58B5_9E37_79B9_7F4A_7C15),
             ),
@@ -70,7 +70,7 @@ impl Shard {
         let slot = &mut self.slots[number as usize];
         (slot.tasks.key, slot.queue) = (key.clone(), (queue != key).then(|| queue.clone()));
         if !strict {
-            let Shard { by_key, slots, .. } = self;
+            let SlotTable { by_key, slots, .. } = self;
             by_key.insert_unique(queue.hash64(), number, |slot| slots[*slot as usize].queue().hash64());
         }
         number
@@ -94,16 +94,16 @@ impl Shard {
     }
 
     /// Makes one step of the engine, and further ones if holders wait for their extensions.
-    pub(super) fn step(&mut self, services: &Services, place: Place, now: Mono, input: Input, after: &mut After) {
+    pub(super) fn step(&mut self, services: &Services, place: Place, now: Mono, input: Input, followup: &mut Followup) {
         let Some(slot) = self.slots.get_mut(place.slot as usize) else { return };
         let Slot { state, tasks, own_call, .. } = &mut **slot;
         if let Some(call) = own_call.take() {
-            after.push(Later::Move(call));
+            followup.push(Later::Move(call));
         }
-        let mut effects = Performer { services, place, now, tasks, after, admitted: Admitted::default() };
+        let mut effects = Performer { services, place, now, tasks, followup, admitted: Admitted::default() };
         let (policy, next_lease) = (&services.store.policy, &mut self.next_lease);
         state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
-        while let Some(extension) = effects.tasks.rare.as_mut().and_then(|rare| rare.extensions.pop_due()) {
+        while let Some(extension) = effects.tasks.extras.as_mut().and_then(|extras| extras.extensions.pop_due()) {
             state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, extension);
         }
         if slot.is_in_use() {
@@ -195,7 +195,7 @@ mod tests {
     #[tokio::test]
     async fn the_memory_for_many_waiters_is_freed() {
         let locker = Locker::new(MemoryLock::new()).expect("a locker");
-        let slots = || locker.driver().shards.iter().map(|shard| shard.slots.len()).sum::<usize>();
+        let slots = || locker.driver().stripes.iter().map(|stripe| stripe.slots.len()).sum::<usize>();
         drop(locker.acquire("job").await);
         assert_eq!(slots(), 1, "a spare");
         let guard = locker.acquire("job").await;

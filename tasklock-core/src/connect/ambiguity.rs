@@ -25,37 +25,37 @@ const FILES: [&str; 4] = ["file", "cert", "key", "ca"];
 
 /// The reason why no part of an address may be shown.
 #[derive(Clone, Copy)]
-pub(super) struct Doubt {
+pub(super) struct Ambiguity {
     pub(super) advice: &'static str,
     /// Whether the address cannot be meant as it reads. Otherwise, a connection may still work.
     pub(super) is_certain: bool,
 }
 
-pub(super) fn find(parts: &Parts, parameters: &[Parameter]) -> Option<Doubt> {
+pub(super) fn find(parts: &Parts, parameters: &[Parameter]) -> Option<Ambiguity> {
     let scheme = Scheme::named(&parts.scheme);
-    let doubt = |advice, is_certain| Some(Doubt { advice, is_certain: is_certain && scheme.is_some() });
+    let ambiguity = |advice, is_certain| Some(Ambiguity { advice, is_certain: is_certain && scheme.is_some() });
     let is_path = scheme.is_some_and(|scheme| !scheme.has_host());
     let plain = || parameters.iter().filter(|parameter| !parameter.is_secret());
     let in_path = parts.path.split_once('@').filter(|(before, _)| !is_path || before.contains(':'));
     let in_fragment = parts.fragment.as_ref().is_some_and(|fragment| fragment.contains('@'));
     if in_path.is_some() || in_fragment || plain().any(has_stray_at_sign) {
         let goes_on = in_path.is_some_and(|(_, after)| after.contains(['/', ':']));
-        return doubt(AT_SIGN, !is_path && (goes_on || port_is_password(parts)));
+        return ambiguity(AT_SIGN, !is_path && (goes_on || port_is_password(parts)));
     }
     let in_value = plain().any(|parameter| names_password(&parameter.value));
     if in_value || names_password(&parts.path) || parts.hosts.iter().any(|host| names_password(host)) {
-        return doubt(MISPLACED, in_value || !is_path);
+        return ambiguity(MISPLACED, in_value || !is_path);
     }
     if parts.hosts.iter().any(|host| Host::parse(host).is_none()) {
-        return doubt(NO_HOST, !is_path);
+        return ambiguity(NO_HOST, !is_path);
     }
     // A host that begins with `%` is the folder or the name of a socket.
     if parts.hosts.iter().any(|host| host.contains("%40") && (!host.starts_with('%') || host.starts_with("%3"))) {
-        return doubt(ENCODED, !is_path);
+        return ambiguity(ENCODED, !is_path);
     }
     match parts.path.chars().find(|c| !is_path && "= ".contains(*c))? {
-        '=' => doubt(EQUALS_SIGN, false),
-        _ => doubt(SPACE, false),
+        '=' => ambiguity(EQUALS_SIGN, false),
+        _ => ambiguity(SPACE, false),
     }
 }
 

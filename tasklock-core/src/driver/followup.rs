@@ -1,4 +1,4 @@
-//! [`After`]: what a step leaves to do once its shard is unlocked, because it runs foreign code.
+//! [`Followup`]: what a step leaves to do once its stripe is unlocked, because it runs foreign code.
 
 use std::{sync::Arc, task::Waker};
 
@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 use super::{
     admission::{Admitted, Queued},
     hold::{Hold, Place},
+    mailbox::{Acquired, wake},
     own_call::OwnCall,
-    seat::{Acquired, wake},
     services::Services,
     store::PendingCall,
 };
@@ -22,7 +22,7 @@ use crate::{
 };
 
 #[derive(Default)]
-pub(super) struct After {
+pub(super) struct Followup {
     /// The results of the task that makes the step.
     pub(super) acquired: Option<Acquired>,
     /// The task that releases its lock in this step.
@@ -60,15 +60,15 @@ pub(super) enum Later {
     Extended(oneshot::Sender<Extended>, Extended),
 }
 
-impl After {
+impl Followup {
     /// For a step in which this task releases its lock, and waits for the outcome.
     pub(super) fn release_of(task: Option<TaskId>) -> Self {
-        After { releases: task, ..After::default() }
+        Followup { releases: task, ..Followup::default() }
     }
 
     /// For the step that follows the admission of this attempt.
     pub(super) fn admitting(id: CallId, admitted: Admitted) -> Self {
-        After { admitted: Some(Box::new((id, admitted))), ..After::default() }
+        Followup { admitted: Some(Box::new((id, admitted))), ..Followup::default() }
     }
 
     pub(super) fn push(&mut self, later: Later) {

@@ -1,4 +1,4 @@
-//! [`Seat`]: where a waiting task receives its lock.
+//! [`Mailbox`]: where a waiting task receives its lock.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
@@ -10,7 +10,7 @@ use super::hold::Hold;
 use crate::{error::LockError, mutex::lock};
 
 #[derive(Default)]
-pub(super) struct Seat(Mutex<State>);
+pub(super) struct Mailbox(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -29,7 +29,7 @@ pub(crate) enum Acquired {
     TakenBack,
 }
 
-impl Seat {
+impl Mailbox {
     /// Returns the result, and whether the engine has skipped this waiter until now.
     pub(super) fn poll(&self, cx: &mut Context<'_>) -> (Poll<Acquired>, bool) {
         // Wakers are foreign code, which must not run under the mutex.

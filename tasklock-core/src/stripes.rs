@@ -8,18 +8,18 @@ use crate::{key::name::Key, mutex::lock};
 
 /// Independent parts, each behind its own lock and in its own cache lines.
 #[derive(Debug)]
-pub(crate) struct Shards<T>(Box<[Padded<Mutex<T>>]>);
+pub(crate) struct Stripes<T>(Box<[Padded<Mutex<T>>]>);
 
 /// In cache lines of its own.
 #[derive(Debug)]
 #[repr(align(128))]
 pub(crate) struct Padded<T>(pub(crate) T);
 
-const SHARDS: usize = 64;
+const STRIPES: usize = 64;
 
-impl<T> Shards<T> {
+impl<T> Stripes<T> {
     pub(crate) fn new(make: impl Fn() -> T) -> Self {
-        Shards((0..SHARDS).map(|_| Padded(Mutex::new(make()))).collect())
+        Stripes((0..STRIPES).map(|_| Padded(Mutex::new(make()))).collect())
     }
 
     /// The part that `key` belongs to.
@@ -30,7 +30,7 @@ impl<T> Shards<T> {
 
     /// The same, with its number.
     pub(crate) fn numbered(&self, key: &Key) -> (usize, MutexGuard<'_, T>) {
-        let number = (key.hash64() >> 48) as usize % SHARDS;
+        let number = (key.hash64() >> 48) as usize % STRIPES;
         (number, self.at(number))
     }
 
@@ -40,12 +40,12 @@ impl<T> Shards<T> {
 
     /// The part of this number.
     pub(crate) fn at(&self, number: usize) -> MutexGuard<'_, T> {
-        lock(&self.0[number % SHARDS].0)
+        lock(&self.0[number % STRIPES].0)
     }
 
     /// One part after the other.
     pub(crate) fn iter(&self) -> impl Iterator<Item = MutexGuard<'_, T>> {
-        self.0.iter().map(|shard| lock(&shard.0))
+        self.0.iter().map(|stripe| lock(&stripe.0))
     }
 }
 
