@@ -57,6 +57,7 @@ mod retry;
 mod stripes;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod time_limits;
 mod token;
 mod workers;
 

@@ -127,7 +127,8 @@ impl World {
         if let Some(used) = leases.iter().find(|lease| !self.processes[process].first_attempts.contains(lease)) {
             return Err(format!("the driver repeats an attempt with {}, which the engine has", trace::lease(*used)));
         }
-        let (limit, delay, unknown) = (rule.time_limit(sent), self.delay(), Err(Tried::Failed(Failure::Unknown)));
+        let (limit, delay, unknown) =
+            (rule.time_limit(sent).within, self.delay(), Err(Tried::Failed(Failure::Unknown)));
         // A broken connection ends a call before its time limit.
         let fails_after = if self.rng.chance(500) { delay.min(limit) } else { limit };
         let (delay, reply) = if self.rng.chance(self.faults.refusals) {
@@ -176,8 +177,7 @@ impl World {
                 holder: None,
                 extends: None,
                 failures: 0,
-                within: Duration::ZERO,
-                longest: Duration::ZERO,
+                limit: tasklock_core::engine::TimeLimit { within: Duration::ZERO, longest: Duration::ZERO },
                 is_slow: false,
                 priority: Priority::New,
             };

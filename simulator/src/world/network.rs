@@ -30,7 +30,7 @@ impl World {
                 return self.answers(process, delay, call.id, Answer::Failed(failure));
             }
         }
-        self.answers(process, call.within, call.id, Answer::Failed(Failure::Unknown));
+        self.answers(process, call.limit.within, call.id, Answer::Failed(Failure::Unknown));
         let holder =
             if changes_lease(&call) { self.locks[key_of(call.id.lease)].checks.holder(call.id.lease) } else { None };
         if self.rng.chance(self.faults.late_duplicates) {
@@ -41,7 +41,7 @@ impl World {
         let is_lost = is_release && self.rng.chance(self.faults.lost_releases);
         if !is_lost && !self.rng.chance(self.faults.lost_requests) {
             let is_slow = changes_lease(&call) && self.rng.chance(self.faults.slow_extensions);
-            let delay = if is_slow { call.within + self.rng.time(10..10_000_000) } else { self.delay() };
+            let delay = if is_slow { call.limit.within + self.rng.time(10..10_000_000) } else { self.delay() };
             self.after(delay, Event::CallArrives { process, call, sent: now, holder });
         }
     }
@@ -82,7 +82,9 @@ impl World {
         self.settle_store(key)?;
         if !self.rng.chance(self.faults.lost_replies) {
             let delay = self.delay();
-            if let (Call::Renew { ttl, .. }, None, true) = (call.call, call.extends, call.longest > call.within) {
+            if let (Call::Renew { ttl, .. }, None, true) =
+                (call.call, call.extends, call.limit.longest > call.limit.within)
+            {
                 // The engine has had the first answer by then: the reply, or the end of the time limit.
                 let late = Input::RenewedLate { lease: call.id.lease, sent, ttl, answer: answer.clone() };
                 self.after(delay + Duration::from_micros(1), Event::Input { process, input: late });

@@ -1,20 +1,19 @@
 //! [`Driver`]: passes inputs to the engine, and runs the calls that follow.
 
-use std::{mem::take, pin::pin, sync::Arc};
+use std::{convert::Infallible, mem::take, pin::pin, sync::Arc};
 
 use futures_util::FutureExt as _;
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
     admission::Admitted,
-    followup::Followup,
+    followup::{Followup, QueuedAttempt},
     hold::Place,
     own_call::{OwnCall, OwnCallFuture, Run},
     services::Services,
     slots::{Slot, SlotTable},
     store::{PendingCall, Reply, caught, no_answer, runtime_ended},
     tasks::PICK_UP,
-    time_limit::TimeLimit,
 };
 use crate::{
     backend::erased::DynLock,
@@ -29,6 +28,7 @@ use crate::{
         reporter::{Report, Reporter},
     },
     stripes::Stripes,
+    time_limits::CallTimer,
 };
 
 /// All keys of one locker. The locker, its guards and its background tasks share it.
@@ -108,6 +108,38 @@ impl Driver {
         followup.finish(&self.services, |call| spawn(self, call));
     }
 
+    /// Lets the attempts of a step wait for admission in tasks of their own. So no task that hangs can block the queue.
+    pub(super) fn queue_attempts(self: &Arc<Self>, followup: &mut Followup) {
+        for mut attempt in followup.queued.drain(..) {
+            attempt.queued.gauge = self.reporter().audience.queued();
+            self.runtime().spawn(self.clone().admit_attempt(attempt));
+        }
+    }
+
+    /// The engine decides when the waiters give up, so it learns of an outage.
+    async fn admit_attempt(self: Arc<Self>, QueuedAttempt { place, id, priority, queued, stopped }: QueuedAttempt) {
+        let report_outage = |outage_since| {
+            if let Some(since) = outage_since {
+                self.input(place, Input::Outage { since });
+            }
+            Ok::<(), Infallible>(())
+        };
+        let Ok(turn) = tokio::select! {
+            biased;
+            _ = stopped => return,
+            turn = self.services.admission.wait(queued, priority, report_outage) => turn,
+        };
+        let mut followup = Followup::admitting(id, turn.admitted);
+        let mut stripe = self.stripes.at(place.stripe.into());
+        if let Some(slot) = stripe.slot(place.slot) {
+            slot.tasks.waits_ended(|wait| wait == id);
+            let input = Input::Admitted { id, needs: turn.needs, outage_since: turn.outage_since };
+            stripe.step(&self.services, place, self.now(), input, &mut followup);
+        }
+        drop(stripe);
+        self.finish(&mut followup);
+    }
+
     /// Lets a task make the call that it needs, if no other task needs the lock.
     pub(super) fn own_call(
         self: &Arc<Self>,
@@ -148,12 +180,15 @@ impl Driver {
                 self.input(*place, Input::Slow { until: self.now().after(left) });
             }
         };
-        let (sent, answer) = (self.now(), pin!(self.call(pending)));
-        let reply = self.limited(TimeLimit::of(call), sent, answer, extended).await.unwrap_or_else(no_answer);
+        let is_retry = call.failures > 0 || (call.in_doubt && is_attempt);
+        let timer = CallTimer::new(call.priority, call.limit).with_ttl(call.options.ttl).retry_if(is_retry);
+        let sent = self.now();
+        let answer = pin!(self.call(pending));
+        let reply = self.timed(timer, sent, answer, extended).await.unwrap_or_else(no_answer);
         if is_attempt {
             self.note_end(call.priority, sent, reply.error.as_ref());
         } else if reply.error.is_none() {
-            services.liveness.answered(self.now());
+            self.note_answer();
         }
         reply
     }
@@ -191,7 +226,7 @@ fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
             None => driver.send(take(&mut call.admitted), call).await,
             Some(stopped) => tokio::select! {
                 biased;
-                reply = timeout(call.call.within, driver.call(call)) => reply.unwrap_or_else(|_| Answer::Retry.into()),
+                reply = timeout(call.call.limit.within, driver.call(call)) => reply.unwrap_or_else(|_| Answer::Retry.into()),
                 _ = stopped => Answer::Retry.into(),
             },
         };

@@ -5,8 +5,8 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
-    admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, liveness::Liveness, renewer::Renewer,
-    services::Services, slots::SlotTable, store::Store,
+    admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, renewer::Renewer, services::Services,
+    slots::SlotTable, store::Store,
 };
 use crate::{
     backend::{Expiry, erased::DynLock},
@@ -55,8 +55,7 @@ impl DriverHandle {
         let services = Services {
             reporter: Reporter::new(reporting, has.backend, policy.not_held),
             store: Store { backend, policy },
-            admission: Admission::new(max_in_flight),
-            liveness: Liveness::new(),
+            admission: Admission::new(max_in_flight, clock),
             clock,
             runtime: runtime.clone(),
             alarm: Alarm::new(clock, runtime.clone()),

@@ -17,8 +17,8 @@
 //! 4. The [`Renewer`](renewer) keeps the timers of all locks. A call to the store is a task, too, so that it continues if
 //!    its caller is dropped. Only a task that is alone with its lock makes an [`OwnCall`](own_call::OwnCall).
 //! 5. The [`Alarm`](alarm::Alarm) wakes the renewer. If a blocked worker stops the timers, the [`watchdog`] wakes another worker.
-//! 6. The [`Admission`](admission::Admission) limits the calls under way, and further ones wait: [`queueing`].
-//! 7. [`Liveness`](liveness::Liveness) says whether the store answers. A slow store gets more time: [`limiting`], [`renewing`].
+//! 6. The [`Admission`](admission::Admission) limits the calls in flight, and further ones wait.
+//! 7. [`timed_call`] ends a call without a reply, when [`time_limits`](crate::time_limits) says so.
 
 pub(crate) mod admission;
 mod alarm;
@@ -31,17 +31,13 @@ mod followup;
 pub(crate) mod handle;
 pub(crate) mod hold;
 pub(crate) mod inspect;
-mod limiting;
-mod liveness;
 pub(crate) mod mailbox;
 mod notes;
 mod own_call;
 mod perform;
 pub(crate) mod questions;
-mod queueing;
 mod releasing;
 mod renewer;
-mod renewing;
 mod services;
 pub(crate) mod shutdown;
 mod slots;
@@ -49,6 +45,6 @@ mod stalls;
 pub(crate) mod store;
 mod task_timers;
 mod tasks;
-pub(crate) mod time_limit;
+mod timed_call;
 pub(crate) mod waiting;
 mod watchdog;

@@ -127,7 +127,7 @@ impl Effects for Performer<'_> {
         tasks.waits_ended(|id| id.lease == call.id.lease);
         let stopped = matches!(call.call, Call::Wait { .. }).then(|| tasks.waits_for(call.id));
         let is_plain_renewal = matches!(call.call, Call::Renew { .. }) && call.extends.is_none();
-        let is_kept = is_plain_renewal && call.longest > call.within && !tasks.is_overdue(call.id.lease);
+        let is_kept = is_plain_renewal && call.limit.longest > call.limit.within && !tasks.is_overdue(call.id.lease);
         let value = call.extends.and_then(|task| tasks.extras_mut().extensions.under_way(task)?.value.take());
         let (place, key, call) = (*place, tasks.key.clone(), call.clone());
         followup.call(PendingCall { place, key, call, value, stopped, is_kept, admitted });
@@ -187,13 +187,10 @@ impl Performer<'_> {
             AcquireError::Held => LockError::Held { key, holder },
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
+            AcquireError::NotAdmitted => self.not_admitted(task.since),
+            AcquireError::Store(Failure::Unknown) if self.is_answer_in_backlog() => self.not_admitted(task.since),
             AcquireError::Store(failure) if !self.services.closing.has_stopped() => {
                 self.store_error(failure).after_a_wait(task.has_waited).into()
-            }
-            AcquireError::NotAdmitted => {
-                let error = self.services.not_admitted(self.now, self.now.since(task.since));
-                self.followup.report(&key, Report::NotAdmitted { error: error.clone() });
-                error.into()
             }
             AcquireError::Store(_) | AcquireError::ShutDown => LockError::ShutDown,
         };
@@ -203,6 +200,18 @@ impl Performer<'_> {
             }
             _ => self.followup.acquired = Some(Acquired::Failed(error.into())),
         }
+    }
+
+    /// Whether the attempt has not failed, and this process is too busy to have read its answer.
+    fn is_answer_in_backlog(&self) -> bool {
+        let has_failed = self.tasks.extras.as_ref().is_some_and(|extras| extras.error.is_some());
+        !has_failed && self.services.admission.has_backlog() && !self.services.closing.has_stopped()
+    }
+
+    fn not_admitted(&mut self, since: Mono) -> LockError {
+        let error = self.services.admission.not_admitted(self.now.since(since));
+        self.followup.report(&self.tasks.key, Report::NotAdmitted { error: error.clone() });
+        error.into()
     }
 
     fn released(&mut self, id: TaskId, outcome: Result<ReleaseOutcome, Failure>) {

@@ -2,38 +2,47 @@
 
 use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
+use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{driver::Driver, store::caught, time_limit::TimeLimit};
+use super::{admission::Admitted, driver::Driver, store::caught};
 use crate::{
     backend::{StepResult, erased::DynLock},
+    clock::Mono,
     connect::Priority,
     error::{BackendError, LockError, missing},
     report::observer::Observed,
+    time_limits::{CallTimer, QUESTION, TimeLimit},
 };
-
-/// The time limit of a question to the store.
-pub(crate) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a question waits for its admission, and for its answer.
 #[derive(Clone, Copy)]
 pub(crate) struct Asking {
     pub(crate) queues_for: Duration,
-    pub(crate) limit: TimeLimit,
+    pub(crate) timer: CallTimer,
     /// A holder asks. If its lease outlasts the start of a shutdown, so does its access to the store.
     pub(crate) is_of_holder: bool,
     /// No call of the user needs the answer, so a failure is no event.
     pub(crate) is_optional: bool,
 }
 
+/// When a call that the engine does not know of gives up its wait for admission.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueLimit {
+    pub(crate) end: Mono,
+    /// The longest outage.
+    pub(crate) patience: Duration,
+    pub(crate) outlasts_shutdown: bool,
+}
+
 impl Asking {
     pub(crate) fn within(priority: Priority, within: Duration) -> Self {
-        let limit = TimeLimit::fixed(priority, within);
-        Asking { queues_for: ANSWER_WAIT, limit, is_of_holder: false, is_optional: false }
+        let timer = CallTimer::new(priority, TimeLimit::fixed(within));
+        Asking { queues_for: QUESTION, timer, is_of_holder: false, is_optional: false }
     }
 
     pub(crate) fn optional() -> Self {
-        Asking { queues_for: Duration::MAX, is_optional: true, ..Asking::within(Priority::New, ANSWER_WAIT) }
+        Asking { queues_for: Duration::MAX, is_optional: true, ..Asking::within(Priority::New, QUESTION) }
     }
 }
 
@@ -47,12 +56,12 @@ impl Driver {
         T: Send + 'static,
         Fut: Future<Output = StepResult<T>> + Send + 'static,
     {
-        self.ask_as(Asking::within(Priority::New, ANSWER_WAIT), question).await
+        self.ask_as(Asking::within(Priority::New, QUESTION), question).await
     }
 
     pub(crate) async fn ask_as<T, Fut>(
         self: &Arc<Self>,
-        Asking { queues_for, limit, is_of_holder, is_optional }: Asking,
+        Asking { queues_for, timer, is_of_holder, is_optional }: Asking,
         question: impl FnOnce(Arc<dyn DynLock>) -> Fut,
     ) -> Result<T, LockError>
     where
@@ -62,24 +71,64 @@ impl Driver {
         if !is_of_holder {
             self.check_open()?;
         }
-        let (driver, question) = (self.clone(), question(self.services.store.backend.clone()));
-        let end = self.now().after(queues_for);
+        let driver = self.clone();
+        let question = question(self.services.store.backend.clone());
+        let limit =
+            QueueLimit { end: self.now().after(queues_for), patience: QUESTION, outlasts_shutdown: is_of_holder };
         let asked = self.runtime().spawn(async move {
-            let _admitted = driver.admission(limit.priority, end, ANSWER_WAIT, is_of_holder).await?;
-            let silent = |waited| Err(BackendError::unknown(format!("the store did not answer within {waited:?}")));
+            let _admitted = driver.admit(timer.priority, limit).await?;
             let sent = driver.now();
-            let answer = driver
-                .limited(limit, sent, pin!(caught(question)), |_| {})
-                .await
-                .unwrap_or_else(silent)
-                .and_then(|it| it);
-            driver.note_end(limit.priority, sent, answer.as_ref().err());
+            let answer = match driver.timed(timer, sent, pin!(caught(question)), |_| {}).await {
+                Ok(Ok(answer)) => answer,
+                Ok(Err(panic)) => Err(panic),
+                Err(waited) => Err(BackendError::unknown(format!("the store did not answer within {waited:?}"))),
+            };
+            driver.note_end(timer.priority, sent, answer.as_ref().err());
             if let (Err(error), false) = (&answer, is_optional) {
                 driver.reporter().audience.observe(&Observed::StoreFailed { key: None, operation: "other", error });
             }
             Ok(answer?)
         });
         AbortOnDropHandle::new(asked).await.unwrap_or(Err(LockError::ShutDown))
+    }
+
+    /// Waits for the admission of a call that the engine does not know of.
+    pub(crate) async fn admit(&self, priority: Priority, limit: QueueLimit) -> Result<Admitted, LockError> {
+        let admission = &self.services.admission;
+        let mut queued = match admission.enter(priority) {
+            Ok(admitted) => return Ok(admitted),
+            Err(queued) => queued,
+        };
+        queued.gauge = self.reporter().audience.queued();
+        let entered = self.now();
+        let check_open = || if limit.outlasts_shutdown { Ok(()) } else { self.check_open() };
+        let check = |outage_since: Option<Mono>| {
+            check_open()?;
+            match outage_since {
+                Some(since) if self.now().since(since) >= limit.patience => Err(self.not_admitted(entered).into()),
+                _ => Ok::<(), LockError>(()),
+            }
+        };
+
+        let time = limit.end.since(entered);
+        let turn = timeout(time, admission.wait(queued, priority, check)).await.ok().transpose()?;
+        check_open()?;
+        match turn {
+            Some(turn) if self.now().after(turn.needs.min(time / 2)) <= limit.end => Ok(turn.admitted),
+            _ => Err(self.not_admitted(entered).into()),
+        }
+    }
+
+    /// Returns the error for a call whose time since `entered` has gone into the queue, and logs overload.
+    pub(crate) fn not_admitted(&self, entered: Mono) -> BackendError {
+        let now = self.now();
+        let error = self.services.admission.not_admitted(now.since(entered));
+        self.reporter().refused(now, &error);
+        error
+    }
+
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.services.admission.has_backlog()
     }
 
     pub(crate) fn unsupported(&self, what: &str) -> LockError {

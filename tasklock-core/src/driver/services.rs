@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::{admission::Admission, alarm::Alarm, closing::Closing, liveness::Liveness, store::Store};
+use super::{admission::Admission, alarm::Alarm, closing::Closing, store::Store};
 use crate::{
     clock::Clock,
     key::name::Key,
@@ -15,7 +15,6 @@ use crate::{
 pub(super) struct Services {
     pub(super) store: Store,
     pub(super) admission: Admission,
-    pub(super) liveness: Liveness,
     pub(super) clock: Clock,
     pub(super) runtime: Handle,
     pub(super) alarm: Arc<Alarm>,

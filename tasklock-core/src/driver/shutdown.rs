@@ -21,10 +21,9 @@ use super::{
     driver::Driver,
     followup::Followup,
     hold::{Hold, Status},
-    questions::ANSWER_WAIT,
     slots::Slot,
 };
-use crate::{clock::Mono, ending::LossReason, engine::Input};
+use crate::{clock::Mono, ending::LossReason, engine::Input, time_limits::QUESTION};
 
 /// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers are 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,7 +133,7 @@ impl Driver {
     /// After the last locker and guard: waits for all releases, and closes the backend.
     pub(super) async fn drain(&self) {
         self.until_each(|slot| !slot.is_in_use()).await;
-        self.close_backend(ANSWER_WAIT).await;
+        self.close_backend(QUESTION).await;
     }
 
     /// Waits until every slot is so. No slot gets a new task in the meantime.

@@ -96,7 +96,7 @@ impl Store {
                     (Some((value, keep)), Some(values)) => Some(values.update(&claim, value, *keep).await),
                     (Some(_), None) => Some(Err(gone())),
                 };
-                reply.map_or_else(|| no_answer(call.within), |reply| Reply::renewed(reply, &claim))
+                reply.map_or_else(|| no_answer(call.limit.within), |reply| Reply::renewed(reply, &claim))
             }
             Call::Release { .. } => Reply::released(self.backend.release(&claim(key, call)).await),
         }

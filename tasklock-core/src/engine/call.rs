@@ -8,6 +8,7 @@ use crate::{
     clock::Mono,
     connect::Priority,
     options::Options,
+    time_limits::TimeLimit,
     token::FencingToken,
 };
 
@@ -32,12 +33,10 @@ pub struct StoreCall {
     pub extends: Option<TaskId>,
     /// How many renewals or releases in a row have failed before this one.
     pub failures: u32,
-    /// Without an answer within this time, the answer is [`Failure::Unknown`].
-    pub within: Duration,
-    /// If the store is only slow, the driver may wait this long. A plain renewal is then answered twice: see
-    /// [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
-    pub longest: Duration,
-    /// The last renewal was overdue, or about as slow. `within` allows for that, and the limits of the backend do not.
+    /// Without an answer within this limit, the answer is [`Failure::Unknown`]. A plain renewal with a later reply is answered twice:
+    /// see [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
+    pub limit: TimeLimit,
+    /// The last renewal was overdue, or about as slow. `limit` allows for that, and the limits of the backend do not.
     pub is_slow: bool,
     pub priority: Priority,
 }

@@ -9,9 +9,11 @@ use super::{
     input::Waiter,
     key_state::{FailedAttempts, KeyState},
     lease::StoreLease,
-    policy::{LAST_ATTEMPT, LONG_ATTEMPT},
 };
-use crate::clock::Mono;
+use crate::{
+    clock::Mono,
+    time_limits::{end_of_patience, has_mostly_queued, is_long_attempt, is_long_poll},
+};
 
 /// An attempt or a confirmation that waits for admission, or for its answer.
 #[derive(Clone, Copy)]
@@ -49,7 +51,8 @@ impl KeyState {
             let is_impatient = now < end;
             // A long attempt without an answer is no contention.
             let is_long = |attempt: &Unanswered| {
-                now.since(attempt.since) >= if attempt.was_held { LONG_ATTEMPT } else { LONG_ATTEMPT.min(waited / 2) }
+                let unanswered = now.since(attempt.since);
+                if attempt.was_held { is_long_poll(unanswered) } else { is_long_attempt(unanswered, waited) }
             };
             Err(match (outage, unanswered.filter(|attempt| is_impatient || is_long(attempt))) {
                 (Some(failure), _) => AcquireError::Store(failure),
@@ -70,7 +73,7 @@ impl KeyState {
         };
         lease.is_queued = false;
         if let Some(since) = outage_since {
-            lease.patient_until = since.after(lease.options.patience).max(cx.now.after(LAST_ATTEMPT));
+            lease.patient_until = end_of_patience(since, lease.options.patience, cx.now);
         }
         let begun = |since| FailedAttempts { since, failure: Failure::Refused, attempts: 0, next_attempt: cx.now };
         self.outage = self.outage.take().or(outage_since.map(begun).map(Box::new));
@@ -108,6 +111,6 @@ impl Unanswered {
     }
 
     fn has_mostly_queued(self, now: Mono) -> bool {
-        self.sent.is_none_or(|sent| sent.since(self.since) > now.since(sent))
+        self.sent.is_none_or(|sent| has_mostly_queued(self.since, sent, now))
     }
 }

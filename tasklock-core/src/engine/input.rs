@@ -5,9 +5,8 @@ use std::{sync::Arc, time::Duration};
 use super::{
     call::Answer,
     ids::{CallId, TaskId},
-    policy::SHORTEST_ATTEMPT_LIMIT,
 };
-use crate::{clock::Mono, ending::LossReason, lease_id::LeaseId, options::Options};
+use crate::{clock::Mono, ending::LossReason, lease_id::LeaseId, options::Options, time_limits::attempt_limit};
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -86,7 +85,7 @@ impl Waiter {
     pub(super) fn until_if_sent(&self, sent: Mono) -> Mono {
         let end = self.options.end_of_wait(self.since);
         match self.options.is_try() {
-            true => end.min(sent.after(self.options.patience.max(SHORTEST_ATTEMPT_LIMIT))),
+            true => end.min(sent.after(attempt_limit(self.options.patience))),
             false => end,
         }
     }

@@ -1,4 +1,4 @@
-//! The time limits and counts of the engine. Those of hand-offs are in `hand_off.rs`.
+//! The pauses and counts of the engine. Those of hand-offs are in `hand_off.rs`, and the time limits of calls in `time_limits.rs`.
 
 use std::time::Duration;
 
@@ -61,17 +61,8 @@ pub(super) const SHARED_REQUESTS: usize = 64;
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(30);
 /// The shortest pause between two attempts, whatever the store says.
 pub(super) const SHORTEST_PAUSE: Duration = Duration::from_millis(1);
-/// An attempt without an answer for this time counts as an outage.
-pub(super) const LONG_ATTEMPT: Duration = Duration::from_secs(2);
-/// An attempt or a confirmation may take as long as its task is patient, and at least this time.
-pub(crate) const SHORTEST_ATTEMPT_LIMIT: Duration = Duration::from_secs(5);
-/// The least time for an attempt that is admitted just before its patience is over.
-pub(super) const LAST_ATTEMPT: Duration = Duration::from_secs(1);
-/// No ttl makes an attempt or an extension wait longer for a slow store.
-const SLOWEST_WRITE: Duration = Duration::from_secs(60);
-/// The longest wait for an overdue renewal, which only a very long lease reaches.
-pub(super) const SLOWEST_RENEWAL: Duration = Duration::from_secs(600);
-const RENEWAL_LIMITS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(5));
+const SHORTEST_RENEWAL_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_RENEWAL_PAUSE: Duration = Duration::from_secs(5);
 /// How long the store keeps the position of a waiter that makes no further attempts.
 const LONGEST_POSITION: Duration = Duration::from_secs(30);
 /// A lease without expiry is renewed at this interval, so that its holder learns of a revocation.
@@ -117,28 +108,10 @@ pub(super) fn polls_after_miss(round_trip: Duration) -> RetryPolicy {
     RetryPolicy::fixed((round_trip / 3).max(Duration::from_millis(300))).jitter(0.9)
 }
 
-/// A renewal may take a quarter of the time that is left. So there is time for another one.
-///
-/// If the last renewal was `slow`, this one may take half as long again. Further renewals would only be in its way.
-pub(super) fn renewal_limit(left: Duration, slow: Option<Duration>) -> Duration {
-    let usual = (left / 4).clamp(RENEWAL_LIMITS.0, RENEWAL_LIMITS.1);
-    slow.map_or(usual, |last| usual.max((last * 3 / 2).min(left / 5 * 4)))
-}
-
-/// How long a call with the time limit `within` may take if the store is slow, but answers: half of the lease's time.
-pub(crate) fn slow_write_limit(within: Duration, lease: Duration) -> Duration {
-    within.max((lease / 2).min(SLOWEST_WRITE))
-}
-
-/// The time for a release. It doubles with each failure, so that repeated calls do not overload a slow store.
-pub(super) fn release_limit(failures: u32) -> Duration {
-    Duration::from_secs(5 << failures.min(4))
-}
-
 /// The pause after a renewal that failed. For a long lease it does not shrink to nothing before the deadline.
 pub(super) fn renewal_pause(left: Duration, ttl: Duration) -> Duration {
-    let shortest = (ttl / 100).clamp(RENEWAL_LIMITS.0, Duration::from_millis(250));
-    (left / 12).clamp(shortest, RENEWAL_LIMITS.1)
+    let shortest = (ttl / 100).clamp(SHORTEST_RENEWAL_PAUSE, Duration::from_millis(250));
+    (left / 12).clamp(shortest, LONGEST_RENEWAL_PAUSE)
 }
 
 /// How long a release is repeated. After this time the store has ended the lease, or removed the waiter.

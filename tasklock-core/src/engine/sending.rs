@@ -8,16 +8,14 @@ use super::{
     ids::{CallId, TaskId},
     input::Change,
     lease::{CallUnderWay, HeldBy, Phase, StoreLease},
-    policy::{
-        SHORTEST_ATTEMPT_LIMIT, SHORTEST_PAUSE, SHORTEST_TTL, SLOWEST_RENEWAL, deadline, release_limit, renewal_limit,
-        slow_write_limit,
-    },
+    policy::{SHORTEST_PAUSE, SHORTEST_TTL, deadline},
     wait_queue::WaitQueue,
 };
 use crate::{
     backend::{Intent, Validity},
     clock::Mono,
     connect::Priority,
+    time_limits::TimeLimit,
 };
 
 impl StoreLease {
@@ -67,26 +65,14 @@ impl StoreLease {
     }
 
     fn send(&mut self, cx: &mut Context<'_>, call: Call, extends: Option<TaskId>) -> Option<Answer> {
-        let (now, deadline_before) = (cx.now, self.deadline);
-        let within = match call {
-            Call::TryAcquire { .. } | Call::Confirm { .. } => {
-                self.options.patience.max(SHORTEST_ATTEMPT_LIMIT).min(self.patient_until.since(now))
-            }
-            Call::Wait { until, .. } => until.since(now),
-            Call::Renew { .. } if self.is_ours() => renewal_limit(self.deadline.since(now), self.slow_renewal),
-            Call::Renew { .. } | Call::Release { .. } => release_limit(self.failures),
-        };
-        let left = self.deadline.since(now);
-        let (longest, priority) = match (call, self.phase) {
-            (Call::TryAcquire { .. }, _) => (slow_write_limit(within, self.ttl()), self.priority()),
-            (Call::Confirm { ttl }, _) => (slow_write_limit(within, ttl), Priority::Held),
-            (Call::Renew { .. }, _) if extends.is_some() => (slow_write_limit(within, left), Priority::Held),
-            (Call::Renew { .. }, Phase::Held(_) | Phase::Deferred { .. }) => {
-                (left.min(SLOWEST_RENEWAL), Priority::Held)
-            }
-            (Call::Renew { .. }, _) => (within, Priority::Held),
-            (Call::Wait { .. }, _) => (within, Priority::Begun),
-            (Call::Release { .. }, _) => (within, Priority::Ending),
+        let now = cx.now;
+        let deadline_before = self.deadline;
+        let limit = self.time_limit(call, extends, now);
+        let priority = match call {
+            Call::TryAcquire { .. } => self.priority(),
+            Call::Confirm { .. } | Call::Renew { .. } => Priority::Held,
+            Call::Wait { .. } => Priority::Begun,
+            Call::Release { .. } => Priority::Ending,
         };
         if let Call::Renew { ttl, .. } = call {
             // From now on the store may have the lease for this ttl only.
@@ -105,11 +91,33 @@ impl StoreLease {
             holder: if let Phase::Held(hold) = self.phase { Some(hold.task) } else { None },
             extends,
             failures: self.failures,
-            within,
-            longest,
+            limit,
             is_slow: self.slow_renewal.is_some(),
             priority,
         })
+    }
+
+    fn time_limit(&self, call: Call, extends: Option<TaskId>, now: Mono) -> TimeLimit {
+        let attempt = |ttl| TimeLimit::attempt(self.options.patience, self.patient_until.since(now), ttl);
+        match call {
+            Call::TryAcquire { .. } => attempt(self.ttl()),
+            Call::Confirm { ttl } => attempt(ttl),
+            Call::Wait { until, .. } => TimeLimit::fixed(until.since(now)),
+            Call::Release { .. } => TimeLimit::release(self.failures),
+            Call::Renew { .. } => {
+                let left = self.deadline.since(now);
+                // The last renewal of a lease that this process leaves behind is repeated like a release.
+                let limit = match self.is_ours() {
+                    true => TimeLimit::renewal(left, self.slow_renewal),
+                    false => TimeLimit::release(self.failures),
+                };
+                match self.phase {
+                    _ if extends.is_some() => TimeLimit::write(limit.within, left),
+                    Phase::Held(_) | Phase::Deferred { .. } => limit.or_overdue(left),
+                    _ => limit,
+                }
+            }
+        }
     }
 
     /// The priority of the next attempt.

@@ -3,13 +3,10 @@
 //! The engine knows single keys only. So the driver makes this call itself, and passes each grant to the state of its key.
 //! After each attempt, this rule says how to go on.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use super::{call::Failure, effect::AcquireError, policy::slow_write_limit};
-use crate::{clock::Mono, options::Options, retry::TRY_ATTEMPTS};
-
-/// The longest time for one attempt.
-const ATTEMPT_LIMIT: Duration = Duration::from_secs(10);
+use super::{call::Failure, effect::AcquireError};
+use crate::{clock::Mono, options::Options, retry::TRY_ATTEMPTS, time_limits::TimeLimit};
 
 /// The attempts of one task to acquire all of its keys at once.
 #[derive(Clone, Debug)]
@@ -67,15 +64,10 @@ impl Attempts {
         self.in_doubt
     }
 
-    /// Without an answer within this time, an attempt that is sent now has an unknown outcome.
-    pub fn time_limit(&self, now: Mono) -> Duration {
-        ATTEMPT_LIMIT.min(self.options.end_of_wait(self.started).since(now))
-    }
-
-    /// As [`time_limit`](Self::time_limit), if the store is slow, but answers.
-    pub fn slow_limit(&self, now: Mono) -> Duration {
-        slow_write_limit(ATTEMPT_LIMIT, self.options.ttl.length())
-            .min(self.options.end_of_wait(self.started).since(now))
+    /// Returns the limit of an attempt that is sent now.
+    pub fn time_limit(&self, now: Mono) -> TimeLimit {
+        let wait_left = self.options.end_of_wait(self.started).since(now);
+        TimeLimit::attempt_for_several_keys(wait_left, self.options.ttl.length())
     }
 
     /// The first attempt may be sent now.

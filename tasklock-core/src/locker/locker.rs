@@ -8,18 +8,12 @@ use super::{guard::Guard, owners::Owners};
 use crate::{
     backend::Capabilities,
     connect::Priority,
-    driver::{
-        driver::Driver,
-        handle::DriverHandle,
-        hold::Hold,
-        inspect::Stats,
-        questions::{ANSWER_WAIT, Asking},
-        shutdown::Drained,
-    },
+    driver::{driver::Driver, handle::DriverHandle, hold::Hold, inspect::Stats, questions::Asking, shutdown::Drained},
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::{IntoKey, Key, Prefix},
     options::Options,
+    time_limits::QUESTION,
 };
 
 /// The most keys of `all` and `any`.
@@ -86,7 +80,7 @@ impl Locker {
     /// This future can be dropped at any time.
     pub async fn ping(&self) -> Result<(), LockError> {
         // A readiness check that fails in a peak would move the whole load to the other instances.
-        let asking = Asking::within(Priority::Begun, ANSWER_WAIT);
+        let asking = Asking::within(Priority::Begun, QUESTION);
         self.driver().ask_as(asking, |store| async move { store.ping().await }).await
     }
 

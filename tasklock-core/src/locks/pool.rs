@@ -13,10 +13,7 @@ use crate::{
         pool_store::Health,
     },
     connect::Priority,
-    driver::{
-        driver::Driver,
-        questions::{ANSWER_WAIT, Asking},
-    },
+    driver::{driver::Driver, questions::Asking},
     error::{Applied, LockError, missing},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
@@ -30,6 +27,7 @@ use crate::{
     options::{OnLost, Options, ReleaseMode, Wait, setters},
     report::reporter::Report,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
+    time_limits::QUESTION,
 };
 
 /// The time limit of a change grows by one step for this many members.
@@ -375,7 +373,7 @@ impl Pool {
     async fn change(&self, change: PoolChange) -> Result<(), LockError> {
         let (driver, key) = self.at_store()?;
         let more = u32::try_from(change.members().len() / AT_ONCE).unwrap_or(u32::MAX);
-        let bound = ANSWER_WAIT.saturating_mul(more.saturating_add(1));
+        let bound = QUESTION.saturating_mul(more.saturating_add(1));
         let (change, mut attempt) = (Arc::new(change), 1);
         loop {
             let (pool, change) = (key.clone(), change.clone());

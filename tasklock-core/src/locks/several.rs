@@ -12,22 +12,23 @@ use crate::{
     driver::{
         admission::Admitted,
         mailbox::Acquired,
+        questions::QueueLimit,
         shutdown::InBackground,
         store::{caught, failure},
-        time_limit::TimeLimit,
         waiting::{Attempt, Enqueued},
     },
     engine::{
         AcquireError, Answer, Failure,
         several::{Attempts, Need, Next, Tried},
     },
-    error::{BackendError, LockError},
+    error::{Applied, BackendError, LockError},
     key::name::Key,
     lease_id::LeaseId,
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     options::{Options, Wait},
     report::reporter::Report,
     retry::ERROR_PAUSES,
+    time_limits::{CallTimer, has_mostly_queued, is_long_attempt},
 };
 
 /// Acquires all of `keys`, which are sorted and without duplicates, or none of them.
@@ -75,16 +76,24 @@ async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mo
         if give_up != Mono::NEVER {
             Arc::make_mut(&mut options).wait = Wait::For(give_up.since(driver.now()).max(SHORTEST_WAIT));
         }
+        let begun = driver.now();
         let next = tokio::select! {
             biased;
             Some(error) = losses.next() => Err(error),
             next = acquire(locker, key, &options, None) => next,
         };
-        let guard = next.map_err(|error| match error {
-            LockError::Timeout { key, holder, .. } => {
-                LockError::Timeout { key, waited: driver.now().since(started), holder }
+        let guard = next.map_err(|error| {
+            let now = driver.now();
+            let waited = now.since(started);
+            // The earlier keys may have left no time for an answer. That is no fault of the store.
+            let had_no_time = now >= give_up && !is_long_attempt(now.since(begun), waited);
+            match error {
+                LockError::Timeout { key, holder, .. } => LockError::Timeout { key, waited, holder },
+                LockError::Backend(error) if had_no_time && error.applied() == Applied::Unknown => {
+                    LockError::Timeout { key: key.clone(), waited, holder: None }
+                }
+                error => error,
             }
-            error => error,
         })?;
         losses.push(loss(guard.lease().clone()));
         guards.push(guard);
@@ -126,6 +135,12 @@ impl InOneStep {
             let admitted = self.admission(priority, caller).await?;
             let sent = driver.now();
             let reply = self.call(priority, sent).await;
+            if reply.is_err() && self.has_ended_by_overload(priority, sent) {
+                // The store has not failed. It may still grant the keys.
+                self.attempts.attempt_ended(driver.now(), Tried::Failed(Failure::Unknown), Need::Cancelled);
+                self.withdraw();
+                return Err(driver.not_admitted(self.started).into());
+            }
             driver.note_end(priority, sent, reply.as_ref().err());
             drop(admitted);
             priority = Priority::Begun;
@@ -180,15 +195,25 @@ impl InOneStep {
         }
     }
 
+    /// Whether the wait has ended during the first attempt, because this process has used up its time.
+    fn has_ended_by_overload(&self, priority: Priority, sent: Mono) -> bool {
+        let driver = self.locker.driver();
+        let now = driver.now();
+        let is_over = now >= self.options.end_of_wait(self.started);
+        is_over && priority == Priority::New && (has_mostly_queued(self.started, sent, now) || driver.has_backlog())
+    }
+
     async fn admission(
         &mut self,
         priority: Priority,
         caller: &mut oneshot::Sender<Outcome>,
     ) -> Result<Admitted, LockError> {
-        let (driver, end) = (self.locker.driver(), self.options.end_of_queueing(self.started));
+        let driver = self.locker.driver();
+        let end = self.options.end_of_queueing(self.started);
+        let limit = QueueLimit { end, patience: self.options.patience, outlasts_shutdown: false };
         let admitted = tokio::select! {
             biased;
-            admitted = driver.admission(priority, end, self.options.patience, false) => admitted,
+            admitted = driver.admit(priority, limit) => admitted,
             // No caller receives this error.
             () = caller.closed() => Err(LockError::ShutDown),
             () = driver.closes() => Err(LockError::ShutDown),
@@ -203,16 +228,16 @@ impl InOneStep {
     }
 
     async fn call(&self, priority: Priority, now: Mono) -> StepResult<AcquireAllReply> {
-        let (driver, attempts) = (self.locker.driver(), &self.attempts);
-        let (within, longest) = (attempts.time_limit(now), attempts.slow_limit(now));
-        let limit = TimeLimit { priority, within, longest, ttl: self.options.ttl, is_repeated: attempts.in_doubt() };
+        let driver = self.locker.driver();
+        let timer = CallTimer::new(priority, self.attempts.time_limit(now));
+        let timer = timer.with_ttl(self.options.ttl).retry_if(self.attempts.in_doubt());
         let call = caught(async {
             driver.backend().extensions().acquire_all.ok_or_else(gone)?.try_acquire_all(&self.requests).await
         });
         let call = pin!(call);
         let reply = tokio::select! {
             biased;
-            reply = driver.limited(limit, now, call, |_| {}) => reply.ok(),
+            reply = driver.timed(timer, now, call, |_| {}) => reply.ok(),
             () = driver.closes() => None,
         };
         match reply.ok_or_else(|| BackendError::unknown("the store did not answer in time"))??? {

@@ -10,12 +10,7 @@ use crate::{
     },
     clock::Mono,
     connect::Priority,
-    driver::{
-        driver::Driver,
-        questions::{ANSWER_WAIT, Asking},
-        time_limit::TimeLimit,
-    },
-    engine::slow_write_limit,
+    driver::{driver::Driver, questions::Asking},
     error::LockError,
     key::name::{IntoKey, Key},
     locker::{
@@ -23,6 +18,7 @@ use crate::{
         locker::Locker,
     },
     options::{Options, Ttl},
+    time_limits::{CallTimer, TimeLimit},
 };
 
 /// A short text that the store keeps for one key, beside its lock. Made by [`Locker::value`](crate::Locker::value). Every
@@ -94,9 +90,8 @@ impl LockValue {
             true => (Priority::Begun, Duration::MAX),
             false => (Priority::New, options.end_of_queueing(zero).since(zero)),
         };
-        let longest = slow_write_limit(ANSWER_WAIT, ttl.length());
-        let limit = TimeLimit { longest, ttl, ..TimeLimit::fixed(priority, ANSWER_WAIT) };
-        Ok((driver, key.clone(), Asking { queues_for, limit, is_of_holder: is_under_lock(driver), is_optional: false }))
+        let timer = CallTimer::new(priority, TimeLimit::value(ttl.length())).with_ttl(ttl);
+        Ok((driver, key.clone(), Asking { queues_for, timer, is_of_holder: is_under_lock(driver), is_optional: false }))
     }
 
     /// Returns the value, or `None` if there is none.

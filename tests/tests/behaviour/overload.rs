@@ -184,6 +184,41 @@ async fn a_wait_that_ends_just_after_its_admission_is_no_contention() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn several_keys_whose_wait_ends_just_after_their_admission_blame_no_store() {
+    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(1));
+    [Op::TryAcquire, Op::TryAcquireAll].into_iter().for_each(|op| faults.always(op, Fault::DelayRequest(MS(300))));
+    let _crowd = crowd(&lock, 3);
+    sleep(MS(1)).await;
+    assert!(lock.all(["a", "b"]).wait(S(1)).acquire().await.unwrap_err().is_overloaded());
+    sleep(S(60)).await;
+    assert_eq!(lock.stats(), Default::default());
+}
+
+/// Lets time pass without running any task, as a process does that has too much work.
+#[tokio::test(start_paused = true)]
+async fn a_backlog_lowers_the_limit_until_it_has_gone_and_blames_no_store() {
+    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(100));
+    faults.always(Op::TryAcquire, Fault::DelayRequest(MS(400)));
+    let bounded = |number| lock.key(format!("bounded:{number}")).wait(MS(300));
+    let calls: JoinSet<_> = (0..100).map(bounded).map(|key| async move { key.acquire().await.map(drop) }).collect();
+    sleep(MS(1)).await;
+    tokio::time::advance(MS(350)).await;
+    assert!(calls.join_all().await.into_iter().all(|ended| ended.unwrap_err().is_overloaded()));
+
+    sleep(MS(60)).await;
+    let late = crowd(&lock, 100);
+    sleep(MS(1)).await;
+    assert_eq!(lock.stats().queued_calls, 100 - 64);
+    late.join_all().await;
+    for _ in 0..3 {
+        crowd(&lock, 100).join_all().await;
+    }
+    let _calm = crowd(&lock, 100);
+    sleep(MS(1)).await;
+    assert_eq!(lock.stats().queued_calls, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_caller_that_gives_up_in_the_queue_costs_the_store_nothing() {
     let (lock, faults, _, mut crowd) = overloaded(|builder| builder).await;
     crowd.shutdown().await;

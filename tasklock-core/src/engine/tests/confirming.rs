@@ -23,7 +23,7 @@ fn notified() -> (Process, StoreCall) {
 #[test]
 fn a_late_confirmation_counts_from_its_sending() {
     let (mut process, confirmation) = notified();
-    assert_eq!((confirmation.call, confirmation.within), (Call::Confirm { ttl: TTL }, S(10)));
+    assert_eq!((confirmation.call, confirmation.limit.within), (Call::Confirm { ttl: TTL }, S(10)));
     let sent = process.now;
     assert!(process.wake_after(S(4)).is_empty());
     let effects = process.answer(&confirmation, renewed());
@@ -34,7 +34,7 @@ fn a_late_confirmation_counts_from_its_sending() {
 #[test]
 fn a_task_keeps_waiting_after_a_confirmation_without_an_answer() {
     let (mut process, confirmation) = notified();
-    process.wake_after(confirmation.within);
+    process.wake_after(confirmation.limit.within);
     assert_eq!(failed(&process.answer(&confirmation, Answer::Failed(Failure::Unknown))), None);
     let attempt = call(&process.wake_after(S(1)));
     assert!(matches!(attempt.call, Call::TryAcquire { .. }) && attempt.id.lease == confirmation.id.lease);
@@ -61,7 +61,7 @@ fn a_task_that_has_missed_its_grant_polls_often() {
     let [Effect::Call(release), Effect::Call(attempt)] = &effects[..] else { panic!("{effects:?}") };
     assert!(matches!(release.call, Call::Release { .. }) && attempt.id.lease != release.id.lease);
     let wait = call(&process.answer(attempt, enqueued()));
-    assert!(matches!(wait.call, Call::Wait { .. }) && wait.within < S(1), "{wait:?}");
+    assert!(matches!(wait.call, Call::Wait { .. }) && wait.limit.within < S(1), "{wait:?}");
     let poll = call(&process.answer(&wait, provisional()));
     assert!(matches!(poll.call, Call::TryAcquire { .. }), "{poll:?}");
     assert_eq!(granted_to(&process.answer(&poll, grant(8))), Some(1));

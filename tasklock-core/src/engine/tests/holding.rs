@@ -9,10 +9,10 @@ fn a_lost_reply_and_a_cancelled_waiter_do_not_disturb_the_holder() {
     let start = process.now;
     assert!(process.acquire(2).is_empty());
     let renewal = call(&process.wake_after(S(10)));
-    assert_eq!(renewal.within.as_secs_f32().round(), 5.0);
+    assert_eq!(renewal.limit.within.as_secs_f32().round(), 5.0);
     process.wake_after(S(2));
     assert!(process.cancel(2).is_empty(), "the store has no request for task 2");
-    process.now = start.after(S(10) + renewal.within);
+    process.now = start.after(S(10) + renewal.limit.within);
     assert!(process.answer(&renewal, Answer::Failed(Failure::Unknown)).is_empty(), "the holder keeps its deadline");
     assert_eq!(process.state.wake_at().since(start).as_millis(), 16_155);
     let sent = process.state.wake_at();

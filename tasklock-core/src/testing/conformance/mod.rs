@@ -145,11 +145,12 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
 const AT_ONCE: usize = 4;
 /// The time limit of one case.
 const CASE: Duration = Duration::from_secs(120);
-const TTL: Duration = Duration::from_secs(20);
+/// No whole number of milliseconds, because users divide times. The same holds for `SHORT_TTL`.
+const TTL: Duration = Duration::from_nanos(20_000_333_333);
 /// The tolerance for stores that round times up to milliseconds or seconds.
 const CLOCKS: Duration = Duration::from_secs(2);
 /// For cases that last for a whole lease. A busy machine can still renew such a lease in time.
-const SHORT_TTL: Duration = Duration::from_secs(6);
+const SHORT_TTL: Duration = Duration::from_nanos(6_000_666_667);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Creates a suite. Its keys are unique, so that several runs can share a store.
