@@ -95,6 +95,7 @@ fn object(key: &str, fleet: &Overview, unowned: &[usize]) -> Value {
 fn tables(fleet: &Overview, problem: Option<&str>) -> String {
     use Column::{Name, Number, Text};
     let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short);
+    let if_count_is_known = |number: usize| if fleet.shards.is_empty() { "?".to_owned() } else { number.to_string() };
     let mut parts = Vec::new();
 
     let columns =
@@ -104,8 +105,8 @@ fn tables(fleet: &Overview, problem: Option<&str>) -> String {
         let cells = [
             instance.holder.owner.name().to_owned(),
             time(instance.holder.held),
-            shards_of(instance, fleet).len().to_string(),
-            instance.share.to_string(),
+            if_count_is_known(shards_of(instance, fleet).len()),
+            if_count_is_known(instance.share),
             instance.limit.map_or_else(|| "-".to_owned(), |limit| limit.to_string()),
             if instance.is_living { "living" } else { "silent" }.to_owned(),
         ];

@@ -1,6 +1,9 @@
 //! What errors, the log and the observer need of the store's replies. The engine needs none of it.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use super::{
     followup::Followup,
@@ -96,7 +99,9 @@ impl Tasks {
             followup.report(&key, Report::LateRenewal { left });
         }
         let ttl = hold.options.ttl.length();
-        if task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
+        // Leaders and shards turn the warnings off, because they hold their locks for as long as they run.
+        let warns = hold.options.warn_after != Duration::MAX;
+        if warns && task.warn_at.max(hold.acquired.after(ttl.saturating_mul(LONG_HOLD))) <= now {
             followup.report(&key, Report::LongHold { held: now.since(hold.acquired), ttl });
             task.warn_at = twice(hold.acquired, now);
         }

@@ -42,6 +42,15 @@ async fn a_shard_is_a_plain_lock_and_its_loss_cancels_only_its_work() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_calm_fleet_logs_no_warning() {
+    let (log, _gathering) = logged();
+    let fleet = Fleet::new(2, S(30));
+    let _instances: [_; 2] = fleet.settled().await;
+    sleep(S(600)).await;
+    assert_eq!(log.count("held for many ttls") + log.count("this instance"), 0, "{:?}", log.lines());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shard_keeps_its_lock_for_the_grace_period() {
     let fleet = Fleet::new(16, S(30));
     let first = fleet.start_with(Work::Endless, |shards| shards.grace(S(20)));

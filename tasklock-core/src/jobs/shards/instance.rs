@@ -211,6 +211,7 @@ where
     }
 
     async fn view(&mut self, peers: Vec<Peer>) -> Result<View, LockError> {
+        let defers = self.trust.may_be_successor(&peers, self.fleet_size.is_none());
         let mut view = View {
             count: self.locks.len(),
             max_shards: self.settings.max_shards,
@@ -218,7 +219,7 @@ where
             owned: self.owned.shards(Instant::now()),
             free: Vec::new(),
             demand: Demand::Missing,
-            is_first_round: self.fleet_size.is_none(),
+            defers,
         };
         let inspected = self.vacancies.choose_inspections(&view, Instant::now());
         let states = inspected.iter().zip(self.settings.inspect(&inspected).await?);

@@ -27,7 +27,8 @@ pub(super) struct View {
     /// Without those that this instance avoids, because their work has failed here.
     pub(super) free: Vec<FreeShard>,
     pub(super) demand: Demand,
-    pub(super) is_first_round: bool,
+    /// This instance may be the successor of one that has crashed, and may crash, too. So older instances get free shards first.
+    pub(super) defers: bool,
 }
 
 /// An instance that gets a share.
@@ -74,8 +75,14 @@ pub(super) enum State {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FreeShard {
     pub(super) index: u32,
-    /// The shard has been free for two rounds.
-    pub(super) is_orphan: bool,
+    /// For how many whole rounds the shard has been free.
+    pub(super) rounds: u32,
+}
+
+impl FreeShard {
+    pub(super) fn is_orphan(self) -> bool {
+        self.rounds >= 2
+    }
 }
 
 /// Whether other instances take the shards that this one gives up.
@@ -97,10 +104,6 @@ pub(super) struct Moves {
 pub(super) fn decide(view: &View) -> Moves {
     let mut room = view.room();
     let mut lack = view.lack();
-    // An instance in a restart loop starts when the shards of its predecessor become free. The others get them first.
-    if view.is_first_round && view.proven().next().is_some() {
-        lack = 0;
-    }
 
     // Each instance begins at another shard, so that instances seldom try the same one.
     let first_choice = view.rank().unwrap_or(0) * view.count / view.peers.len().max(1);
@@ -112,11 +115,12 @@ pub(super) fn decide(view: &View) -> Moves {
         if room == 0 {
             break;
         }
-        if lack > 0 {
+        let is_due = shard.rounds > 0 || !view.defers;
+        if lack > 0 && is_due {
             plan.take.push(shard.index);
             lack -= 1;
             room -= 1;
-        } else if shard.is_orphan {
+        } else if shard.is_orphan() {
             plan.rescue.push(shard.index);
             room -= 1;
         }
@@ -208,7 +212,7 @@ mod tests {
             owned: (0..owned).map(|index| OwnedShard { index, since, state: State::Working }).collect(),
             free: Vec::new(),
             demand: Demand::Shown,
-            is_first_round: false,
+            defers: false,
         }
     }
 
@@ -230,7 +234,7 @@ mod tests {
 
     #[test]
     fn only_max_shards_keeps_an_instance_from_an_orphan() {
-        let free = vec![FreeShard { index: 7, is_orphan: false }, FreeShard { index: 8, is_orphan: true }];
+        let free = vec![FreeShard { index: 7, rounds: 1 }, FreeShard { index: 8, rounds: 2 }];
         for standings in [&[Own, Proven][..], &[]] {
             let view = View { free: free.clone(), ..view(standings, 6) };
             assert_eq!(decide(&view), Moves { rescue: vec![8], ..Moves::default() });

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::{
     entry::{ENTRIES, Entry, MOST_INSTANCES, STATEMENTS, Stated, Statement},
-    settings::Settings,
+    settings::{Settings, round_of},
 };
 use crate::{
     error::{InvalidOption, LockError},
@@ -19,6 +19,7 @@ use crate::{
     locker::guard::Guard,
     locks::keyed::KeyLock,
     options::{Options, Renew, TTL},
+    time_limits::QUESTION,
     token::FencingToken,
 };
 
@@ -29,8 +30,8 @@ pub(super) struct Roster<'a> {
     statement: Reader,
     /// What `statement` says, or `None` if it is to be replaced.
     stated: Option<Statement>,
-    /// The count of the instances that this one has waited for, until their shards were free.
-    other_count: Option<u32>,
+    /// The instances that this one has waited for, until their shards were free.
+    predecessors: Option<Predecessors>,
     room: Room,
 }
 
@@ -47,8 +48,16 @@ pub(super) enum Membership {
     OtherCount(Stated),
     /// The instances with this other count have gone, but some of their shards are still locked.
     OtherShards(u32),
-    /// A newcomer with another count is about to withdraw.
+    /// A newcomer with another count is about to withdraw, or instances with another count may return.
     Undecided,
+}
+
+/// Instances with another count.
+#[derive(Clone, Copy)]
+struct Predecessors {
+    count: u32,
+    /// They may only have lost their statements in an outage. Until this time, they can state their count again.
+    may_return_until: Option<Instant>,
 }
 
 /// Whether this instance is among the first 64.
@@ -75,7 +84,7 @@ impl<'a> Roster<'a> {
             entry: Reader::new(settings.part(ENTRIES)?, ttl),
             statement: Reader::new(settings.part(STATEMENTS)?, (ttl * 3 / 2).min(longest)),
             stated: None,
-            other_count: None,
+            predecessors: None,
             room: Room::Unknown,
         })
     }
@@ -84,7 +93,14 @@ impl<'a> Roster<'a> {
     pub(super) async fn read(&mut self, limit: Option<usize>) -> Result<Membership, LockError> {
         match self.join_and_read(limit).await {
             Err(error @ LockError::Held { .. }) => Ok(Membership::ShutOut(error)),
-            outcome => outcome,
+            Err(error) => {
+                // A call of the other instances may still hang when the store answers again.
+                if let Some(predecessors) = &mut self.predecessors {
+                    predecessors.may_return_until = Some(Instant::now() + QUESTION * 2 + round_of(self.ttl) * 2);
+                }
+                Err(error)
+            }
+            membership => membership,
         }
     }
 
@@ -144,14 +160,14 @@ impl<'a> Roster<'a> {
         let count = self.settings.count;
         if let Some(first) = statements.first() {
             if first.statement.count != count {
-                self.other_count = Some(first.statement.count);
+                self.predecessors = Some(Predecessors { count: first.statement.count, may_return_until: None });
                 self.leave_list().await;
                 self.withdraw_statement().await;
                 return Ok(Some(Membership::OtherCount(first.clone())));
             }
             if first.statement.entry.is_some() {
                 // That instance has passed the checks below, and may hold shards already.
-                self.other_count = None;
+                self.predecessors = None;
                 return Ok(None);
             }
         }
@@ -159,11 +175,16 @@ impl<'a> Roster<'a> {
         if statements.iter().any(|other| other.statement.count != count) {
             return Ok(Some(Membership::Undecided));
         }
-        if let Some(other_count) = self.other_count {
-            if !self.settings.inspect(0..other_count).await?.iter().all(LockState::is_free) {
-                return Ok(Some(Membership::OtherShards(other_count)));
+        if let Some(predecessors) = &mut self.predecessors {
+            let until = *predecessors.may_return_until.get_or_insert(Instant::now() + round_of(self.ttl) * 2);
+            if Instant::now() < until {
+                return Ok(Some(Membership::Undecided));
             }
-            self.other_count = None;
+            let count = predecessors.count;
+            if !self.settings.inspect(0..count).await?.iter().all(LockState::is_free) {
+                return Ok(Some(Membership::OtherShards(count)));
+            }
+            self.predecessors = None;
         }
         Ok(None)
     }

@@ -27,6 +27,7 @@ pub(super) struct Trust<'a> {
     own: Option<FencingToken>,
     lives: BTreeMap<FencingToken, Life>,
     ends: Vec<End>,
+    has_seen_a_crash: bool,
 }
 
 /// What this instance has seen of one entry.
@@ -47,7 +48,7 @@ struct End {
 
 impl<'a> Trust<'a> {
     pub(super) fn new(settings: &'a Settings, ttl: Duration) -> Self {
-        Trust { settings, ttl, own: None, lives: BTreeMap::new(), ends: Vec::new() }
+        Trust { settings, ttl, own: None, lives: BTreeMap::new(), ends: Vec::new(), has_seen_a_crash: false }
     }
 
     /// Returns the instances that get a share, the oldest first.
@@ -71,6 +72,17 @@ impl<'a> Trust<'a> {
         entries.iter().filter_map(peer).take(MOST_INSTANCES).collect()
     }
 
+    /// Whether this instance may have replaced one that has crashed, while instances that are clearly older could take its shards.
+    pub(super) fn may_be_successor(&self, peers: &[Peer], is_first_round: bool) -> bool {
+        let lived = |token| self.lives.get(&token).map_or(Duration::ZERO, |life| life.lived);
+        let own = self.own.map_or(Duration::ZERO, lived);
+        let has_elder =
+            peers.iter().any(|peer| peer.standing == Standing::Proven && lived(peer.id.0) >= own + self.ttl / 2);
+        // The predecessor's entry may have expired before the first round. On DynamoDB, its shards need up to two ttls.
+        let has_sign = is_first_round || (self.has_seen_a_crash && own < self.ttl * 2);
+        has_elder && has_sign
+    }
+
     fn observe(&mut self, entries: &[Entry], own: FencingToken, now: Instant) {
         let mut earlier = mem::take(&mut self.lives);
         for entry in entries {
@@ -80,6 +92,8 @@ impl<'a> Trust<'a> {
             if entry.is_living() {
                 // An entry that exists was renewed within its ttl.
                 life.lived = life.lived.max(life.age(now).saturating_sub(entry.silence.unwrap_or(entry.ttl)));
+            } else if entry.token < own {
+                self.has_seen_a_crash = true;
             }
             self.lives.insert(entry.token, life);
         }

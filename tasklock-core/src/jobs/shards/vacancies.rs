@@ -64,8 +64,10 @@ impl Vacancies {
     pub(super) fn record(&mut self, inspected: &[u32], free: &[u32], view: &View, now: Instant) -> Vec<FreeShard> {
         let since = |index: &u32| self.free_since.get(index).copied().unwrap_or(now);
         self.free_since = free.iter().map(|index| (*index, since(index))).collect();
-        let shard =
-            |(index, since): (&u32, &Instant)| FreeShard { index: *index, is_orphan: now - *since >= self.round * 2 };
+        let shard = |(index, since): (&u32, &Instant)| FreeShard {
+            index: *index,
+            rounds: (now - *since).div_duration_f64(self.round) as u32,
+        };
         let free: Vec<_> = self.free_since.iter().map(shard).collect();
 
         for index in inspected.iter().filter(|index| !self.free_since.contains_key(index)) {
@@ -73,7 +75,7 @@ impl Vacancies {
                 self.response = Response::Accepted;
             }
         }
-        for orphan in free.iter().filter(|shard| shard.is_orphan) {
+        for orphan in free.iter().filter(|shard| shard.is_orphan()) {
             if self.offered.remove(&orphan.index) {
                 self.note_refusal(view);
             }

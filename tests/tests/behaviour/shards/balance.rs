@@ -59,16 +59,19 @@ async fn an_instance_that_lives_longer_before_each_crash_soon_gets_no_shard() {
     }
 }
 
-/// Each new process starts at the moment at which the shards of its predecessor become free.
+/// Each new process runs at the moment at which the shards of its predecessor become free.
 #[tokio::test(start_paused = true)]
 async fn an_instance_in_a_restart_loop_does_not_inherit_its_shards() {
-    let fleet = Fleet::new(12, S(6));
-    let [first, _second, _third] = fleet.settled().await;
-    sleep(S(60) + MS(10)).await;
-    first.kill();
-    sleep(fleet.ttl).await;
-    let measure = fleet.measure(fleet.restart_loop(S(1), S(5), 25)).await;
-    assert!(measure.lowest_uptime() > 0.95, "{measure:?}");
+    for (life, pause, delay) in [(1000, 5000, 6000), (9000, 2000, 2000), (5800, 200, 200), (2800, 200, 200)] {
+        let fleet = Fleet::new(6, S(6));
+        let [first, _second, _third] = fleet.settled().await;
+        sleep(S(60) + MS(10)).await;
+        first.kill();
+        sleep(MS(delay)).await;
+        fleet.restart_loop(MS(life), MS(pause), 5).await;
+        let measure = fleet.measure(fleet.restart_loop(MS(life), MS(pause), 6)).await;
+        assert!(measure.lowest_uptime() > 0.9 && measure.all_moves() <= 2, "{life} ms, {pause} ms: {measure:?}");
+    }
 }
 
 async fn kill_and_restart_all(size: usize, count: u32) {

@@ -35,7 +35,7 @@ async fn a_newcomer_with_another_count_waits_outside_the_list_and_says_why() {
     old.stop.cancel();
     sleep(S(19)).await;
     assert_eq!((four.running(), eight.starts()), (4, 0));
-    sleep(S(7)).await;
+    sleep(S(17)).await;
     assert_eq!(eight.running(), 8);
     sleep(S(60)).await;
     assert_eq!(shares(&new), [4, 4]);
@@ -76,6 +76,22 @@ async fn a_new_count_never_meets_the_work_of_an_instance_that_is_cut_off() {
         old.faults.clear();
         sleep(S(120)).await;
         assert_eq!((four.running(), eight.running()), (0, 8), "{delay}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_outage_does_not_let_a_waiting_instance_displace_the_fleet() {
+    for (fault, seconds) in [(Fault::Refuse, 60), (Fault::Refuse, 63), (Fault::Hang, 64), (Fault::Hang, 71)] {
+        let (four, eight) = four_and_eight();
+        let [old] = four.settled().await;
+        sleep(S(2)).await;
+        let new = eight.start();
+        sleep(S(1)).await;
+        [&old, &new].into_iter().for_each(|instance| instance.fail(&ALL_CALLS, fault));
+        sleep(S(seconds)).await;
+        [&old, &new].into_iter().for_each(|instance| instance.faults.clear());
+        sleep(S(60)).await;
+        assert_eq!((four.running(), eight.starts()), (4, 0), "{fault:?} for {seconds} s");
     }
 }
 
