@@ -42,11 +42,6 @@ impl Failure {
         Failure { code, message: None, is_temporary: false }
     }
 
-    /// The lock was lost, and the command can run again.
-    pub(crate) fn lost() -> Self {
-        Failure { is_temporary: true, ..Self::silent(LOST) }
-    }
-
     /// Says what happened. Returns the exit status.
     pub(crate) fn report(self) -> u8 {
         if let Some(message) = self.message {

@@ -1,14 +1,19 @@
 //! Runs a command under a lock: `run` and `leader`.
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
-use tasklock::{__private::jobs::Persistence, LockError, Locker, Wait};
+use tasklock::{
+    __private::jobs::{RetryRule, run_leader},
+    LockError, Locker, OnLost, ReleaseMode, Wait,
+    locks::Term,
+};
+use tokio_util::sync::CancellationToken;
 
 use crate::{
     args,
     exit::{Failure, LOST, TOO_LONG},
     nesting::{check_parents, must_not_wait, never_free},
-    store::retry,
+    store::announce,
     supervisor::{Limits, Link, Outcome},
 };
 
@@ -30,9 +35,8 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
         false => error.into(),
     };
     let warn = |text| say!("warning: {:?}: {text}", run.key);
-    let mut persistence = Persistence::new(false, &warn);
-    let acquire = async || persistence.acquire(&key).await.map_err(failure);
-    let guard = retry(run.wait.patience(), acquire).await?;
+    let mut retries = RetryRule::at_start(&warn).for_outage(run.wait.patience()).announcing(&announce);
+    let guard = retries.acquire(&key).await.map_err(failure)?;
     if verbose {
         say!("has {:?} with token {}", run.key, guard.fencing_token());
     }
@@ -43,23 +47,26 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
 pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verbose: bool) -> Result<u8, Failure> {
     let ttl = Limits::of(&leader.guarded).ttl;
     check_parents(lock, &leader.key, Wait::Forever).await?;
-    let key = lock.key(&leader.key).ttl(ttl).wait(Wait::Forever).warn_after(Duration::MAX);
-    let warn = |text| say!("warning: {:?}: {text}", leader.key);
-    let mut persistence = Persistence::new(false, &warn);
-    let run = async || {
-        let guard = persistence.acquire(&key).await?;
+    let ending = OnceLock::new();
+    let has_ended = CancellationToken::new();
+    let lead = async |term: Term| {
         if verbose {
-            say!("leads {:?} with token {}", leader.key, guard.fencing_token());
+            say!("leads {:?} with token {}", leader.key, term.fencing_token());
         }
-        match link.run(&leader.guarded, guard.lease(), None).await? {
-            Outcome::Lost => {
-                link.waits();
-                Err(Failure::lost())
+        match link.run(&leader.guarded, &term, None).await {
+            Ok(Outcome::Lost) => link.waits(),
+            outcome => {
+                _ = ending.set(outcome.map(|outcome| status(outcome, link)));
+                has_ended.cancel();
             }
-            outcome => Ok(status(outcome, link)),
         }
     };
-    retry(Duration::MAX, run).await
+    // The supervisor ends the command in time. The library must wait for that.
+    let election = lock.leader(&leader.key).ttl(ttl).grace(Duration::MAX).on_lost(OnLost::Finish);
+    let campaign = election.release_mode(ReleaseMode::Background).until(has_ended.cancelled());
+    let warn = |text| say!("warning: {:?}: {text}", leader.key);
+    run_leader(campaign, RetryRule::at_start(&warn).announcing(&announce), &lead).await?;
+    ending.into_inner().unwrap_or_else(|| Err(LockError::ShutDown.into()))
 }
 
 fn status(outcome: Outcome, link: &Link) -> u8 {

@@ -1,17 +1,14 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
 use std::{
-    sync::{
-        Mutex,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Mutex,
     time::{Duration, SystemTime},
 };
 
 use tasklock::{
     __private::{
         self,
-        jobs::{Failed, delay_of, period_from, run_once, run_schedule, times_of},
+        jobs::{Failed, RetryRule, delay_of, period_from, run_once, run_schedule, times_of},
     },
     LockError, Locker, OnLost, ReleaseMode, Wait,
     locks::{Cron, FailureCause, Once, ScheduleEvent},
@@ -22,7 +19,7 @@ use crate::{
     exit::{Failure, LOST, TOO_LONG},
     input::Input,
     nesting::check_parents,
-    store::retry,
+    store::announce,
     supervisor::{Limits, Link, Outcome},
     tick::{self, utc},
 };
@@ -55,24 +52,17 @@ pub(crate) async fn once(
     if once.job.at_most_once {
         job = job.at_most_once();
     }
-    let (job, has_succeeded) = (job.retries(once.job.retries), AtomicBool::new(false));
     let runner = Runner::new(&once.guarded, &once.job, link);
     let command = || async {
-        // If the store has failed after the end of the command, the tick only has to be marked as done.
-        if has_succeeded.load(Relaxed) {
-            return Ok(());
+        let attempted = runner.attempt(tick).await;
+        if attempted.as_ref().is_err_and(|failed| failed.cause == FailureCause::Interrupted) {
+            link.waits();
         }
-        // After an error, the tick is not done: another machine, or the next call, runs the command again.
-        runner.attempt(tick).await.inspect(|()| has_succeeded.store(true, Relaxed))
+        attempted
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
-    let run = async || {
-        link.waits();
-        let ended = run_once(job.clone(), times.clone(), link.stop.clone(), &warn, command).await;
-        // After a signal, no further attempt follows.
-        ended.map_err(|failure| Failure { is_temporary: failure.is_temporary && !link.stop.is_cancelled(), ..failure })
-    };
-    match retry(once.wait.patience(), run).await? {
+    let retries = RetryRule::fail_fast().for_outage(once.wait.patience()).announcing(&announce);
+    match run_once(job.retries(once.job.retries), times, link.stop.clone(), &warn, retries, command).await? {
         Once::Done if was_done_long_before(lock, once, tick, start).await => tick::warn_of_zone(once, tick, start)?,
         Once::Done if verbose => say!("{:?} is done for this period, whose tick is {}", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
@@ -187,9 +177,8 @@ impl<'a> Runner<'a> {
             Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
             Outcome::Lost => {
                 let error = match obstacle {
-                    _ if self.job.at_most_once => Failure::silent(LOST),
-                    Some(obstacle) => Failure::new(LOST, not_again(obstacle)),
-                    None => Failure::lost(),
+                    Some(obstacle) if !self.job.at_most_once => Failure::new(LOST, not_again(obstacle)),
+                    _ => Failure::silent(LOST),
                 };
                 Failed {
                     text: "the lock could not be kept".to_owned(),

@@ -6,63 +6,46 @@ use tasklock::{
     __private::{
         Origin, address_in_environment,
         connect::{Address, Description, Store, with_patience},
-        is_built, times_in_environment,
+        is_built,
+        jobs::RetryRule,
+        times_in_environment,
     },
     FileLock, LocalConfig, LockError, Locker, Reach,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{
     args::{Cli, Once, Run, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
 };
 
-/// Between attempts.
-const PAUSE: Duration = Duration::from_secs(5);
-/// An acquisition fails after an outage of this time. Before that, it may have waited for a held lock.
-const OUTAGE: Duration = Duration::from_secs(10);
 /// The longest time for the release of all locks.
 const RELEASE: Duration = Duration::from_secs(2);
 
 /// Uses the store that a service with the same environment uses.
 pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     check(&address(cli)?.0)?;
-    let (patience, start) = (cli.task.patience(), Instant::now());
+    let patience = cli.task.patience();
+    let start = Instant::now();
     let connect = async || match &cli.url {
         Some(url) => tasklock::connect(url).await,
         None => tasklock::from_env().await,
     };
-    retry(patience, async || {
-        if patience.is_zero() {
-            return Ok(connect().await?);
-        }
-        let connected = with_patience(patience.saturating_sub(start.elapsed()), connect()).await.map_err(Failure::from);
-        connected
-            .map_err(|failure| Failure { is_temporary: failure.is_temporary && start.elapsed() < patience, ..failure })
-    })
-    .await
-}
-
-/// Repeats an attempt until the store has failed for this time. Says each failure.
-pub(crate) async fn retry<T>(
-    patience: Duration,
-    mut attempt: impl AsyncFnMut() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let mut outage = Duration::ZERO;
+    if patience.is_zero() {
+        return Ok(connect().await?);
+    }
+    let mut retries = RetryRule::fail_fast().for_outage(patience).announcing(&announce);
     loop {
-        let start = Instant::now();
-        let ended = attempt().await;
-        outage += start.elapsed().min(OUTAGE);
-        match ended {
-            Err(failure) if failure.is_temporary && outage < patience => {
-                failure.report();
-                let pause = PAUSE.min(patience - outage);
-                sleep(pause).await;
-                outage += pause;
-            }
-            ended => return ended,
+        match with_patience(patience.saturating_sub(start.elapsed()), connect()).await {
+            Err(error) if start.elapsed() < patience => retries.pause_or_fail(error).await?,
+            connected => return Ok(connected?),
         }
     }
+}
+
+/// Says why a call is retried.
+pub(crate) fn announce(error: &LockError) {
+    Failure::from(error.clone()).report();
 }
 
 /// Releases all locks.

@@ -26,8 +26,9 @@ pub use crate::lease_id::seed_this_thread;
 pub mod jobs {
     pub use crate::jobs::{
         attempts::Failed,
+        leader::run_leader,
         once::run_once,
-        persistence::Persistence,
+        retry_rule::RetryRule,
         shards::overview::{Listed, Overview},
         status::Times,
         tick::{delay_of, period_from},

@@ -11,7 +11,7 @@ use std::{
 
 use tokio::{join, select, time::sleep};
 
-use super::{job_status::FailureCause, persistence::Warn};
+use super::{job_status::FailureCause, retry_rule::Warn};
 use crate::retry::RetryPolicy;
 
 /// The pauses of the option `retries`.

@@ -23,6 +23,7 @@ use super::{
     job::Job,
     job_status::FailureCause,
     once::OnceKey,
+    retry_rule::RetryRule,
     run::{Once, Rules, Run, RunContext, Undone},
     schedule_event::ScheduleEvent,
     tick::{number_of, utc},
@@ -156,14 +157,15 @@ impl<'a> Follower<'a> {
         job: &mut impl FnMut(SystemTime) -> F,
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
-        let caller =
+        let context =
             RunContext { clock: &*self.plan.clock, warn: &warn, stop: self.stop, has_worked, recording: Duration::MAX };
-        let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, caller);
+        let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, context);
         let job = || {
             let job = Box::pin(job(tick));
             async move { job.await.map_err(with_loss) }
         };
-        match run.perform(Duration::ZERO, job).await {
+        // The follower retries by itself, because it reports each interruption, and may leave the tick out meanwhile.
+        match run.perform(Duration::ZERO, RetryRule::fail_fast(), job).await {
             Err(Undone::Job(Failed { error: Ok(Some(lost)), .. })) => Err(lost.into()),
             ended => ended,
         }

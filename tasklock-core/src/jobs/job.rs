@@ -89,7 +89,7 @@ impl Locker {
         begins_with: &str,
         read: impl Fn(Job) -> F,
     ) -> Result<Vec<(Key, T)>, LockError> {
-        let names = JobIndex(self).names().await?;
+        let names = JobIndex { locker: self, options: self.options() }.names().await?;
         let names = names.into_iter().filter(|name| name.starts_with(begins_with));
         // Another program may have left a text that is no key.
         let keys: Vec<Key> = names.filter_map(|name| name.into_key_in(self.prefix()).ok()).collect();
@@ -200,7 +200,7 @@ impl Job {
         let had_ticks = self.ticks().await?.exist() | self.record()?.0.delete_if(When::Always).await?;
         let history = async {
             // In this order, a run at the same time cannot leave details without a name in the index.
-            JobIndex(self.0.locker()?).remove(self.0.wanted()?.0.name()).await?;
+            self.index()?.remove(self.0.wanted()?.0.name()).await?;
             self.details()?.delete_if(When::Always).await?;
             self.value("status")?.delete_if(When::Always).await
         };
@@ -272,7 +272,7 @@ impl Job {
                 return Ok(result);
             }
             if is_new || text.is_none() {
-                JobIndex(self.0.locker()?).add(self.0.wanted()?.0.name()).await?;
+                self.index()?.add(self.0.wanted()?.0.name()).await?;
             }
             if value.set_if(text.map_or(When::Absent, When::Equal), status.to_string(), Ttl::Never).await? {
                 return Ok(result);
@@ -285,7 +285,7 @@ impl Job {
         let ((key, options), details) = (self.0.wanted()?, self.details()?);
         let text = write(tick, ended, took, failed, &options.owner);
         match details.get().await?.as_deref().and_then(JobRun::read) {
-            None => JobIndex(self.0.locker()?).add(key.name()).await?,
+            None => self.index()?.add(key.name()).await?,
             Some(later) if later.tick > time_of(tick) && self.ticks().await?.latest() != Some(tick) => return Ok(()),
             Some(_) => {}
         }
@@ -307,6 +307,10 @@ impl Job {
     /// The details are a value of their own, because older versions rewrite the record of ticks and drop what is no tick.
     fn details(&self) -> Result<LockValue, LockError> {
         self.value("last")
+    }
+
+    fn index(&self) -> Result<JobIndex<'_>, LockError> {
+        Ok(JobIndex { locker: self.0.locker()?, options: self.0.wanted()?.1 })
     }
 
     fn value(&self, part: &str) -> Result<LockValue, LockError> {

@@ -7,16 +7,22 @@
 use futures_util::future::try_join_all;
 
 use super::tick::hash;
+use std::sync::Arc;
+
 use crate::{
     backend::value_store::{MOST, When},
     error::LockError,
     key::name::Key,
     locker::locker::Locker,
     locks::value::LockValue,
-    options::Ttl,
+    options::{Options, Ttl},
 };
 
-pub(super) struct JobIndex<'a>(pub(super) &'a Locker);
+pub(super) struct JobIndex<'a> {
+    pub(super) locker: &'a Locker,
+    /// They say how the calls wait for admission.
+    pub(super) options: &'a Arc<Options>,
+}
 
 /// A page, as it was read.
 struct Page {
@@ -81,7 +87,8 @@ impl JobIndex<'_> {
 
     async fn page(&self, path: &str) -> Result<Page, LockError> {
         // No key of a user has a line break.
-        let value = LockValue::at(self.0, Key::stored(&format!("{}\njobs/{path}", self.0.prefix().as_str())));
+        let value = LockValue::at(self.locker, Key::stored(&format!("{}\njobs/{path}", self.locker.prefix().as_str())));
+        let value = value.waiting_as(self.options);
         Ok(Page { text: value.get().await?.unwrap_or_default(), value })
     }
 }

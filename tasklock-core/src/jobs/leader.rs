@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     events::{Leading, log},
-    persistence::Persistence,
+    retry_rule::RetryRule,
     term::{BETWEEN_TERMS, Term},
 };
 use crate::{
@@ -18,7 +18,6 @@ use crate::{
     locks::keyed::KeyLock,
     options::{Options, Wait, setters},
     report::observer::Observed,
-    retry::ERROR_PAUSES,
 };
 
 /// How often a candidate looks up the leader.
@@ -136,7 +135,12 @@ impl Leader {
         Leader { lock: self.lock.set(set), ..self }
     }
 
-    async fn campaign<F, Fut>(&self, stop: &CancellationToken, mut work: F) -> Result<(), LockError>
+    async fn campaign<F, Fut>(
+        &self,
+        stop: &CancellationToken,
+        mut retries: RetryRule<'_>,
+        mut work: F,
+    ) -> Result<(), LockError>
     where
         F: FnMut(Term) -> Fut,
         Fut: Future<Output = ()>,
@@ -144,34 +148,25 @@ impl Leader {
         if let (Ok(locker), Ok((key, _))) = (self.lock.locker(), self.lock.wanted()) {
             locker.driver().reporter().audience.observe(&Observed::CampaignStarted { key });
         }
-        let warn = |text| log(&self.lock, text, true);
-        let (mut persistence, mut failures) = (Persistence::new(false, &warn), 0);
-        while !stop.is_cancelled() {
-            let pause = match select! { biased; () = stop.cancelled() => break, guard = self.win(&mut persistence) => guard }
-            {
-                Ok(guard) => {
-                    failures = 0;
-                    _ = running::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
-                    BETWEEN_TERMS
-                }
+        while let Some(won) = stop.run_until_cancelled(self.win(&mut retries)).await {
+            let guard = match won {
+                Ok(_) if stop.is_cancelled() => break,
+                Ok(guard) => guard,
                 Err(LockError::ShutDown) => break,
-                Err(error) if error.is_retryable() => {
-                    failures += 1;
-                    ERROR_PAUSES.pause(failures)
-                }
                 Err(error) => return Err(error),
             };
+            _ = running::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
             self.status.send_replace(Leadership::Following(None));
-            select! { () = stop.cancelled() => {}, () = sleep(pause) => {} }
+            stop.run_until_cancelled(sleep(BETWEEN_TERMS)).await;
         }
         Ok(())
     }
 
     /// Waits for the lock, and meanwhile looks up the leader.
-    async fn win(&self, persistence: &mut Persistence<'_>) -> Result<Guard, LockError> {
+    async fn win(&self, retries: &mut RetryRule<'_>) -> Result<Guard, LockError> {
         let locker = self.lock.locker()?;
         let (key, _) = self.lock.wanted()?;
-        select! { biased; guard = persistence.acquire(&self.lock) => guard, never = self.follow(locker, key) => match never {} }
+        select! { biased; guard = retries.acquire(&self.lock) => guard, never = self.follow(locker, key) => match never {} }
     }
 
     async fn follow(&self, locker: &Locker, key: &Key) -> Infallible {
@@ -220,17 +215,37 @@ impl<S: Future> Campaign<S> {
         F: FnMut(Term) -> Fut,
         Fut: Future<Output = ()>,
     {
-        let stop = CancellationToken::new();
-        let _idle = Idle(self.leader.status.clone());
-        let mut campaign = pin!(self.leader.campaign(&stop, work));
-        select! {
-            biased;
-            _ = self.stop => {
-                stop.cancel();
-                campaign.await
-            }
-            ended = &mut campaign => ended,
+        let lock = self.leader.lock.clone();
+        let warn = |text| log(&lock, text, true);
+        run_leader(self, RetryRule::at_start(&warn), work).await
+    }
+}
+
+/// [`Campaign::run`] for `tasklock leader`, which prints warnings and failures. A leader outlasts any outage.
+///
+/// # Errors
+///
+/// As [`Campaign::run`].
+pub async fn run_leader<S: Future, F, Fut>(
+    campaign: Campaign<S>,
+    retries: RetryRule<'_>,
+    work: F,
+) -> Result<(), LockError>
+where
+    F: FnMut(Term) -> Fut,
+    Fut: Future<Output = ()>,
+{
+    let Campaign { leader, stop: until } = campaign;
+    let stop = CancellationToken::new();
+    let _idle = Idle(leader.status.clone());
+    let mut terms = pin!(leader.campaign(&stop, retries.for_outage(Duration::MAX), work));
+    select! {
+        biased;
+        _ = until => {
+            stop.cancel();
+            terms.await
         }
+        ended = &mut terms => ended,
     }
 }
 

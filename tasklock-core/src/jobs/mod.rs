@@ -6,7 +6,7 @@
 //! | `follower` | takes the ticks of a schedule in their order |
 //! | `run` | one call of a job for one tick: lock, check, run, record |
 //! | `attempts` | calls the user's job, again after a failure |
-//! | `persistence` | how long a call is repeated while the store fails or refuses |
+//! | `retry_rule` | whether a call is retried while the store fails or refuses |
 //! | `term` | the time in which a process leads, or owns a shard |
 //! | `ticks` | the record of the ticks that are done: the only value that decides whether a job runs |
 //! | `job`, `status`, `job_index` | the history, which only informs people |
@@ -27,7 +27,7 @@ mod job_index;
 pub(crate) mod job_status;
 pub(crate) mod leader;
 pub(crate) mod once;
-pub(crate) mod persistence;
+pub(crate) mod retry_rule;
 pub(crate) mod run;
 #[cfg(feature = "cron")]
 pub(crate) mod schedule;

@@ -13,7 +13,7 @@ use super::{
     events::report,
     job::Job,
     job_status::FailureCause,
-    persistence::{LONGEST_REFUSAL, Warn},
+    retry_rule::{LONGEST_REFUSAL, RetryRule, Warn},
     run::{Once, Rules, Run, RunContext, Undone},
     status::Times,
     tick::{Tick, delay_of, time_of},
@@ -188,13 +188,14 @@ impl OnceKey {
             let job = job();
             async move { job.await.map_err(|error| Failed::new(error, FailureCause::Error)) }
         };
-        self.call_with(CancellationToken::new(), &drop, job)
+        self.call_with(CancellationToken::new(), &drop, None, job)
     }
 
     fn call_with<T, E: From<LockError>, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
         stop: CancellationToken,
         warn: Warn<'_>,
+        retries: Option<RetryRule<'_>>,
         job: impl FnMut() -> F,
     ) -> impl Future<Output = Result<Once<T>, E>> {
         let tick = self.tick.number();
@@ -204,15 +205,16 @@ impl OnceKey {
                 report(&self.lock, &warning);
                 warn(warning.to_string());
             };
-            let caller = RunContext {
+            let retries = retries.unwrap_or_else(RetryRule::fail_fast);
+            let context = RunContext {
                 clock: &SystemTime::now,
                 warn: &warn,
                 stop: &stop,
                 has_worked: false,
-                recording: LONGEST_REFUSAL,
+                recording: LONGEST_REFUSAL.max(retries.outage_left()),
             };
-            let run = Run::new(&self.lock, &rules, tick.map_err(LockError::from)?, caller);
-            Box::pin(run.perform(self.tick.rest_of(delay), job)).await.map_err(|undone| match undone {
+            let run = Run::new(&self.lock, &rules, tick.map_err(LockError::from)?, context);
+            Box::pin(run.perform(self.tick.rest_of(delay), retries, job)).await.map_err(|undone| match undone {
                 Undone::Job(failure) => failure.error.unwrap_or_else(|panic| resume_unwind(panic)),
                 Undone::Lock(error) | Undone::Skipped(error) => error.into(),
             })
@@ -293,6 +295,7 @@ impl RetriedOnce {
 }
 
 /// `tasklock once`, which has an expression, prints warnings, and knows the exit status. No retry begins after `stop`.
+/// `retries` applies to outages, and to a job that a lost lock has interrupted.
 ///
 /// # Errors
 ///
@@ -302,8 +305,9 @@ pub async fn run_once<E: From<LockError>, F: Future<Output = Result<(), Failed<E
     times: Option<Times>,
     stop: CancellationToken,
     warn: Warn<'_>,
+    retries: RetryRule<'_>,
     job: impl FnMut() -> F,
 ) -> Result<Once<()>, E> {
     once.rules.times = times;
-    once.call_with(stop, warn, job).await
+    once.call_with(stop, warn, Some(retries), job).await
 }

@@ -1,16 +1,27 @@
-//! [`Run`]: one call of a job for one tick.
+//! [`Run`]: one call of a job for one tick, as a machine of [`Phase`]s.
 //!
-//! | step | default | `at_most_once` |
-//! |---|---|---|
-//! | turn | waits for the lock, unless the tick is done | waits for the lock, unless the tick is done |
-//! | begin | checks the tick again, and notes the start | notes the start, and records the tick |
-//! | job | runs under the lock | runs under the lock |
-//! | conclude | records the tick, even after a loss of the lock | writes only the history |
+//! ```text
+//! Starting ──► Waiting ──► Checking ──► Claiming ──► Running ──► Recording ──► Ended
+//!                 ▲            │    (at_most_once)      ▲
+//!                 │            └────────────────────────┘
+//!              Setback ◄── an error or a lost lock before the job; for the CLI, also a job that a lost lock has interrupted
+//! ```
+//!
+//! # When the tick is recorded
+//!
+//! | mode | phase | if the job fails, or loses its lock | if the process dies during the job |
+//! |---|---|---|---|
+//! | default | `Recording`: after the job has succeeded, even if the lock is lost by then | not recorded | not recorded, so the job runs again |
+//! | `at_most_once` | `Claiming`: under the lock, before the job begins | stays recorded | stays recorded, so the job never ends |
+//!
+//! The record is written with a compare-and-swap, and names this run. So the run recognizes its own write after a lost reply, and a
+//! paused process cannot claim a tick concurrently with the next holder. A claim with an unknown outcome is never dropped in
+//! silence: the run acquires the lock again to settle it, or ends with an error that names the tick.
+//!
+//! The history of starts, ends and failures only informs people. No decision depends on it.
 
 use std::{
     future::{Future, pending},
-    mem::replace,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
@@ -25,10 +36,10 @@ use super::{
     events::JobCall,
     job::Job,
     job_status::FailureCause,
-    persistence::{LONGEST_REFUSAL, Persistence},
+    retry_rule::{LONGEST_REFUSAL, RetryRule, Warn},
     status::{Start, Times},
     tick::{number_of, time_of, utc},
-    ticks::{Known, Ticks},
+    ticks::{Known, REMEMBERED, Ticks, Write},
     warning::Warning,
 };
 use crate::{
@@ -36,9 +47,9 @@ use crate::{
     error::{BackendError, InvalidOption, LockError},
     holder::Holder,
     lease_id::LeaseId,
-    locker::{current, guard::Guard, lease::Lease, running},
+    locker::{guard::Guard, lease::Lease, running},
     locks::keyed::KeyLock,
-    options::{OnLost, Wait},
+    options::{ReleaseMode, Wait},
     report::outcome::JobOutcome,
     retry::ERROR_PAUSES,
 };
@@ -65,7 +76,7 @@ pub enum Once<T> {
 pub(super) enum Undone<E> {
     Job(Failure<E>),
     Lock(LockError),
-    /// The tick may be recorded, although the job has not begun. To repeat the call would hide that.
+    /// The job has not begun, and its tick is recorded or may be. To repeat the call would hide that.
     Skipped(LockError),
 }
 
@@ -103,253 +114,357 @@ pub(super) struct RunContext<'a> {
 
 pub(super) struct Run<'a> {
     lock: &'a KeyLock,
-    /// Its calls come before new acquisitions.
+    /// For the calls under the lock, which come before new acquisitions.
     job: Job,
     rules: &'a Rules,
-    caller: RunContext<'a>,
+    context: RunContext<'a>,
     tick: u64,
     id: u64,
-    /// With `at_most_once`: the tick may be recorded in the name of this run, and the job has not begun.
-    owes_the_job: AtomicBool,
 }
 
-/// How far a run has come under the lock, which may be lost at any `.await`.
-enum Stage<T, E> {
-    NotBegun,
-    Running(Start, Instant),
-    Finished(Start, Duration, Result<T, Failure<E>>),
-    Ended(Result<Once<T>, Undone<E>>),
+type Ending<T, E> = Result<Once<T>, Undone<E>>;
+
+/// A [`Write`] says whether this run may have claimed the tick already. It then owes the job.
+enum Phase<T, E> {
+    Starting {
+        delay: Duration,
+    },
+    /// For the lock, or until another process has done the tick.
+    Waiting(Write),
+    /// Reads the record again under the lock, and notes the start.
+    Checking(Guard, Write),
+    Claiming(Guard, Start, Write),
+    Running(Guard, Start),
+    Recording(Guard, Finished<T, E>),
+    /// The job has not begun, and the run has no lock.
+    Setback(LockError, Write),
+    Ended(Ending<T, E>),
+}
+
+struct Finished<T, E> {
+    start: Start,
+    took: Duration,
+    result: Result<T, Failure<E>>,
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, caller: RunContext<'a>) -> Self {
-        let (job, id) = (Job(lock.clone().set(|options| options.is_begun = true)), LeaseId::fresh().as_u128() as u64);
-        Run { lock, job, rules, caller, tick, id, owes_the_job: AtomicBool::new(false) }
+    pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, context: RunContext<'a>) -> Self {
+        let job = Job(lock.clone().set(|options| options.is_begun = true));
+        Run { lock, job, rules, context, tick, id: LeaseId::fresh().as_u128() as u64 }
     }
 
     /// Runs `job` after `delay`, unless the tick is done. After a stop, the result is [`Once::RunningAt`].
+    ///
+    /// `retries` says whether the run begins again after an outage, or after an interrupted job.
     pub(super) async fn perform<T, E, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
         delay: Duration,
+        mut retries: RetryRule<'_>,
         mut job: impl FnMut() -> F,
-    ) -> Result<Once<T>, Undone<E>> {
-        let (locker, (key, _)) = (self.lock.locker()?, self.lock.wanted()?);
-        let (call, mut first_failure) = (JobCall::start(locker.driver(), key), None);
-        let ended = loop {
-            let turn = select! {
-                biased;
-                () = self.caller.stop.cancelled() => Err(LockError::ShutDown),
-                turn = self.turn(delay, first_failure.is_none()) => turn,
-            };
-            let error = match turn {
-                Ok(None) => break Ok(Once::Done),
-                Ok(Some(guard)) => match self.take_turn(guard, &mut job).await {
-                    Err(lost) if is_a_short_loss(&lost) => lost,
-                    ended => break ended.unwrap_or_else(|lost| Err(self.failed(lost))),
+    ) -> Ending<T, E> {
+        let call = JobCall::start(self.lock.locker()?.driver(), self.lock.wanted()?.0);
+        let stop = self.context.stop;
+        let mut first_setback = None;
+        let mut phase = Phase::Starting { delay };
+        let ending = loop {
+            phase = match phase {
+                Phase::Starting { delay } => self.unless_stopped(Write::NotSent, self.start(delay)).await,
+                Phase::Waiting(claim) => self.unless_stopped(claim, self.wait_again(claim)).await,
+                Phase::Checking(guard, claim) => Box::pin(self.check(guard, claim)).await,
+                Phase::Claiming(guard, start, claim) => Box::pin(self.claim(guard, start, claim)).await,
+                Phase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
+                Phase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
+
+                // This run must finish what it has begun.
+                Phase::Setback(error, claim) if is_a_short_loss(&error) || claim == Write::InDoubt => {
+                    let since = *first_setback.get_or_insert_with(Instant::now);
+                    let may_help =
+                        is_a_short_loss(&error) || (error.is_retryable() && !matches!(error, LockError::Lost { .. }));
+                    if !may_help || since.elapsed() >= self.context.recording {
+                        break Err(self.undone(error, claim));
+                    }
+                    sleep(ERROR_PAUSES.pause(u32::MAX)).await;
+                    Phase::Waiting(claim)
+                }
+                // The call counts as cancelled.
+                Phase::Setback(..) if stop.is_cancelled() => return Ok(Once::RunningAt(None)),
+                Phase::Setback(error, _) if error.is_contended() => break Ok(Once::RunningAt(error.holder().cloned())),
+                Phase::Setback(error, claim) => match stop.run_until_cancelled(retries.pause_or_fail(error)).await {
+                    Some(Err(error)) => break Err(error.into()),
+                    Some(Ok(())) | None => Phase::Waiting(claim),
                 },
-                Err(error) if self.owes() && error.is_retryable() => error,
-                Err(error) if self.owes() => break Err(self.failed(error)),
-                Err(_) if self.caller.stop.is_cancelled() => return Ok(Once::RunningAt(None)),
-                Err(error) if error.is_contended() => break Ok(Once::RunningAt(error.holder().cloned())),
-                Err(error) => break Err(error.into()),
+
+                Phase::Ended(Err(Undone::Job(failure)))
+                    if self.may_run_again(&failure) && retries.outlasts_outage() =>
+                {
+                    stop.run_until_cancelled(retries.pause(None)).await;
+                    Phase::Waiting(Write::NotSent)
+                }
+                Phase::Ended(ending) => break ending,
             };
-            if first_failure.get_or_insert_with(Instant::now).elapsed() >= self.caller.recording {
-                break Err(self.failed(error));
-            }
-            sleep(ERROR_PAUSES.pause(u32::MAX)).await;
         };
-        call.end(match ended {
+        call.end(match ending {
             Ok(Once::Ran(_)) => JobOutcome::Ran,
             Ok(Once::Done) => JobOutcome::Done,
             Ok(Once::RunningAt(_)) => JobOutcome::Running,
             Err(_) => JobOutcome::Failed,
         });
-        ended
+        ending
     }
 
-    /// Waits for the lock. Returns `None` as soon as the tick is done.
-    async fn turn(&self, delay: Duration, is_first: bool) -> Result<Option<Guard>, LockError> {
-        let (has_worked, warn) = (self.caller.has_worked || !is_first, |text| self.warn(text));
-        if self.owes() {
-            return Persistence::new(true, &warn)
-                .acquire(&self.job.0.clone().wait(Wait::For(LONGEST_REFUSAL)))
-                .await
-                .map(Some);
+    // ── Before the lock ─────────────────────────────────────────────────────────────────────────────────────────────
+
+    async fn unless_stopped<T, E>(
+        &self,
+        claim: Write,
+        wait: impl Future<Output = Result<Phase<T, E>, LockError>>,
+    ) -> Phase<T, E> {
+        let waited = select! {
+            biased;
+            () = self.context.stop.cancelled() => Err(LockError::ShutDown),
+            waited = wait => waited,
+        };
+        waited.unwrap_or_else(|error| Phase::Setback(error, claim))
+    }
+
+    async fn start<T, E>(&self, delay: Duration) -> Result<Phase<T, E>, LockError> {
+        let warn = |text| self.warn(text);
+        let rule =
+            || if self.context.has_worked { RetryRule::after_success(&warn) } else { RetryRule::at_start(&warn) };
+        let ticks = self.read_without_lock(rule()).await?;
+        if let Some(early) = ticks.early(self.now()) {
+            (self.context.warn)(Warning::Early(early));
         }
-        let (ticks, mut persistence) = (self.read(has_worked).await?, Persistence::new(has_worked, &warn));
-        if let Some(early) = ticks.early(self.now()).filter(|_| is_first) {
-            (self.caller.warn)(Warning::Early(early));
+        if let Some(ending) = self.ending_if_done(&ticks) {
+            return Ok(Phase::Ended(ending));
         }
-        if self.is_done(&ticks) {
-            return Ok(None);
+        if delay.is_zero() {
+            return self.wait(rule(), &warn).await;
         }
-        if is_first && !delay.is_zero() {
-            sleep(delay).await;
-            persistence = Persistence::new(true, &warn);
+        sleep(delay).await;
+        self.wait(RetryRule::after_success(&warn), &warn).await
+    }
+
+    async fn wait_again<T, E>(&self, claim: Write) -> Result<Phase<T, E>, LockError> {
+        let warn = |text| self.warn(text);
+        if claim == Write::InDoubt {
+            // The record may show the tick as done because of this run's own claim, so it cannot end this wait.
+            let lock = self.job.0.clone().wait(Wait::For(LONGEST_REFUSAL));
+            return Ok(Phase::Checking(RetryRule::after_success(&warn).acquire(&lock).await?, claim));
         }
+        let ticks = self.read_without_lock(RetryRule::after_success(&warn)).await?;
+        if let Some(ending) = self.ending_if_done(&ticks) {
+            return Ok(Phase::Ended(ending));
+        }
+        self.wait(RetryRule::after_success(&warn), &warn).await
+    }
+
+    async fn wait<T, E>(&self, mut retries: RetryRule<'_>, warn: Warn<'_>) -> Result<Phase<T, E>, LockError> {
         // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
         let lock = self.lock.clone().set(|options| options.has_other_end = self.rules.at_most_once);
-        let guard = select! {
+        let acquired = select! {
             biased;
-            guard = persistence.acquire(&lock) => guard,
-            () = self.until_done() => return Ok(None),
+            acquired = retries.acquire(&lock) => acquired,
+            ticks = self.until_done() => return Ok(self.ending_if_done(&ticks).map_or(Phase::Waiting(Write::NotSent), Phase::Ended)),
         };
-        match guard {
-            Err(error) if error.is_contended() && self.is_done(&self.read(true).await?) => Ok(None),
-            guard => guard.map(Some),
+        match acquired {
+            Ok(guard) => Ok(Phase::Checking(guard, Write::NotSent)),
+            Err(error) if error.is_contended() => {
+                let ticks = self.read_without_lock(RetryRule::after_success(warn)).await?;
+                self.ending_if_done(&ticks).map(Phase::Ended).ok_or(error)
+            }
+            Err(error) => Err(error),
         }
     }
 
-    async fn until_done(&self) {
-        let (job, mut has_looked) = (Job(self.lock.clone()), false);
+    /// Returns the record once it has the tick. Warns if the job of an earlier tick is in the way.
+    async fn until_done(&self) -> Ticks {
+        let job = Job(self.lock.clone());
+        let mut is_first_look = true;
         loop {
             sleep(LOOK).await;
-            if job.ticks().await.is_ok_and(|ticks| self.is_done(&ticks)) {
-                return;
-            }
-            if replace(&mut has_looked, true) {
-                continue;
+            match job.ticks().await {
+                Ok(ticks) if self.know(&ticks) != Known::Missing => return ticks,
+                _ if is_first_look => is_first_look = false,
+                _ => continue,
             }
             let running = job.stored_status().await.ok().and_then(|status| status.running);
             if let Some(earlier) = running.filter(|running| running.tick < self.tick) {
-                (self.caller.warn)(Warning::Overdue { tick: time_of(self.tick), behind: time_of(earlier.tick) });
+                (self.context.warn)(Warning::Overdue { tick: time_of(self.tick), behind: time_of(earlier.tick) });
             }
         }
     }
 
-    /// Fails only if the lock is lost before the job has begun.
-    async fn take_turn<T, E, F: Future<Output = Result<T, Failed<E>>>>(
+    async fn read_without_lock(&self, retries: RetryRule<'_>) -> Result<Ticks, LockError> {
+        let job = Job(self.lock.clone());
+        retries.for_outage(self.lock.wanted()?.1.patience).repeat(|| job.ticks()).await
+    }
+
+    // ── Under the lock ──────────────────────────────────────────────────────────────────────────────────────────────
+
+    async fn check<T, E>(&self, guard: Guard, claim: Write) -> Phase<T, E> {
+        let ticks = match while_held(guard.lease(), self.read_or_create(claim)).await {
+            Ok(ticks) => ticks,
+            Err(error) => return self.leave(guard, self.after_error(error, claim)).await,
+        };
+        let is_own = self.know(&ticks) == Known::Done(Some(self.id));
+        if !is_own && claim == Write::NotSent {
+            if let Some(ending) = self.ending_if_done(&ticks) {
+                return self.leave(guard, Phase::Ended(ending)).await;
+            }
+        }
+        match while_held(guard.lease(), self.note_start(&ticks)).await {
+            Ok(start) if self.rules.at_most_once => Phase::Claiming(guard, start, claim),
+            Ok(start) => Phase::Running(guard, start),
+            Err(error) => self.leave(guard, self.after_error(error, claim)).await,
+        }
+    }
+
+    async fn claim<T, E>(&self, guard: Guard, start: Start, mut claim: Write) -> Phase<T, E> {
+        let known = while_held(guard.lease(), self.add_tick(&mut claim)).await;
+        let next = match known {
+            Ok(Known::Done(Some(run))) if run == self.id => return Phase::Running(guard, start),
+            // A released version has dropped the name of the run, so the tick may be this run's own.
+            Ok(Known::Done(None)) if claim == Write::InDoubt => {
+                let error = BackendError::fatal("another process has rewritten the record");
+                Phase::Ended(Err(self.undone(error.into(), claim)))
+            }
+            Ok(known) => {
+                let withdraw = async { Ok(self.write_history("end", || self.job.withdraw(&start)).await) };
+                _ = while_held(guard.lease(), withdraw).await;
+                Phase::Ended(self.ending_of(known))
+            }
+            Err(error) => self.after_error(error, claim),
+        };
+        self.leave(guard, next).await
+    }
+
+    async fn run_job<T, E, F: Future<Output = Result<T, Failed<E>>>>(
         &self,
         guard: Guard,
+        start: Start,
         job: &mut impl FnMut() -> F,
-    ) -> Result<Result<Once<T>, Undone<E>>, LockError> {
-        let mut stage = Stage::NotBegun;
-        let held = running::run(guard, self.lock.ending(), |lease| self.under_lock(lease, &mut stage, job)).await;
-        match (stage, held.and_then(|held| held)) {
-            // The outcome is certain, even if the lock was lost afterwards.
-            (Stage::Ended(ended), _) => Ok(ended),
-            (Stage::Finished(start, took, result), _) => {
-                let concluded = select! {
-                    concluded = self.conclude(&start, took, cause_of(&result)) => concluded,
-                    () = self.caller.stop.cancelled() => Err(BackendError::unknown("this process stops").into()),
-                };
-                Ok(self.ended(result, concluded))
-            }
-            (Stage::Running(start, began), Err(lost)) => {
-                // After another loss, the store may be down. The start without an end shows the failure.
-                if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
-                    _ = self.conclude(&start, began.elapsed(), Some(FailureCause::MaxHold)).await;
-                }
-                Ok(Err(lost.into()))
-            }
-            (_, held) => Err(held.err().unwrap_or(LockError::ShutDown)),
+    ) -> Phase<T, E> {
+        if let Err(lost) = guard.check() {
+            return Phase::Setback(lost, if self.rules.at_most_once { Write::InDoubt } else { Write::NotSent });
         }
-    }
-
-    /// Fails if the lock is lost. With [`OnLost::Finish`], a loss cancels all steps but the job.
-    async fn under_lock<T, E, F: Future<Output = Result<T, Failed<E>>>>(
-        &self,
-        lease: Lease,
-        stage: &mut Stage<T, E>,
-        job: &mut impl FnMut() -> F,
-    ) -> Result<(), LockError> {
-        let start = match while_held(&lease, Box::pin(self.begin())).await? {
-            Ok(Some(start)) => start,
-            ended => {
-                *stage = Stage::Ended(ended.map(|_| Once::Done).map_err(|error| self.failed(error)));
-                return Ok(());
-            }
-        };
-        lease.check()?;
-        self.owes_the_job.store(false, Relaxed);
         let began = Instant::now();
-        *stage = Stage::Running(start.clone(), began);
-        let end = async {
-            select! { () = self.caller.stop.cancelled() => {}, _ = lease.lost() => {} }
+        let no_more_retries = async {
+            select! { biased; () = self.context.stop.cancelled() => {}, _ = guard.lost() => {} }
         };
+        let warn = |text| self.warn(text);
         let note = |failures| Box::pin(self.note_failed_attempts(&start, failures));
-        let result = attempt(job, self.rules.retries, end, &|text| self.warn(text), note).await;
-        if self.lock.ending().0 == OnLost::Cancel && cause_of(&result) != Some(FailureCause::Panic) {
-            lease.check()?;
+        let mut result = None;
+        let attempts = async { result = Some(attempt(job, self.rules.retries, no_more_retries, &warn, note).await) };
+        let held = running::as_body(&guard, self.lock.ending().0, attempts).await;
+
+        // A panic must reach the caller, even if the lock was lost at the same moment.
+        let result = result.filter(|result| held.is_ok() || cause_of(result) == Some(FailureCause::Panic));
+        if let Some(result) = result {
+            return Phase::Recording(guard, Finished { start, took: began.elapsed(), result });
         }
-        let (took, cause) = (began.elapsed(), cause_of(&result));
-        *stage = Stage::Finished(start.clone(), took, result);
-        let concluded = while_held(&lease, Box::pin(self.conclude(&start, took, cause))).await?;
-        if let Stage::Finished(_, _, result) = replace(stage, Stage::NotBegun) {
-            *stage = Stage::Ended(self.ended(result, concluded));
+        drop(guard);
+        let lost = held.err().unwrap_or(LockError::ShutDown);
+        // After another loss, the store may be down. The start without an end shows the failure.
+        if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
+            _ = Box::pin(self.conclude(&start, began.elapsed(), Some(FailureCause::MaxHold))).await;
         }
-        Ok(())
+        Phase::Ended(Err(lost.into()))
     }
 
-    /// Returns `None` if the job must not run.
-    async fn begin(&self) -> Result<Option<Start>, LockError> {
-        let (mut ticks, (_, options)) = (self.read(true).await?, self.lock.wanted()?);
-        if !ticks.exist() {
-            // A quota may forbid the record for good, and each waiting machine finds that out in turn.
-            let (record, warn) = (self.job.record()?, |text| self.warn(text));
-            let longest = if self.caller.has_worked { LONGEST_REFUSAL } else { options.patience.min(LONGEST_REFUSAL) };
-            let persistence = Persistence::new(true, &warn).refused_for_at_most(longest);
-            ticks = persistence.repeat(options.patience, || record.create()).await?;
+    async fn record<T, E>(&self, guard: Guard, Finished { start, took, result }: Finished<T, E>) -> Phase<T, E> {
+        let cause = cause_of(&result);
+        let mut concluded = while_held(guard.lease(), self.conclude(&start, took, cause)).await;
+        self.leave(guard, ()).await;
+        // The job has run, so its tick is recorded without the lock, too.
+        if matches!(concluded, Err(LockError::Lost { .. })) {
+            concluded = select! {
+                biased;
+                concluded = self.conclude(&start, took, cause) => concluded,
+                () = self.context.stop.cancelled() => Err(BackendError::unknown("this process stops").into()),
+            };
         }
-        let is_own = ticks.know(self.tick, self.now()) == Known::Done(Some(self.id));
-        if !is_own && !self.owes() && self.is_done(&ticks) {
-            return Ok(None);
-        }
-        let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
-        let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner: options.owner.clone() };
-        let note = || self.job.note_start(&start, &ticks, self.rules.times.as_ref(), self.rules.period);
-        if let (Some(Some(stored)), Some(here)) = (self.write_history("start", note).await, &self.rules.times) {
-            (self.caller.warn)(Warning::Differs { here: here.clone(), stored });
-        }
-        if !self.rules.at_most_once {
-            return Ok(Some(start));
-        }
-        // A paused process can be here beside the next holder. The store lets only one of them add the tick.
-        match self.record(&self.owes_the_job).await? {
-            Known::Done(Some(run)) if run == self.id => Ok(Some(start)),
-            Known::Done(None) if self.owes() => {
-                Err(BackendError::fatal("another process has rewritten the record").into())
+        Phase::Ended(match (result, concluded) {
+            (Err(failure), _) => Err(Undone::Job(failure)),
+            (Ok(_), Err(error)) if !self.rules.at_most_once => {
+                Err(error.in_doubt("the job has run, but its tick may not be recorded").into())
             }
-            _ => {
-                self.owes_the_job.store(false, Relaxed);
-                self.write_history("end", || self.job.withdraw(&start)).await;
-                Ok(None)
+            (Ok(value), _) => Ok(Once::Ran(value)),
+        })
+    }
+
+    /// Releases the lock, and returns `next`. The outcome is certain by now, so a failed release changes nothing.
+    async fn leave<N>(&self, guard: Guard, next: N) -> N {
+        if guard.is_held() && self.lock.ending().1 == ReleaseMode::Await {
+            _ = guard.release().await;
+        }
+        next
+    }
+
+    /// The phase after an error under the lock. A call has had its retries by then, so only a loss lets a claim try again.
+    fn after_error<T, E>(&self, error: LockError, claim: Write) -> Phase<T, E> {
+        if claim == Write::InDoubt && !is_a_short_loss(&error) {
+            return Phase::Ended(Err(self.undone(error, claim)));
+        }
+        Phase::Setback(error, claim)
+    }
+
+    // ── The record of ticks ─────────────────────────────────────────────────────────────────────────────────────────
+
+    async fn read_or_create(&self, claim: Write) -> Result<Ticks, LockError> {
+        let warn = |text| self.warn(text);
+        let patience = self.lock.wanted()?.1.patience;
+        let outage = if claim == Write::InDoubt { self.context.recording } else { patience };
+        let ticks = RetryRule::after_success(&warn).for_outage(outage).repeat(|| self.job.ticks()).await?;
+        if ticks.exist() {
+            return Ok(ticks);
+        }
+        // A quota may forbid the record for good, and each waiting machine finds that out in turn.
+        let refusal = if self.context.has_worked { LONGEST_REFUSAL } else { patience.min(LONGEST_REFUSAL) };
+        let record = self.job.record()?;
+        RetryRule::after_success(&warn).for_refusal(refusal).for_outage(patience).repeat(|| record.create()).await
+    }
+
+    /// `write` stays true to what may have happened, even if this future is dropped.
+    async fn add_tick(&self, write: &mut Write) -> Result<Known, LockError> {
+        let warn = |text| self.warn(text);
+        let record = self.job.record()?;
+        let mut retries = RetryRule::after_success(&warn).for_outage(self.context.recording);
+        loop {
+            match record.add(self.tick, self.id, self.trusted_now(), write).await {
+                Ok(known) => return Ok(known),
+                Err(error) => retries.pause_or_fail(error).await?,
             }
         }
     }
 
-    async fn note_failed_attempts(&self, start: &Start, count: u32) {
-        self.write_history("failed attempts", || self.job.note_failed_attempts(start, count)).await;
+    fn know(&self, ticks: &Ticks) -> Known {
+        ticks.know(self.tick, self.trusted_now())
     }
 
-    /// Fails only if the tick is not recorded.
-    async fn conclude(&self, start: &Start, took: Duration, cause: Option<FailureCause>) -> Result<(), LockError> {
-        if cause.is_none() && !self.rules.at_most_once {
-            self.record(&AtomicBool::default()).await?;
+    fn ending_if_done<T, E>(&self, ticks: &Ticks) -> Option<Ending<T, E>> {
+        let known = self.know(ticks);
+        (known != Known::Missing).then(|| self.ending_of(known))
+    }
+
+    /// For a tick that this run has not recorded, and must not run.
+    fn ending_of<T, E>(&self, known: Known) -> Ending<T, E> {
+        let tick = time_of(self.tick);
+        if known == Known::Overtaken && self.rules.at_most_once {
+            let limit = format!(
+                "it is earlier than all {REMEMBERED} ticks that the store remembers, so `at_most_once` cannot tell whether it has \
+                 run: correct the clocks, and forget the job if the remembered ticks lie in the future"
+            );
+            return Err(Undone::Skipped(InvalidOption::new("tick", format_args!("{}", utc(tick)), limit).into()));
         }
-        let (ended, is_done) = (self.clock(), cause.is_none() || self.rules.at_most_once);
-        let note = || async move {
-            self.job.note_end(start, ended, cause).await?;
-            if is_done { self.job.describe(self.tick, ended, took, cause.is_some()).await } else { Ok(()) }
-        };
-        self.write_history("details", note).await;
-        Ok(())
-    }
-
-    fn ended<T, E>(
-        &self,
-        result: Result<T, Failure<E>>,
-        concluded: Result<(), LockError>,
-    ) -> Result<Once<T>, Undone<E>> {
-        let result = result.map_err(Undone::Job)?;
-        if let (Err(error), false) = (concluded, self.rules.at_most_once) {
-            return Err(error.in_doubt("the job has run, but its tick may not be recorded").into());
+        if known == Known::Overtaken {
+            (self.context.warn)(Warning::Overtaken(tick));
         }
-        Ok(Once::Ran(result))
+        Ok(Once::Done)
     }
 
-    fn failed<E>(&self, error: LockError) -> Undone<E> {
-        if !self.owes() {
+    fn undone<E>(&self, error: LockError, claim: Write) -> Undone<E> {
+        if claim == Write::NotSent {
             return error.into();
         }
         Undone::Skipped(LockError::Backend(BackendError::abandoned(format!(
@@ -358,16 +473,42 @@ impl<'a> Run<'a> {
         ))))
     }
 
-    async fn read(&self, has_worked: bool) -> Result<Ticks, LockError> {
-        let job = if current::current().is_some() { &self.job } else { &Job(self.lock.clone()) };
-        let outage = if self.owes() { self.caller.recording } else { self.lock.wanted()?.1.patience };
-        Persistence::new(has_worked, &|text| self.warn(text)).repeat(outage, || job.ticks()).await
+    fn may_run_again<E>(&self, failure: &Failure<E>) -> bool {
+        let is_repeatable = !self.rules.at_most_once && failure.obstacle.is_none();
+        failure.cause == FailureCause::Interrupted && is_repeatable && !self.context.stop.is_cancelled()
     }
 
-    async fn record(&self, was_sent: &AtomicBool) -> Result<Known, LockError> {
-        let record = self.job.record()?;
-        let add = || record.add(self.tick, self.id, self.now(), was_sent);
-        Persistence::new(true, &|text| self.warn(text)).repeat(self.caller.recording, add).await
+    // ── The history ─────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async fn note_start(&self, ticks: &Ticks) -> Result<Start, LockError> {
+        let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
+        let owner = self.lock.wanted()?.1.owner.clone();
+        let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner };
+        let note = || self.job.note_start(&start, ticks, self.rules.times.as_ref(), self.rules.period);
+        let other_times = self.write_history("start", note).await.flatten();
+        if let (Some(stored), Some(here)) = (other_times, &self.rules.times) {
+            (self.context.warn)(Warning::Differs { here: here.clone(), stored });
+        }
+        Ok(start)
+    }
+
+    async fn note_failed_attempts(&self, start: &Start, count: u32) {
+        self.write_history("failed attempts", || self.job.note_failed_attempts(start, count)).await;
+    }
+
+    /// Records the tick if that is due, and notes the end. Fails only if the tick is not recorded.
+    async fn conclude(&self, start: &Start, took: Duration, cause: Option<FailureCause>) -> Result<(), LockError> {
+        if cause.is_none() && !self.rules.at_most_once {
+            self.add_tick(&mut Write::NotSent).await?;
+        }
+        let ended = self.clock();
+        let is_done = cause.is_none() || self.rules.at_most_once;
+        let note = || async move {
+            self.job.note_end(start, ended, cause).await?;
+            if is_done { self.job.describe(self.tick, ended, took, cause.is_some()).await } else { Ok(()) }
+        };
+        self.write_history("details", note).await;
+        Ok(())
     }
 
     async fn write_history<T, F: Future<Output = Result<T, LockError>>>(
@@ -375,33 +516,27 @@ impl<'a> Run<'a> {
         part: &str,
         write: impl FnMut() -> F,
     ) -> Option<T> {
-        let written = Persistence::new(false, &drop).repeat(HISTORY_PATIENCE, write).await;
+        let written = RetryRule::fail_fast().for_outage(HISTORY_PATIENCE).repeat(write).await;
         written.map_err(|error| self.warn(format!("the store lacks the {part} of this run: {error}"))).ok()
     }
 
-    fn is_done(&self, ticks: &Ticks) -> bool {
-        let known = ticks.know(self.tick, self.now());
-        if known == Known::Overtaken {
-            (self.caller.warn)(Warning::Overtaken(time_of(self.tick)));
-        }
-        known != Known::Missing
-    }
-
-    fn owes(&self) -> bool {
-        self.owes_the_job.load(Relaxed)
-    }
-
     fn clock(&self) -> u64 {
-        number_of((self.caller.clock)()).unwrap_or(0)
+        number_of((self.context.clock)()).unwrap_or(0)
     }
 
-    /// For the record of ticks. The caller's own tick is never one of the future: a day of the command begins at local midnight.
+    /// The caller's own tick is never one of the future: a day of the command begins at local midnight.
     fn now(&self) -> u64 {
         self.clock().max(self.tick)
     }
 
+    /// The record treats ticks after this time as the work of a wrong clock, and drops them first. But this process's own clock may
+    /// be the wrong one, and a dropped tick can run again. So with `at_most_once`, no tick counts as one of the future.
+    fn trusted_now(&self) -> u64 {
+        if self.rules.at_most_once { u64::MAX } else { self.now() }
+    }
+
     fn warn(&self, text: String) {
-        (self.caller.warn)(Warning::Other(text));
+        (self.context.warn)(Warning::Other(text));
     }
 }
 
@@ -414,7 +549,8 @@ fn cause_of<T, E>(result: &Result<T, Failure<E>>) -> Option<FailureCause> {
     result.as_ref().err().map(|failure| failure.cause)
 }
 
-async fn while_held<F: Future>(lease: &Lease, step: F) -> Result<F::Output, LockError> {
+/// Runs a step until the lock is lost.
+async fn while_held<T>(lease: &Lease, step: impl Future<Output = Result<T, LockError>>) -> Result<T, LockError> {
     let lost = async {
         lease.lost().await;
         match lease.check() {
@@ -422,7 +558,7 @@ async fn while_held<F: Future>(lease: &Lease, step: F) -> Result<F::Output, Lock
             Ok(()) => pending().await,
         }
     };
-    select! { biased; lost = lost => Err(lost), output = step => Ok(output) }
+    select! { biased; lost = lost => Err(lost), outcome = step => outcome }
 }
 
 impl<E> From<LockError> for Undone<E> {

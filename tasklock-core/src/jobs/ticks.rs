@@ -3,11 +3,7 @@
 //! The format is frozen: numbers with spaces between them, each a tick in ms since 1970. Readers ignore all other words, and released
 //! versions drop them with their next write. A *mark*, `TICK@RUN`, says which run has added one of the latest ticks.
 
-use std::{
-    fmt,
-    ops::RangeInclusive,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
-};
+use std::{fmt, mem, ops::RangeInclusive};
 
 use crate::{
     backend::value_store::{MOST, When},
@@ -45,6 +41,13 @@ pub(super) enum Known {
     Overtaken,
 }
 
+/// Whether a run may have added its tick.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Write {
+    NotSent,
+    InDoubt,
+}
+
 impl Record {
     pub(super) async fn read(&self) -> Result<Ticks, LockError> {
         self.0.get().await.map(Ticks::read)
@@ -55,20 +58,20 @@ impl Record {
         if self.0.set_if(When::Absent, "-", Ttl::Never).await? { Ok(Ticks::default()) } else { self.read().await }
     }
 
-    /// Adds a tick unless it is done, and returns what the record then says. `was_sent` is set while a write may have taken effect.
+    /// Adds a tick unless it is done, and returns what the record then says. `write` says whether a write may have taken effect.
     ///
     /// The mark lets a run recognize its own write, whatever the reply to that write was.
-    pub(super) async fn add(&self, tick: u64, run: u64, now: u64, was_sent: &AtomicBool) -> Result<Known, LockError> {
+    pub(super) async fn add(&self, tick: u64, run: u64, now: u64, write: &mut Write) -> Result<Known, LockError> {
         loop {
             let mut ticks = self.read().await?;
             match ticks.know(tick, now) {
                 Known::Missing => ticks.add(tick, run, now),
                 known => return Ok(known),
             }
-            let before = was_sent.swap(true, Relaxed);
+            let before = mem::replace(write, Write::InDoubt);
             let replaced = self.replace(&ticks).await;
             if matches!(&replaced, Err(LockError::Backend(error)) if error.applied() == Applied::No) {
-                was_sent.store(before, Relaxed);
+                *write = before;
             }
             if replaced? {
                 return Ok(Known::Done(Some(run)));

@@ -94,6 +94,23 @@ where
     was_held_to_the_end(&lease, on_lost, released, reason, &span).map(|()| value)
 }
 
+/// Runs `body` under `guard`, and leaves the release to the caller.
+pub(crate) async fn as_body<F: Future>(guard: &Guard, on_lost: OnLost, body: F) -> Result<F::Output, LockError> {
+    let lease = guard.lease();
+    let frame = Frame::new(guard.driver(), lease, Vec::new(), on_lost);
+    let span = spans::hold(
+        guard.driver().reporter(),
+        slice::from_ref(lease).iter().map(Lease::key),
+        Some(lease.fencing_token()),
+    );
+    let body = pin!(frame.around(body));
+    let body = in_span(&span, body);
+    match on_lost {
+        OnLost::Cancel => while_held(lease, body).await.inspect_err(|_| lost(&span)),
+        OnLost::Finish => Ok(body.await),
+    }
+}
+
 /// Runs `body` under several guards, then releases all locks.
 pub(crate) async fn run_all<F: Future>(
     guards: Guards,

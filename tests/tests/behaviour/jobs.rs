@@ -107,6 +107,24 @@ async fn a_tick_that_256_later_ones_have_overtaken_causes_a_warning() {
     assert_eq!(warnings(&log, 0, "counts as done, although it may never have run"), 1);
 }
 
+/// All these ticks lie in the future, as they do for a host whose clock is behind.
+#[tokio::test(start_paused = true)]
+async fn with_at_most_once_a_tick_before_the_record_is_an_error_and_evicts_nothing() {
+    let (lock, ..) = faulty();
+    let first = std::time::SystemTime::now() + Duration::from_secs(3600);
+    let call = async |minute: u64| {
+        lock.once("report", first + Duration::from_secs(60 * minute)).at_most_once().run(async {}).await
+    };
+    for minute in 0..=270 {
+        assert_eq!(call(minute).await.unwrap(), tasklock::locks::Once::Ran(()));
+    }
+    for minute in 3..=11 {
+        let error = call(minute).await.unwrap_err();
+        assert!(error.to_string().contains("earlier than all 256 ticks"), "{error}");
+    }
+    assert_eq!(call(270).await.unwrap(), tasklock::locks::Once::Done);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_call_that_waits_for_an_earlier_tick_is_overdue() {
     let ((lock, _, store), (log, _gathering)) = (faulty(), logged());

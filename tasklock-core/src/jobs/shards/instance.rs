@@ -23,7 +23,7 @@ use super::{
     trust::Trust,
     vacancies::Vacancies,
 };
-use crate::{error::LockError, jobs::persistence::Persistence, locks::keyed::KeyLock, report::observer::Observed};
+use crate::{error::LockError, jobs::retry_rule::RetryRule, locks::keyed::KeyLock, report::observer::Observed};
 
 /// While shards move, this many rounds take the time of one.
 const HASTE: u32 = 4;
@@ -101,7 +101,7 @@ where
     async fn rounds(&mut self) -> LockError {
         let settings = self.settings;
         let warn = |text| settings.warn(text);
-        let mut persistence = Persistence::new(false, &warn);
+        let mut retries = RetryRule::at_start(&warn).for_outage(Duration::MAX);
         let mut next_round = Instant::now();
         loop {
             let wake = self.owned.next_restart().map_or(next_round, |restart| restart.min(next_round));
@@ -116,8 +116,8 @@ where
                 continue;
             }
             match self.round().await {
-                Ok(()) => persistence.worked(),
-                Err(error) if persistence.outlasts(&error) => self.vacancies.forget_times(),
+                Ok(()) => retries.worked(),
+                Err(error) if retries.allows(&error) => self.vacancies.forget_times(),
                 Err(error) => return error,
             }
             next_round = Instant::now() + self.pause();
