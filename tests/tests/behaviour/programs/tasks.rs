@@ -147,7 +147,7 @@ impl Task {
             Call::Job => {
                 let tick = self.random.next(4);
                 let job = with!(lock.once(format!("job:{}", tick % 2), UNIX_EPOCH + S(tick)), options);
-                if tick % 2 == 0 {
+                if tick.is_multiple_of(2) {
                     return job.run(sleep(time)).await.map(drop);
                 }
                 let body = async {
