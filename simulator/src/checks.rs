@@ -250,7 +250,7 @@ fn may_fail(task: &Task, error: AcquireError, now: Mono, found_held: u32) -> Res
     let has_tried = task.timeout_from.is_some_and(|timeout_from| timeout_from <= found_held);
     match error {
         AcquireError::Timeout { .. } if !is_over && !has_tried => Err("could have waited longer"),
-        AcquireError::Held if !task.options.is_try() => Err("was ready to wait"),
+        AcquireError::Held if !task.is_try => Err("was ready to wait"),
         _ => Ok(()),
     }
 }

@@ -14,6 +14,7 @@ use crate::trace;
 pub(crate) struct Task {
     pub(crate) process: usize,
     pub(crate) options: Arc<Options>,
+    pub(crate) is_try: bool,
     /// When the task gives up.
     pub(crate) until: Mono,
     /// The task must not get the lock from this time on.

@@ -54,7 +54,7 @@ impl Trace {
 pub(crate) fn input(input: &Input, clock: Clock) -> String {
     match input {
         Input::Acquire(waiter) => {
-            let wait = match waiter.options.is_try() {
+            let wait = match waiter.is_try() {
                 true => "makes one attempt".to_owned(),
                 false => format!("waits until {}", time(waiter.until(), Some(clock))),
             };

@@ -50,6 +50,7 @@ pub mod memory;
 mod mode;
 mod mutex;
 mod options;
+mod part;
 #[cfg(feature = "testing")]
 mod replay;
 mod report;

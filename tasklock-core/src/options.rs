@@ -146,12 +146,6 @@ pub struct Options {
     pub mode: Mode,
     pub ttl: Ttl,
     pub wait: Wait,
-    /// Makes one attempt, for the time `wait` at most.
-    pub tries: bool,
-    /// The task holds earlier keys of this call, and does not queue behind new acquisitions.
-    pub is_begun: bool,
-    /// The call may end although this key stays held.
-    pub has_other_end: bool,
     pub take_over: bool,
     pub retry: RetryPolicy,
     pub renew: Renew,
@@ -175,9 +169,6 @@ impl Options {
             mode: Mode::Exclusive,
             ttl: Ttl::For(DEFAULT_TTL),
             wait: Wait::Forever,
-            tries: false,
-            is_begun: false,
-            has_other_end: false,
             take_over: false,
             retry: RetryPolicy::default(),
             renew: Renew::Auto,
@@ -201,20 +192,15 @@ impl Options {
         std::ptr::eq(self, other) || equal(other)
     }
 
-    /// Whether the task makes one attempt, and does not wait for a held lock.
+    /// Whether the call makes one attempt, and does not wait for a held lock.
     pub fn is_try(&self) -> bool {
-        self.tries || !self.may_wait()
+        matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
     }
 
-    /// Whether the user's call may wait, even if this part of it is a try.
-    pub(crate) fn may_wait(&self) -> bool {
-        !matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
-    }
-
-    /// Whether the task waits for as long as one holder keeps this key.
+    /// Whether the call waits for as long as one holder keeps the key.
     pub(crate) fn waits_without_end(&self) -> bool {
-        let is_limited = self.wait != Wait::Forever || self.tries || self.retry.attempts_allowed() < u32::MAX;
-        !is_limited && !self.has_other_end && self.mode != Mode::Member
+        let is_limited = self.wait != Wait::Forever || self.retry.attempts_allowed() < u32::MAX;
+        !is_limited && self.mode != Mode::Member
     }
 
     /// Whether the lease is not renewed, or has a maximum hold. So no task waits for it forever.
@@ -232,7 +218,7 @@ impl Options {
 
     /// Returns until when a call that began at `started` waits for its admission.
     pub(crate) fn end_of_queueing(&self, started: Mono) -> Mono {
-        if self.may_wait() { self.end_of_wait(started) } else { started.after(self.patience) }
+        if self.is_try() { started.after(self.patience) } else { self.end_of_wait(started) }
     }
 
     /// Returns the key of the wait queue in this process. Waiters for a certain member of a pool have their own queue, so that

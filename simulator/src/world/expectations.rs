@@ -87,7 +87,7 @@ impl World {
             return false;
         }
         let needs_lock = |task: &Task| match task.state {
-            State::Waiting => !task.options.is_try(),
+            State::Waiting => !task.is_try,
             State::Holds(_) | State::Lost => true,
             State::Releasing | State::Gone => false,
         };

@@ -10,7 +10,7 @@ use tasklock_core::{
     Wait,
     backend::{Grant, Intent, LeaseId, Mono},
     engine::{
-        AcquireError, Answer, Call, CallId, Failure, Input, Options, StoreCall, TaskId,
+        AcquireError, Answer, Call, CallId, Failure, Input, Options, Part, StoreCall, TaskId,
         several::{Attempts, Need, Next, Tried},
     },
 };
@@ -257,7 +257,8 @@ impl World {
         self.last_task += 1;
         let mut parts = Vec::new();
         for (&lease, answer) in attempt.leases.iter().zip(answers) {
-            let waiter = self.waiter(process, key_of(lease), Options { tries, ..(*attempt.options).clone() }, sent);
+            let part = Part { tries, ..Part::default() };
+            let waiter = self.waiter(process, key_of(lease), Options::clone(&attempt.options), part, sent);
             parts.push(waiter.task);
             let input = Input::Attempted { waiter, lease, sent, answer, in_doubt: attempt.rule.in_doubt() };
             self.step(process, state_of(lease), input)?;

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use tasklock_core::{
     Renew, Ttl, Wait,
     backend::{Choice, Mode, Mono},
-    engine::{Change, Input, Options, TaskId, Waiter},
+    engine::{Change, Input, Options, Part, TaskId, Waiter},
     inspect::Owner,
 };
 
@@ -50,7 +50,7 @@ impl World {
     ) -> Checked {
         self.last_task += 1;
         for key in keys {
-            let waiter = self.waiter(process, key, options.clone(), self.clocks[process].at(self.now));
+            let waiter = self.waiter(process, key, options.clone(), Part::default(), self.clocks[process].at(self.now));
             self.step(process, state_of_task(waiter.task, self.setup.strict), Input::Acquire(waiter))?;
         }
         Ok(())
@@ -70,7 +70,14 @@ impl World {
     }
 
     /// The part of the last task that waits for this key.
-    pub(super) fn waiter(&mut self, process: usize, key: usize, mut options: Options, since: Mono) -> Waiter {
+    pub(super) fn waiter(
+        &mut self,
+        process: usize,
+        key: usize,
+        mut options: Options,
+        part: Part,
+        since: Mono,
+    ) -> Waiter {
         let (task, now) = (task_id(self.last_task, key), self.clocks[process].at(self.now));
         options.wait = match self.rng.below(10) {
             0 => Wait::Try,
@@ -86,7 +93,7 @@ impl World {
             let silent_after = self.rng.time(1..10_000_000);
             self.after(silent_after, Event::Input { process, input: Input::Silent(task) });
         }
-        if !options.is_try() {
+        if !part.is_try(&options) {
             self.last_waiter = task;
         }
         self.set_hold_options(&mut options);
@@ -94,13 +101,24 @@ impl World {
         options.retry = attempts.map_or(self.setup.retry, |attempts| self.setup.retry.max_attempts(attempts));
         let timeout_from = attempts.map(|attempts| self.processes[process].found_held + attempts);
         options.patience = if self.rng.chance(100) { Duration::ZERO } else { Duration::from_secs(10) };
-        let waiter = Waiter { task, since, options: Arc::new(options) };
+        let waiter = Waiter { task, since, options: Arc::new(options), part };
         let (options, until, state) = (waiter.options.clone(), waiter.until(), State::Waiting);
         let (silent, extending, arrival) = (false, false, None);
         // The time of a try that is part of a waiting call, as in `any`, counts from its attempt. Only that call's wait is fixed.
-        let is_part = options.tries && options.wait != Wait::Try;
+        let is_part = part.tries && options.wait != Wait::Try;
         let too_late = if is_part { options.end_of_wait(since) } else { until };
-        let noted = Task { process, options, until, too_late, timeout_from, state, silent, extending, arrival };
+        let noted = Task {
+            process,
+            options,
+            is_try: waiter.is_try(),
+            until,
+            too_late,
+            timeout_from,
+            state,
+            silent,
+            extending,
+            arrival,
+        };
         self.locks[key].checks.tasks.insert(task, noted);
         waiter
     }

@@ -13,12 +13,11 @@ use super::{
 };
 use crate::{
     clock::Mono,
-    engine::{CallId, TaskId},
+    engine::{CallId, TaskId, Waiter},
     error::BackendError,
     holder::Holder,
     key::name::Key,
     lease_id::LeaseId,
-    options::Options,
     report::reporter::Report,
 };
 
@@ -112,9 +111,11 @@ impl Tasks {
         self.tasks.capacity() > MOST_KEPT
     }
 
-    pub(super) fn add(&mut self, services: &Services, id: TaskId, since: Mono, options: &Options) {
-        let observed = !services.reporter.audience.is_present() || options.is_try();
-        let (warn_at, stage) = (since.after(options.warn_after), Stage::Waiting { mailbox: None, observed });
+    pub(super) fn add(&mut self, services: &Services, waiter: &Waiter) {
+        let Waiter { task: id, since, .. } = *waiter;
+        let observed = !services.reporter.audience.is_present() || waiter.is_try();
+        let warn_at = since.after(waiter.options.warn_after);
+        let stage = Stage::Waiting { mailbox: None, observed };
         let task = Task { id, since, warn_at, has_waited: false, stage };
         if self.tasks.back().is_none_or(|last| last.id < id) {
             return self.tasks.push_back(task);

@@ -21,7 +21,24 @@ use crate::{
     key::name::Key,
     lease_id::LeaseId,
     options::Options,
+    part::Part,
 };
+
+/// The lock that a task wants.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub(crate) key: &'a Key,
+    pub(crate) options: &'a Arc<Options>,
+    pub(crate) part: Part,
+    /// The option `wait` counts from this time.
+    pub(crate) since: Mono,
+}
+
+impl Wanted<'_> {
+    pub(crate) fn is_try(&self) -> bool {
+        self.part.is_try(self.options)
+    }
+}
 
 /// The first attempt, if it was made in one call for several keys.
 pub(crate) struct Attempt {
@@ -41,9 +58,8 @@ impl Driver {
     /// Adds a task to the wait queue. If the store answers at once, the result is there without waiting.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
-        key: &Key,
-        options: &Arc<Options>,
-        (since, now): (Mono, Mono),
+        Wanted { key, options, part, since }: Wanted<'_>,
+        now: Mono,
         task: Option<TaskId>,
         attempt: Option<Attempt>,
     ) -> Enqueued<'_> {
@@ -58,9 +74,9 @@ impl Driver {
         // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still under way.
         let task = task.filter(|task| stripe.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
         let task = task.unwrap_or_else(|| stripe.new_task());
-        let waiter = Waiter { task, since, options: options.clone() };
+        let waiter = Waiter { task, since, options: options.clone(), part };
         if let Some(slot) = stripe.slot(place.slot) {
-            slot.tasks.add(&self.services, task, since, options);
+            slot.tasks.add(&self.services, &waiter);
         }
         let input = match attempt {
             None => Input::Acquire(waiter),
@@ -153,8 +169,8 @@ mod tests {
         let (driver, hold) = (locker.driver(), guard.lease().0.clone());
         drop(guard);
         let now = driver.now();
-        let Enqueued::Waiting(again) = driver.enqueue(&hold.key, locker.options(), (now, now), Some(hold.task), None)
-        else {
+        let wanted = Wanted { key: &hold.key, options: locker.options(), part: Part::default(), since: now };
+        let Enqueued::Waiting(again) = driver.enqueue(wanted, now, Some(hold.task), None) else {
             panic!("the hand-off needs a call to the store");
         };
         assert!(matches!(timeout(Duration::from_secs(60), again).await, Ok(Acquired::Lock(_))));

@@ -123,7 +123,7 @@ impl KeyState {
         if self.missed_grant {
             lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&polls_after_miss(round_trip), 1)));
         }
-        if attempts >= front.options.retry.attempts_allowed() && !front.options.is_try() {
+        if attempts >= front.options.retry.attempts_allowed() && !front.is_try() {
             let (task, waited) = (front.task, cx.now.since(front.since));
             self.queue.fail_one(cx, task, AcquireError::Timeout { waited });
         }
@@ -149,7 +149,7 @@ impl KeyState {
         self.outage = Some(Box::new(FailedAttempts { since, failure, attempts, next_attempt }));
         let now = cx.now;
         self.queue.fail(cx, |waiter| {
-            let gives_up = match waiter.options.is_try() {
+            let gives_up = match waiter.is_try() {
                 true => attempts >= TRY_ATTEMPTS,
                 false => now.since(since.max(waiter.since)) >= waiter.options.patience,
             };

@@ -35,7 +35,7 @@ impl KeyState {
         self.queue.check_due(cx, |waiter| {
             let end = waiter.options.end_of_wait(waiter.since);
             // Time in the queue is no outage for a try that is part of a call that may wait, as in `any`.
-            let start = match sent.filter(|_| waiter.options.may_wait() && outage.is_none()) {
+            let start = match sent.filter(|_| !waiter.options.is_try() && outage.is_none()) {
                 Some(sent) => sent.max(waiter.since),
                 None => waiter.since,
             };
@@ -79,7 +79,7 @@ impl KeyState {
         self.outage = self.outage.take().or(outage_since.map(begun).map(Box::new));
         let now = cx.now;
         let is_late = |waiter: &Waiter| {
-            let end = if waiter.options.may_wait() { waiter.options.end_of_wait(waiter.since) } else { waiter.until() };
+            let end = if waiter.options.is_try() { waiter.until() } else { waiter.options.end_of_wait(waiter.since) };
             end.since(now) < needs.min(end.since(waiter.since) / 2)
         };
         if self.queue.iter().rev().all(is_late) {

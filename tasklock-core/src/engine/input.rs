@@ -6,7 +6,9 @@ use super::{
     call::Answer,
     ids::{CallId, TaskId},
 };
-use crate::{clock::Mono, ending::LossReason, lease_id::LeaseId, options::Options, time_limits::attempt_limit};
+use crate::{
+    clock::Mono, ending::LossReason, lease_id::LeaseId, options::Options, part::Part, time_limits::attempt_limit,
+};
 
 #[derive(Clone, Debug)]
 pub enum Input {
@@ -73,9 +75,15 @@ pub struct Waiter {
     /// The start of the acquisition.
     pub since: Mono,
     pub options: Arc<Options>,
+    pub part: Part,
 }
 
 impl Waiter {
+    /// Whether the task makes one attempt, and does not wait for a held lock.
+    pub fn is_try(&self) -> bool {
+        self.part.is_try(&self.options)
+    }
+
     /// When the task gives up, if its attempt is admitted and the store is not slow.
     pub fn until(&self) -> Mono {
         self.until_if_sent(self.since)
@@ -84,7 +92,7 @@ impl Waiter {
     /// As [`until`](Self::until), if the time of a try counts from this moment.
     pub(super) fn until_if_sent(&self, sent: Mono) -> Mono {
         let end = self.options.end_of_wait(self.since);
-        match self.options.is_try() {
+        match self.is_try() {
             true => end.min(sent.after(attempt_limit(self.options.patience))),
             false => end,
         }

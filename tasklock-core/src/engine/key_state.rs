@@ -239,13 +239,13 @@ impl KeyState {
             cx.effects.push(Effect::Failed { task: waiter.task, error: AcquireError::ShutDown });
             return;
         }
-        if !cx.policy.notifies && waiter.options.is_try() {
+        if !cx.policy.notifies && waiter.is_try() {
             // The last poll says nothing about this moment.
             for lease in self.leases.iter_mut().filter(|lease| lease.is_busy()) {
                 lease.poll_now(cx.now);
             }
         }
-        if waiter.options.is_begun {
+        if waiter.part.is_begun {
             self.leases.iter_mut().for_each(|lease| lease.hurry(cx));
         }
         self.queue.push(waiter);
@@ -396,6 +396,7 @@ impl KeyState {
             self.queue.fail_tries(cx);
         }
         let front = self.queue.front().map(|waiter| &waiter.options);
+        let is_begun = self.missed_grant || self.queue.front().is_some_and(|waiter| waiter.part.is_begun);
         let is_served = front.is_some_and(|options| {
             self.no_polls_until(cx.now).is_some()
                 || self.leases.iter().any(|lease| lease.will_serve(options, cx.policy))
@@ -425,7 +426,7 @@ impl KeyState {
         }
         for _ in 0..missing {
             let mut request = StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call);
-            request.is_begun |= self.missed_grant;
+            request.is_begun = is_begun;
             self.leases.push(request);
         }
     }

@@ -148,7 +148,7 @@ impl StoreLease {
         StoreLease {
             id,
             ttls: Ttls::new(options.ttl.length()),
-            is_begun: options.is_begun,
+            is_begun: false,
             options,
             phase: Phase::Requested { busy: false },
             granted: false,

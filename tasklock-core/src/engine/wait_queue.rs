@@ -94,7 +94,7 @@ impl WaitQueue {
             return None;
         }
         let entry = self.waiters.pop_front()?;
-        self.tries -= usize::from(entry.waiter.options.is_try());
+        self.tries -= usize::from(entry.waiter.is_try());
         Some(self.forget(entry))
     }
 
@@ -152,7 +152,7 @@ impl WaitQueue {
             return;
         }
         // A try fails as soon as it finds the lock held, so it is among the last waiters.
-        let tries = self.iter().rev().filter(|waiter| waiter.options.is_try()).take(self.tries);
+        let tries = self.iter().rev().filter(|waiter| waiter.is_try()).take(self.tries);
         let tries: Vec<_> = tries.map(|waiter| waiter.task).collect();
         tries.into_iter().rev().for_each(|task| self.fail_one(cx, task, AcquireError::Held));
     }
@@ -166,7 +166,7 @@ impl WaitQueue {
     }
 
     fn insert(&mut self, entry: Entry) {
-        self.tries += usize::from(entry.waiter.options.is_try());
+        self.tries += usize::from(entry.waiter.is_try());
         if self.waiters.back().is_none_or(|last| last.waiter.task < entry.waiter.task) {
             return self.waiters.push_back(entry);
         }
@@ -177,7 +177,7 @@ impl WaitQueue {
 
     fn take(&mut self, task: TaskId) -> Option<Entry> {
         let entry = self.waiters.remove(self.position(task)?)?;
-        self.tries -= usize::from(entry.waiter.options.is_try());
+        self.tries -= usize::from(entry.waiter.is_try());
         Some(entry)
     }
 

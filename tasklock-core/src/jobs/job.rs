@@ -22,6 +22,7 @@ use crate::{
     locker::locker::Locker,
     locks::{keyed::KeyLock, value::LockValue},
     options::Ttl,
+    part::Part,
 };
 
 /// The number of jobs that a list reads at a time.
@@ -89,7 +90,7 @@ impl Locker {
         begins_with: &str,
         read: impl Fn(Job) -> F,
     ) -> Result<Vec<(Key, T)>, LockError> {
-        let names = JobIndex { locker: self, options: self.options() }.names().await?;
+        let names = JobIndex { locker: self, options: self.options(), part: Part::default() }.names().await?;
         let names = names.into_iter().filter(|name| name.starts_with(begins_with));
         // Another program may have left a text that is no key.
         let keys: Vec<Key> = names.filter_map(|name| name.into_key_in(self.prefix()).ok()).collect();
@@ -310,12 +311,12 @@ impl Job {
     }
 
     fn index(&self) -> Result<JobIndex<'_>, LockError> {
-        Ok(JobIndex { locker: self.0.locker()?, options: self.0.wanted()?.1 })
+        Ok(JobIndex { locker: self.0.locker()?, options: self.0.wanted()?.1, part: self.0.part() })
     }
 
     fn value(&self, part: &str) -> Result<LockValue, LockError> {
         let (key, options) = self.0.wanted()?;
-        Ok(LockValue::at(self.0.locker()?, key.part(part)).waiting_as(options))
+        Ok(LockValue::at(self.0.locker()?, key.part(part)).waiting_as(options, self.0.part()))
     }
 }
 

@@ -4,11 +4,11 @@
 //! the hash of a name chooses the digits. A page has one name in each line. An empty first line says that the page was full once,
 //! and that pages below it may exist.
 
+use std::sync::Arc;
+
 use futures_util::future::try_join_all;
 
 use super::tick::hash;
-use std::sync::Arc;
-
 use crate::{
     backend::value_store::{MOST, When},
     error::LockError,
@@ -16,12 +16,14 @@ use crate::{
     locker::locker::Locker,
     locks::value::LockValue,
     options::{Options, Ttl},
+    part::Part,
 };
 
 pub(super) struct JobIndex<'a> {
     pub(super) locker: &'a Locker,
-    /// They say how the calls wait for admission.
+    /// These two say how the calls wait for admission.
     pub(super) options: &'a Arc<Options>,
+    pub(super) part: Part,
 }
 
 /// A page, as it was read.
@@ -88,7 +90,7 @@ impl JobIndex<'_> {
     async fn page(&self, path: &str) -> Result<Page, LockError> {
         // No key of a user has a line break.
         let value = LockValue::at(self.locker, Key::stored(&format!("{}\njobs/{path}", self.locker.prefix().as_str())));
-        let value = value.waiting_as(self.options);
+        let value = value.waiting_as(self.options, self.part);
         Ok(Page { text: value.get().await?.unwrap_or_default(), value })
     }
 }

@@ -50,6 +50,7 @@ use crate::{
     locker::{guard::Guard, lease::Lease, running},
     locks::keyed::KeyLock,
     options::{ReleaseMode, Wait},
+    part::Part,
     report::outcome::JobOutcome,
     retry::ERROR_PAUSES,
 };
@@ -149,7 +150,7 @@ struct Finished<T, E> {
 
 impl<'a> Run<'a> {
     pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, context: RunContext<'a>) -> Self {
-        let job = Job(lock.clone().set(|options| options.is_begun = true));
+        let job = Job(lock.clone().with_part(Part { is_begun: true, ..Part::default() }));
         Run { lock, job, rules, context, tick, id: LeaseId::fresh().as_u128() as u64 }
     }
 
@@ -261,7 +262,7 @@ impl<'a> Run<'a> {
 
     async fn wait<T, E>(&self, mut retries: RetryRule<'_>, warn: Warn<'_>) -> Result<Phase<T, E>, LockError> {
         // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
-        let lock = self.lock.clone().set(|options| options.has_other_end = self.rules.at_most_once);
+        let lock = self.lock.clone().with_part(Part { has_other_end: self.rules.at_most_once, ..Part::default() });
         let acquired = select! {
             biased;
             acquired = retries.acquire(&lock) => acquired,

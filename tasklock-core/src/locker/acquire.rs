@@ -7,12 +7,13 @@ use crate::{
     clock::Mono,
     driver::{
         mailbox::Acquired,
-        waiting::{Enqueued, Waiting},
+        waiting::{Enqueued, Waiting, Wanted},
     },
     error::LockError,
     key::name::{IntoKey, Key},
     mode::Mode,
     options::{Options, Wait},
+    part::Part,
     report::reporter::Report,
 };
 
@@ -36,7 +37,7 @@ impl Locker {
     /// If this future is dropped, no holder and no waiter remain. The position in the wait queue is lost.
     pub async fn acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
         let key = key.into_key_in(self.prefix())?;
-        let call = pin!(acquire(self, &key, self.options(), None));
+        let call = pin!(acquire(self, &key, self.options(), Part::default(), None));
         self.driver().acquisition(slice::from_ref(&key)).run(call).await
     }
 }
@@ -46,6 +47,7 @@ pub(crate) async fn acquire(
     locker: &Locker,
     key: &Key,
     options: &Arc<Options>,
+    part: Part,
     since: Option<Mono>,
 ) -> Result<Guard, LockError> {
     let driver = locker.driver();
@@ -53,7 +55,7 @@ pub(crate) async fn acquire(
     tokio::task::coop::consume_budget().await;
     // No await may lie between this reading and the attempt, because the lease counts from it.
     let mut now = driver.now();
-    let since = since.unwrap_or(now);
+    let wanted = Wanted { key, options, part, since: since.unwrap_or(now) };
     driver.check_open().inspect_err(|_| {
         // Its caller may have gone, and then nobody sees the error.
         if current::is_detached() {
@@ -67,14 +69,14 @@ pub(crate) async fn acquire(
     {
         return Ok(locker.guard(hold));
     }
-    if !options.is_try() && current::would_wait_for_itself(driver, key, options) {
+    if !wanted.is_try() && current::would_wait_for_itself(driver, key, options) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
     // A writer that waits blocks later readers, and waits for the calling body. So a reader inside a reader does not wait.
-    let around = (options.mode == Mode::Shared && !options.is_try()).then(|| current::reading(driver, key)).flatten();
+    let around = (options.mode == Mode::Shared && !wanted.is_try()).then(|| current::reading(driver, key)).flatten();
     if let Some(Lease(hold)) = around {
-        let once = Arc::new(Options { tries: true, ..Options::clone(options) });
-        match wait(locker, key, &once, (since, now)).await {
+        let one_attempt = Wanted { part: Part { tries: true, ..part }, ..wanted };
+        match wait(locker, one_attempt, now).await {
             Err(LockError::Held { .. }) if hold.is_held() && hold.add_guard(u32::MAX - 1) => {
                 return Ok(locker.guard(hold));
             }
@@ -82,9 +84,9 @@ pub(crate) async fn acquire(
             outcome => return outcome,
         }
     }
-    match wait(locker, key, options, (since, now)).await {
-        Err(error) if options.take_over && !options.tries && error.has_overdue_holder() => {
-            Box::pin(take_over(locker, key, options, since, error)).await
+    match wait(locker, wanted, now).await {
+        Err(error) if options.take_over && !part.tries && error.has_overdue_holder() => {
+            Box::pin(take_over(locker, wanted, error)).await
         }
         outcome => outcome,
     }
@@ -92,23 +94,18 @@ pub(crate) async fn acquire(
 
 /// Repeats an attempt until the backend has observed an overdue holder for its whole ttl. Gives up as soon as the holder renews its
 /// lease, or the lock has another holder.
-async fn take_over(
-    locker: &Locker,
-    key: &Key,
-    options: &Options,
-    since: Mono,
-    mut error: LockError,
-) -> Result<Guard, LockError> {
+async fn take_over(locker: &Locker, wanted: Wanted<'_>, mut error: LockError) -> Result<Guard, LockError> {
     const PAUSE: Duration = Duration::from_secs(1);
-    let (driver, once) = (locker.driver(), Arc::new(Options { wait: Wait::Try, ..options.clone() }));
+    let driver = locker.driver();
+    let one_attempt = Arc::new(Options { wait: Wait::Try, ..Options::clone(wanted.options) });
     loop {
         let left = error.retry_after().unwrap_or_default();
         tokio::time::sleep(left.min(PAUSE)).await;
         driver.check_open()?;
         let now = driver.now();
-        error = match wait(locker, key, &once, (now, now)).await {
-            Err(LockError::Held { key, holder }) if !options.is_try() => {
-                LockError::Timeout { key, waited: driver.now().since(since), holder }
+        error = match wait(locker, Wanted { options: &one_attempt, since: now, ..wanted }, now).await {
+            Err(LockError::Held { key, holder }) if !wanted.is_try() => {
+                LockError::Timeout { key, waited: driver.now().since(wanted.since), holder }
             }
             Err(error) => error,
             Ok(guard) => return Ok(guard),
@@ -121,18 +118,15 @@ async fn take_over(
 }
 
 /// Waits in the queue of this process until the task has a lock that it can use.
-async fn wait(
-    locker: &Locker,
-    key: &Key,
-    options: &Arc<Options>,
-    (since, mut now): (Mono, Mono),
-) -> Result<Guard, LockError> {
-    let (driver, mut task) = (locker.driver(), None);
+async fn wait(locker: &Locker, wanted: Wanted<'_>, mut now: Mono) -> Result<Guard, LockError> {
+    let Wanted { key, options, .. } = wanted;
+    let driver = locker.driver();
+    let mut task = None;
     loop {
-        let acquired = match driver.enqueue(key, options, (since, now), task, None) {
+        let acquired = match driver.enqueue(wanted, now, task, None) {
             Enqueued::Ended(Acquired::Lock(hold)) => return Ok(locker.guard(hold)),
             Enqueued::Ended(acquired) => acquired,
-            Enqueued::Waiting(waiting) => match Watch::start(locker, key, options) {
+            Enqueued::Waiting(waiting) => match Watch::start(locker, wanted) {
                 None => waiting.await,
                 Some(watch) => Box::pin(unless_deadlocked(waiting, watch, key)).await,
             },

@@ -19,6 +19,7 @@ use crate::{
         running::{self, synchronized},
     },
     options::{OnLost, Options, ReleaseMode, Wait, setters},
+    part::Part,
 };
 
 /// A lock on any one of several keys, whichever is free. Made by [`Locker::any`]. Workers can use it to take a job that no
@@ -114,16 +115,17 @@ impl AnyKey {
 impl Parts<Vec<Key>> {
     /// The time limit covers both steps: to try each key, and to wait for all.
     async fn try_and_wait(&self) -> Result<Guard, LockError> {
-        let (locker, started, mut held) = (&self.locker, self.locker.driver().now(), None);
-        let once = Arc::new(Options { tries: true, ..Options::clone(&self.options) });
-        let mut outcome = self.try_each(&once, started, &mut held).await;
+        let started = self.locker.driver().now();
+        let mut held = None;
+        let mut outcome = self.try_each(Part { tries: true, ..Part::default() }, started, &mut held).await;
         if matches!(outcome, Err(LockError::Held { .. })) && self.options.is_try() && self.options.take_over {
-            outcome = self.try_each(&self.options, started, &mut held).await;
+            // Only a whole call observes an overdue holder.
+            outcome = self.try_each(Part::default(), started, &mut held).await;
         }
         if matches!(outcome, Err(LockError::Held { .. })) && !self.options.is_try() {
-            let options = Arc::new(Options { has_other_end: self.of.len() > 1, ..Options::clone(&self.options) });
+            let part = Part { has_other_end: self.of.len() > 1, ..Part::default() };
             let mut waits: FuturesUnordered<_> =
-                self.in_turn().map(|key| acquire(locker, key, &options, Some(started))).collect();
+                self.in_turn().map(|key| acquire(&self.locker, key, &self.options, part, Some(started))).collect();
             while let Some(ended) = waits.next().await {
                 outcome = ended;
                 // If the caller itself holds this key, another key may still become free.
@@ -144,17 +146,16 @@ impl Parts<Vec<Key>> {
     /// Returns the first guard, or the error of the last key. `held` receives the last known holder.
     async fn try_each(
         &self,
-        options: &Arc<Options>,
+        mut part: Part,
         started: Mono,
         held: &mut Option<(Key, Option<Arc<Holder>>)>,
     ) -> Result<Guard, LockError> {
-        options.check()?;
-        let (mut outcome, mut options) = (Err(LockError::ShutDown), options.clone());
+        let mut outcome = Err(LockError::ShutDown);
         for key in self.in_turn() {
-            outcome = acquire(&self.locker, key, &options, Some(started)).await;
+            outcome = acquire(&self.locker, key, &self.options, part, Some(started)).await;
             let Err(LockError::Held { key, holder }) = &outcome else { break };
             // The call has had its turn, and does not queue again for each key.
-            Arc::make_mut(&mut options).is_begun = true;
+            part.is_begun = true;
             *held = Some((key.clone(), holder.clone()));
         }
         outcome

@@ -14,6 +14,7 @@ use crate::{
     },
     mode::Mode,
     options::{OnLost, Options, ReleaseMode, Wait, setters},
+    part::Part,
 };
 
 /// A lock on one key. Use it to set options for single calls, or to lock a key several times. Made by [`Locker::key`].
@@ -39,6 +40,8 @@ pub struct KeyLock {
     target: Result<(Locker, Key), LockError>,
     /// `None`: the options of the locker.
     options: Option<Arc<Options>>,
+    /// Not the default if a job uses this lock.
+    part: Part,
 }
 
 impl Locker {
@@ -208,7 +211,7 @@ impl Locker {
 impl KeyLock {
     pub(crate) fn new(locker: Result<Locker, LockError>, key: Result<Key, InvalidKey>) -> Self {
         let target = locker.and_then(|locker| Ok((locker, key?)));
-        KeyLock { target, options: None }
+        KeyLock { target, options: None, part: Part::default() }
     }
 
     setters!();
@@ -228,7 +231,7 @@ impl KeyLock {
         if let Some(options) = &self.options {
             options.check()?;
         }
-        let call = pin!(acquire(locker, key, self.options(locker), None));
+        let call = pin!(acquire(locker, key, self.options(locker), self.part, None));
         locker.driver().acquisition(slice::from_ref(key)).run(call).await
     }
 
@@ -260,6 +263,15 @@ impl KeyLock {
             set(Arc::make_mut(self.options.get_or_insert_with(|| locker.options().clone())));
         }
         self
+    }
+
+    /// Makes each call on this lock a part of a larger one.
+    pub(crate) fn with_part(self, part: Part) -> Self {
+        KeyLock { part, ..self }
+    }
+
+    pub(crate) fn part(&self) -> Part {
+        self.part
     }
 
     /// Makes this the lock of a reader.

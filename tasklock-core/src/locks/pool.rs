@@ -25,6 +25,7 @@ use crate::{
     },
     mode::{Choice, Mode},
     options::{OnLost, Options, ReleaseMode, Wait, setters},
+    part::Part,
     report::reporter::Report,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
     time_limits::QUESTION,
@@ -356,7 +357,7 @@ impl Pool {
         let Parts { locker, of: key, options } = self.target.get()?;
         let options = Arc::new(Options { wait: wait.unwrap_or(options.wait), ..Options::clone(options) });
         options.check()?;
-        let call = pin!(acquire(locker, key, &options, None));
+        let call = pin!(acquire(locker, key, &options, Part::default(), None));
         locker.driver().acquisition(slice::from_ref(key)).run(call).await.map(PoolGuard)
     }
 

@@ -135,7 +135,7 @@ impl ReentrantKey {
             None => tokio::select! {
                 biased;
                 guard = entered => guard,
-                acquired = acquire(locker, key, options, None) => match acquired {
+                acquired = acquire(locker, key, options, self.lock.part(), None) => match acquired {
                     Ok(guard) => share.hold(guard),
                     // Another task of this owner may have acquired the lock by now.
                     Err(error) => share.there().filter(|_| error.is_contended()).ok_or(error)?,

@@ -15,7 +15,7 @@ use crate::{
         questions::QueueLimit,
         shutdown::InBackground,
         store::{caught, failure},
-        waiting::{Attempt, Enqueued},
+        waiting::{Attempt, Enqueued, Wanted},
     },
     engine::{
         AcquireError, Answer, Failure,
@@ -26,6 +26,7 @@ use crate::{
     lease_id::LeaseId,
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     options::{Options, Wait},
+    part::Part,
     report::reporter::Report,
     retry::ERROR_PAUSES,
     time_limits::{CallTimer, has_mostly_queued, is_long_attempt},
@@ -41,7 +42,8 @@ pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Opt
     if let Some(key) = keys.iter().find(would_wait) {
         return Err(LockError::WouldDeadlock { key: key.clone() });
     }
-    let (started, mut is_begun) = (driver.now(), false);
+    let started = driver.now();
+    let mut part = Part::default();
     let can = driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
     if can && !keys.iter().any(is_lent) && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
@@ -56,16 +58,22 @@ pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Opt
         match guards.await.unwrap_or(Err(LockError::ShutDown)) {
             Ok(Some(guards)) => return Ok(guards.complete()),
             Err(error) if !(options.take_over && error.has_overdue_holder()) => return Err(error),
-            _ => is_begun = true,
+            _ => part.is_begun = true,
         }
     }
-    one_by_one(locker, keys, Options { is_begun, ..Options::clone(options) }, started).await.map(Guards::complete)
+    one_by_one(locker, keys, options.clone(), part, started).await.map(Guards::complete)
 }
 
 /// Acquires the keys in their order, which is the same for all tasks. So one of several tasks with the same keys always succeeds.
-async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mono) -> Result<Guards, LockError> {
+async fn one_by_one(
+    locker: &Locker,
+    keys: &[Key],
+    mut options: Arc<Options>,
+    mut part: Part,
+    started: Mono,
+) -> Result<Guards, LockError> {
     const SHORTEST_WAIT: Duration = Duration::from_millis(1);
-    let (driver, mut options) = (locker.driver(), Arc::new(options));
+    let driver = locker.driver();
     let give_up = options.end_of_wait(started);
     let (mut guards, mut losses) = (Guards::none(), FuturesUnordered::new());
     let loss = async |lease: Lease| {
@@ -80,7 +88,7 @@ async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mo
         let next = tokio::select! {
             biased;
             Some(error) = losses.next() => Err(error),
-            next = acquire(locker, key, &options, None) => next,
+            next = acquire(locker, key, &options, part, None) => next,
         };
         let guard = next.map_err(|error| {
             let now = driver.now();
@@ -97,10 +105,9 @@ async fn one_by_one(locker: &Locker, keys: &[Key], options: Options, started: Mo
         })?;
         losses.push(loss(guard.lease().clone()));
         guards.push(guard);
-        if guards.len() == 1 {
-            let options = Arc::make_mut(&mut options);
-            (options.is_begun, options.has_other_end) = (true, options.ends_by_itself());
-        }
+        part.is_begun = true;
+        // The loss of an earlier key ends the call.
+        part.has_other_end = options.ends_by_itself();
     }
     guards.check().map(|()| guards)
 }
@@ -252,7 +259,7 @@ impl InOneStep {
     async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> Guards {
         // The task waits for confirmations, but never for a key: it would keep the other keys meanwhile, in no order.
         let confirms = grants.iter().any(|grant| grant.provisional);
-        let options = Arc::new(Options { tries: confirms, ..Options::clone(&self.options) });
+        let part = Part { tries: confirms, ..Part::default() };
         let answers = grants.into_iter().map(Answer::Granted);
         let guard = async |enqueued| {
             let acquired = match enqueued {
@@ -262,7 +269,7 @@ impl InOneStep {
             };
             if let Acquired::Lock(hold) = acquired { Some(self.locker.guard(hold)) } else { None }
         };
-        let enqueued = self.to_engine(&options, sent, answers);
+        let enqueued = self.to_engine(part, sent, answers);
         let mut guards = Guards::none();
         join_all(enqueued.into_iter().map(guard)).await.into_iter().flatten().for_each(|guard| guards.push(guard));
         guards
@@ -270,20 +277,16 @@ impl InOneStep {
 
     /// Makes sure that no attempt in doubt is granted later. The task leaves each queue at once, and the engine withdraws.
     fn withdraw(&self) {
-        drop(self.to_engine(&self.options, self.locker.driver().now(), repeat(Answer::Retry)));
+        drop(self.to_engine(Part::default(), self.locker.driver().now(), repeat(Answer::Retry)));
     }
 
-    fn to_engine(
-        &self,
-        options: &Arc<Options>,
-        sent: Mono,
-        answers: impl Iterator<Item = Answer>,
-    ) -> Vec<Enqueued<'_>> {
+    fn to_engine(&self, part: Part, sent: Mono, answers: impl Iterator<Item = Answer>) -> Vec<Enqueued<'_>> {
         let (driver, in_doubt) = (self.locker.driver(), self.attempts.in_doubt());
         let now = driver.now();
         let enqueue = |(request, answer): (&Request, Answer)| {
             let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
-            driver.enqueue(&request.key, options, (self.started, now), None, Some(attempt))
+            let wanted = Wanted { key: &request.key, options: &self.options, part, since: self.started };
+            driver.enqueue(wanted, now, None, Some(attempt))
         };
         self.requests.iter().zip(answers).map(enqueue).collect()
     }

@@ -18,6 +18,7 @@ use crate::{
         locker::Locker,
     },
     options::{Options, Ttl},
+    part::Part,
     time_limits::{CallTimer, TimeLimit},
 };
 
@@ -51,6 +52,7 @@ pub struct LockValue {
     target: Result<(Locker, Key), LockError>,
     /// The options of a job. Otherwise those of the locker apply.
     options: Option<Arc<Options>>,
+    part: Part,
 }
 
 impl Locker {
@@ -63,17 +65,17 @@ impl Locker {
 impl LockValue {
     pub(crate) fn new(locker: &Locker, key: impl IntoKey) -> Self {
         let key = key.into_key_in(locker.prefix()).map_err(LockError::from);
-        LockValue { target: key.map(|key| (locker.clone(), key)), options: None }
+        LockValue { target: key.map(|key| (locker.clone(), key)), options: None, part: Part::default() }
     }
 
     /// The value of a key that already has the prefix of the locker.
     pub(crate) fn at(locker: &Locker, key: Key) -> Self {
-        LockValue { target: Ok((locker.clone(), key)), options: None }
+        LockValue { target: Ok((locker.clone(), key)), options: None, part: Part::default() }
     }
 
-    /// Waits as long as an acquisition with these options does.
-    pub(crate) fn waiting_as(self, options: &Arc<Options>) -> Self {
-        LockValue { options: Some(options.clone()), ..self }
+    /// Waits for admission as an acquisition with these options does.
+    pub(crate) fn waiting_as(self, options: &Arc<Options>, part: Part) -> Self {
+        LockValue { options: Some(options.clone()), part, ..self }
     }
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
@@ -86,7 +88,7 @@ impl LockValue {
         driver.check_values()?;
         let options = self.options.as_ref().unwrap_or(locker.options());
         let (zero, ttl) = (Mono::from_nanos(0), options.ttl);
-        let (priority, queues_for) = match options.is_begun || current().is_some() {
+        let (priority, queues_for) = match self.part.is_begun || current().is_some() {
             true => (Priority::Begun, Duration::MAX),
             false => (Priority::New, options.end_of_queueing(zero).since(zero)),
         };

@@ -21,11 +21,10 @@ use super::{
     waits::{self, Wait},
 };
 use crate::{
+    driver::waiting::Wanted,
     error::LockError,
     holder::Blocked,
-    key::name::Key,
     locker::{current::Bodies, locker::Locker},
-    options::Options,
     report::reporter::Report,
 };
 
@@ -48,9 +47,10 @@ pub(in crate::locker) struct Watch {
 
 impl Watch {
     /// Returns `None` if this wait cannot be part of a deadlock.
-    pub(in crate::locker) fn start(locker: &Locker, wanted: &Key, options: &Options) -> Option<Self> {
-        let bodies = Bodies::here().filter(|bodies| options.waits_without_end() && bodies.may_hang())?;
-        let (wait, (caller, call)) = (Arc::new(Wait::new(locker, wanted, bodies)), oneshot::channel());
+    pub(in crate::locker) fn start(locker: &Locker, wanted: Wanted<'_>) -> Option<Self> {
+        let is_endless = wanted.options.waits_without_end() && !wanted.is_try() && !wanted.part.has_other_end;
+        let bodies = Bodies::here().filter(|bodies| is_endless && bodies.may_hang())?;
+        let (wait, (caller, call)) = (Arc::new(Wait::new(locker, wanted.key, bodies)), oneshot::channel());
         let watch = Watch { wait: wait.clone(), verdict: wait.verdict.subscribe(), call };
         // The waiter's own runtime may have no timers.
         locker.driver().runtime().spawn(Watcher::run(wait, caller));
