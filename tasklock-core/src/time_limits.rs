@@ -27,7 +27,8 @@
 //! | failing | Every admitted call since the last success has failed. | An outage, with the error of the store. |
 //! | overloaded | Neither silent nor failing, and the caller's time has gone into this process's queue or backlog. | `is_overloaded()`. |
 //!
-//! [`StoreHealth`] keeps that evidence.
+//! A *backlog* shows as late timers of this process. It explains a caller's failure if a timer was late by a tenth of the caller's
+//! wait, and by at least 20 ms. [`StoreHealth`] keeps all that evidence.
 //!
 //! # The limits of backends
 //!
@@ -67,6 +68,8 @@ const SHORTEST_SILENCE: Duration = Duration::from_millis(500);
 const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 /// A process whose timers are this late has a backlog of its own.
 pub(crate) const BACKLOG: Duration = Duration::from_millis(20);
+/// A backlog has gone when no timer was late for this time. Even an overloaded process runs some timers on time.
+const CALM: Duration = Duration::from_secs(1);
 
 // ── The limit of a call ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -250,6 +253,14 @@ pub(crate) struct StoreHealth {
     /// Since when all admitted calls have failed, and the last error. Pings and renewals may succeed meanwhile.
     failing: Option<(Mono, BackendError)>,
     is_pinged: bool,
+    backlog: Option<Backlog>,
+}
+
+/// The latest period in which the timers of this process were late.
+#[derive(Clone, Copy, Debug)]
+struct Backlog {
+    last_seen: Mono,
+    worst_lag: Duration,
 }
 
 impl StoreHealth {
@@ -261,6 +272,7 @@ impl StoreHealth {
             last_success: never_yet,
             failing: None,
             is_pinged: false,
+            backlog: None,
         }
     }
 
@@ -313,13 +325,29 @@ impl StoreHealth {
         failing_since.into_iter().chain(self.silent_for(SHORTEST_ATTEMPT, now)).min()
     }
 
-    /// Returns the error for a caller that has `waited` in vain, if an outage is to blame. The timers of this process are late by `lag`.
-    pub(crate) fn outage_error(&self, waited: Duration, lag: Duration, now: Mono) -> Option<BackendError> {
+    /// A timer of this process was late by `lag`.
+    pub(crate) fn lagged(&mut self, lag: Duration, now: Mono) {
+        if lag < BACKLOG {
+            return;
+        }
+        let ongoing = self.backlog.filter(|backlog| now.since(backlog.last_seen) <= lag + CALM);
+        let worst_lag = ongoing.map_or(lag, |backlog| backlog.worst_lag.max(lag));
+        self.backlog = Some(Backlog { last_seen: now, worst_lag });
+    }
+
+    /// Returns how late this process was, if that explains why a caller that has `waited` has no answer yet.
+    pub(crate) fn backlog_during(&self, waited: Duration, now: Mono) -> Option<Duration> {
+        let Backlog { last_seen, worst_lag } = self.backlog?;
+        (now.since(last_seen) <= waited && worst_lag >= waited / 10).then_some(worst_lag)
+    }
+
+    /// Returns the error for a caller that has `waited` in vain, if an outage is to blame.
+    pub(crate) fn outage_error(&self, waited: Duration, now: Mono) -> Option<BackendError> {
         if let Some((_, error)) = &self.failing {
             return Some(BackendError::transient(error.to_string()));
         }
         // A process with a backlog sends late, and reads the answers late.
-        let own_delay = if lag >= BACKLOG { (lag * 4).min(SHORTEST_ATTEMPT) } else { Duration::ZERO };
+        let own_delay = self.backlog_during(waited, now).map_or(Duration::ZERO, |lag| (lag * 4).min(SHORTEST_ATTEMPT));
         let silence = waited.clamp(SHORTEST_SILENCE, LONGEST_SILENCE) + own_delay;
         self.silent_for(silence, now).map(|_| BackendError::transient("the store did not answer in time"))
     }
@@ -356,9 +384,28 @@ mod tests {
     #[test]
     fn a_backlog_of_this_process_is_no_silence_of_the_store() {
         let at = |seconds| Mono::from_nanos(0).after(S(seconds));
+        let is_outage = |lags: &[Duration], now| {
+            let mut health = StoreHealth::new();
+            health.sent(at(10));
+            lags.iter().for_each(|lag| health.lagged(*lag, at(now)));
+            health.outage_error(S(1), at(now)).is_some()
+        };
+        let hiccup = Duration::from_millis(30);
+        assert!(is_outage(&[], 11));
+        assert!(is_outage(&[hiccup], 11), "a hiccup explains no second of silence");
+        assert!(!is_outage(&[S(1)], 11));
+        assert!(!is_outage(&[S(1), hiccup, S(0)], 11), "a timer on time ends no backlog");
+        assert!(is_outage(&[S(60)], 16), "no backlog excuses a long silence");
+    }
+
+    #[test]
+    fn an_earlier_backlog_explains_nothing() {
+        let at = |seconds| Mono::from_nanos(0).after(S(seconds));
         let mut health = StoreHealth::new();
-        health.sent(at(10));
-        let is_outage = |lag, now| health.outage_error(S(1), lag, at(now)).is_some();
-        assert_eq!([is_outage(S(0), 11), is_outage(S(1), 11), is_outage(S(60), 16)], [true, false, true]);
+        health.lagged(S(2), at(10));
+        assert_eq!(health.backlog_during(S(1), at(11)), Some(S(2)));
+        assert_eq!(health.backlog_during(S(1), at(12)), None);
+        health.lagged(BACKLOG, at(12));
+        assert_eq!(health.backlog_during(S(1), at(12)), None);
     }
 }

@@ -175,7 +175,7 @@ impl Admission {
 
     /// Returns the error for a caller that has `waited` this long, mostly for its admission.
     pub(super) fn not_admitted(&self, waited: Duration) -> BackendError {
-        let outage = self.health().outage_error(waited, self.throttle.lag(), self.clock.now());
+        let outage = self.health().outage_error(waited, self.clock.now());
         outage.unwrap_or_else(|| {
             let limit = self.max_in_flight - self.throttle.withheld.load(Relaxed);
             BackendError::overloaded(format!(
@@ -186,9 +186,9 @@ impl Admission {
         })
     }
 
-    /// Whether a missing answer may only wait to be read by this process.
-    pub(super) fn has_backlog(&self) -> bool {
-        self.throttle.lag() >= BACKLOG
+    /// Whether the answer for a caller that has `waited` this long may only wait to be read by this process.
+    pub(super) fn has_backlog(&self, waited: Duration) -> bool {
+        self.health().backlog_during(waited, self.clock.now()).is_some()
     }
 
     /// A release has no caller that could give up, so it waits without a limit.
@@ -215,6 +215,7 @@ impl Admission {
     /// A timer of this process was this late.
     pub(super) fn note_lag(&self, lag: Duration) {
         self.throttle.lag.store(nanos(lag), Relaxed);
+        self.health().lagged(lag, self.clock.now());
     }
 
     /// The store has answered a new call after this time.

@@ -129,7 +129,9 @@ impl Effects for Performer<'_> {
         let is_plain_renewal = matches!(call.call, Call::Renew { .. }) && call.extends.is_none();
         let is_kept = is_plain_renewal && call.limit.longest > call.limit.within && !tasks.is_overdue(call.id.lease);
         let value = call.extends.and_then(|task| tasks.extras_mut().extensions.under_way(task)?.value.take());
-        let (place, key, call) = (*place, tasks.key.clone(), call.clone());
+        let place = *place;
+        let key = tasks.key.clone();
+        let call = call.clone();
         followup.call(PendingCall { place, key, call, value, stopped, is_kept, admitted });
         None
     }
@@ -143,7 +145,8 @@ impl Performer<'_> {
     fn granted(&mut self, granted: Granted) {
         let Granted { task: id, options, lease, token, member, deadline } = granted;
         let Performer { services, place, now, tasks, followup, .. } = self;
-        let (key, now) = (tasks.key.clone(), *now);
+        let key = tasks.key.clone();
+        let now = *now;
         if let Some(extras) = &mut tasks.extras {
             extras.holder = None;
         }
@@ -182,13 +185,16 @@ impl Performer<'_> {
 
     fn failed(&mut self, id: TaskId, error: AcquireError) {
         let Some(task) = self.tasks.remove(id) else { return };
-        let (key, holder) = (self.tasks.key.clone(), self.tasks.known_holder(self.now));
+        let key = self.tasks.key.clone();
+        let holder = self.tasks.known_holder(self.now);
         let error = match error {
             AcquireError::Held => LockError::Held { key, holder },
             AcquireError::Timeout { waited } => LockError::Timeout { key, waited, holder },
             AcquireError::NoMember => LockError::NoMember { pool: key, member: Member::default() },
             AcquireError::NotAdmitted => self.not_admitted(task.since),
-            AcquireError::Store(Failure::Unknown) if self.is_answer_in_backlog() => self.not_admitted(task.since),
+            AcquireError::Store(Failure::Unknown) if self.is_answer_in_backlog(task.since) => {
+                self.not_admitted(task.since)
+            }
             AcquireError::Store(failure) if !self.services.closing.has_stopped() => {
                 self.store_error(failure).after_a_wait(task.has_waited).into()
             }
@@ -203,9 +209,11 @@ impl Performer<'_> {
     }
 
     /// Whether the attempt has not failed, and this process is too busy to have read its answer.
-    fn is_answer_in_backlog(&self) -> bool {
+    fn is_answer_in_backlog(&self, since: Mono) -> bool {
         let has_failed = self.tasks.extras.as_ref().is_some_and(|extras| extras.error.is_some());
-        !has_failed && self.services.admission.has_backlog() && !self.services.closing.has_stopped()
+        !has_failed
+            && self.services.admission.has_backlog(self.now.since(since))
+            && !self.services.closing.has_stopped()
     }
 
     fn not_admitted(&mut self, since: Mono) -> LockError {

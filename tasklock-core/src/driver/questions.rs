@@ -127,8 +127,8 @@ impl Driver {
         error
     }
 
-    pub(crate) fn has_backlog(&self) -> bool {
-        self.services.admission.has_backlog()
+    pub(crate) fn has_backlog(&self, waited: Duration) -> bool {
+        self.services.admission.has_backlog(waited)
     }
 
     pub(crate) fn unsupported(&self, what: &str) -> LockError {

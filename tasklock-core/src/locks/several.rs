@@ -47,7 +47,8 @@ pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Opt
     let can = driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
     // One step at the store would overtake the waiters of this process.
     if can && !keys.iter().any(is_lent) && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key))) {
-        let (step, in_background) = (InOneStep::new(locker, keys, options, started), InBackground::new(driver));
+        let step = InOneStep::new(locker, keys, options, started);
+        let in_background = InBackground::new(driver);
         let (mut reply, guards) = oneshot::channel();
         // If the caller drops this future, the task goes on, and its guards release the locks.
         driver.runtime().spawn(async move {
@@ -75,7 +76,8 @@ async fn one_by_one(
     const SHORTEST_WAIT: Duration = Duration::from_millis(1);
     let driver = locker.driver();
     let give_up = options.end_of_wait(started);
-    let (mut guards, mut losses) = (Guards::none(), FuturesUnordered::new());
+    let mut guards = Guards::none();
+    let mut losses = FuturesUnordered::new();
     let loss = async |lease: Lease| {
         lease.lost().await;
         lease.0.lost_error()
@@ -130,15 +132,18 @@ impl InOneStep {
                 Request::new(key.clone(), LeaseId::fresh(), options.ttl, Intent::Try, options.owner.clone(), started);
             Request { mode: options.mode, ..request }
         };
-        let (requests, attempts) = (keys.iter().map(request).collect(), Attempts::new(options.clone(), started));
+        let requests = keys.iter().map(request).collect();
+        let attempts = Attempts::new(options.clone(), started);
         InOneStep { locker: locker.clone(), requests, options: options.clone(), started, attempts }
     }
 
     /// Returns `None` if other holders have some of the keys, and the caller may wait.
     async fn run(mut self, caller: &mut oneshot::Sender<Outcome>) -> Outcome {
-        let (driver, mut priority) = (self.locker.driver().clone(), Priority::New);
+        let driver = self.locker.driver().clone();
+        let mut priority = Priority::New;
         loop {
-            let (mut guards, mut busy) = (Guards::none(), Vec::new());
+            let mut guards = Guards::none();
+            let mut busy = Vec::new();
             let admitted = self.admission(priority, caller).await?;
             let sent = driver.now();
             let reply = self.call(priority, sent).await;
@@ -207,7 +212,8 @@ impl InOneStep {
         let driver = self.locker.driver();
         let now = driver.now();
         let is_over = now >= self.options.end_of_wait(self.started);
-        is_over && priority == Priority::New && (has_mostly_queued(self.started, sent, now) || driver.has_backlog())
+        let is_own_delay = has_mostly_queued(self.started, sent, now) || driver.has_backlog(now.since(self.started));
+        is_over && priority == Priority::New && is_own_delay
     }
 
     async fn admission(
@@ -281,7 +287,8 @@ impl InOneStep {
     }
 
     fn to_engine(&self, part: Part, sent: Mono, answers: impl Iterator<Item = Answer>) -> Vec<Enqueued<'_>> {
-        let (driver, in_doubt) = (self.locker.driver(), self.attempts.in_doubt());
+        let driver = self.locker.driver();
+        let in_doubt = self.attempts.in_doubt();
         let now = driver.now();
         let enqueue = |(request, answer): (&Request, Answer)| {
             let attempt = Attempt { lease: request.lease_id, sent, answer, in_doubt };
