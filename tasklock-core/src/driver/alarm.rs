@@ -41,7 +41,8 @@ pub(super) struct Renewing(Arc<Alarm>);
 
 impl Alarm {
     pub(super) fn new(clock: Clock, runtime: Handle) -> Arc<Self> {
-        let (at, stalls) = (AtomicU64::new(Mono::NEVER.as_nanos()), (!clock.is_paused()).then(Arc::default));
+        let at = AtomicU64::new(Mono::NEVER.as_nanos());
+        let stalls = (!clock.is_paused()).then(Arc::default);
         let alarm = Arc::new(Alarm { at, moved: Notify::new(), renewals: AtomicUsize::new(0), clock, runtime, stalls });
         if alarm.stalls.is_some() {
             let watched: Weak<Alarm> = Arc::downgrade(&alarm);
@@ -96,9 +97,11 @@ impl Watched for Alarm {
         }
         if let Some(stalls) = self.stalls.clone().filter(|stalls| stalls.begin_probe(now)) {
             self.runtime.clone().spawn(async move {
-                let (now, overdue_at) = (self.clock.now(), self.at().after(GRACE));
+                let now = self.clock.now();
+                let overdue_at = self.at().after(GRACE);
                 stalls.end_probe(now);
-                self.check_by(now.after(PROBE_PAUSE).min(if now < overdue_at { overdue_at } else { Mono::NEVER }));
+                let next_probe = now.after(PROBE_PAUSE);
+                self.check_by(if now < overdue_at { overdue_at.min(next_probe) } else { next_probe });
             });
         }
         // The probe sets the next check.

@@ -86,6 +86,23 @@ impl Driver {
         self.finish(&mut followup);
     }
 
+    /// Lets `prepare` change the slot, and passes its input to the engine under the same mutex. Does nothing if the slot has gone.
+    pub(super) fn input_with(
+        self: &Arc<Self>,
+        place: Place,
+        prepare: impl FnOnce(&mut Slot, Mono, &mut Followup) -> Option<Input>,
+    ) {
+        let now = self.now();
+        let mut followup = Followup::default();
+        let mut stripe = self.stripes.at(place.stripe.into());
+        if let Some(input) = stripe.slot(place.slot).and_then(|slot| prepare(slot, now, &mut followup)) {
+            stripe.step(&self.services, place, now, input, &mut followup);
+        }
+        // The followup runs foreign code, which may call this locker.
+        drop(stripe);
+        self.finish(&mut followup);
+    }
+
     /// Passes an input to every lock in use.
     pub(super) fn input_to_all(self: &Arc<Self>, input: &Input) {
         for place in self.in_use() {
@@ -166,7 +183,9 @@ impl Driver {
 
     /// Makes any call but a wait, within its time limit.
     async fn send(self: &Arc<Self>, admitted: Admitted, pending: &PendingCall) -> Reply {
-        let (PendingCall { place, call, .. }, services) = (pending, &self.services);
+        let PendingCall { place, call, .. } = pending;
+        debug_assert!(!matches!(call.call, Call::Wait { .. }), "a wait has no time limit of this kind");
+        let services = &self.services;
         let _admitted =
             if let Call::Release { .. } = call.call { services.admission.release().await } else { admitted };
         if services.closing.is_over() {
@@ -194,7 +213,8 @@ impl Driver {
     }
 
     pub(super) fn answered(self: &Arc<Self>, call: PendingCall, reply: Reply) {
-        let (mut followup, now) = (Followup::default(), self.now());
+        let mut followup = Followup::default();
+        let now = self.now();
         let mut stripe = self.stripes.at(call.place.stripe.into());
         if let Some(slot) = stripe.slot(call.place.slot) {
             slot.tasks.note(&self.services, now, &call.call, &reply, &mut followup);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::{driver::Driver, extension_queue::Extension, followup::Followup, hold::Hold};
+use super::{driver::Driver, extension_queue::Extension, hold::Hold};
 use crate::{engine::Change, error::LockError, options::Ttl};
 
 impl Driver {
@@ -16,18 +16,8 @@ impl Driver {
         value: Option<(String, Ttl)>,
     ) -> Result<(), LockError> {
         let (reply, extended) = oneshot::channel();
-        let (mut followup, now) = (Followup::default(), self.now());
-        {
-            let mut stripe = self.stripes.at(hold.place.stripe.into());
-            if let Some(slot) = stripe.slot(hold.place.slot) {
-                if let Some(input) =
-                    slot.tasks.extras_mut().extensions.push(Extension { task: hold.task, change, value, reply })
-                {
-                    stripe.step(&self.services, hold.place, now, input, &mut followup);
-                }
-            }
-        }
-        self.finish(&mut followup);
+        let extension = Extension { task: hold.task, change, value, reply };
+        self.input_with(hold.place, |slot, _, _| slot.tasks.extras_mut().extensions.push(extension));
         match extended.await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(Some(error))) => Err(error.into()),

@@ -88,14 +88,13 @@ impl Tasks {
         if failed || deadline <= now {
             return;
         }
-        let (left, lease_lasts) = (deadline.since(now), deadline.since(*renewed));
+        let left = deadline.since(now);
+        let lease_lasts = deadline.since(*renewed);
         *renewed = now;
         // Renewals at the longest interval leave a third of the lease. An extension may leave less.
-        if left < lease_lasts / 4
-            && call.extends.is_none()
-            && deadline != hold.max_until()
-            && !services.reporter.outage.is_ongoing()
-        {
+        let is_late = left < lease_lasts / 4 && call.extends.is_none();
+        let has_known_cause = deadline == hold.max_until() || services.reporter.outage.is_ongoing();
+        if is_late && !has_known_cause {
             followup.report(&key, Report::LateRenewal { left });
         }
         let ttl = hold.options.ttl.length();

@@ -114,7 +114,8 @@ impl Driver {
         if let Some(time) = self.services.reporter.check_outage(now) {
             self.services.alarm.set_by(time);
         }
-        let (mut followup, mut due) = (Followup::default(), Vec::new());
+        let mut followup = Followup::default();
+        let mut due = Vec::new();
         for number in 0..self.stripes.len() {
             let mut stripe = self.stripes.at(number);
             let next = stripe.take_due(now, &mut due);
@@ -138,7 +139,8 @@ impl Driver {
     }
 
     fn store_reports(self: &Arc<Self>, events: &mut Vec<Event>) {
-        let (mut lost, mut recheck) = (HashMap::new(), false);
+        let mut lost = HashMap::new();
+        let mut recheck = false;
         for event in events.drain(..) {
             match event {
                 Event::Lost(lease, reason) => drop(lost.insert(lease, reason)),
@@ -175,7 +177,8 @@ impl Driver {
         // Batches are taken from the end.
         renewals.sort_by_key(|call| Reverse(kind(call)));
         while let Some(first) = renewals.last().map(kind) {
-            let size = BATCHES[BATCHES.len().min(first.0 as usize + 1) - 1];
+            let (failures, ..) = first;
+            let size = BATCHES[(failures as usize).min(BATCHES.len() - 1)];
             let alike = renewals.iter().rev().take(size).take_while(|call| kind(call) == first).count();
             let calls = renewals.split_off(renewals.len() - alike);
             self.services.runtime.spawn(renew_together(Unanswered { driver: self.clone(), calls }));
@@ -194,17 +197,16 @@ impl Driver {
 
     /// Passes the reply to an overdue renewal to the engine.
     fn renewed_late(self: &Arc<Self>, (place, call): &(Place, StoreCall), sent: Mono, reply: Reply) {
-        let (mut followup, now) = (Followup::default(), self.now());
-        let mut stripe = self.stripes.at(place.stripe.into());
-        // The slot may belong to another key by now.
-        let slot = stripe.slot(place.slot).filter(|slot| slot.state.lease_ids().any(|id| id == call.id.lease));
-        if let (Some(slot), Call::Renew { ttl, .. }, None) = (slot, call.call, &reply.error) {
-            slot.tasks.note(&self.services, now, call, &reply, &mut followup);
-            let input = Input::RenewedLate { lease: call.id.lease, sent, ttl, answer: reply.answer };
-            stripe.step(&self.services, *place, now, input, &mut followup);
+        let Call::Renew { ttl, .. } = call.call else { return };
+        if reply.error.is_some() {
+            return;
         }
-        drop(stripe);
-        self.finish(&mut followup);
+        self.input_with(*place, |slot, now, followup| {
+            // The slot may belong to another key by now.
+            slot.state.lease_ids().find(|id| *id == call.id.lease)?;
+            slot.tasks.note(&self.services, now, call, &reply, followup);
+            Some(Input::RenewedLate { lease: call.id.lease, sent, ttl, answer: reply.answer })
+        });
     }
 }
 
@@ -213,16 +215,20 @@ async fn renew_together(mut unanswered: Unanswered) {
     let _renewing = driver.services.alarm.renewing();
     let calls = &unanswered.calls;
     let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();
-    let (is_kept, is_slow) = (calls.iter().all(|call| call.is_kept), calls.iter().any(|call| call.call.is_slow));
+    let is_kept = calls.iter().all(|call| call.is_kept);
+    let is_slow = calls.iter().any(|call| call.call.is_slow);
     let within = calls.iter().map(|call| call.call.limit.within).min().unwrap_or_default();
     let longest = calls.iter().map(|call| call.call.limit.longest).max().unwrap_or_default();
-    let (overdue, sent) = (CancellationToken::new(), driver.now());
+    let overdue = CancellationToken::new();
+    let sent = driver.now();
     let context =
         if is_kept { CallContext::of_renewal(overdue.clone(), is_slow) } else { CallContext::new(Priority::Held) };
     let mut renewal = pin!(context.scope(renew(&driver, &claims)));
     if let Ok(Some(replies)) = timeout(within, overdue.run_until_cancelled(&mut renewal)).await {
         return answer(&mut unanswered, &claims, replies, within);
     }
+
+    // The engine learns of the timeout now, and may retry. The call continues, because a late reply still extends the leases.
     overdue.cancel();
     let late: Vec<_> = calls.iter().filter(|_| is_kept).map(|call| (call.place, call.call.clone())).collect();
     let stopped: Vec<_> = late.iter().map(|(place, call)| driver.keep_overdue(*place, call)).collect();
@@ -247,6 +253,7 @@ async fn renew(driver: &Driver, claims: &[Claim]) -> Replies {
 }
 
 fn answer(unanswered: &mut Unanswered, claims: &[Claim], mut replies: Replies, waited: Duration) {
+    debug_assert_eq!(unanswered.calls.len(), claims.len(), "the calls are answered from the end, one for each claim");
     replies.truncate(claims.len());
     // A backend may return too few.
     (replies.len()..claims.len()).for_each(|_| unanswered.answer_last(no_answer(waited)));

@@ -70,12 +70,13 @@ impl Driver {
     }
 
     pub(crate) async fn shut_down(self: &Arc<Self>) -> Drained {
-        let (start, cut_at) = (Instant::now(), self.now().after(self.services.closing.time_limit * 4 / 5));
-        let lost = self.close(cut_at, Hold::is_detached);
+        let start = Instant::now();
+        let cut_at = self.now().after(self.services.closing.time_limit * 4 / 5);
+        let lost_at_once = self.close(cut_at, Hold::is_detached);
         let driver = self.clone();
+        let wind_up = self.services.runtime.spawn(async move { driver.wind_up(start, cut_at).await });
         // Without a runtime there is nothing to wait for.
-        let lost =
-            lost + self.services.runtime.spawn(async move { driver.wind_up(start, cut_at).await }).await.unwrap_or(0);
+        let lost = lost_at_once + wind_up.await.unwrap_or(0);
         let guards = |slot: &Slot| {
             slot.tasks.guards().filter(|hold| hold.status() == Status::Lost(LossReason::ShutDown)).count()
         };
@@ -92,9 +93,11 @@ impl Driver {
     pub(super) fn close(self: &Arc<Self>, cut_at: Mono, is_spared: fn(&Hold) -> bool) -> usize {
         // An acquisition reads this mark under the mutex of its stripe. So it is either refused, or found below.
         self.services.closing.close();
-        let (now, mut lost) = (self.now(), 0);
+        let now = self.now();
+        let mut lost = 0;
         for place in self.in_use() {
-            let (mut followup, mut stripe) = (Followup::default(), self.stripes.at(place.stripe.into()));
+            let mut followup = Followup::default();
+            let mut stripe = self.stripes.at(place.stripe.into());
             let holds = stripe.slot(place.slot).into_iter().flat_map(|slot| slot.tasks.guards());
             let spared = holds.filter(|hold| is_spared(hold)).map(|hold| hold.task).collect();
             stripe.step(&self.services, place, now, Input::ShutDown { cut_at, spared }, &mut followup);
@@ -119,7 +122,8 @@ impl Driver {
         if timeout_at(by(9), released).await.is_err() {
             self.services.closing.end();
             self.input_to_all(&Input::Abandon);
-            let (backend, timeout) = (self.services.reporter.backend, self.services.closing.time_limit);
+            let backend = self.services.reporter.backend;
+            let timeout = self.services.closing.time_limit;
             let unconfirmed = self.services.closing.unconfirmed.load(Ordering::Acquire);
             tracing::warn!(
                 target: "tasklock", backend, ?timeout, unconfirmed,

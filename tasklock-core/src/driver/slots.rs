@@ -68,7 +68,8 @@ impl SlotTable {
         }
         let number = self.take_spare().unwrap_or_else(|| self.slots.insert(Slot::new(key)) as u32);
         let slot = &mut self.slots[number as usize];
-        (slot.tasks.key, slot.queue) = (key.clone(), (queue != key).then(|| queue.clone()));
+        slot.tasks.key = key.clone();
+        slot.queue = (queue != key).then(|| queue.clone());
         if !strict {
             let SlotTable { by_key, slots, .. } = self;
             by_key.insert_unique(queue.hash64(), number, |slot| slots[*slot as usize].queue().hash64());
@@ -101,7 +102,8 @@ impl SlotTable {
             followup.push(Later::Move(call));
         }
         let mut effects = Performer { services, place, now, tasks, followup, admitted: Admitted::default() };
-        let (policy, next_lease) = (&services.store.policy, &mut self.next_lease);
+        let policy = &services.store.policy;
+        let next_lease = &mut self.next_lease;
         state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
         while let Some(extension) = effects.tasks.extras.as_mut().and_then(|extras| extras.extensions.pop_due()) {
             state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, extension);
@@ -115,6 +117,7 @@ impl SlotTable {
 
     /// Keeps an unused slot as a spare, or removes it.
     fn retire(&mut self, number: u32) {
+        debug_assert!(!self.slots[number as usize].is_in_use(), "a task or a lease would lose its slot");
         self.spares.retain(|spare| *spare != number);
         let tasks = &mut self.slots[number as usize].tasks;
         if self.spares.len() < MOST_SPARES && !tasks.has_grown() {
@@ -122,7 +125,8 @@ impl SlotTable {
             return self.spares.push(number);
         }
         self.forget_key(number);
-        self.timers.remove(&(self.slots.remove(number as usize).timer, number));
+        let slot = self.slots.remove(number as usize);
+        self.timers.remove(&(slot.timer, number));
     }
 
     fn take_spare(&mut self) -> Option<u32> {
@@ -173,7 +177,8 @@ impl SlotTable {
 
 impl Slot {
     fn new(key: &Key) -> Box<Self> {
-        let (state, tasks) = (KeyState::new(), Tasks::new(key.clone()));
+        let state = KeyState::new();
+        let tasks = Tasks::new(key.clone());
         Box::new(Slot { queue: None, state, tasks, own_call: None, timer: Mono::NEVER })
     }
 

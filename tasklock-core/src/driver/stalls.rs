@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn only_a_stall_at_the_deadline_explains_a_loss() {
-        let (stalls, at) = (Stalls::default(), |ms: u64| Mono::from_nanos(ms * 1_000_000));
+        let stalls = Stalls::default();
+        let at = |ms: u64| Mono::from_nanos(ms * 1_000_000);
         assert!(stalls.begin_probe(at(1_000)) && !stalls.begin_probe(at(1_100)));
         assert_eq!(stalls.before(at(1_500), at(2_000)), Some(Duration::from_secs(1)), "the stall goes on");
         stalls.end_probe(at(3_000));

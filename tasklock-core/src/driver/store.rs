@@ -182,9 +182,11 @@ pub(super) fn no_answer(within: Duration) -> Reply {
 }
 
 fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {
-    let (key, lease_id) = (key.clone(), call.id.lease);
+    let key = key.clone();
+    let lease_id = call.id.lease;
     let Options { mode, ttl, ref owner, ref choice, .. } = *call.options;
-    let (owner, choice) = (owner.clone(), choice.clone());
+    let owner = owner.clone();
+    let choice = choice.clone();
     Request { key, lease_id, mode, ttl, intent, owner, first_sent, choice }
 }
 
@@ -194,8 +196,12 @@ pub(super) fn claim(key: &Key, call: &StoreCall) -> Claim {
         Call::Confirm { ttl: length } | Call::Release { ttl: length } => (ttl(length), None),
         Call::TryAcquire { .. } | Call::Wait { .. } => (Ttl::Never, None),
     };
-    let (key, lease_id, mode) = (key.clone(), call.id.lease, call.options.mode);
-    let (token, member, in_doubt) = (call.token, call.member.clone(), call.in_doubt);
+    let key = key.clone();
+    let lease_id = call.id.lease;
+    let mode = call.options.mode;
+    let token = call.token;
+    let member = call.member.clone();
+    let in_doubt = call.in_doubt;
     Claim { key, lease_id, mode, ttl, token, member, in_doubt, reserve }
 }
 

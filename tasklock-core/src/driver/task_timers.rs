@@ -14,7 +14,9 @@ const WARNING_PAUSE: Duration = Duration::from_secs(1);
 impl Tasks {
     /// Finds tasks that the runtime does not poll, and tasks that wait for long. Returns inputs for the engine.
     pub(super) fn check(&mut self, now: Mono, followup: &mut Followup) -> Vec<Input> {
-        let (mut inputs, mut check_at, mut warned) = (Vec::new(), Mono::NEVER, None);
+        let mut inputs = Vec::new();
+        let mut check_at = Mono::NEVER;
+        let mut warned = None;
         if self.check_at > now {
             return inputs;
         }
@@ -64,7 +66,8 @@ impl Tasks {
         }
         self.check_at = check_at;
         if let Some(waited) = warned {
-            let (waiters, holder) = (self.waiting(), self.known_holder(now));
+            let waiters = self.waiting();
+            let holder = self.known_holder(now);
             followup.report(&self.key, Report::StillWaiting { waited, waiters, holder });
         }
         inputs

@@ -103,7 +103,9 @@ impl Tasks {
 
     /// No task needs the lock. The next one starts with a clean slate.
     pub(super) fn forget(&mut self) {
-        (self.extras, self.check_at, self.signs_due) = (None, Mono::NEVER, Mono::NEVER);
+        self.extras = None;
+        self.check_at = Mono::NEVER;
+        self.signs_due = Mono::NEVER;
     }
 
     /// Whether the lists of this key have grown for many tasks.
@@ -113,6 +115,7 @@ impl Tasks {
 
     pub(super) fn add(&mut self, services: &Services, waiter: &Waiter) {
         let Waiter { task: id, since, .. } = *waiter;
+        debug_assert!(self.get(id).is_none(), "a task has one entry");
         let observed = !services.reporter.audience.is_present() || waiter.is_try();
         let warn_at = since.after(waiter.options.warn_after);
         let stage = Stage::Waiting { mailbox: None, observed };
@@ -131,7 +134,8 @@ impl Tasks {
         if let Some(Task { warn_at, has_waited, stage: Stage::Waiting { mailbox, observed }, .. }) = self.get(id) {
             *has_waited |= is_held;
             *mailbox = Some(new.clone());
-            let (warn_at, is_news) = (*warn_at, is_held && !std::mem::replace(observed, true));
+            let warn_at = *warn_at;
+            let is_news = is_held && !std::mem::replace(observed, true);
             if is_news {
                 followup.report(&self.key, Report::Waiting { position: None });
             }

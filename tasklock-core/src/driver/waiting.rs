@@ -102,14 +102,10 @@ impl Driver {
 
     /// A task no longer waits for the lock.
     fn leave(self: &Arc<Self>, place: Place, task: TaskId) {
-        let (mut followup, now) = (Followup::default(), self.now());
-        let mut stripe = self.stripes.at(place.stripe.into());
-        if let Some(slot) = stripe.slot(place.slot) {
+        self.input_with(place, |slot, _, _| {
             slot.tasks.end(task);
-            stripe.step(&self.services, place, now, Input::Cancelled(task), &mut followup);
-        }
-        drop(stripe);
-        self.finish(&mut followup);
+            Some(Input::Cancelled(task))
+        });
     }
 }
 
@@ -163,10 +159,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_task_can_wait_again_before_its_release_has_ended() {
         let locker = Locker::new(MemoryLock::new()).expect("a locker");
-        let (guard, other) = (locker.acquire("job").await.expect("the lock"), locker.key("job"));
+        let guard = locker.acquire("job").await.expect("the lock");
+        let other = locker.key("job");
         tokio::spawn(async move { other.acquire().await.map(drop) });
         yield_now().await;
-        let (driver, hold) = (locker.driver(), guard.lease().0.clone());
+        let driver = locker.driver();
+        let hold = guard.lease().0.clone();
         drop(guard);
         let now = driver.now();
         let wanted = Wanted { key: &hold.key, options: locker.options(), part: Part::default(), since: now };

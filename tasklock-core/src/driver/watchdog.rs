@@ -50,7 +50,8 @@ pub(super) fn check_by(time: Mono) {
 fn run() {
     let clock = Clock::current();
     loop {
-        let (now, wakes_at) = (clock.now(), Mono::from_nanos(WAKES_AT.load(Ordering::SeqCst)));
+        let now = clock.now();
+        let wakes_at = Mono::from_nanos(WAKES_AT.load(Ordering::SeqCst));
         if now < wakes_at {
             if wakes_at == Mono::NEVER {
                 thread::park()

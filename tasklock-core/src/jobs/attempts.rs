@@ -55,7 +55,8 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
     warn: Warn<'_>,
     note: impl Fn(u32) -> N + Sync,
 ) -> Result<T, Failure<E>> {
-    let (mut end, mut failures) = (pin!(end), 0);
+    let mut end = pin!(end);
+    let mut failures = 0;
     loop {
         let failure = match caught(async { job().await }).await {
             Ok(result) => return Ok(result),

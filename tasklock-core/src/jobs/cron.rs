@@ -140,13 +140,15 @@ impl Cron {
     /// The first tick after this second. `croner` searches on the wall clock only. With a zone, it would drop a time that does not
     /// exist if the expression has a step, or if the gap ends on a day that the expression lacks.
     fn after(&self, second: i64) -> Option<i64> {
-        let (mut now, mut first) = (Timestamp::from_second(second).ok()?, second + 1);
+        let mut now = Timestamp::from_second(second).ok()?;
+        let mut first = second + 1;
         loop {
             let offset = self.zone.to_offset(now);
             let tick = self.on_the_clock(first, offset)?;
             match self.zone.following(now).next().filter(|change| change.timestamp().as_second() <= tick) {
                 Some(change) => {
-                    (now, first) = (change.timestamp(), change.timestamp().as_second());
+                    now = change.timestamp();
+                    first = change.timestamp().as_second();
                     let gap = i64::from(change.offset().seconds() - offset.seconds());
                     if tick < first + gap && !self.is_hourly {
                         return Some(first);

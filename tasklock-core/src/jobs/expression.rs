@@ -143,7 +143,8 @@ fn quartz_days(weekday: &str) -> Option<String> {
 fn step_to_sunday(weekday: &str) -> Option<String> {
     weekday.trim_start_matches('+').split(',').find_map(|part| {
         let (start, step) = part.split_once('/')?;
-        let (first, number) = (FIELDS[5].value(start)?, step.parse().ok()?);
+        let first = FIELDS[5].value(start)?;
+        let number = step.parse().ok()?;
         ((1..7).contains(&first) && (7 - first).checked_rem(number) == Some(0)).then(|| {
             format!(
                 "includes Sunday, unlike in Kubernetes: write `{start}-SAT/{step}`, and add `,SUN` if you want that day"
@@ -171,7 +172,8 @@ impl Field {
 
     /// A step counts within its field, and begins again with each hour, day, month or year.
     fn long_step(&self, word: &str) -> Option<String> {
-        let (count, name) = (self.highest - self.lowest + 1, self.name);
+        let count = self.highest - self.lowest + 1;
+        let name = self.name;
         let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
         steps.find(|step| *step > count).map(|step| {
             format!(

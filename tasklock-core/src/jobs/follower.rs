@@ -86,7 +86,9 @@ impl<'a> Follower<'a> {
                 Ok(Once::Ran(())) => ScheduleEvent::Ran(tick),
                 Ok(Once::Done) => ScheduleEvent::Done(tick),
                 Ok(Once::RunningAt(_)) => {
-                    (next, has_worked) = (Some(tick), true); // the retry policy has ended the wait, or the schedule stops
+                    // the retry policy has ended the wait, or the schedule stops
+                    next = Some(tick);
+                    has_worked = true;
                     self.pause(u32::MAX).await;
                     continue;
                 }
@@ -100,13 +102,16 @@ impl<'a> Follower<'a> {
                 }
                 Err(Undone::Lock(error)) if error.is_retryable() => {
                     self.report(&ScheduleEvent::Interrupted { tick, error });
-                    (next, failures) = (Some(tick), failures + 1);
+                    next = Some(tick);
+                    failures = failures + 1;
                     self.pause(failures).await;
                     continue;
                 }
                 Err(Undone::Lock(error)) => return Err(error),
             });
-            (next, has_worked, failures) = (self.plan.cron.next_after(tick), true, 0);
+            next = self.plan.cron.next_after(tick);
+            has_worked = true;
+            failures = 0;
         }
         Ok(())
     }
@@ -115,7 +120,8 @@ impl<'a> Follower<'a> {
     async fn first_tick(&self) -> Result<(Option<SystemTime>, bool), LockError> {
         let Plan { cron, since, catch_up, .. } = self.plan;
         let since = self.without_delay(*since);
-        let (missed, next) = (catch_up.then(|| cron.latest(since)).flatten(), cron.next_after(since.max(UNIX_EPOCH)));
+        let missed = catch_up.then(|| cron.latest(since)).flatten();
+        let next = cron.next_after(since.max(UNIX_EPOCH));
         let mut failures = 0;
         let ticks = loop {
             match (self.survey().await, missed) {
@@ -236,7 +242,8 @@ impl<'a> Follower<'a> {
 
     fn warn(&self, warning: Warning) {
         if !matches!(warning, Warning::Other(_)) {
-            let (mut warned, kind) = (lock(&self.warned), discriminant(&warning));
+            let mut warned = lock(&self.warned);
+            let kind = discriminant(&warning);
             if warned.get(&kind).is_some_and(|last| last.elapsed() < BETWEEN_WARNINGS) {
                 return;
             }

@@ -128,7 +128,8 @@ impl Job {
     ///
     /// This call only reads, and can be dropped at any time.
     pub async fn status(&self) -> Result<Option<JobStatus>, LockError> {
-        let (mut status, mut is_running) = (self.stored_status().await?, true);
+        let mut status = self.stored_status().await?;
+        let mut is_running = true;
         if status.running.is_some() && self.0.locker()?.inspect(self.0.wanted()?.0).await?.is_free() {
             // The run may have ended in order since the first read.
             let before = std::mem::replace(&mut status, self.stored_status().await?);
@@ -146,7 +147,8 @@ impl Job {
             |run: &JobRun| run.failed && failure.as_ref().is_none_or(|it| time_of(it.start.tick) < run.tick);
         let is_failing =
             failure.as_ref().is_some_and(|it| it.is_last) || last_run.as_ref().is_some_and(is_only_in_details);
-        let (running, last_failure) = (running.map(Into::into), failure.map(Into::into));
+        let running = running.map(Into::into);
+        let last_failure = failure.map(Into::into);
         let is_known = last_run.is_some() || running.is_some() || last_failure.is_some();
         Ok(is_known.then_some(JobStatus {
             last_run,
@@ -283,7 +285,8 @@ impl Job {
 
     /// Stores the details of a run that has just ended, unless a later tick is done.
     pub(super) async fn describe(&self, tick: u64, ended: u64, took: Duration, failed: bool) -> Result<(), LockError> {
-        let ((key, options), details) = (self.0.wanted()?, self.details()?);
+        let (key, options) = self.0.wanted()?;
+        let details = self.details()?;
         let text = write(tick, ended, took, failed, &options.owner);
         match details.get().await?.as_deref().and_then(JobRun::read) {
             None => self.index()?.add(key.name()).await?,
@@ -345,7 +348,9 @@ fn next_due(_: &Times, _: SystemTime) -> Option<SystemTime> {
 fn write(tick: u64, ended: u64, took: Duration, failed: bool, owner: &Owner) -> String {
     let line = |name: &str| name.chars().take(MAX_NAME).collect::<String>().replace(char::is_control, "\u{fffd}");
     let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(line);
-    let (took, outcome, pid) = (took.as_millis(), if failed { "failed" } else { "done" }, owner.pid());
+    let took = took.as_millis();
+    let outcome = if failed { "failed" } else { "done" };
+    let pid = owner.pid();
     format!("{tick}\n{ended}\n{took}\n{outcome}\n{pid}\n{name}\n{host}\n{application}\n")
 }
 
@@ -353,8 +358,11 @@ impl JobRun {
     fn read(text: &str) -> Option<Self> {
         let mut lines = text.lines();
         let mut number = || lines.next()?.parse::<u64>().ok();
-        let (tick, ended, took) = (time_of(number()?), time_of(number()?), Duration::from_millis(number()?));
-        let (failed, pid) = (lines.next()? == "failed", lines.next()?.parse().ok()?);
+        let tick = time_of(number()?);
+        let ended = time_of(number()?);
+        let took = Duration::from_millis(number()?);
+        let failed = lines.next()? == "failed";
+        let pid = lines.next()?.parse().ok()?;
         let owner = Owner::recorded(lines.next()?, lines.next()?, pid, lines.next()?);
         Some(JobRun { tick, ended: Some(ended), took: Some(took), owner: Some(owner), failed })
     }

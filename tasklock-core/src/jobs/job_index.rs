@@ -73,7 +73,8 @@ impl JobIndex<'_> {
 
     /// Returns all names, sorted.
     pub(super) async fn names(&self) -> Result<Vec<String>, LockError> {
-        let (mut names, mut parents) = (Vec::new(), vec![String::new()]);
+        let mut names = Vec::new();
+        let mut parents = vec![String::new()];
         while let Some(parent) = parents.pop() {
             let paths: Vec<_> = (0..16).map(|digit| format!("{parent}{digit:x}")).collect();
             let pages = try_join_all(paths.iter().map(|path| self.page(path))).await?;

@@ -127,7 +127,7 @@ impl Leader {
     /// Begin one campaign at a time with each `Leader`, because they would share its status.
     pub fn until<S: Future>(&self, stop: S) -> Campaign<S> {
         // With a minimum hold, this process would take its own lock back, and nobody else could lead.
-        let lock = self.lock.clone().set(|options| (options.wait, options.min_hold) = (Wait::Forever, None));
+        let lock = self.lock.clone().wait(Wait::Forever).set(|options| options.min_hold = None);
         Campaign { leader: Leader { lock, ..self.clone() }, stop }
     }
 

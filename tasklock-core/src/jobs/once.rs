@@ -79,7 +79,8 @@ impl Locker {
     ///
     /// The job holds the lock of `key` while it runs. The backend must store values.
     pub fn once(&self, key: impl IntoKey, due: impl Into<Tick>) -> OnceKey {
-        let (lock, tick) = (self.key(key), due.into());
+        let lock = self.key(key);
+        let tick = due.into();
         let lock = match self.driver().check_values() {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
@@ -223,7 +224,8 @@ impl OnceKey {
 
     /// Returns the rules, and the delay of `jitter`.
     pub(super) fn checked(&self) -> Result<(Rules, Duration), LockError> {
-        let (mut rules, delay) = (self.rules.clone(), delay_of(self.lock.wanted()?.0.name(), self.rules.jitter)?);
+        let mut rules = self.rules.clone();
+        let delay = delay_of(self.lock.wanted()?.0.name(), self.rules.jitter)?;
         rules.check()?;
         rules.times.iter_mut().for_each(|times| times.delay = delay.as_millis() as u64);
         Ok((rules, delay))

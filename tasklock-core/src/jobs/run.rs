@@ -179,9 +179,7 @@ impl<'a> Run<'a> {
                 // This run must finish what it has begun.
                 Phase::Setback(error, claim) if is_a_short_loss(&error) || claim == Write::InDoubt => {
                     let since = *first_setback.get_or_insert_with(Instant::now);
-                    let may_help =
-                        is_a_short_loss(&error) || (error.is_retryable() && !matches!(error, LockError::Lost { .. }));
-                    if !may_help || since.elapsed() >= self.context.recording {
+                    if !may_pass(&error) || since.elapsed() >= self.context.recording {
                         break Err(self.undone(error, claim));
                     }
                     sleep(ERROR_PAUSES.pause(u32::MAX)).await;
@@ -322,6 +320,7 @@ impl<'a> Run<'a> {
     }
 
     async fn claim<T, E>(&self, guard: Guard, start: Start, mut claim: Write) -> Phase<T, E> {
+        debug_assert!(self.rules.at_most_once, "other runs record the tick after the job");
         let known = while_held(guard.lease(), self.add_tick(&mut claim)).await;
         let next = match known {
             Ok(Known::Done(Some(run))) if run == self.id => return Phase::Running(guard, start),
@@ -468,6 +467,7 @@ impl<'a> Run<'a> {
         if claim == Write::NotSent {
             return error.into();
         }
+        debug_assert!(self.rules.at_most_once, "only a claim can be in doubt before the job");
         Undone::Skipped(LockError::Backend(BackendError::abandoned(format!(
             "the job has not run, but its tick {} may be recorded as done: forget that tick to run it ({error})",
             utc(time_of(self.tick))
@@ -544,6 +544,14 @@ impl<'a> Run<'a> {
 /// Whether it is worth acquiring the lock again.
 fn is_a_short_loss(error: &LockError) -> bool {
     matches!(error, LockError::Lost { reason, .. } if !matches!(reason, LossReason::MaxHold | LossReason::ShutDown))
+}
+
+/// Whether a further acquisition may have more luck.
+fn may_pass(error: &LockError) -> bool {
+    match error {
+        LockError::Lost { .. } => is_a_short_loss(error),
+        _ => error.is_retryable(),
+    }
 }
 
 fn cause_of<T, E>(result: &Result<T, Failure<E>>) -> Option<FailureCause> {

@@ -66,7 +66,8 @@ impl Locker {
     /// [`LockError::InvalidOption`] names the wrong field of the expression, or the unknown zone. [`LockError::InvalidKey`].
     /// [`LockError::Unsupported`] if the backend stores no values.
     pub fn schedule(&self, key: impl IntoKey, expression: &str, zone: &str) -> Result<Schedule, LockError> {
-        let (cron, since) = (Cron::new(expression, zone)?, SystemTime::now());
+        let cron = Cron::new(expression, zone)?;
+        let since = SystemTime::now();
         // To wait for another instance is normal here, and needs no warnings.
         let job = self.once(key, since).warn_after(Duration::MAX).with_rules(|rules| rules.times = Some(cron.times()));
         job.lock().locker()?;
@@ -139,7 +140,8 @@ impl<S> Schedule<S> {
     #[cfg(feature = "testing")]
     pub fn starting_at(mut self, now: SystemTime) -> Self {
         let start = tokio::time::Instant::now();
-        (self.plan.clock, self.plan.look) = (Arc::new(move || now + start.elapsed()), Duration::MAX);
+        self.plan.clock = Arc::new(move || now + start.elapsed());
+        self.plan.look = Duration::MAX;
         self.since(now)
     }
 
@@ -224,7 +226,8 @@ pub async fn run_schedule<S: Future, F: Future<Output = Result<(), Failed<()>>>>
     // Only an instance that waits can take over.
     plan.job = plan.job.wait(Wait::Forever);
     plan.job.lock().wanted()?.1.check()?;
-    let (driver, stopped) = (plan.job.lock().locker()?.driver(), CancellationToken::new());
+    let driver = plan.job.lock().locker()?.driver();
+    let stopped = CancellationToken::new();
     let mut ticks = Box::pin(Follower::new(&plan, &stopped)?.follow(job));
     select! {
         biased;

@@ -98,7 +98,8 @@ impl Status {
             (Some(cause), Some(own)) => self.failure = Some(Failure { ended, cause, ..own }),
             (Some(cause), None) => {
                 let before = self.failure.take().filter(|failure| failure.is_last).map_or(0, |it| it.in_a_row);
-                let (start, in_a_row) = (start.clone(), before.saturating_add(1));
+                let start = start.clone();
+                let in_a_row = before.saturating_add(1);
                 self.failure = Some(Failure { start, ended, cause, in_a_row, is_last: true });
             }
             (None, _) => self.failure.iter_mut().for_each(|failure| failure.is_last = false),
@@ -107,7 +108,8 @@ impl Status {
 
     /// Returns the former times if they differ.
     pub(super) fn set_times(&mut self, times: Option<&Times>, now: u64) -> Option<Times> {
-        let (former, times) = (self.times.take(), times.filter(|times| times.expression.len() <= MAX_EXPRESSION)?);
+        let former = self.times.take();
+        let times = times.filter(|times| times.expression.len() <= MAX_EXPRESSION)?;
         let since = former.as_ref().filter(|(former, _)| former.agree_with(times)).map(|(_, since)| *since);
         self.times = Some((times.clone(), since.unwrap_or(now)));
         former.filter(|_| since.is_none()).map(|(former, _)| former)
@@ -139,7 +141,11 @@ impl Fields<'_> {
     }
 
     fn start(&mut self) -> Option<Start> {
-        let (run, tick, began, done, pid) = (self.next()?, self.next()?, self.next()?, self.next()?, self.next()?);
+        let run = self.next()?;
+        let tick = self.next()?;
+        let began = self.next()?;
+        let done = self.next()?;
+        let pid = self.next()?;
         let owner = Owner::recorded(self.0.next()?, self.0.next()?, pid, self.0.next()?);
         Some(Start { run, tick, began, done, owner })
     }
@@ -149,15 +155,19 @@ impl Fields<'_> {
     }
 
     fn failure(&mut self) -> Option<Failure> {
-        let (ended, cause) = (Some(self.next()?).filter(|ended| *ended > 0), self.0.next()?);
+        let ended = Some(self.next()?).filter(|ended| *ended > 0);
+        let cause = self.0.next()?;
         let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
         let cause = cause.parse().ok().map(FailureCause::Exit).or(named.into_iter().find(|it| it.as_str() == cause));
-        let (in_a_row, is_last) = (self.next()?, self.next()?);
+        let in_a_row = self.next()?;
+        let is_last = self.next()?;
         Some(Failure { ended, cause: cause.unwrap_or(FailureCause::Error), in_a_row, is_last, start: self.start()? })
     }
 
     fn times(&mut self) -> Option<(Times, u64)> {
-        let (since, delay, offsets) = (self.next()?, self.next()?, (self.next()?, self.next()?));
+        let since = self.next()?;
+        let delay = self.next()?;
+        let offsets = (self.next()?, self.next()?);
         Some((Times { delay, offsets, zone: self.next()?, expression: self.next()? }, since))
     }
 }
