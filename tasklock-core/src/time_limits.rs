@@ -27,8 +27,8 @@
 //! | failing | Every admitted call since the last success has failed. | An outage, with the error of the store. |
 //! | overloaded | Neither silent nor failing, and the caller's time has gone into this process's queue or backlog. | `is_overloaded()`. |
 //!
-//! A *backlog* shows as late timers of this process. It explains a caller's failure if a timer was late by a tenth of the caller's
-//! wait, and by at least 20 ms. [`StoreHealth`] keeps all that evidence.
+//! This process has a *backlog* if one of its timers was 20 ms late during the caller's wait. A backlog of a tenth of that wait also
+//! lengthens the silence that makes an outage, because the answers may be unread. [`StoreHealth`] keeps all that evidence.
 //!
 //! # The limits of backends
 //!
@@ -335,10 +335,10 @@ impl StoreHealth {
         self.backlog = Some(Backlog { last_seen: now, worst_lag });
     }
 
-    /// Returns how late this process was, if that explains why a caller that has `waited` has no answer yet.
+    /// Returns how late this process was at worst, if it had a backlog while a caller has `waited`.
     pub(crate) fn backlog_during(&self, waited: Duration, now: Mono) -> Option<Duration> {
         let Backlog { last_seen, worst_lag } = self.backlog?;
-        (now.since(last_seen) <= waited && worst_lag >= waited / 10).then_some(worst_lag)
+        (now.since(last_seen) <= waited).then_some(worst_lag)
     }
 
     /// Returns the error for a caller that has `waited` in vain, if an outage is to blame.
@@ -347,7 +347,8 @@ impl StoreHealth {
             return Some(BackendError::transient(error.to_string()));
         }
         // A process with a backlog sends late, and reads the answers late.
-        let own_delay = self.backlog_during(waited, now).map_or(Duration::ZERO, |lag| (lag * 4).min(SHORTEST_ATTEMPT));
+        let lag = self.backlog_during(waited, now).filter(|lag| *lag >= waited / 10);
+        let own_delay = lag.map_or(Duration::ZERO, |lag| (lag * 4).min(SHORTEST_ATTEMPT));
         let silence = waited.clamp(SHORTEST_SILENCE, LONGEST_SILENCE) + own_delay;
         self.silent_for(silence, now).map(|_| BackendError::transient("the store did not answer in time"))
     }
@@ -406,6 +407,6 @@ mod tests {
         assert_eq!(health.backlog_during(S(1), at(11)), Some(S(2)));
         assert_eq!(health.backlog_during(S(1), at(12)), None);
         health.lagged(BACKLOG, at(12));
-        assert_eq!(health.backlog_during(S(1), at(12)), None);
+        assert_eq!(health.backlog_during(S(1), at(12)), Some(BACKLOG));
     }
 }
