@@ -2,6 +2,8 @@
 
 use std::{borrow::Cow, time::Duration};
 
+use tokio::runtime::Handle;
+
 use crate::{
     clock::Mono,
     error::InvalidOption,
@@ -154,6 +156,7 @@ pub struct Options {
     pub on_lost: OnLost,
     pub on_deadlock: OnDeadlock,
     pub release: ReleaseMode,
+    pub detach_on: Option<Handle>,
     pub owner: Owner,
     pub choice: Choice,
     /// How long an acquisition retries while the store fails.
@@ -177,6 +180,7 @@ impl Options {
             on_lost: OnLost::Cancel,
             on_deadlock: OnDeadlock::Log,
             release: ReleaseMode::Await,
+            detach_on: None,
             owner,
             choice: Choice::Any,
             patience: Duration::from_secs(10),
@@ -333,6 +337,14 @@ macro_rules! setters {
         /// Whether `synchronized` waits for the release after its body has ended. It does by default.
         pub fn release_mode(self, mode: $crate::options::ReleaseMode) -> Self {
             self.set(|options| options.release = mode)
+        }
+
+        /// The runtime in which [detached bodies](crate::Locker::synchronized_detached) run: that of their caller by default.
+        ///
+        /// Set it if the caller's runtime can end before the body does. For example, each worker of actix-web has a runtime that
+        /// ends when the server stops. Pass `Handle::current()` from `main`.
+        pub fn detach_on(self, runtime: tokio::runtime::Handle) -> Self {
+            self.set(|options| options.detach_on = Some(runtime.clone()))
         }
 
         /// How long an acquisition retries while the store does not answer: 10 s by default, and at most 30 days. If a call to

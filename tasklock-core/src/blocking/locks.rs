@@ -14,17 +14,18 @@ use crate::{
     error::LockError,
     locker::{
         current,
+        held::Held,
         lease::Lease,
-        running::{self, Releasable},
+        running::{self, Ending, Leases},
     },
     locks::{self, PoolGuard},
-    options::{OnLost, Options, ReleaseMode, Ttl, setters},
+    options::{Options, Ttl, setters},
 };
 
 macro_rules! lock {
     (
         $(#[$doc:meta])*
-        $name:ident { made: $made:literal, guard: $guard:ident, into: $into:expr, lease: $lease:ty, run: $run:ident }
+        $name:ident { made: $made:literal, guard: $guard:ident, into: $into:expr, lease: $lease:ty }
     ) => {
         $(#[$doc])*
         #[derive(Clone, Debug)]
@@ -65,7 +66,7 @@ macro_rules! lock {
             /// Runs `body` under the lock, and returns its result.
             ///
             /// tasklock cannot stop synchronous code. If the lock is lost, `body` runs to its end, and the call then returns
-            /// [`LockError::Lost`]. The option [`OnLost::Finish`] returns the result instead.
+            /// [`LockError::Lost`]. The option [`OnLost::Finish`](crate::OnLost::Finish) returns the result instead.
             ///
             /// # Errors
             ///
@@ -81,8 +82,8 @@ macro_rules! lock {
             /// As [`synchronized`](Self::synchronized).
             pub fn synchronized_with<R>(&self, body: impl FnOnce($lease) -> R) -> Result<R, LockError> {
                 self.block(concat!($made, ".synchronized_with(body)"), async |lock| {
-                    let guard = $into(lock.acquire().await?);
-                    $run(guard, lock.ending(), body).await
+                    let guard = lock.acquire().await?;
+                    run(guard.into(), lock.ending(), body).await
                 })
             }
 
@@ -93,10 +94,7 @@ macro_rules! lock {
             /// As [`synchronized`](Self::synchronized), without the timeout.
             pub fn try_synchronized_with<R>(&self, body: impl FnOnce($lease) -> R) -> Result<Option<R>, LockError> {
                 self.block(concat!($made, ".try_acquire()"), async |lock| match lock.try_acquire().await? {
-                    Some(guard) => {
-                        let guard = $into(guard);
-                        $run(guard, lock.ending(), body).await.map(Some)
-                    }
+                    Some(guard) => run(guard.into(), lock.ending(), body).await.map(Some),
                     None => Ok(None),
                 })
             }
@@ -139,22 +137,22 @@ impl locks::KeyLock {
 
 lock! {
     /// A lock on one key. Made by [`Locker::key`](super::Locker::key) and [`Locker::semaphore`](super::Locker::semaphore).
-    KeyLock { made: "locker.key(key)", guard: Guard, into: identity, lease: Lease, run: run }
+    KeyLock { made: "locker.key(key)", guard: Guard, into: identity, lease: Lease }
 }
 
 lock! {
     /// A lock that its owner can acquire several times. Made by [`Locker::reentrant`](super::Locker::reentrant).
-    ReentrantKey { made: "locker.reentrant(key, owner)", guard: ReentrantGuard, into: identity, lease: Lease, run: run }
+    ReentrantKey { made: "locker.reentrant(key, owner)", guard: ReentrantGuard, into: identity, lease: Lease }
 }
 
 lock! {
     /// A lock on several keys: all of them, or none. Made by [`Locker::all`](super::Locker::all).
-    AllKeys { made: "locker.all(keys)", guard: Guards, into: identity, lease: Vec<Lease>, run: run_all }
+    AllKeys { made: "locker.all(keys)", guard: Guards, into: identity, lease: Vec<Lease> }
 }
 
 lock! {
     /// A lock on any one of several keys, whichever is free. Made by [`Locker::any`](super::Locker::any).
-    AnyKey { made: "locker.any(keys)", guard: Guard, into: identity, lease: Lease, run: run }
+    AnyKey { made: "locker.any(keys)", guard: Guard, into: identity, lease: Lease }
 }
 
 lock! {
@@ -173,12 +171,12 @@ lock! {
     /// assert_eq!(guard.member(), Some("8001"));
     /// # Ok(()) }
     /// ```
-    Pool { made: "locker.pool(name)", guard: Guard, into: PoolGuard::into_guard, lease: Lease, run: run }
+    Pool { made: "locker.pool(name)", guard: Guard, into: PoolGuard::into_guard, lease: Lease }
 }
 
 lock! {
     /// One member of a pool. Made by [`Pool::member`].
-    PoolMember { made: "pool.member(name)", guard: Guard, into: PoolGuard::into_guard, lease: Lease, run: run }
+    PoolMember { made: "pool.member(name)", guard: Guard, into: PoolGuard::into_guard, lease: Lease }
 }
 
 impl Pool {
@@ -260,13 +258,6 @@ impl LockValue {
     }
 }
 
-type Ending = (OnLost, ReleaseMode);
-
-async fn run<R>(guard: impl Releasable, ending: Ending, body: impl FnOnce(Lease) -> R) -> Result<R, LockError> {
-    running::run(guard, ending, async |lease| current::blocking(|| body(lease))).await
-}
-
-async fn run_all<R>(guards: locks::Guards, ending: Ending, body: impl FnOnce(Vec<Lease>) -> R) -> Result<R, LockError> {
-    let leases = guards.leases();
-    running::run_all(guards, ending, async { current::blocking(|| body(leases)) }).await
+async fn run<L: Leases, R>(held: Held<'_>, ending: Ending, body: impl FnOnce(L) -> R) -> Result<R, LockError> {
+    running::run(held, ending, async |leases| current::blocking(|| body(leases))).await
 }

@@ -20,6 +20,8 @@ pub(super) struct Closing {
     pub(super) cut_short: AtomicUsize,
     /// Leases whose end the store has not confirmed.
     pub(super) unconfirmed: AtomicUsize,
+    /// Locks of detached bodies that their runtimes have dropped.
+    pub(super) dropped: AtomicUsize,
     /// Somebody waits for `progress`.
     awaited: AtomicBool,
     progress: Notify,

@@ -6,6 +6,7 @@ use std::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use tokio_util::sync::CancellationToken;
@@ -137,6 +138,10 @@ impl Hold {
 
     pub(crate) fn deadline(&self) -> Mono {
         Mono::from_nanos(self.deadline.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn max_hold(&self) -> Option<Duration> {
+        self.options.max_hold
     }
 
     pub(super) fn max_until(&self) -> Mono {

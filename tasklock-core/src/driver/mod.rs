@@ -36,7 +36,7 @@ mod notes;
 mod own_call;
 mod perform;
 pub(crate) mod questions;
-mod releasing;
+pub(crate) mod releasing;
 mod renewer;
 mod services;
 pub(crate) mod shutdown;

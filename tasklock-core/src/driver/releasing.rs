@@ -1,6 +1,12 @@
 //! [`Releasing`]: a release whose outcome a task may wait for.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
 
 use tokio::sync::oneshot;
 
@@ -62,18 +68,21 @@ impl Driver {
     }
 }
 
-impl Releasing {
-    pub(crate) async fn outcome(self) -> Result<ReleaseOutcome, LockError> {
-        let outcome = match self {
-            Releasing::Ended(outcome) => outcome,
+impl Future for Releasing {
+    type Output = Result<ReleaseOutcome, LockError>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let outcome = match self.get_mut() {
+            Releasing::Ended(outcome) => outcome.clone(),
             Releasing::Pending { outcome, own_call } => {
                 if let Some(call) = own_call {
-                    call.await;
+                    ready!(Pin::new(call).poll(cx));
+                    *own_call = None;
                 }
-                outcome.await.unwrap_or(Err(LockError::ShutDown.into()))
+                ready!(Pin::new(outcome).poll(cx)).unwrap_or_else(|_| Err(LockError::ShutDown.into()))
             }
             Releasing::InBackground => Ok(ReleaseOutcome::AlreadyLost),
         };
-        outcome.map_err(|error| *error)
+        Poll::Ready(outcome.map_err(|error| *error))
     }
 }

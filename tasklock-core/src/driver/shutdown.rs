@@ -34,6 +34,9 @@ pub struct Drained {
     /// How many of the `lost` locks had a guard that was not dropped in time. They stay taken until the lease expires, or until
     /// this process ends if the store has no expiry ([`Expiry::Process`](crate::backend::Expiry::Process)).
     pub left: usize,
+    /// How many of the `lost` locks belonged to a [detached body](crate::Locker::synchronized_detached) whose runtime has ended
+    /// before it, at any time since this locker was built. The option [`detach_on`](crate::LockerBuilder::detach_on) prevents that.
+    pub dropped: usize,
     /// The number of locks that were released before their minimum hold was over, because they end with this process.
     pub cut_short: usize,
     /// The number of calls that the store had not confirmed at the time limit: releases, withdrawn attempts, and minimum holds
@@ -69,6 +72,11 @@ impl Driver {
         self.services.closing.until(|| self.services.closing.is_closed()).await;
     }
 
+    /// A runtime has dropped a detached body with this many locks.
+    pub(crate) fn count_dropped_locks(&self, locks: usize) {
+        self.services.closing.dropped.fetch_add(locks, Ordering::AcqRel);
+    }
+
     pub(crate) async fn shut_down(self: &Arc<Self>) -> Drained {
         let start = Instant::now();
         let cut_at = self.now().after(self.services.closing.time_limit * 4 / 5);
@@ -80,8 +88,10 @@ impl Driver {
         let guards = |slot: &Slot| {
             slot.tasks.guards().filter(|hold| hold.status() == Status::Lost(LossReason::ShutDown)).count()
         };
+        let dropped = self.services.closing.dropped.load(Ordering::Acquire);
         Drained {
-            lost,
+            lost: lost + dropped,
+            dropped,
             left: self.stripes.iter().map(|stripe| stripe.in_use().map(|(_, slot)| guards(slot)).sum::<usize>()).sum(),
             cut_short: self.services.closing.cut_short.load(Ordering::Acquire),
             unconfirmed: self.services.closing.unconfirmed.load(Ordering::Acquire),

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     events::{Leading, log},
     retry_rule::RetryRule,
-    term::{BETWEEN_TERMS, Term},
+    term::{BETWEEN_TERMS, Term, inherit_max_hold, without_max_hold},
 };
 use crate::{
     error::LockError,
@@ -82,7 +82,7 @@ impl Locker {
     pub fn leader(&self, key: impl IntoKey) -> Leader {
         // To wait is normal here. It needs no limit and no warnings.
         let lock = self.key(key).wait(Wait::Forever).warn_after(Duration::MAX);
-        Leader { lock, grace: Duration::ZERO, status: Arc::default() }
+        Leader { lock: without_max_hold(lock), grace: Duration::ZERO, status: Arc::default() }
     }
 }
 
@@ -93,6 +93,8 @@ impl Leader {
     /// cancelled at once. The lock is released when the work has ended.
     ///
     /// [`Term::cancellation_token`] says when this time begins.
+    ///
+    /// With [`max_hold`](Self::max_hold), the grace period also comes before that limit, and then takes at most half of it.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -128,7 +130,7 @@ impl Leader {
     pub fn until<S: Future>(&self, stop: S) -> Campaign<S> {
         // With a minimum hold, this process would take its own lock back, and nobody else could lead.
         let lock = self.lock.clone().wait(Wait::Forever).set(|options| options.min_hold = None);
-        Campaign { leader: Leader { lock, ..self.clone() }, stop }
+        Campaign { leader: Leader { lock: inherit_max_hold(lock), ..self.clone() }, stop }
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {
@@ -155,7 +157,7 @@ impl Leader {
                 Err(LockError::ShutDown) => break,
                 Err(error) => return Err(error),
             };
-            _ = running::run(guard, self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
+            _ = running::run(guard.into(), self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
             self.status.send_replace(Leadership::Following(None));
             stop.run_until_cancelled(sleep(BETWEEN_TERMS)).await;
         }

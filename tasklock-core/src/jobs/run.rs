@@ -47,7 +47,7 @@ use crate::{
     error::{BackendError, InvalidOption, LockError},
     holder::Holder,
     lease_id::LeaseId,
-    locker::{guard::Guard, lease::Lease, running},
+    locker::{guard::Guard, held::Held, lease::Lease, running},
     locks::keyed::KeyLock,
     options::{ReleaseMode, Wait},
     part::Part,
@@ -356,7 +356,7 @@ impl<'a> Run<'a> {
         let note = |failures| Box::pin(self.note_failed_attempts(&start, failures));
         let mut result = None;
         let attempts = async { result = Some(attempt(job, self.rules.retries, no_more_retries, &warn, note).await) };
-        let held = running::as_body(&guard, self.lock.ending().0, attempts).await;
+        let held = running::run(Held::Borrowed(&guard), self.lock.ending(), |_: Lease| attempts).await;
 
         // A panic must reach the caller, even if the lock was lost at the same moment.
         let result = result.filter(|result| held.is_ok() || cause_of(result) == Some(FailureCause::Panic));
@@ -395,7 +395,7 @@ impl<'a> Run<'a> {
 
     /// Releases the lock, and returns `next`. The outcome is certain by now, so a failed release changes nothing.
     async fn leave<N>(&self, guard: Guard, next: N) -> N {
-        if guard.is_held() && self.lock.ending().1 == ReleaseMode::Await {
+        if guard.is_held() && self.lock.ending().release == ReleaseMode::Await {
             _ = guard.release().await;
         }
         next

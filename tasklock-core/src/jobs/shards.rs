@@ -34,6 +34,7 @@ use tokio::{select, sync::watch};
 use tokio_util::sync::CancellationToken;
 
 use self::{instance::Instance, owned::WorkResult, settings::Settings, shard::Shard};
+use super::term::{inherit_max_hold, without_max_hold};
 use crate::{
     error::{InvalidOption, LockError},
     key::name::IntoKey,
@@ -54,12 +55,14 @@ use crate::{
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// let lock = Locker::new(MemoryLock::new())?;
+/// let table = String::from("events"); // each shard gets a clone, as it would of a connection pool
 /// let outbox = lock.shards("outbox", 16);
 /// # let mut owned = outbox.watch();
 /// # let shutdown = async { _ = owned.wait_for(|owned| owned.len() == 16).await };
-/// let work = outbox.until(shutdown).run(async |shard| {
-///     println!("drains shard {} with token {}", shard.index(), shard.fencing_token());
+/// let work = outbox.until(shutdown).run_result(async move |shard| -> std::io::Result<()> {
+///     println!("drains shard {} of {table} with token {}", shard.index(), shard.fencing_token());
 ///     shard.cancellation_token().cancelled().await; // your work
+///     Ok(())
 /// });
 /// work.await?;
 /// # Ok(()) }
@@ -82,7 +85,8 @@ impl Locker {
     /// **The oldest instance sets the count**, because another count maps data to other shards. An instance with another count logs
     /// a warning, and takes no shard until those instances have stopped.
     pub fn shards(&self, key: impl IntoKey, count: u32) -> Shards {
-        Shards(Settings::checked(self.key(key).warn_after(Duration::MAX), count))
+        let lock = without_max_hold(self.key(key)).warn_after(Duration::MAX);
+        Shards(Settings::checked(lock, count))
     }
 }
 
@@ -93,6 +97,8 @@ impl Shards {
     /// lock of the shard is released when the work has ended.
     ///
     /// [`Term::cancellation_token`](crate::locks::Term::cancellation_token) says when this time begins.
+    ///
+    /// With [`max_hold`](Self::max_hold), the grace period also comes before that limit, and then takes at most half of it.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.0.grace = grace;
         self
@@ -128,7 +134,8 @@ impl Shards {
             options.min_hold = None;
             options.release = ReleaseMode::Await;
         };
-        Sharding { shards: self.clone().set(set), stop }
+        let lock = inherit_max_hold(self.0.lock.clone()).set(set);
+        Sharding { shards: Shards(Settings { lock, ..self.0.clone() }), stop }
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {
@@ -139,6 +146,8 @@ impl Shards {
 impl<S: Future> Sharding<S> {
     /// Calls `work` for each shard that this process gets, and runs its future in a task of its own. Does this until it is time to
     /// stop, and returns when all tasks have ended.
+    ///
+    /// For an `async move` closure that owns a connection pool, or for work that can fail, use [`run_result`](Self::run_result).
     ///
     /// - If the lock of a shard is lost, only its work is cancelled, at its current `.await`.
     /// - If `work` ends, it begins again after 2 s, with a new fencing token. Meanwhile, its lock stays taken.

@@ -1,11 +1,16 @@
 //! [`Term`]: the time in which a process leads, or owns a shard.
 
-use std::{future::Future, ops::Deref, time::Duration};
+use std::{
+    future::{Future, pending},
+    ops::Deref,
+    time::Duration,
+};
 
 use tokio::{select, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::locker::lease::Lease;
+use super::events::log;
+use crate::{locker::lease::Lease, locks::keyed::KeyLock};
 
 /// After a term, other candidates have this time to take over. Some of them poll once in 1.5 s.
 pub(super) const BETWEEN_TERMS: Duration = Duration::from_secs(2);
@@ -24,7 +29,8 @@ impl Term {
     }
 
     /// Returns a token that is cancelled when the work must end: after a loss of the lock, after
-    /// [`step_down`](crate::locks::Leader::step_down), when a shard moves to another process, or when the process stops.
+    /// [`step_down`](crate::locks::Leader::step_down), when a shard moves to another process, when the process stops, or one
+    /// grace period before `max_hold`.
     #[must_use]
     pub fn cancellation_token(&self) -> CancellationToken {
         self.end.clone()
@@ -39,7 +45,15 @@ impl Term {
         lost: impl FnOnce(),
     ) {
         let end = async {
-            select! { () = stop.cancelled() => self.end.cancel(), () = self.end.cancelled() => {} }
+            select! {
+                () = stop.cancelled() => self.end.cancel(),
+                () = self.end.cancelled() => {}
+                () = self.nears_max_hold(grace) => {
+                    self.end.cancel();
+                    // The loss of the lock ends this grace period.
+                    stop.run_until_cancelled(self.ended()).await;
+                }
+            }
             if !self.is_held() {
                 lost();
                 stop.cancelled().await; // until then, the option `on_lost` decides
@@ -48,6 +62,35 @@ impl Term {
         };
         select! { biased; () = work => {}, () = end => {} }
     }
+
+    /// Completes when only the grace period is left of `max_hold`. The work keeps at least half of that time.
+    async fn nears_max_hold(&self, grace: Duration) {
+        match self.lease.0.max_hold().filter(|_| !grace.is_zero()) {
+            Some(max_hold) => {
+                let working_time = max_hold - grace.min(max_hold / 2);
+                sleep(working_time.saturating_sub(self.held())).await;
+            }
+            None => pending().await,
+        }
+    }
+}
+
+/// Removes the `max_hold` of the locker from a new lock for terms, so that [`inherit_max_hold`] can see whether the user sets one.
+pub(super) fn without_max_hold(lock: KeyLock) -> KeyLock {
+    lock.set(|options| options.max_hold = None)
+}
+
+/// Gives a lock without `max_hold` that of its locker, with a warning. That limit is meant for bodies, and would end healthy work.
+pub(super) fn inherit_max_hold(lock: KeyLock) -> KeyLock {
+    let has_own = lock.options().is_ok_and(|options| options.max_hold.is_some());
+    let of_locker = lock.locker().ok().and_then(|locker| locker.options().max_hold);
+    let Some(max_hold) = of_locker.filter(|_| !has_own) else { return lock };
+    let text = format!(
+        "each term of this leader or shard ends after {max_hold:?}, because it inherits the `max_hold` of its locker: set \
+         `max_hold` for each function instead, or set it here, too"
+    );
+    log(&lock, text, true);
+    lock.max_hold(max_hold)
 }
 
 impl Deref for Term {

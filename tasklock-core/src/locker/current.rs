@@ -75,12 +75,12 @@ impl Frame {
         frame
     }
 
-    /// Makes `body` the running body whenever it is polled.
-    pub(super) fn around<F: Future>(self, body: F) -> impl Future<Output = F::Output> {
-        RUNNING.scope(Arc::new(self), body)
+    /// Makes this the running body during `code`.
+    pub(super) fn enter<R>(self: &Arc<Self>, code: impl FnOnce() -> R) -> R {
+        RUNNING.sync_scope(self.clone(), code)
     }
 
-    fn leases(&self) -> &[Lease] {
+    pub(super) fn leases(&self) -> &[Lease] {
         if self.all.is_empty() { slice::from_ref(&self.lease) } else { &self.all }
     }
 

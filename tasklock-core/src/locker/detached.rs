@@ -5,55 +5,131 @@ use std::{
     future::Future,
     panic::{AssertUnwindSafe, resume_unwind},
     sync::Arc,
+    thread,
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::runtime::Handle;
 use tracing::Instrument as _;
 
 use super::{
-    current::{Awaiting, current},
+    current::Awaiting,
+    held::{Boxed, Held},
+    lease::Lease,
+    running::{self, Ending, Leases},
     scope,
 };
 use crate::{driver::driver::Driver, error::LockError, key::name::Key, report::reporter::Report};
 
-/// The panic of a detached body. If no caller takes it, it goes to the log.
-pub(crate) struct Panic {
-    driver: Arc<Driver>,
-    key: Option<Key>,
-    payload: Option<Box<dyn Any + Send>>,
+/// The output of a body, or its panic.
+type Value = Box<dyn Any + Send>;
+
+/// A body without its types, so that the task around it is compiled only once.
+type Body = Box<dyn FnOnce(&[Lease]) -> BoxFuture<'static, Value> + Send>;
+
+/// Spawns `body` at once, on `runtime` or on that of the caller. The future waits for its end.
+pub(crate) fn run<L: Leases, F, Fut>(
+    held: Held<'static>,
+    ending: Ending,
+    runtime: Option<Handle>,
+    body: F,
+) -> impl Future<Output = Result<Fut::Output, LockError>> + use<L, F, Fut>
+where
+    F: FnOnce(L) -> Fut + Send + 'static,
+    Fut: Future<Output: Send + 'static> + Send + 'static,
+{
+    let erased: Body = Box::new(|leases| Box::pin(body(L::of(leases)).map(|output| Box::new(output) as Value)));
+    spawn(held, ending, runtime, erased).map(restore)
 }
 
-/// Makes and runs a body, and catches its panic.
-pub(crate) async fn caught<F: Future>(driver: Arc<Driver>, body: impl FnOnce() -> F) -> Result<F::Output, Panic> {
-    let outcome = AssertUnwindSafe(async { body().await }).catch_unwind().await;
-    outcome.map_err(|payload| Panic { driver, key: current().map(|lease| lease.key().clone()), payload: Some(payload) })
+fn restore<T: 'static>(result: Result<Value, LockError>) -> Result<T, LockError> {
+    match result?.downcast() {
+        Ok(output) => Ok(*output),
+        Err(_) => unreachable!("the task returns the output of its own body"),
+    }
 }
 
-/// Spawns `run`, which has a guard and runs a [`caught`] body, and waits for it.
-pub(crate) async fn spawn<T: Send + 'static>(
-    driver: &Driver,
-    run: impl Future<Output = Result<Result<T, Panic>, LockError>> + Send + 'static,
-) -> Result<T, LockError> {
+fn spawn(
+    held: Held<'static>,
+    ending: Ending,
+    runtime: Option<Handle>,
+    body: Body,
+) -> Boxed<'static, Result<Value, LockError>> {
+    let leases = held.leases();
+    // A shutdown must spare the leases, even if it begins before the task does.
+    leases.iter().for_each(|Lease(hold)| hold.detach());
+    let driver = held.driver().clone();
+    // By default, the connections and timers of the body belong to the caller's runtime.
+    let runtime = runtime.or_else(|| Handle::try_current().ok()).unwrap_or_else(|| driver.runtime().clone());
+    let unfinished = Unfinished { driver, key: held.last_lease().key().clone(), locks: leases.len() };
+
     let awaiting = Awaiting::here();
-    // The connections and timers of the body belong to the caller's runtime.
-    let runtime = Handle::try_current().unwrap_or_else(|_| driver.runtime().clone());
-    let payload = match runtime.spawn(awaiting.of(scope::carried(run)).in_current_span()).await {
-        Ok(outcome) => match outcome? {
-            Ok(value) => return Ok(value),
-            Err(mut panic) => panic.payload.take(),
-        },
-        // A destructor of a cancelled body has panicked, or the runtime has ended.
-        Err(error) => error.try_into_panic().ok(),
+    let task = awaiting.of(scope::carried(run_to_its_end(held, ending, body, unfinished)));
+    let task = runtime.spawn(task.in_current_span());
+    Box::pin(async move {
+        let _while_the_caller_waits = awaiting;
+        let payload = match task.await {
+            Ok(outcome) => match outcome? {
+                Ok(output) => return Ok(output),
+                Err(mut panic) => panic.payload.take(),
+            },
+            // A destructor of a cancelled body has panicked, or the runtime has ended.
+            Err(error) => error.try_into_panic().ok(),
+        };
+        resume_unwind(payload.ok_or(LockError::ShutDown)?)
+    })
+}
+
+async fn run_to_its_end(
+    held: Held<'static>,
+    ending: Ending,
+    body: Body,
+    mut unfinished: Unfinished,
+) -> Result<Result<Value, Panic>, LockError> {
+    let driver = unfinished.driver.clone();
+    let key = unfinished.key.clone();
+    let locks = &mut unfinished.locks;
+    let caught = |leases: Vec<Lease>| async move {
+        let outcome = AssertUnwindSafe(async move { body(&leases).await }).catch_unwind().await;
+        // A runtime that ends during the release interrupts no work.
+        *locks = 0;
+        outcome.map_err(|payload| Panic { driver, key, payload: Some(payload) })
     };
-    resume_unwind(payload.ok_or(LockError::ShutDown)?)
+    let outcome = running::run(held, ending, caught).await;
+    // The loss of a lock has its own report.
+    unfinished.locks = 0;
+    outcome
+}
+
+/// Reports a body that its runtime has dropped, also before the first poll. Nobody else would notice, because the caller has gone.
+struct Unfinished {
+    driver: Arc<Driver>,
+    key: Key,
+    /// 0 once the body has ended.
+    locks: usize,
+}
+
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if self.locks > 0 && !thread::panicking() {
+            self.driver.count_dropped_locks(self.locks);
+            self.driver.report(&self.key, Report::BodyDropped);
+        }
+    }
+}
+
+/// The panic of a detached body. If no caller takes it, it goes to the log.
+struct Panic {
+    driver: Arc<Driver>,
+    key: Key,
+    payload: Option<Value>,
 }
 
 impl Drop for Panic {
     fn drop(&mut self) {
-        let (Some(payload), Some(key)) = (&self.payload, &self.key) else { return };
+        let Some(payload) = &self.payload else { return };
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text.or(payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
-        self.driver.report(key, Report::Panicked { text: text.to_owned() });
+        self.driver.report(&self.key, Report::Panicked { text: text.to_owned() });
     }
 }

@@ -5,7 +5,7 @@ use std::{fmt, ops::Deref, sync::Arc};
 use super::lease::Lease;
 use crate::{
     backend::value_store::{check_keep, check_value},
-    driver::{driver::Driver, handle::DriverHandle, hold::Hold},
+    driver::{driver::Driver, handle::DriverHandle, hold::Hold, releasing::Releasing},
     ending::ReleaseOutcome,
     engine::Change,
     error::{LockError, missing},
@@ -75,9 +75,13 @@ impl Guard {
     /// assert_eq!(guard.release().await?, ReleaseOutcome::Released);
     /// # Ok(()) }
     /// ```
-    pub async fn release(mut self) -> Result<ReleaseOutcome, LockError> {
+    pub async fn release(self) -> Result<ReleaseOutcome, LockError> {
+        self.begin_release().await
+    }
+
+    pub(super) fn begin_release(mut self) -> Releasing {
         self.is_released = true;
-        self.driver().release(&self.lease.0, self.is_used, true).outcome().await
+        self.driver().release(&self.lease.0, self.is_used, true)
     }
 
     /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal.

@@ -21,6 +21,10 @@ const MOST_KEYS: usize = 100_000;
 
 /// Locks keys, on any backend. Cheap to clone.
 ///
+/// Most code needs only [`synchronized`](Locker::synchronized), [`try_synchronized`](Locker::try_synchronized),
+/// [`synchronized_detached`](Locker::synchronized_detached) or [`acquire`](Locker::acquire). [`key`](Locker::key) sets options for one
+/// call.
+///
 /// A locker belongs to the tokio runtime in which it was built. This runtime renews and releases the locks, so it must keep
 /// running: a current-thread runtime runs only during `block_on`. You can use the locker on any thread and in any runtime. When
 /// its own runtime has ended, every call returns [`LockError::ShutDown`].

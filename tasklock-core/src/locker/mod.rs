@@ -8,6 +8,7 @@ mod deadlock;
 pub(crate) mod detached;
 pub(crate) mod guard;
 pub(crate) mod guards;
+pub(crate) mod held;
 pub(crate) mod lease;
 pub(crate) mod list;
 #[allow(clippy::module_inception)]
@@ -16,4 +17,5 @@ pub(crate) mod owners;
 pub(crate) mod running;
 pub(crate) mod scope;
 mod sql_check;
+pub(crate) mod synchronized;
 mod upkeep;

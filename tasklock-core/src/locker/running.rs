@@ -1,390 +1,310 @@
-//! Runs `synchronized` bodies.
+//! Runs `synchronized` bodies: acquires, polls the body for as long as its locks are held, and releases.
+//!
+//! A service has hundreds of bodies, each with a type of its own. So the work is split in two:
+//!
+//! - [`Call`] is the state machine of all three steps. It is compiled once, and sees the body only as a `dyn` [`Body`].
+//! - [`Synchronized`] is compiled for each body. It only stores the closure, its future and its output. So it is `Send` if they are.
+//!
+//! A body is always dropped before its locks are released, and its destructors still see [`current`](super::current::current).
 
 use std::{
-    future::{Future, poll_fn},
+    future::Future,
+    marker::PhantomData,
+    mem::replace,
     pin::{Pin, pin},
-    slice,
     sync::Arc,
-    task::Poll,
+    task::{Context, Poll, ready},
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use tracing::Span;
 
-use super::{current::Frame, guard::Guard, guards::Guards, lease::Lease};
+use super::{
+    current::Frame,
+    held::{Acquiring, Boxed, Held, Release},
+    lease::Lease,
+};
 use crate::{
     clock::Mono,
-    driver::{driver::Driver, hold::Status},
+    driver::hold::Status,
     ending::{LossReason, ReleaseOutcome},
     error::LockError,
-    options::{OnLost, ReleaseMode},
-    report::{acquisition::Granted, outcome::AcquireOutcome, spans},
+    options::{OnLost, Options, ReleaseMode},
+    report::{outcome::AcquireOutcome, spans},
 };
 
-/// The guard of a running body.
-pub(crate) trait Releasable {
-    fn lease(&self) -> &Lease;
-    fn driver(&self) -> &Arc<Driver>;
-    /// As [`Guard::release`].
-    fn give_back(self) -> impl Future<Output = Result<ReleaseOutcome, LockError>> + Send;
+/// The options for the end of a body.
+#[derive(Clone, Copy)]
+pub(crate) struct Ending {
+    pub(crate) on_lost: OnLost,
+    pub(crate) release: ReleaseMode,
 }
 
-impl Releasable for Guard {
-    fn lease(&self) -> &Lease {
-        self.lease()
-    }
-
-    fn driver(&self) -> &Arc<Driver> {
-        self.driver()
-    }
-
-    async fn give_back(self) -> Result<ReleaseOutcome, LockError> {
-        self.release().await
+impl Ending {
+    pub(crate) fn of(options: &Options) -> Self {
+        Ending { on_lost: options.on_lost, release: options.release }
     }
 }
 
-/// A guard that goes to a detached body.
-pub(crate) trait Detach {
-    /// Lets a shutdown spare the leases, even if it begins before the task of the body does.
-    fn detach(&self);
-}
-
-impl<G: Releasable> Detach for G {
-    fn detach(&self) {
-        self.lease().0.detach();
+impl Default for Ending {
+    fn default() -> Self {
+        Ending { on_lost: OnLost::Cancel, release: ReleaseMode::Await }
     }
 }
 
-impl Detach for Guards {
-    fn detach(&self) {
-        self.iter().for_each(|guard| guard.lease().0.detach());
-    }
-}
-
-/// Runs `body` under `guard`, then releases the lock.
-pub(crate) async fn run<G, F, Fut>(
-    guard: G,
-    (on_lost, release): (OnLost, ReleaseMode),
-    body: F,
-) -> Result<Fut::Output, LockError>
+/// Runs `body` under locks that are held already, and then releases them.
+pub(crate) async fn run<L: Leases, F, Fut>(held: Held<'_>, ending: Ending, body: F) -> Result<Fut::Output, LockError>
 where
-    G: Releasable,
-    F: FnOnce(Lease) -> Fut,
+    F: FnOnce(L) -> Fut,
     Fut: Future,
 {
-    let lease = guard.lease().clone();
-    let frame = Frame::new(guard.driver(), &lease, Vec::new(), on_lost);
-    let leases = slice::from_ref(&lease);
-    let span = spans::hold(guard.driver().reporter(), leases.iter().map(Lease::key), Some(lease.fencing_token()));
-    let value = {
-        let body = pin!(frame.around(span.in_scope(|| body(lease.clone()))));
-        let body = in_span(&span, body);
-        match on_lost {
-            OnLost::Cancel => while_held(&lease, body).await.inspect_err(|_| lost(&span))?,
-            OnLost::Finish => body.await,
+    let future = pin!(None);
+    Synchronized::new(Call { phase: Phase::Granted(held), ending }, body, future).await
+}
+
+// ── Compiled for each body ──────────────────────────────────────────────────────────────────────────────────────────
+
+/// What the closure of a body receives.
+pub(crate) trait Leases {
+    /// `leases` is not empty.
+    fn of(leases: &[Lease]) -> Self;
+}
+
+impl Leases for Lease {
+    fn of(leases: &[Lease]) -> Self {
+        leases[0].clone()
+    }
+}
+
+impl Leases for Vec<Lease> {
+    fn of(leases: &[Lease]) -> Self {
+        leases.to_vec()
+    }
+}
+
+/// The user's code, without its types.
+trait Body {
+    /// Calls the closure.
+    fn start(&mut self, leases: &[Lease]);
+    /// Polls the future, and keeps its output.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()>;
+    fn drop_future(&mut self);
+}
+
+/// A call with its body. The type has no bounds, because those would make the compiler doubt that callers are `Send`.
+pub(crate) struct Synchronized<'a, 'b, L, F, Fut, T> {
+    body: TypedBody<'b, L, F, Fut, T>,
+    call: Call<'a>,
+}
+
+struct TypedBody<'b, L, F, Fut, T> {
+    closure: Option<F>,
+    /// Pinned by the caller, which needs neither an allocation nor `unsafe`.
+    future: Pin<&'b mut Option<Fut>>,
+    output: Option<T>,
+    leases: PhantomData<fn(L)>,
+}
+
+impl<'a, 'b, L, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Synchronized<'a, 'b, L, F, Fut, T> {
+    pub(crate) fn new(call: Call<'a>, closure: F, future: Pin<&'b mut Option<Fut>>) -> Self {
+        Synchronized { body: TypedBody { closure: Some(closure), future, output: None, leases: PhantomData }, call }
+    }
+}
+
+/// Only the future is pinned, and it lies elsewhere.
+impl<L, F, Fut, T> Unpin for Synchronized<'_, '_, L, F, Fut, T> {}
+
+impl<L: Leases, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Future for Synchronized<'_, '_, L, F, Fut, T> {
+    type Output = Result<T, LockError>;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let Synchronized { body, call } = self.get_mut();
+        ready!(call.poll(cx, body))?;
+        match body.output.take() {
+            Some(output) => Poll::Ready(Ok(output)),
+            None => unreachable!("a call succeeds only after its body has ended"),
         }
-        // The body is dropped here, before the lock is released.
-    };
-    if release == ReleaseMode::Background {
-        drop(guard);
-        return Ok(value);
-    }
-    let reason = guard.driver().reason_if_gone();
-    let released = guard.give_back().await;
-    was_held_to_the_end(&lease, on_lost, released, reason, &span).map(|()| value)
-}
-
-/// Runs `body` under `guard`, and leaves the release to the caller.
-pub(crate) async fn as_body<F: Future>(guard: &Guard, on_lost: OnLost, body: F) -> Result<F::Output, LockError> {
-    let lease = guard.lease();
-    let frame = Frame::new(guard.driver(), lease, Vec::new(), on_lost);
-    let span = spans::hold(
-        guard.driver().reporter(),
-        slice::from_ref(lease).iter().map(Lease::key),
-        Some(lease.fencing_token()),
-    );
-    let body = pin!(frame.around(body));
-    let body = in_span(&span, body);
-    match on_lost {
-        OnLost::Cancel => while_held(lease, body).await.inspect_err(|_| lost(&span)),
-        OnLost::Finish => Ok(body.await),
     }
 }
 
-/// Runs `body` under several guards, then releases all locks.
-pub(crate) async fn run_all<F: Future>(
-    guards: Guards,
-    (on_lost, release): (OnLost, ReleaseMode),
-    body: F,
-) -> Result<F::Output, LockError> {
-    let leases = guards.leases();
-    let frame = guards.iter().next_back().map(|last| Frame::new(last.driver(), last.lease(), leases.clone(), on_lost));
-    let span = guards.iter().next().map_or_else(Span::none, |first| {
-        spans::hold(first.driver().reporter(), leases.iter().map(Lease::key), guards.token())
-    });
-    let value = {
-        let body = pin!(async {
-            match frame {
-                Some(frame) => frame.around(body).await,
-                None => body.await,
+impl<L, F, Fut, T> Drop for Synchronized<'_, '_, L, F, Fut, T> {
+    fn drop(&mut self) {
+        self.call.cancel(&mut || self.body.future.set(None));
+    }
+}
+
+impl<L: Leases, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Body for TypedBody<'_, L, F, Fut, T> {
+    fn start(&mut self, leases: &[Lease]) {
+        if let Some(closure) = self.closure.take() {
+            self.future.set(Some(closure(L::of(leases))));
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if let Some(future) = self.future.as_mut().as_pin_mut() {
+            self.output = Some(ready!(future.poll(cx)));
+        }
+        Poll::Ready(())
+    }
+
+    fn drop_future(&mut self) {
+        self.future.set(None);
+    }
+}
+
+// ── Compiled once ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+/// One call of `synchronized`, without its body.
+pub(crate) struct Call<'a> {
+    phase: Phase<'a>,
+    ending: Ending,
+}
+
+enum Phase<'a> {
+    Acquiring(Acquiring<'a>),
+    Granted(Held<'a>),
+    Running(Running, Held<'a>),
+    Releasing(Running, Release),
+    Ended,
+}
+
+/// What a call keeps from the start of its body until its end.
+struct Running {
+    frame: Arc<Frame>,
+    span: Span,
+    /// The reason if the store no longer has a lease.
+    reason_if_gone: LossReason,
+    /// No lease reaches its deadline before this time.
+    safe_until: Mono,
+    /// Completes once, when a lock is lost. A body that never waits needs none.
+    loss: Option<Boxed<'static, ()>>,
+}
+
+impl<'a> Call<'a> {
+    pub(crate) fn after(acquiring: Acquiring<'a>, ending: Ending) -> Self {
+        Call { phase: Phase::Acquiring(acquiring), ending }
+    }
+
+    /// Succeeds if the body has ended, and its locks were held until then.
+    fn poll(&mut self, cx: &mut Context<'_>, body: &mut dyn Body) -> Poll<Result<(), LockError>> {
+        if let Phase::Acquiring(acquiring) = &mut self.phase {
+            self.phase = Phase::Granted(ready!(acquiring.as_mut().poll(cx))?);
+        }
+        if let Phase::Granted(_) = self.phase {
+            self.start(body);
+        }
+        if let Phase::Running(running, _) = &mut self.phase {
+            let ended = ready!(running.poll_body(cx, body, self.ending.on_lost));
+            running.frame.enter(|| body.drop_future());
+            if let Err(error) = ended {
+                running.note_loss();
+                self.phase = Phase::Ended;
+                return Poll::Ready(Err(error));
+            }
+            self.release();
+        }
+        let Phase::Releasing(running, release) = &mut self.phase else { return Poll::Ready(Ok(())) };
+        release.poll(cx, |index, outcome| running.check_release(index, outcome, self.ending.on_lost))
+    }
+
+    fn start(&mut self, body: &mut dyn Body) {
+        let Phase::Granted(held) = replace(&mut self.phase, Phase::Ended) else { return };
+        let running = Running::new(&held, self.ending.on_lost);
+        running.span.in_scope(|| body.start(running.frame.leases()));
+        self.phase = Phase::Running(running, held);
+    }
+
+    fn release(&mut self) {
+        let Phase::Running(running, held) = replace(&mut self.phase, Phase::Ended) else { return };
+        // Otherwise the drop of `held` releases the locks.
+        if self.ending.release == ReleaseMode::Await {
+            self.phase = held.release().map_or(Phase::Ended, |release| Phase::Releasing(running, release));
+        }
+    }
+
+    /// Drops a body that has not ended.
+    fn cancel(&self, drop_future: &mut dyn FnMut()) {
+        if let Phase::Running(running, _) = &self.phase {
+            running.frame.enter(drop_future);
+        }
+    }
+}
+
+impl Running {
+    fn new(held: &Held<'_>, on_lost: OnLost) -> Self {
+        let driver = held.driver();
+        let frame = Arc::new(Frame::new(driver, held.last_lease(), held.several_leases(), on_lost));
+        let leases = frame.leases();
+        let token = if let [only] = leases { Some(only.fencing_token()) } else { None };
+        let span = spans::hold(driver.reporter(), leases.iter().map(Lease::key), token);
+        Running { frame, span, reason_if_gone: driver.reason_if_gone(), safe_until: Mono::from_nanos(0), loss: None }
+    }
+
+    /// With [`OnLost::Cancel`], polls the body until a lock is lost, and never after that.
+    fn poll_body(&mut self, cx: &mut Context<'_>, body: &mut dyn Body, on_lost: OnLost) -> Poll<Result<(), LockError>> {
+        let cancels = on_lost == OnLost::Cancel;
+        if cancels && self.may_be_lost(cx) {
+            self.check()?;
+        }
+        let polled = self.span.in_scope(|| self.frame.enter(|| body.poll(cx)));
+        if cancels && (polled.is_ready() || self.poll_loss(cx).is_ready()) {
+            self.check()?;
+        }
+        polled.map(Ok)
+    }
+
+    /// A body may be polled once for each of very many keys, so it cannot check all its leases each time. The clock counts, too,
+    /// because the renewer has not run yet when a paused process continues.
+    fn may_be_lost(&mut self, cx: &mut Context<'_>) -> bool {
+        match self.frame.leases() {
+            [Lease(first), _, ..] => first.clock.now() >= self.safe_until || self.poll_loss(cx).is_ready(),
+            _ => true,
+        }
+    }
+
+    fn check(&mut self) -> Result<(), LockError> {
+        let leases = self.frame.leases();
+        self.safe_until = leases.iter().map(|Lease(hold)| hold.deadline()).min().unwrap_or(Mono::NEVER);
+        leases.iter().try_for_each(Lease::check)
+    }
+
+    fn poll_loss(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let loss = self.loss.get_or_insert_with(|| {
+            let signal = |lease: &Lease| lease.cancellation_token().cancelled_owned();
+            match self.frame.leases() {
+                [only] => Box::pin(signal(only).fuse()),
+                all => Box::pin(all.iter().map(signal).collect::<FuturesUnordered<_>>().into_future().map(drop).fuse()),
             }
         });
-        let body = in_span(&span, body);
-        match on_lost {
-            OnLost::Cancel => {
-                while_all_held(&leases, async { _ = guards.lost().await }, body).await.inspect_err(|_| lost(&span))?
-            }
-            OnLost::Finish => body.await,
-        }
-    };
-    if release == ReleaseMode::Background {
-        drop(guards);
-        return Ok(value);
+        loss.as_mut().poll(cx)
     }
-    let reasons: Vec<_> = guards.iter().map(|guard| guard.driver().reason_if_gone()).collect();
-    let released = guards.release_each().await;
-    for ((lease, released), reason) in leases.iter().zip(released).zip(reasons) {
-        was_held_to_the_end(lease, on_lost, released, reason, &span)?;
-    }
-    Ok(value)
-}
 
-/// Runs `body` with the leases of several guards.
-pub(crate) async fn run_all_with<F, Fut>(
-    guards: Guards,
-    ending: (OnLost, ReleaseMode),
-    body: F,
-) -> Result<Fut::Output, LockError>
-where
-    F: FnOnce(Vec<Lease>) -> Fut,
-    Fut: Future,
-{
-    let body = body(guards.leases());
-    run_all(guards, ending, body).await
-}
-
-/// The methods that run a body under a lock, for every kind of lock. `$run` takes what `$guard` makes of the acquired guard.
-macro_rules! synchronized {
-    ($this:ident, ($($receiver:tt)+), $lease:ty, $guard:expr, $run:path) => {
-        /// Runs `body` under the lock, and returns what `body` returns: see [`Locker::synchronized`](crate::Locker::synchronized).
-        ///
-        /// Pass an `async` block, so that nothing in `body` starts before the lock is held.
-        ///
-        /// # Errors
-        ///
-        /// As [`acquire`](Self::acquire), and [`LockError::Lost`].
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`Locker::synchronized`](crate::Locker::synchronized).
-        pub async fn synchronized<F: Future>($($receiver)+, body: F) -> Result<F::Output, LockError> {
-            $this.synchronized_with(|_| body).await
-        }
-
-        /// [`synchronized`](Self::synchronized) for a `body` that needs its lease, for example to send the fencing token.
-        ///
-        /// # Errors
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        pub async fn synchronized_with<F, Fut>($($receiver)+, body: F) -> Result<Fut::Output, LockError>
-        where
-            F: FnOnce($lease) -> Fut,
-            Fut: Future,
-        {
-            let guard = $guard($this.acquire().await?);
-            $run(guard, $this.ending(), body).await
-        }
-
-        /// Runs `body` under the lock, without waiting. Returns `None`, without running `body`, if the lock is not free.
-        ///
-        /// # Errors
-        ///
-        /// As [`synchronized`](Self::synchronized), without the timeout.
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        pub async fn try_synchronized<F: Future>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError> {
-            $this.try_synchronized_with(|_| body).await
-        }
-
-        /// [`try_synchronized`](Self::try_synchronized) for a `body` that needs its lease.
-        ///
-        /// # Errors
-        ///
-        /// As [`try_synchronized`](Self::try_synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        pub async fn try_synchronized_with<F, Fut>($($receiver)+, body: F) -> Result<Option<Fut::Output>, LockError>
-        where
-            F: FnOnce($lease) -> Fut,
-            Fut: Future,
-        {
-            match $this.try_acquire().await? {
-                Some(guard) => $run($guard(guard), $this.ending(), body).await.map(Some),
-                None => Ok(None),
+    /// Fails if the release of the lease with this index shows that the lock was lost during the body.
+    fn check_release(
+        &self,
+        index: usize,
+        outcome: Result<ReleaseOutcome, LockError>,
+        on_lost: OnLost,
+    ) -> Result<(), LockError> {
+        match outcome {
+            Ok(ReleaseOutcome::AlreadyLost) => self.note_loss(),
+            Ok(_) => return Ok(()),
+            Err(error) => {
+                // The body has ended. The release continues in the background, which logs its failure.
+                tracing::debug!(target: "tasklock", "body done, release failed: {error}");
+                return Ok(());
             }
         }
-
-        /// Runs `body` under the lock, in a task that continues if the caller is dropped: see
-        /// [`Locker::synchronized_detached`](crate::Locker::synchronized_detached).
-        ///
-        /// # Errors
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`Locker::synchronized_detached`](crate::Locker::synchronized_detached).
-        pub async fn synchronized_detached<F>($($receiver)+, body: F) -> Result<F::Output, LockError>
-        where
-            F: Future<Output: Send + 'static> + Send + 'static,
-        {
-            $this.synchronized_detached_with(|_| body).await
+        let lease = &self.frame.leases()[index];
+        if on_lost == OnLost::Finish || !lease.0.within_its_time() {
+            return Ok(());
         }
-
-        /// [`synchronized_detached`](Self::synchronized_detached) for a `body` that needs its lease.
-        ///
-        /// # Errors
-        ///
-        /// As [`synchronized`](Self::synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized_detached`](Self::synchronized_detached).
-        pub async fn synchronized_detached_with<F, Fut>($($receiver)+, body: F) -> Result<Fut::Output, LockError>
-        where
-            F: FnOnce($lease) -> Fut + Send + 'static,
-            Fut: Future<Output: Send + 'static> + Send + 'static,
-        {
-            let guard = $guard($this.acquire().await?);
-            synchronized!(@detach $this, $run, guard, body)
-        }
-
-        /// [`synchronized_detached`](Self::synchronized_detached) without waiting. Returns `None`, without running `body`, if the
-        /// lock is not free.
-        ///
-        /// # Errors
-        ///
-        /// As [`try_synchronized`](Self::try_synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized_detached`](Self::synchronized_detached).
-        pub async fn try_synchronized_detached<F>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError>
-        where
-            F: Future<Output: Send + 'static> + Send + 'static,
-        {
-            $this.try_synchronized_detached_with(|_| body).await
-        }
-
-        /// [`try_synchronized_detached`](Self::try_synchronized_detached) for a `body` that needs its lease.
-        ///
-        /// # Errors
-        ///
-        /// As [`try_synchronized`](Self::try_synchronized).
-        ///
-        /// # Cancel safety
-        ///
-        /// As [`synchronized_detached`](Self::synchronized_detached).
-        pub async fn try_synchronized_detached_with<F, Fut>($($receiver)+, body: F) -> Result<Option<Fut::Output>, LockError>
-        where
-            F: FnOnce($lease) -> Fut + Send + 'static,
-            Fut: Future<Output: Send + 'static> + Send + 'static,
-        {
-            let Some(guard) = $this.try_acquire().await?.map($guard) else { return Ok(None) };
-            synchronized!(@detach $this, $run, guard, body).map(Some)
-        }
-    };
-    (@detach $this:ident, $run:path, $guard:ident, $body:ident) => {{
-        use $crate::locker::detached;
-        let driver = $this.locker()?.driver();
-        $crate::locker::running::Detach::detach(&$guard);
-        let (own, body) = (driver.clone(), Box::new($body));
-        // Boxed, because each future around the body would hold another copy of it.
-        let caught = move |lease| detached::caught(own, move || Box::pin(body(lease)));
-        detached::spawn(driver, Box::pin($run($guard, $this.ending(), caught))).await
-    }};
-}
-pub(crate) use synchronized;
-
-/// Fails if the release shows that the lock was lost during the body.
-fn was_held_to_the_end(
-    lease: &Lease,
-    on_lost: OnLost,
-    released: Result<ReleaseOutcome, LockError>,
-    reason: LossReason,
-    span: &Span,
-) -> Result<(), LockError> {
-    if let Ok(ReleaseOutcome::AlreadyLost) = released {
-        lost(span);
-    }
-    match released {
         // The deadline had not passed, but the store had already ended the lease. Another holder may have run beside the body.
-        Ok(ReleaseOutcome::AlreadyLost) if on_lost == OnLost::Cancel && lease.0.within_its_time() => {
-            let reason = if let Status::Lost(reason) = lease.0.status() { reason } else { reason };
-            Err(LockError::Lost { key: lease.key().clone(), token: lease.fencing_token(), reason })
-        }
-        Ok(_) => Ok(()),
-        Err(error) => {
-            // The body has ended. The release continues in the background, which logs its failure.
-            tracing::debug!(target: "tasklock", "body done, release failed: {error}");
-            Ok(())
-        }
+        let reason = if let Status::Lost(reason) = lease.0.status() { reason } else { self.reason_if_gone };
+        Err(LockError::Lost { key: lease.key().clone(), token: lease.fencing_token(), reason })
     }
-}
 
-/// Unlike `Instrument`, this neither moves the body nor clones the span.
-fn in_span<F: Future>(span: &Span, mut body: Pin<&mut F>) -> impl Future<Output = F::Output> + Unpin {
-    poll_fn(move |cx| span.in_scope(|| body.as_mut().poll(cx)))
-}
-
-fn lost(span: &Span) {
-    spans::ended(span, AcquireOutcome::Lost);
-}
-
-/// Polls the body until the lock is lost, and never after that.
-async fn while_held<F: Future + Unpin>(lease: &Lease, mut body: F) -> Result<F::Output, LockError> {
-    let mut lost = pin!(lease.lost());
-    let gone = || lease.check().err();
-    poll_fn(|cx| {
-        // The clock decides, because the renewer has not run yet when a paused process continues.
-        if let Some(error) = gone() {
-            return Poll::Ready(Err(error));
-        }
-        if let Poll::Ready(value) = Pin::new(&mut body).poll(cx) {
-            return Poll::Ready(gone().map_or(Ok(value), Err));
-        }
-        match (lost.as_mut().poll(cx), gone()) {
-            (Poll::Ready(_), Some(error)) => Poll::Ready(Err(error)),
-            _ => Poll::Pending,
-        }
-    })
-    .await
-}
-
-/// As [`while_held`]. A body may be polled once for each of very many keys, so the leases are only checked if one may have ended.
-/// `lost` must complete when a lock is lost.
-async fn while_all_held<F: Future + Unpin>(
-    leases: &[Lease],
-    lost: impl Future<Output = ()>,
-    mut body: F,
-) -> Result<F::Output, LockError> {
-    let (mut lost, mut safe_until) = (pin!(lost.fuse()), Mono::from_nanos(0));
-    let check = || leases.iter().try_for_each(Lease::check);
-    poll_fn(|cx| {
-        let is_due = leases.first().is_some_and(|Lease(hold)| hold.clock.now() >= safe_until);
-        if lost.as_mut().poll(cx).is_ready() || is_due {
-            safe_until = leases.iter().map(|Lease(hold)| hold.deadline()).min().unwrap_or(Mono::NEVER);
-            check()?;
-        }
-        Pin::new(&mut body).poll(cx).map(|value| check().map(|()| value))
-    })
-    .await
+    fn note_loss(&self) {
+        spans::ended(&self.span, AcquireOutcome::Lost);
+    }
 }

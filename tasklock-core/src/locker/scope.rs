@@ -18,7 +18,8 @@ tokio::task_local! {
 /// A function uses another locker if it names one (`lock = …`), or if it runs in a [`scope`].
 ///
 /// If the runtime of the installed locker has ended, this call replaces that locker. So tests that run one after the other can each
-/// install their own. Tests that run in parallel need a [`scope`] each: the default ends with the test that has installed it.
+/// install their own. Tests that run in parallel need a [`scope`] each: the default ends with the test that has installed it. Or they share
+/// a locker with a thread of its own, from [`blocking::Locker`](crate::blocking::Locker).
 ///
 /// # Errors
 ///

@@ -1,6 +1,6 @@
 //! [`AllKeys`]: a lock on several keys.
 
-use std::{convert::identity, future::Future, pin::pin};
+use std::{future::Future, pin::pin, sync::Arc};
 
 use super::{
     several::acquire_all,
@@ -9,13 +9,8 @@ use super::{
 use crate::{
     error::LockError,
     key::name::{IntoKey, Key},
-    locker::{
-        guards::Guards,
-        lease::Lease,
-        locker::Locker,
-        running::{self, synchronized},
-    },
-    options::{OnLost, Options, ReleaseMode, Wait, setters},
+    locker::{guards::Guards, lease::Lease, locker::Locker, synchronized::synchronized},
+    options::{Options, Wait, setters},
 };
 
 /// A lock on several keys: all of them, or none. Made by [`Locker::all`].
@@ -103,14 +98,14 @@ impl AllKeys {
         }
     }
 
-    synchronized!(self, (&self), Vec<Lease>, identity, running::run_all_with);
+    synchronized!(self, (&self), Vec<Lease>);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.target.ending()
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.target.options()
     }
 
     pub(crate) fn set(self, set: impl Fn(&mut Options)) -> Self {

@@ -1,6 +1,6 @@
 //! [`AnyKey`]: a lock on one key from a list.
 
-use std::{convert::identity, future::Future, pin::pin, sync::Arc};
+use std::{future::Future, pin::pin, sync::Arc};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
@@ -11,14 +11,8 @@ use crate::{
     holder::Holder,
     key::name::{IntoKey, Key},
     lease_id::LeaseId,
-    locker::{
-        acquire::acquire,
-        guard::Guard,
-        lease::Lease,
-        locker::Locker,
-        running::{self, synchronized},
-    },
-    options::{OnLost, Options, ReleaseMode, Wait, setters},
+    locker::{acquire::acquire, guard::Guard, lease::Lease, locker::Locker, synchronized::synchronized},
+    options::{Options, Wait, setters},
     part::Part,
 };
 
@@ -97,14 +91,14 @@ impl AnyKey {
         }
     }
 
-    synchronized!(self, (&self), Lease, identity, running::run);
+    synchronized!(self, (&self), Lease);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.target.locker()
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.target.ending()
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.target.options()
     }
 
     pub(crate) fn set(self, set: impl Fn(&mut Options)) -> Self {

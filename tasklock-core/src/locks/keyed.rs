@@ -1,19 +1,13 @@
 //! [`KeyLock`]: a lock on one key, with its own options.
 
-use std::{convert::identity, future::Future, num::NonZeroU32, pin::pin, slice, sync::Arc};
+use std::{future::Future, num::NonZeroU32, pin::pin, slice, sync::Arc};
 
 use crate::{
     error::{InvalidOption, LockError},
     key::name::{IntoKey, InvalidKey, Key},
-    locker::{
-        acquire::acquire,
-        guard::Guard,
-        lease::Lease,
-        locker::Locker,
-        running::{self, synchronized},
-    },
+    locker::{acquire::acquire, guard::Guard, lease::Lease, locker::Locker, synchronized::synchronized},
     mode::Mode,
-    options::{OnLost, Options, ReleaseMode, Wait, setters},
+    options::{Options, Wait, setters},
     part::Part,
 };
 
@@ -88,10 +82,12 @@ impl Locker {
     /// - A panic of `body` continues in the caller. If the caller has gone, tasklock logs the panic, and drops any other result.
     /// - A lost lock still cancels `body`, also after [`max_hold`](crate::LockerBuilder::max_hold). No timeout of the caller does.
     /// - [`shutdown`](Locker::shutdown) lets `body` keep its lock for half of the time limit.
+    /// - The task runs in the caller's runtime, unless you set [`detach_on`](crate::LockerBuilder::detach_on). If that runtime ends
+    ///   first, tasklock logs an error.
     ///
     /// # Errors
     ///
-    /// As [`synchronized`](Locker::synchronized). [`LockError::ShutDown`] if the caller's runtime, in which the task runs, has ended.
+    /// As [`synchronized`](Locker::synchronized). [`LockError::ShutDown`] if the runtime of the task has ended.
     ///
     /// # Cancel safety
     ///
@@ -145,6 +141,23 @@ impl Locker {
         body: F,
     ) -> Result<Option<F::Output>, LockError> {
         self.key(key).try_synchronized_with(|_| body).await
+    }
+
+    /// [`synchronized_detached`](Locker::synchronized_detached) without waiting. Returns `None`, without running `body`, if the lock is
+    /// held.
+    ///
+    /// # Errors
+    ///
+    /// As [`synchronized_detached`](Locker::synchronized_detached), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`synchronized_detached`](Locker::synchronized_detached).
+    pub async fn try_synchronized_detached<F>(&self, key: impl IntoKey, body: F) -> Result<Option<F::Output>, LockError>
+    where
+        F: Future<Output: Send + 'static> + Send + 'static,
+    {
+        self.key(key).try_synchronized_detached(body).await
     }
 
     /// Runs `body` under the lock of `key`, and passes it the [`Lease`]: for example, to send the fencing token to a database.
@@ -231,7 +244,7 @@ impl KeyLock {
         if let Some(options) = &self.options {
             options.check()?;
         }
-        let call = pin!(acquire(locker, key, self.options(locker), self.part, None));
+        let call = pin!(acquire(locker, key, self.options_at(locker), self.part, None));
         locker.driver().acquisition(slice::from_ref(key)).run(call).await
     }
 
@@ -252,9 +265,9 @@ impl KeyLock {
         }
     }
 
-    synchronized!(self, (self), Lease, identity, running::run);
+    synchronized!(self, (self), Lease);
 
-    fn options<'a>(&'a self, locker: &'a Locker) -> &'a Arc<Options> {
+    fn options_at<'a>(&'a self, locker: &'a Locker) -> &'a Arc<Options> {
         self.options.as_ref().unwrap_or(locker.options())
     }
 
@@ -307,13 +320,10 @@ impl KeyLock {
 
     pub(crate) fn wanted(&self) -> Result<(&Key, &Arc<Options>), LockError> {
         let (locker, key) = self.target.as_ref().map_err(Clone::clone)?;
-        Ok((key, self.options(locker)))
+        Ok((key, self.options_at(locker)))
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        match &self.target {
-            Ok((locker, _)) => (self.options(locker).on_lost, self.options(locker).release),
-            Err(_) => (OnLost::Cancel, ReleaseMode::Await),
-        }
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.wanted().map(|(_, options)| options)
     }
 }

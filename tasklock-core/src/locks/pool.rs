@@ -17,14 +17,9 @@ use crate::{
     error::{Applied, LockError, missing},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
-    locker::{
-        acquire::acquire,
-        lease::Lease,
-        locker::Locker,
-        running::{self, synchronized},
-    },
+    locker::{acquire::acquire, lease::Lease, locker::Locker, synchronized::synchronized},
     mode::{Choice, Mode},
-    options::{OnLost, Options, ReleaseMode, Wait, setters},
+    options::{Options, Wait, setters},
     part::Part,
     report::reporter::Report,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
@@ -136,7 +131,7 @@ impl Pool {
         }
     }
 
-    synchronized!(self, (&self), Lease, PoolGuard::into_guard, running::run);
+    synchronized!(self, (&self), Lease);
 
     /// Replaces all members of the pool, in one atomic step. Other clients see either the old members or the new ones, never a
     /// mixture.
@@ -349,8 +344,8 @@ impl Pool {
         self.target.locker()
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.target.ending()
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.target.options()
     }
 
     async fn acquire_by(&self, wait: Option<Wait>) -> Result<PoolGuard, LockError> {

@@ -2,7 +2,11 @@
 
 use std::{fmt, ops::Deref};
 
-use crate::{ending::ReleaseOutcome, error::LockError, locker::guard::Guard};
+use crate::{
+    ending::ReleaseOutcome,
+    error::LockError,
+    locker::{guard::Guard, held::Held},
+};
 
 /// The guard of a pool member. Dropping it releases the member. It derefs to [`Guard`].
 #[must_use = "dropping the guard gives the member back"]
@@ -31,6 +35,12 @@ impl PoolGuard {
     /// Converts this guard to a [`Guard`]. Its lease still names the [member](crate::Lease::member).
     pub fn into_guard(self) -> Guard {
         self.0
+    }
+}
+
+impl From<PoolGuard> for Held<'_> {
+    fn from(guard: PoolGuard) -> Self {
+        Held::One(guard.0)
     }
 }
 

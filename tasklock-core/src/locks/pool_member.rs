@@ -6,13 +6,9 @@ use super::{pool::Pool, pool_guard::PoolGuard};
 use crate::{
     error::LockError,
     holder::LockState,
-    locker::{
-        lease::Lease,
-        locker::Locker,
-        running::{self, synchronized},
-    },
+    locker::{lease::Lease, locker::Locker, synchronized::synchronized},
     mode::Choice,
-    options::{OnLost, Options, ReleaseMode, setters},
+    options::{Options, setters},
 };
 
 /// The lock of one certain member of a pool. Made by [`Pool::member`]. While the member is locked, [`Pool::acquire`] does not
@@ -105,7 +101,7 @@ impl PoolMember {
         self.pool.try_acquire().await
     }
 
-    synchronized!(self, (&self), Lease, PoolGuard::into_guard, running::run);
+    synchronized!(self, (&self), Lease);
 
     /// Returns the holder of this member. [`LockState::availability`] says whether the member will be free in time.
     ///
@@ -126,8 +122,8 @@ impl PoolMember {
         self.pool.locker()
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.pool.ending()
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.pool.options()
     }
 
     pub(crate) fn set(mut self, set: impl Fn(&mut Options)) -> Self {

@@ -1,23 +1,18 @@
 //! [`ReentrantKey`]: a lock that its owner can acquire again.
 
-use std::{convert::identity, fmt, future::Future, ops::Deref, pin::pin, slice, sync::Arc};
+use std::{fmt, future::Future, ops::Deref, pin::pin, slice, sync::Arc};
 
 use super::keyed::KeyLock;
 use crate::{
-    driver::driver::Driver,
     ending::ReleaseOutcome,
     error::{InvalidOption, LockError},
     holder::Owner,
     key::name::IntoKey,
     locker::{
-        acquire::acquire,
-        guard::Guard,
-        lease::Lease,
-        locker::Locker,
-        owners::OwnerShare,
-        running::{self, Releasable, synchronized},
+        acquire::acquire, guard::Guard, held::Held, lease::Lease, locker::Locker, owners::OwnerShare,
+        synchronized::synchronized,
     },
-    options::{OnLost, Options, ReleaseMode, Ttl, Wait, setters},
+    options::{Options, Ttl, Wait, setters},
     report::acquisition::Granted,
     token::FencingToken,
 };
@@ -113,14 +108,14 @@ impl ReentrantKey {
         }
     }
 
-    synchronized!(self, (&self), Lease, identity, running::run);
+    synchronized!(self, (&self), Lease);
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
         self.lock.locker()
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.lock.ending()
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.lock.options()
     }
 
     async fn enter(&self, locker: &Locker) -> Result<ReentrantGuard, LockError> {
@@ -217,17 +212,9 @@ impl ReentrantGuard {
     }
 }
 
-impl Releasable for ReentrantGuard {
-    fn lease(&self) -> &Lease {
-        self.guard.lease()
-    }
-
-    fn driver(&self) -> &Arc<Driver> {
-        self.guard.driver()
-    }
-
-    async fn give_back(self) -> Result<ReleaseOutcome, LockError> {
-        Ok(self.release().await?.unwrap_or(ReleaseOutcome::Released))
+impl From<ReentrantGuard> for Held<'_> {
+    fn from(ReentrantGuard { guard, share }: ReentrantGuard) -> Self {
+        Held::Reentrant(guard, share)
     }
 }
 

@@ -2,11 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::{
-    error::LockError,
-    locker::locker::Locker,
-    options::{OnLost, Options, ReleaseMode},
-};
+use crate::{error::LockError, locker::locker::Locker, options::Options};
 
 /// Contains the error of an invalid argument, because creating a lock never fails. Every call on the lock returns this error.
 #[derive(Clone, Debug)]
@@ -50,9 +46,7 @@ impl<T> Target<T> {
         self.get().map(|parts| &parts.locker)
     }
 
-    pub(crate) fn ending(&self) -> (OnLost, ReleaseMode) {
-        self.0
-            .as_ref()
-            .map_or((OnLost::Cancel, ReleaseMode::Await), |parts| (parts.options.on_lost, parts.options.release))
+    pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
+        self.get().map(|parts| &parts.options)
     }
 }

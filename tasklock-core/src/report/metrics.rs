@@ -31,6 +31,7 @@ const LEASE_ACTIVE: &str = "tasklock.lease.active";
 const LEASE_LOSSES: &str = "tasklock.lease.losses";
 const STORE_ERRORS: &str = "tasklock.store.errors";
 const DEADLOCKS: &str = "tasklock.deadlocks";
+const BODIES_DROPPED: &str = "tasklock.bodies.dropped";
 const JOB_CALLS: &str = "tasklock.job.calls";
 const JOB_LAST_DONE: &str = "tasklock.job.last_done";
 const JOB_OVERDUE: &str = "tasklock.job.overdue";
@@ -92,6 +93,7 @@ impl Metrics {
         describe_counter!(LEASE_LOSSES, "Leases that their holders have lost");
         describe_counter!(STORE_ERRORS, "Calls to the store that have failed");
         describe_counter!(DEADLOCKS, "Deadlocks in which this process has taken part");
+        describe_counter!(BODIES_DROPPED, "Detached bodies whose runtime has ended before them");
         describe_counter!(JOB_CALLS, "Calls of a job");
         describe_gauge!(
             JOB_LAST_DONE,
@@ -107,6 +109,7 @@ impl Metrics {
         }
         gauge!(ACQUIRE_QUEUED, "backend" => self.backend).increment(0);
         counter!(DEADLOCKS, "backend" => self.backend).increment(0);
+        counter!(BODIES_DROPPED, "backend" => self.backend).increment(0);
         for reason in REASONS {
             counter!(LEASE_LOSSES, self.with("reason", name_of(reason))).increment(0);
         }
@@ -179,6 +182,7 @@ impl Observer for Metrics {
                 counter!(STORE_ERRORS, self.with("operation", operation)).increment(1);
             }
             Observed::Deadlock { .. } => counter!(DEADLOCKS, "backend" => self.backend).increment(1),
+            Observed::BodyDropped { .. } => counter!(BODIES_DROPPED, "backend" => self.backend).increment(1),
             Observed::JobStarted { key } => {
                 JOB_OUTCOMES.into_iter().for_each(|outcome| self.count_job(key, outcome, 0));
                 counter!(JOB_OVERDUE, self.named(key)).increment(0);

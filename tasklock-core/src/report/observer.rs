@@ -197,6 +197,11 @@ pub enum Observed<'a> {
         /// The number of the shard.
         index: u32,
     },
+    /// The runtime of a detached body has ended, and has dropped that body before its end.
+    BodyDropped {
+        /// The lock of the body, or the last one of several.
+        key: &'a Key,
+    },
 }
 
 impl<'a> Observed<'a> {
@@ -221,6 +226,7 @@ impl<'a> Observed<'a> {
             | Observed::ShardStarted { key, .. }
             | Observed::ShardEnded { key, .. }
             | Observed::ShardFailed { key, .. }
+            | Observed::BodyDropped { key }
             | Observed::Deadlock { key, .. } => slice::from_ref(key),
         }
     }

@@ -57,6 +57,7 @@ pub(crate) enum Report {
     Deadlock { cycle: Vec<Blocked> },
     NotSearched { error: LockError },
     Panicked { text: String },
+    BodyDropped,
     Job { text: String, is_problem: bool },
 }
 
@@ -134,6 +135,13 @@ impl Reporter {
             }
             Report::Panicked { text } => {
                 tracing::error!(target: "tasklock", key = %shown, backend, "a detached body panicked after its caller had gone: {}", Escaped(text));
+            }
+            Report::BodyDropped => {
+                tracing::error!(
+                    target: "tasklock", key = %shown, backend,
+                    "a detached body was dropped before its end, because its runtime has ended: call `shutdown()` first, or set `detach_on`"
+                );
+                self.observe(&Observed::BodyDropped { key });
             }
             Report::Job { text, is_problem: true } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "{}", Escaped(text));

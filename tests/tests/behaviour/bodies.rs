@@ -262,3 +262,21 @@ async fn futures_and_guards_are_send() {
     .await
     .unwrap();
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_body_is_dropped_under_its_lock() {
+    struct Cleanup<'a>(&'a std::cell::Cell<bool>);
+    impl Drop for Cleanup<'_> {
+        fn drop(&mut self) {
+            self.0.set(tasklock::current().is_some_and(|lease| lease.is_held()));
+        }
+    }
+    let (lock, ..) = faulty();
+    let was_held = std::cell::Cell::new(false);
+    let call = lock.synchronized("job", async {
+        let _cleanup = Cleanup(&was_held);
+        std::future::pending::<()>().await;
+    });
+    assert!(tokio::time::timeout(Duration::from_secs(1), call).await.is_err());
+    assert!(was_held.get());
+}

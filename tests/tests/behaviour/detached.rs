@@ -219,3 +219,52 @@ async fn a_shutdown_spares_a_body_whose_task_has_not_started() {
     assert_eq!(lock.shutdown().await.lost, 0);
     has_ended.await.unwrap();
 }
+
+/// As a worker of actix-web: starts a body under these keys, drops its caller, and ends the runtime.
+fn start_in_a_runtime_that_ends(lock: &Locker, keys: &[&str], body: impl Future<Output = ()> + Send + 'static) {
+    let (started, has_started) = oneshot::channel();
+    let keys = lock.all(keys.iter().copied());
+    let call = keys.synchronized_detached(async {
+        started.send(()).unwrap();
+        body.await;
+    });
+    Builder::new_current_thread().build().unwrap().block_on(async {
+        tokio::select! { ended = call => panic!("{ended:?}"), _ = has_started => {} }
+    });
+}
+
+#[test]
+fn a_body_that_its_runtime_drops_is_logged_and_counted() {
+    let main = Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
+    let (lock, ..) = main.block_on(async { faulty() });
+    let (log, _gathering) = logged();
+    start_in_a_runtime_that_ends(&lock, &["a", "b"], pending());
+    assert_eq!(log.count("a detached body was dropped before its end"), 1, "{:?}", log.lines());
+    let drained = main.block_on(lock.shutdown());
+    assert_eq!((drained.lost, drained.dropped, drained.left), (2, 2, 0));
+}
+
+#[test]
+fn a_body_in_another_runtime_outlives_that_of_its_caller() {
+    let main = Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
+    let (lock, ..) = main.block_on(async { faulty_with(|builder| builder.detach_on(main.handle().clone())) });
+    let (finish, may_finish) = oneshot::channel();
+    let (ended, has_ended) = oneshot::channel();
+    let body = async {
+        may_finish.await.unwrap();
+        ended.send(current().unwrap().is_held()).unwrap();
+    };
+    start_in_a_runtime_that_ends(&lock, &["job"], body);
+    finish.send(()).unwrap();
+    assert_eq!(has_ended.blocking_recv(), Ok(true));
+    assert_eq!(main.block_on(lock.shutdown()).lost, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_detached_try_skips_a_held_lock() {
+    let (lock, ..) = faulty();
+    let held = lock.acquire("job").await.unwrap();
+    assert_eq!(lock.try_synchronized_detached("job", async { 7 }).await.unwrap(), None);
+    held.release().await.unwrap();
+    assert_eq!(lock.try_synchronized_detached("job", async { 7 }).await.unwrap(), Some(7));
+}

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     jobs::term::{BETWEEN_TERMS, Term},
-    locker::{guard::Guard, running, scope},
+    locker::{guard::Guard, lease::Lease, running, scope},
     mutex::lock,
     report::observer::Observed,
 };
@@ -99,7 +99,7 @@ where
             ShardRun { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
         let task = async move {
             let ending = run.settings.lock.ending();
-            let was_held = running::run(guard, ending, |_| run.work_and_pause(work, shown)).await;
+            let was_held = running::run(guard.into(), ending, |_: Lease| run.work_and_pause(work, shown)).await;
             lock(&run.streak).interrupt(Instant::now());
             // An operator who breaks the lock gets the time to take it.
             let delay = if matches!(was_held, Ok(true)) { Duration::ZERO } else { BETWEEN_TERMS };

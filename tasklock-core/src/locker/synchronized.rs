@@ -1,0 +1,172 @@
+//! The methods that run a body, for every kind of lock.
+
+use crate::error::LockError;
+
+/// `$lease` is what a body receives. The type needs the methods `acquire`, `wait` and `options`.
+///
+/// These methods are compiled for each body of a user. Whatever does not depend on the body belongs into `running` or `detached`.
+macro_rules! synchronized {
+    ($this:ident, ($($receiver:tt)+), $lease:ty) => {
+        /// Runs `body` under the lock, and returns what `body` returns: see [`Locker::synchronized`](crate::Locker::synchronized).
+        ///
+        /// Pass an `async` block, so that nothing in `body` starts before the lock is held.
+        ///
+        /// # Errors
+        ///
+        /// As [`acquire`](Self::acquire), and [`LockError::Lost`].
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`Locker::synchronized`](crate::Locker::synchronized).
+        pub async fn synchronized<F: Future>($($receiver)+, body: F) -> Result<F::Output, LockError> {
+            $this.synchronized_with(|_| body).await
+        }
+
+        /// [`synchronized`](Self::synchronized) for a `body` that needs its lease, for example to send the fencing token.
+        ///
+        /// # Errors
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        pub async fn synchronized_with<F, Fut>($($receiver)+, body: F) -> Result<Fut::Output, LockError>
+        where
+            F: FnOnce($lease) -> Fut,
+            Fut: Future,
+        {
+            let future = std::pin::pin!(None);
+            $crate::locker::running::Synchronized::new($this.call(), body, future).await
+        }
+
+        /// Runs `body` under the lock, without waiting. Returns `None`, without running `body`, if the lock is not free.
+        ///
+        /// # Errors
+        ///
+        /// As [`synchronized`](Self::synchronized), without the timeout.
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        pub async fn try_synchronized<F: Future>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError> {
+            $this.try_synchronized_with(|_| body).await
+        }
+
+        /// [`try_synchronized`](Self::try_synchronized) for a `body` that needs its lease.
+        ///
+        /// # Errors
+        ///
+        /// As [`try_synchronized`](Self::try_synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        pub async fn try_synchronized_with<F, Fut>($($receiver)+, body: F) -> Result<Option<Fut::Output>, LockError>
+        where
+            F: FnOnce($lease) -> Fut,
+            Fut: Future,
+        {
+            $crate::locker::synchronized::unless_held($this.trying().synchronized_with(body).await)
+        }
+
+        /// Runs `body` under the lock, in a task that continues if the caller is dropped: see
+        /// [`Locker::synchronized_detached`](crate::Locker::synchronized_detached).
+        ///
+        /// # Errors
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`Locker::synchronized_detached`](crate::Locker::synchronized_detached).
+        pub async fn synchronized_detached<F>($($receiver)+, body: F) -> Result<F::Output, LockError>
+        where
+            F: Future<Output: Send + 'static> + Send + 'static,
+        {
+            $this.synchronized_detached_with(|_| body).await
+        }
+
+        /// [`synchronized_detached`](Self::synchronized_detached) for a `body` that needs its lease.
+        ///
+        /// # Errors
+        ///
+        /// As [`synchronized`](Self::synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized_detached`](Self::synchronized_detached).
+        pub async fn synchronized_detached_with<F, Fut>($($receiver)+, body: F) -> Result<Fut::Output, LockError>
+        where
+            F: FnOnce($lease) -> Fut + Send + 'static,
+            Fut: Future<Output: Send + 'static> + Send + 'static,
+        {
+            let held = $this.acquiring().await?;
+            $crate::locker::detached::run(held, $this.ending(), $this.detach_runtime(), body).await
+        }
+
+        /// [`synchronized_detached`](Self::synchronized_detached) without waiting. Returns `None`, without running `body`, if the
+        /// lock is not free.
+        ///
+        /// # Errors
+        ///
+        /// As [`try_synchronized`](Self::try_synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized_detached`](Self::synchronized_detached).
+        pub async fn try_synchronized_detached<F>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError>
+        where
+            F: Future<Output: Send + 'static> + Send + 'static,
+        {
+            $this.try_synchronized_detached_with(|_| body).await
+        }
+
+        /// [`try_synchronized_detached`](Self::try_synchronized_detached) for a `body` that needs its lease.
+        ///
+        /// # Errors
+        ///
+        /// As [`try_synchronized`](Self::try_synchronized).
+        ///
+        /// # Cancel safety
+        ///
+        /// As [`synchronized_detached`](Self::synchronized_detached).
+        pub async fn try_synchronized_detached_with<F, Fut>($($receiver)+, body: F) -> Result<Option<Fut::Output>, LockError>
+        where
+            F: FnOnce($lease) -> Fut + Send + 'static,
+            Fut: Future<Output: Send + 'static> + Send + 'static,
+        {
+            $crate::locker::synchronized::unless_held($this.trying().synchronized_detached_with(body).await)
+        }
+
+        fn acquiring(&self) -> $crate::locker::held::Acquiring<'_> {
+            Box::pin(async { self.acquire().await.map(Into::into) })
+        }
+
+        fn call(&self) -> $crate::locker::running::Call<'_> {
+            $crate::locker::running::Call::after(self.acquiring(), self.ending())
+        }
+
+        fn trying(&self) -> Self {
+            self.clone().wait($crate::options::Wait::Try)
+        }
+
+        fn detach_runtime(&self) -> Option<tokio::runtime::Handle> {
+            self.options().ok()?.detach_on.clone()
+        }
+
+        pub(crate) fn ending(&self) -> $crate::locker::running::Ending {
+            self.options().map(|options| $crate::locker::running::Ending::of(options)).unwrap_or_default()
+        }
+    };
+}
+pub(crate) use synchronized;
+
+/// Turns the result of a try into `None` if the lock was held. Only the acquisition can have that error.
+pub(crate) fn unless_held<T>(result: Result<T, LockError>) -> Result<Option<T>, LockError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(LockError::Held { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
