@@ -1,7 +1,7 @@
 //! What `#[synchronized]` functions use in addition to the public API, and what the crates of this project share. It can change
 //! in every version.
 
-use std::{fmt, ops::Deref, sync::Arc};
+use std::{fmt, marker::PhantomData, ops::Deref, sync::Arc};
 
 use tokio::sync::SetOnce;
 
@@ -171,6 +171,38 @@ early! {
         ""
     }
 }
+
+/// The type of a parameter that a detached body may take along. `(&&Probe::of(&value)).carry(value)` selects the first of the two
+/// traits below that fits the type.
+#[derive(Debug)]
+pub struct Probe<T>(PhantomData<fn(T)>);
+
+impl<T> Probe<T> {
+    /// Takes only the type of the value.
+    pub fn of(_: &T) -> Self {
+        Probe(PhantomData)
+    }
+}
+
+/// The parameter can enter another task.
+pub trait CarryWhole {
+    /// Returns a box, because a closure that uses any field of a box captures all of it.
+    fn carry<V>(&self, value: V) -> Box<V> {
+        Box::new(value)
+    }
+}
+
+impl<T: Send> CarryWhole for &Probe<T> {}
+
+/// The parameter stays with the caller, except for the fields that the body uses.
+pub trait CarryFields {
+    /// Returns the value itself.
+    fn carry<V>(&self, value: V) -> V {
+        value
+    }
+}
+
+impl<T> CarryFields for Probe<T> {}
 
 /// Makes the compiler warn of a `return` that comes before a variable of the options.
 #[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \

@@ -21,6 +21,7 @@ pub(crate) struct Args {
     pub(crate) lock: Given<Expr>,
     pub(crate) ttl: Given<Expr>,
     pub(crate) wait: Given<Expr>,
+    pub(crate) max_hold: Given<Expr>,
     pub(crate) try_only: Given<()>,
     pub(crate) skip_if_locked: Given<()>,
     pub(crate) shared: Given<()>,
@@ -85,7 +86,7 @@ const SYNONYMS: [(&str, &str); 5] =
 const OF_THE_LOCKER: [&str; 11] = [
     "on_deadlock",
     "max_in_flight",
-    "max_hold",
+    "detach_on",
     "min_hold",
     "retry",
     "renew",
@@ -97,11 +98,12 @@ const OF_THE_LOCKER: [&str; 11] = [
 ];
 
 /// Every option, and whether it takes a value.
-const OPTIONS: [(&str, bool); 19] = [
+const OPTIONS: [(&str, bool); 20] = [
     ("key", true),
     ("lock", true),
     ("ttl", true),
     ("wait", true),
+    ("max_hold", true),
     ("try_only", false),
     ("skip_if_locked", false),
     ("shared", false),
@@ -151,6 +153,16 @@ impl Args {
         self.krate.get().map_or_else(|| quote!(::tasklock), |path| quote!(#path))
     }
 
+    /// The expressions that make the lock.
+    pub(crate) fn terms(&self) -> impl Iterator<Item = &Expr> {
+        let options = [&self.key, &self.lock, &self.ttl, &self.wait, &self.max_hold, &self.permits, &self.reentrant];
+        options.into_iter().filter_map(Given::get)
+    }
+
+    pub(crate) fn on_error_call(&self) -> Option<&Expr> {
+        if let OnError::Call(call) = self.on_error.get()? { Some(call) } else { None }
+    }
+
     fn argument(&mut self, input: ParseStream<'_>, names: &Names, cx: &mut Ctxt) -> syn::Result<()> {
         if input.peek(LitStr) {
             self.keys.push(input.parse()?);
@@ -169,6 +181,7 @@ impl Args {
             "lock" => self.lock.set(at, &text, input.parse()?, cx),
             "ttl" => self.ttl.set(at, &text, duration(input, &text)?, cx),
             "wait" => self.wait.set(at, &text, duration(input, &text)?, cx),
+            "max_hold" => self.max_hold.set(at, &text, duration(input, &text)?, cx),
             "try_only" => self.try_only.set(at, &text, (), cx),
             "skip_if_locked" => self.skip_if_locked.set(at, &text, (), cx),
             "shared" => self.shared.set(at, &text, (), cx),

@@ -8,7 +8,7 @@ use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Expr, Stmt, Type};
 
-use crate::attr::{EarlyReturn, OnError};
+use crate::attr::EarlyReturn;
 use crate::exits;
 use crate::function::FutureFn;
 use crate::key::Access;
@@ -133,6 +133,7 @@ impl Statements<'_> {
         // The locker has defaults for these.
         written.ttl.take_if(|ttl| self.is_undeclared(ttl, index));
         written.wait.take_if(|wait| self.is_undeclared(wait, index));
+        written.max_hold.take_if(|max_hold| self.is_undeclared(max_hold, index));
         let values = expansion.evaluate(&written);
         let evaluate = quote!({
             use #krate::__private::{EarlyKey as _, EarlyOther as _, EarlyPointer as _};
@@ -150,7 +151,7 @@ impl Statements<'_> {
             // The terms are evaluated twice, and `on_error` cannot reach into the closure.
             && !self.may_move()
             && !variables.iter().any(|name| mentions(&self.on_error(), name))
-            && !self.options().any(|option| self.is_undeclared(option, index))
+            && !self.expansion.args.terms().any(|option| self.is_undeclared(option, index))
             && !exits::returned(self.all).iter().any(|value| self.calls_itself(value))
     }
 
@@ -170,17 +171,10 @@ impl Statements<'_> {
     }
 
     fn may_move(&self) -> bool {
-        self.options().any(|option| may_move(option, &self.expansion.variables(self.all)))
-    }
-
-    fn options(&self) -> impl Iterator<Item = &Expr> {
-        let args = &self.expansion.args;
-        [&args.key, &args.lock, &args.ttl, &args.wait, &args.permits, &args.reentrant]
-            .into_iter()
-            .filter_map(|option| option.get())
+        self.expansion.args.terms().any(|option| may_move(option, &self.expansion.variables(self.all)))
     }
 
     fn on_error(&self) -> Option<&Expr> {
-        if let OnError::Call(call) = self.expansion.args.on_error.get()? { Some(call) } else { None }
+        self.expansion.args.on_error_call()
     }
 }

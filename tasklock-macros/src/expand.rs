@@ -15,6 +15,7 @@ use syn::ext::IdentExt;
 use syn::{LitStr, Type};
 
 use crate::attr::Args;
+use crate::carried::{Carried, carry};
 use crate::ctxt::Ctxt;
 use crate::function::{Function, Kind};
 use crate::key::Key;
@@ -35,7 +36,7 @@ pub(crate) fn synchronized(args: TokenStream, item: TokenStream) -> TokenStream 
 }
 
 fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenStream> {
-    let function: Function = syn::parse2(item)?;
+    let mut function: Function = syn::parse2(item)?;
     let names = function.names();
     let mut cx = Ctxt::default();
     let args = Args::parse(args, &names, &mut cx);
@@ -51,6 +52,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     let answer = Answer::of(&function);
     check(&function, &args, &answer, &mut cx);
     cx.finish()?;
+    let carried = if args.detach.is_given() { carry(&mut function, &args) } else { Carried::default() };
     let expansion = Expansion {
         krate: args.krate(),
         lock: Ident::new("__tasklock_lock", Span::mixed_site()),
@@ -60,6 +62,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
         all,
         answer,
         names,
+        carried,
     };
     Ok(with_lock(&expansion, function))
 }
@@ -118,7 +121,10 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
     let Ok(body) = syn::parse2(body.to_token_stream()) else { return };
     for (name, parameter) in moved::borrowed(&function.sig, &body) {
         let owned = if name == "self" { "`self: Arc<Self>`" } else { "an owned value, such as a `String` or an `Arc`" };
-        let message = format!("`{name}` borrows, but with `detach` the body may outlive its caller: take {owned}");
+        let message = format!(
+            "`{name}` borrows, but with `detach` the body may outlive its caller: take {owned}. If a trait fixes this signature, \
+             put the attribute on a function that owns its arguments, and call that one"
+        );
         if !replaced.contains(&name) {
             cx.push(syn::Error::new_spanned(parameter, message));
         }

@@ -4,6 +4,7 @@
 
 mod any_future;
 mod attr;
+mod carried;
 mod ctxt;
 mod derive;
 mod early;
@@ -89,6 +90,7 @@ use proc_macro::TokenStream;
 /// | `lock = expr` | uses this locker, for example `self.locker` or a parameter | the locker of `tasklock::scope`; without one, that of `install_default` |
 /// | `ttl = expr` | time from the last renewal until the lease expires: a `Duration` or `Ttl` | set in the locker |
 /// | `wait = expr` | longest wait for the lock: a `Duration` or `Wait` | set in the locker |
+/// | `max_hold = expr` | longest time that the body keeps the lock, as a `Duration`; then the lock is lost | set in the locker |
 /// | `try_only` | does not wait; a held lock is an error; if Redis hangs, the call fails after about 3 s | waits |
 /// | `skip_if_locked` | does not wait; if the lock is held, skips the body and returns `()`, `None`, or `Ok` of these | waits |
 /// | `shared` | read lock: functions with `shared` run together | one call at a time |
@@ -119,7 +121,7 @@ use proc_macro::TokenStream;
 /// | `cannot skip as` | With `skip_if_locked`, return `()`, an `Option`, or a `Result` of these. |
 /// | ``takes an `async fn` `` | Put `#[synchronized]` above `#[tokio::test]` or `#[tokio::main]`. For a synchronous function, add `blocking`. |
 /// | `the body has taken it` | Pass the argument by reference, or use it only in the body or only in `on_error`. |
-/// | `borrows, but with`, `borrowed data escapes` | With `detach`, take owned parameters: `String` for `&str`, and `self: Arc<Self>` for `&self`. |
+/// | `borrows, but with`, `borrowed data escapes` | With `detach`, take owned parameters: `String` for `&str`, and `self: Arc<Self>` for `&self`. If a trait fixes the signature, call a locked function with such parameters. |
 /// | `is an option of the locker` | Set the option in the builder of the locker, and name that locker with `lock = …`. |
 /// | `can't be combined` | Use only one of `wait`, `try_only`, `skip_if_locked`, and one of `shared`, `permits`, `reentrant`, `all`. `blocking` excludes `all`, `reentrant`, `detach` and `on_lost = cancel`. |
 ///
@@ -178,7 +180,10 @@ use proc_macro::TokenStream;
 /// disconnects. **A statement that the body has sent, such as a `COMMIT`, then outlives the lock.**
 ///
 /// With `detach`, the body continues with its lock, as in `Locker::synchronized_detached`. It takes each parameter that it uses as a
-/// whole, and owned parameters such as `_permit`. These must be `Send`, and must not borrow. Other parameters end with the caller.
+/// whole, and owned parameters such as `_permit`. These must be `Send`, and must not borrow.
+///
+/// A parameter named `_`, or one that the body shadows, goes along if its type is `Send` and shows no lifetime, generic parameter or
+/// `Self`. A shadowed one must not occur in an option. All other parameters end with the caller, so call a guard `_permit` to be sure.
 ///
 /// # Examples
 ///

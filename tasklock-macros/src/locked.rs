@@ -6,6 +6,7 @@ use syn::spanned::Spanned;
 use syn::{Expr, ReturnType, Type};
 
 use crate::attr::{Args, OnError, OnLost, Release, Scope};
+use crate::carried::Carried;
 use crate::function::{Function, Kind};
 use crate::key::{Access, Key, Piece};
 use crate::moved;
@@ -33,6 +34,7 @@ pub(crate) struct Expansion {
     pub(crate) all: Option<Vec<Key>>,
     pub(crate) answer: Answer,
     pub(crate) names: Names,
+    pub(crate) carried: Carried,
 }
 
 impl Answer {
@@ -73,6 +75,7 @@ pub(crate) struct Terms {
     pub(crate) locker: Option<TokenStream>,
     pub(crate) ttl: Option<TokenStream>,
     pub(crate) wait: Option<TokenStream>,
+    pub(crate) max_hold: Option<TokenStream>,
     pub(crate) permits: Option<TokenStream>,
     /// A reference.
     pub(crate) owner: Option<TokenStream>,
@@ -83,9 +86,10 @@ impl Expansion {
     pub(crate) fn locked(&self, body: &Group, is_async: bool) -> TokenStream {
         let take = self.take_lock(&self.terms());
         let whole = self.args.detach.is_given().then(|| moved::whole(&self.names, body));
-        let answer = self.answer(&self.held(&self.lease(), &quote!(#whole #body), is_async));
+        let Carried { before_the_call, in_the_body } = &self.carried;
+        let answer = self.answer(&self.held(&self.lease(), &quote!(#whole #in_the_body #body), is_async));
         let check = self.check_moved(body);
-        quote!(#check #take #answer)
+        quote!(#check #take #before_the_call #answer)
     }
 
     /// The pattern that receives the lease.
@@ -148,6 +152,7 @@ impl Expansion {
                 .map(|lock| quote!(#krate::__private::IntoLocker::into_locker(#lock))),
             ttl: args.ttl.get().map(ToTokens::to_token_stream),
             wait: args.wait.get().map(ToTokens::to_token_stream),
+            max_hold: args.max_hold.get().map(ToTokens::to_token_stream),
             permits: args.permits.get().map(ToTokens::to_token_stream),
             owner: args.reentrant.get().map(reference),
         }
@@ -156,7 +161,7 @@ impl Expansion {
     /// Generates the statement that makes the lock.
     pub(crate) fn take_lock(&self, terms: &Terms) -> TokenStream {
         let Self { krate, lock, args, .. } = self;
-        let Terms { keys, locker, ttl, wait, permits, owner } = terms;
+        let Terms { keys, locker, ttl, wait, max_hold, permits, owner } = terms;
         let private = quote!(#krate::__private);
         let locker = locker.clone().unwrap_or_else(|| quote!(#private::locker()));
         let mut target = match &self.all {
@@ -165,6 +170,7 @@ impl Expansion {
         };
         let ttl = ttl.as_ref().map(|ttl| quote!(.ttl(#ttl)));
         let wait = wait.as_ref().map(|wait| quote!(.wait(#wait)));
+        let max_hold = max_hold.as_ref().map(|max_hold| quote!(.max_hold(#max_hold)));
         let try_only = args.try_only.get().map(|()| quote!(.wait(#krate::Wait::Try)));
         if args.shared.get().is_some() {
             target = quote!(#private::shared(#target));
@@ -182,7 +188,7 @@ impl Expansion {
         });
         let taken = quote! {
             #target
-                #ttl #wait #try_only #on_lost #release
+                #ttl #wait #max_hold #try_only #on_lost #release
         };
         match owner {
             Some(owner) => quote!(let #lock = #private::reentrant(#taken, #owner);),

@@ -76,13 +76,24 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
 /// leave a permit or a guard to the caller.
 pub(crate) fn whole(names: &Names, body: &Group) -> TokenStream {
     let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
-    let borrows = |name: &Ident| names.declared.iter().any(|(known, ty)| known == name && ty.references > 0);
-    // `#[async_trait]` gives a pattern the name `__arg0`, and takes that variable apart.
-    let is_guard = |name: &Ident| name.to_string().strip_prefix('_').is_some_and(|rest| !rest.starts_with('_'));
     let receiver = names.receiver.map(|span| Ident::new("self", span));
-    let taken =
-        names.params.iter().chain(&receiver).filter(|name| is_used(name, &body) || is_guard(name) && !borrows(name));
+    let taken = names.params.iter().chain(&receiver).filter(|name| is_taken_whole(name, names, &body));
     quote!(#(let _ = &#taken;)*)
+}
+
+/// Whether a detached body uses this parameter, or its name shows that it is a guard, such as `_permit`.
+pub(crate) fn is_taken_whole(name: &Ident, names: &Names, body: &Block) -> bool {
+    let borrows = names.declared.iter().any(|(known, ty)| known == name && ty.references > 0);
+    // `#[async_trait]` gives a pattern the name `__arg0`, and takes that variable apart.
+    let is_guard = name.to_string().strip_prefix('_').is_some_and(|rest| !rest.starts_with('_'));
+    is_used(name, body) || is_guard && !borrows
+}
+
+/// Whether the body declares a variable with this name.
+pub(crate) fn is_shadowed(name: &Ident, body: &Block) -> bool {
+    let mut uses = Uses::of(name);
+    uses.visit_block(body);
+    uses.hidden
 }
 
 fn is_used(name: &Ident, body: &Block) -> bool {

@@ -29,13 +29,14 @@ impl Expansion {
 
     /// Generates a tuple of the terms that borrows nothing. The default locker is no part of it: a `scope` may begin later.
     pub(crate) fn evaluate(&self, terms: &Terms) -> TokenStream {
-        let (krate, Terms { keys, locker, ttl, wait, permits, owner }) = (&self.krate, terms);
+        let (krate, Terms { keys, locker, ttl, wait, max_hold, permits, owner }) = (&self.krate, terms);
         let values = [
             locker.clone(),
             ttl.as_ref().map(|ttl| quote!(::core::convert::Into::<#krate::Ttl>::into(#ttl))),
             wait.as_ref().map(|wait| quote!(::core::convert::Into::<#krate::Wait>::into(#wait))),
             permits.clone(),
             owner.as_ref().map(|owner| quote!(::std::string::ToString::to_string(#owner))),
+            max_hold.clone(),
         ];
         let values = values.into_iter().map(|value| value.unwrap_or_else(|| quote!(())));
         quote!((#keys, #(#values),*))
@@ -52,6 +53,7 @@ impl Expansion {
             wait: written.wait.as_ref().map(|_| quote!(#terms.3)),
             permits: written.permits.as_ref().map(|_| quote!(#terms.4)),
             owner: written.owner.as_ref().map(|_| quote!(&#terms.5)),
+            max_hold: written.max_hold.as_ref().map(|_| quote!(#terms.6)),
         });
         let leases = if self.all.is_some() { quote!(&#lease) } else { quote!(::core::slice::from_ref(&#lease)) };
         let (krate, pass) = (&self.krate, passes_lease.then(|| quote!(#cell.set(#lease);)));

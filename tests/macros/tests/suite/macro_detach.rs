@@ -143,3 +143,94 @@ async fn a_permit_stays_with_the_body() {
     let weak = Arc::downgrade(&permit);
     assert_finishes("job", |_, ended| run(Job { ended, _permit: permit.clone() }, permit, "unused", weak)).await;
 }
+
+/// Has no `Debug`, which `#[instrument]` must not need for a parameter `_`.
+struct Permit {
+    number: u8,
+    _alive: Arc<()>,
+}
+
+/// Drops the call during its body, which takes 5 s.
+async fn assert_keeps_the_permit<F: Future>(call: impl FnOnce(Permit) -> F) {
+    let alive = Arc::new(());
+    let call = call(Permit { number: 7, _alive: alive.clone() });
+    assert!(timeout(Duration::from_secs(1), scope(Locker::new(MemoryLock::new()).unwrap(), call)).await.is_err());
+    assert_eq!(Arc::strong_count(&alive), 2, "the permit has ended with the caller");
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(Arc::strong_count(&alive), 1, "the permit has outlived the body");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unnamed_and_shadowed_parameters_stay_with_the_body() {
+    #[synchronized(key = "job", detach)]
+    async fn unnamed(_: Permit) -> Done {
+        work(Ended::default()).await
+    }
+    #[synchronized(key = "job", detach)]
+    #[tracing_attributes::instrument]
+    async fn instrumented(_: Permit) -> Done {
+        work(Ended::default()).await
+    }
+    #[synchronized(key = "job", detach)]
+    async fn shadowed(mut permit: Permit) -> Done {
+        permit.number += 1;
+        let permit = permit.number;
+        assert_eq!(permit, 8);
+        work(Ended::default()).await
+    }
+    #[synchronized("permit.number", detach)]
+    async fn only_in_the_key(permit: Permit) -> Done {
+        let permit = Ended::default();
+        work(permit).await
+    }
+    struct Service;
+    #[async_trait]
+    trait Api {
+        async fn unnamed(permit: Permit) -> Done;
+        async fn shadowed(permit: Permit) -> Done;
+    }
+    #[async_trait]
+    impl Api for Service {
+        #[synchronized(key = "job", detach)]
+        async fn unnamed(_: Permit) -> Done {
+            work(Ended::default()).await
+        }
+        #[synchronized(key = "job", detach)]
+        async fn shadowed(permit: Permit) -> Done {
+            let permit = permit.number;
+            assert_eq!(permit, 7);
+            work(Ended::default()).await
+        }
+    }
+    assert_keeps_the_permit(unnamed).await;
+    assert_keeps_the_permit(instrumented).await;
+    assert_keeps_the_permit(shadowed).await;
+    assert_keeps_the_permit(only_in_the_key).await;
+    assert_keeps_the_permit(Service::unnamed).await;
+    assert_keeps_the_permit(Service::shadowed).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn parameters_that_cannot_enter_a_task_stay_with_the_caller() {
+    use std::rc::Rc;
+
+    struct Request {
+        ended: Ended,
+        _local: Rc<()>,
+    }
+    #[synchronized(key = "job", detach)]
+    async fn local(_: Rc<()>, _: &str, request: Request) -> Done {
+        let request = request.ended;
+        work(request).await
+    }
+    struct Service<T>(T);
+    impl<T: Send> Service<T> {
+        #[synchronized(key = "job", detach)]
+        async fn generic<Other: Send>(_: T, _: Self, _: Other, ended: Ended) -> Done {
+            work(ended).await
+        }
+    }
+    let text = String::from("borrowed");
+    assert_finishes("job", |_, ended| local(Rc::new(()), &text, Request { ended, _local: Rc::new(()) })).await;
+    assert_finishes("job", |_, ended| Service::generic(&text, Service(&text), &text, ended)).await;
+}

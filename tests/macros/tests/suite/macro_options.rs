@@ -326,3 +326,32 @@ mod blocking {
         guard.release().await.unwrap();
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn max_hold_limits_one_function() {
+    #[synchronized("job", lock = locker, max_hold = SOON)]
+    async fn hangs(locker: &Locker, job: u8) {
+        std::future::pending::<()>().await;
+    }
+    #[synchronized("job", lock = locker, max_hold = limit)]
+    fn returns_a_future(locker: &Locker, job: u8, limit: Duration) -> impl Future<Output = Result<(), LockError>> {
+        std::future::pending()
+    }
+    let start = tokio::time::Instant::now();
+    for lost in [hangs(&locker(), 1).await, returns_a_future(&locker(), 1, SOON).await] {
+        assert!(matches!(lost, Err(LockError::Lost { reason: tasklock::LossReason::MaxHold, .. })), "{lost:?}");
+    }
+    assert_eq!(start.elapsed(), SOON * 2);
+}
+
+#[test]
+fn a_future_is_send_and_sync_if_its_body_is() {
+    #[synchronized("job")]
+    async fn plain(job: &str) {}
+    #[synchronized("job", detach, skip_if_locked)]
+    async fn detached(job: u8) {}
+    #[synchronized(all("job:{first}", "job:{second}"))]
+    async fn several(first: u8, second: u8) {}
+    fn is_send_and_sync(_: impl Send + Sync) {}
+    is_send_and_sync((plain("a"), detached(1), several(1, 2)));
+}

@@ -9,7 +9,7 @@ async fn unknown(job: u8) {}
 #[synchronized("job", expire = limit())]
 async fn synonym(job: u8) {}
 
-#[synchronized("job", max_hold = limit())]
+#[synchronized("job", min_hold = limit())]
 async fn of_the_locker(job: u8) {}
 
 #[synchronized("job", ttl = limit(), ttl = limit())]

@@ -1,0 +1,279 @@
+//! Takes parameters along into a detached body that would not capture them: those named `_`, and those that the body shadows.
+//!
+//! Such a parameter may be a guard, which must live as long as the body. But it may also be a value that cannot enter a task, and
+//! then the function must still compile. Only the compiler knows whether a type is `Send`, so the type decides:
+//!
+//! ```text
+//! let permit = (&&Probe::of(&permit)).carry(permit);  // a `Box` if the type is `Send`, and otherwise the plain value
+//! move |_| async move { permit.number }               // captures a `Box` as a whole, and of a plain value only the field
+//! ```
+//!
+//! No such test exists for `'static`. So a parameter stays with the caller unless its type plainly borrows nothing.
+
+use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
+use quote::{ToTokens, quote};
+use syn::ext::IdentExt;
+use syn::visit::{self, Visit};
+use syn::{Arm, Block, Expr, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg, Macro, Pat, Signature, Stmt, Type};
+
+use crate::attr::Args;
+use crate::function::{Function, Kind};
+use crate::moved::{is_shadowed, is_taken_whole, mentions};
+use crate::names::Names;
+use crate::wrap::hidden;
+
+/// Generated statements.
+#[derive(Default)]
+pub(crate) struct Carried {
+    /// After the key has been computed.
+    pub(crate) before_the_call: TokenStream,
+    pub(crate) in_the_body: TokenStream,
+}
+
+/// How a body uses a parameter, apart from the variables that shadow it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Usage {
+    Nowhere,
+    Fields,
+    /// Also in doubt.
+    Whole,
+}
+
+/// Finds the parameters to take along, and gives names to those called `_`.
+pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
+    let (body, rebound) = match &function.kind {
+        Kind::Async(body) => (body, None),
+        Kind::Future(future) if future.before.is_empty() => (&future.body, Some(&future.arguments)),
+        _ => return Carried::default(),
+    };
+    let Ok(body) = syn::parse2::<Block>(body.to_token_stream()) else { return Carried::default() };
+    let names = function.names();
+    let signature = function.sig.clone();
+    let krate = args.krate();
+    let private = quote!(#krate::__private);
+    let mut carried = Carried::default();
+
+    for (index, input) in function.sig.inputs.iter_mut().enumerate() {
+        let FnArg::Typed(parameter) = input else { continue };
+        if !parameter.attrs.is_empty() || !is_plainly_static(&parameter.ty, &signature) {
+            continue;
+        }
+        if let (Pat::Wild(_), None) = (&*parameter.pat, rebound) {
+            // In parentheses, or `#[tracing::instrument]` would record the parameter, and so require `Debug`.
+            let name = hidden(&format!("unnamed_{index}"));
+            *parameter.pat = Pat::Verbatim(quote!((#name)));
+            carried.add(&private, &name, quote!(&#name), Usage::Nowhere);
+            continue;
+        }
+        // Under `#[async_trait]`, a parameter `_` has the name `__arg0`, and only a `let` brings a parameter into the future.
+        let Some(binding) = binding_of(&parameter.pat, rebound) else { continue };
+        let name = &binding.ident;
+        let is_unnamed = rebound.is_some() && name.to_string().starts_with("__arg");
+        // An option may move the parameter, or need it after the body.
+        let is_in_option = args.terms().chain(args.on_error_call()).any(|option| mentions(option, name));
+        let is_left_behind = (is_unnamed || is_shadowed(name, &body)) && !is_taken_whole(name, &names, &body);
+        if is_left_behind && !is_in_option {
+            // The compiler must not call the user's `mut` needless.
+            let mutability = binding.mutability;
+            carried.add(&private, name, quote!(&#mutability #name), usage(name, &body));
+        }
+    }
+    carried
+}
+
+impl Carried {
+    fn add(&mut self, private: &TokenStream, name: &Ident, reference: TokenStream, usage: Usage) {
+        let (variable, value) = match usage {
+            Usage::Whole => return,
+            Usage::Fields => (name.clone(), quote!(#name)),
+            Usage::Nowhere => {
+                let variable = hidden(&format!("with_{}", name.unraw()));
+                self.in_the_body.extend(quote!(let _ = &#variable.1;));
+                (variable, quote!((#name, ())))
+            }
+        };
+        self.before_the_call.extend(quote! {
+            #[allow(unused_mut, unused_variables)]
+            let mut #variable = {
+                #[allow(unused_imports)]
+                use #private::{CarryFields as _, CarryWhole as _};
+                (&&#private::Probe::of(#reference)).carry(#value)
+            };
+        });
+    }
+}
+
+/// Returns the plain variable of a parameter. If `rebound` is given, that variable must come from a statement `let name = name;`.
+fn binding_of<'a>(pattern: &'a Pat, rebound: Option<&'a Vec<Stmt>>) -> Option<&'a syn::PatIdent> {
+    let plain = |pattern: &'a Pat| match pattern {
+        Pat::Ident(binding) if binding.by_ref.is_none() && binding.subpat.is_none() => Some(binding),
+        _ => None,
+    };
+    let parameter = plain(pattern)?;
+    let Some(statements) = rebound else { return Some(parameter) };
+    let bindings = statements.iter().filter_map(|statement| match statement {
+        Stmt::Local(local) if local.attrs.is_empty() => plain(&local.pat),
+        _ => None,
+    });
+    bindings.rev().find(|binding| binding.ident == parameter.ident)
+}
+
+/// Whether the type has no lifetime, and no name that may be a generic parameter. A macro does not see the parameters of its
+/// `impl`, so `Self` and all names in capitals count as generic.
+fn is_plainly_static(ty: &Type, signature: &Signature) -> bool {
+    fn all_plain(tokens: TokenStream, signature: &Signature) -> bool {
+        tokens.into_iter().all(|token| match token {
+            TokenTree::Group(group) => all_plain(group.stream(), signature),
+            TokenTree::Punct(punct) => !"&'!".contains(punct.as_char()),
+            TokenTree::Ident(name) => {
+                let is_declared = signature.generics.type_params().any(|generic| generic.ident == name);
+                let has_small_letter = name.to_string().chars().any(char::is_lowercase);
+                has_small_letter && !is_declared && name != "Self" && name != "impl"
+            }
+            TokenTree::Literal(_) => true,
+        })
+    }
+    all_plain(ty.to_token_stream(), signature)
+}
+
+fn usage(name: &Ident, body: &Block) -> Usage {
+    let mut search = Search { name, usage: Usage::Nowhere };
+    search.visit_block(body);
+    search.usage
+}
+
+/// Skips the scopes in which a `let`, a closure, a `match` or a `for` shadows the name. It searches all other code, and so errs
+/// towards [`Usage::Whole`].
+struct Search<'a> {
+    name: &'a Ident,
+    usage: Usage,
+}
+
+impl Search<'_> {
+    fn note(&mut self, usage: Usage) {
+        self.usage = self.usage.max(usage);
+    }
+
+    fn is_bound_by(&self, pattern: &Pat) -> bool {
+        let mut bound = Names::default();
+        bound.collect(pattern);
+        bound.params.contains(self.name)
+    }
+
+    fn search_tokens(&mut self, tokens: TokenStream) {
+        let tokens: Vec<_> = tokens.into_iter().collect();
+        for (index, token) in tokens.iter().enumerate() {
+            match token {
+                TokenTree::Group(group) => self.search_tokens(group.stream()),
+                TokenTree::Ident(name) if name == self.name && is_field(&tokens[index + 1..]) => {
+                    self.note(Usage::Fields)
+                }
+                token if mentions(token, self.name) => self.note(Usage::Whole),
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Whether these tokens, which follow a variable, select a field of it.
+fn is_field(tokens: &[TokenTree]) -> bool {
+    let [TokenTree::Punct(dot), field, rest @ ..] = tokens else { return false };
+    let is_call = match rest.first() {
+        Some(TokenTree::Group(arguments)) => arguments.delimiter() == Delimiter::Parenthesis,
+        Some(TokenTree::Punct(turbofish)) => turbofish.as_char() == ':',
+        _ => false,
+    };
+    let is_name = matches!(field, TokenTree::Ident(_) | TokenTree::Literal(_)) && field.to_string() != "await";
+    dot.as_char() == '.' && is_name && !is_call
+}
+
+impl<'ast> Visit<'ast> for Search<'_> {
+    fn visit_block(&mut self, block: &'ast Block) {
+        for statement in &block.stmts {
+            self.visit_stmt(statement);
+            // An attribute may be a `cfg`.
+            if matches!(statement, Stmt::Local(local) if local.attrs.is_empty() && self.is_bound_by(&local.pat)) {
+                return;
+            }
+        }
+    }
+
+    fn visit_expr_closure(&mut self, closure: &'ast ExprClosure) {
+        if !closure.inputs.iter().any(|input| self.is_bound_by(input)) {
+            visit::visit_expr_closure(self, closure);
+        }
+    }
+
+    fn visit_arm(&mut self, arm: &'ast Arm) {
+        if !self.is_bound_by(&arm.pat) {
+            visit::visit_arm(self, arm);
+        }
+    }
+
+    fn visit_expr_for_loop(&mut self, each: &'ast ExprForLoop) {
+        self.visit_expr(&each.expr);
+        if !self.is_bound_by(&each.pat) {
+            self.visit_block(&each.body);
+        }
+    }
+
+    fn visit_expr_field(&mut self, field: &'ast ExprField) {
+        match &*field.base {
+            Expr::Path(base) if base.path.is_ident(self.name) => self.note(Usage::Fields),
+            _ => visit::visit_expr_field(self, field),
+        }
+    }
+
+    fn visit_expr_path(&mut self, path: &'ast ExprPath) {
+        if path.path.is_ident(self.name) {
+            self.note(Usage::Whole);
+        }
+    }
+
+    fn visit_macro(&mut self, call: &'ast Macro) {
+        self.search_tokens(call.tokens.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proc_macro2::Span;
+
+    use super::*;
+
+    fn usage_in(body: &str) -> Usage {
+        usage(&Ident::new("job", Span::call_site()), &syn::parse_str(&format!("{{ {body} }}")).unwrap())
+    }
+
+    #[test]
+    fn variables_that_shadow_a_parameter_are_no_use_of_it() {
+        for body in
+            ["let job = 1; job", "all.map(|job| job)", "match all { Some(job) => job }", "for job in all { job }"]
+        {
+            assert_eq!(usage_in(body), Usage::Nowhere, "{body}");
+        }
+        for body in ["let job = job.id; job", "warn!(\"{}\", job.0); let job = 1; job", "{ let job = 1; } job.id += 1"]
+        {
+            assert_eq!(usage_in(body), Usage::Fields, "{body}");
+        }
+    }
+
+    #[test]
+    fn any_other_use_needs_the_whole_parameter() {
+        let uses = ["let job = job.id();", "let Job { id } = job;", "Run { job }", "for job in job {}"];
+        let in_macros = ["warn!(\"{job}\")", "m!(job.id())", "m!(job.parse::<u8>())", "m!(job.await)", "m!(job..9)"];
+        for body in uses.into_iter().chain(in_macros).chain(["#[cfg(any())] let job = 1; job"]) {
+            assert_eq!(usage_in(body), Usage::Whole, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_type_that_may_borrow_is_not_plainly_static() {
+        let signature = syn::parse_str("async fn f<Store>()").unwrap();
+        let is_static = |ty| is_plainly_static(&syn::parse_str(ty).unwrap(), &signature);
+        assert!(["Permit", "Arc<dyn Pool>", "(u8, [sync::Guard; 2])"].into_iter().all(is_static));
+        for ty in ["&Permit", "Permit<'_>", "Arc<Store>", "Vec<T>", "Self::Item", "impl Send", "permit!()"] {
+            assert!(!is_static(ty), "{ty}");
+        }
+    }
+}
