@@ -4,6 +4,7 @@ mod api;
 mod book;
 mod bugs;
 mod cargo;
+mod compile_cost;
 mod examples;
 mod programs;
 mod releases;
@@ -53,6 +54,8 @@ usage: cargo xtask <task>
                  keeps the figures of each part in target/bench; further arguments
                  go to the harness (--quick, --rounds N, --part NAME, --only TEXT,
                  --names N)
+  bench --part compile
+                 measures only what #[synchronized] adds to a release build
   bench --render writes the figures that are kept into docs/benchmarks.md and
                  README.md, and draws docs/waits.svg";
 
@@ -92,6 +95,11 @@ fn ci() -> Result<(), Failure> {
 
 fn bench(arguments: &[String]) -> Result<(), Failure> {
     let target = target()?;
+    // This part measures builds, so it needs none of the harness.
+    let compile = || compile_cost::measure(&target.join("compile-cost"));
+    if arguments == ["--part", "compile"] {
+        return compile();
+    }
     let mut run = cargo::command("run");
     run.args(["--profile", "bench", "--package", "tasklock-benches"]);
     let parts: Vec<&str> = arguments.windows(2).filter(|pair| pair[0] == "--part").map(|pair| &*pair[1]).collect();
@@ -116,7 +124,8 @@ fn bench(arguments: &[String]) -> Result<(), Failure> {
             run.arg(format!("--{peer}")).arg(build_peer(peer, &target)?);
         }
     }
-    cargo::run(&mut run)
+    cargo::run(&mut run)?;
+    if arguments.is_empty() { compile() } else { Ok(()) }
 }
 
 /// Builds a peer that is kept out of the workspace.
