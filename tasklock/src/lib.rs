@@ -37,6 +37,19 @@
 //! # Ok(()) }
 //! ```
 //!
+//! Most services need only these calls:
+//!
+//! | call | use |
+//! |---|---|
+//! | [`#[synchronized]`](macro@synchronized) | locks a whole function |
+//! | [`Locker::synchronized`] | locks an async block |
+//! | [`Locker::try_synchronized`] | skips the block if the lock is held |
+//! | [`Locker::synchronized_detached`] | lets the block finish even if its caller is dropped, as in an HTTP handler that writes |
+//! | [`Locker::acquire`] | returns a guard |
+//!
+//! All other names combine the same parts, on each [kind of lock](locks): `try_` does not wait, `_detached` outlives the caller, and
+//! `_with` passes the [`Lease`] to a closure.
+//!
 //! # Choose a store
 //!
 //! All instances of a service use one store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and call [`from_env`].

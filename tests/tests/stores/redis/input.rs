@@ -471,3 +471,25 @@ async fn too_many_clients_are_a_retryable_error() {
         assert!(error.is_retryable() && error.to_string().contains("max number of clients"), "{error:?}");
     }
 }
+
+/// The recipe of `docs/locks.md`. Each `#[tokio::test]` has a runtime that ends with it.
+#[test]
+fn tests_with_their_own_runtimes_share_one_locker() {
+    let server = RedisServer::with(RedisSettings::default());
+    let shared = std::sync::OnceLock::new();
+    let connect = || std::thread::scope(|scope| scope.spawn(|| tasklock::blocking::connect(server.url())).join());
+    for _ in 0..3 {
+        Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let lock = shared.get_or_init(|| connect().unwrap().unwrap()).as_async();
+            works(lock).await;
+            lock.value("job").set("done", LONG).await.unwrap();
+            let holder = tasklock::connect(&server.url()).await.unwrap().acquire("job").await.unwrap();
+            let release = async {
+                eventually("a waiter", async || lock.inspect("job").await.unwrap().waiters == Some(1)).await;
+                holder.release().await.unwrap();
+            };
+            let (waited, ()) = tokio::join!(lock.synchronized("job", async {}), release);
+            waited.unwrap();
+        });
+    }
+}
