@@ -96,7 +96,10 @@ impl Task {
         let ttl = one_of(random, &[S(10) / 3, S(10) / 7, S(7) + Duration::from_nanos(1), S(30), S(100) / 3]);
         Options {
             ttl,
-            wait: one_of(random, &[Wait::Try, Wait::For(S(1)), Wait::For(S(20) / 3), Wait::Forever]),
+            wait: one_of(
+                random,
+                &[Wait::Try, Wait::For(S(1) / 3), Wait::For(S(1)), Wait::For(S(20) / 3), Wait::Forever],
+            ),
             renew: one_of(random, &[Renew::Auto, Renew::Auto, Renew::Every(ttl / 7), Renew::Every(ttl / 2)]),
             max_hold: one_of(random, &[None, None, None, Some(S(5) / 3)]),
             min_hold: one_of(random, &[MS(0), MS(0), MS(0), S(1) / 3]),
