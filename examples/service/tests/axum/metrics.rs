@@ -171,7 +171,11 @@ async fn shards_and_their_failures_are_counted() {
         let counted = async {
             owned.wait_for(|owned| owned.len() == 2).await.expect("both shards");
             // The shards keep their owner while their work pauses.
-            tasklock_tests::eventually("both have failed", async || read(FAILURES) >= 2.0 && read(OWNED) == 2.0).await;
+            let start = Instant::now();
+            while read(FAILURES) < 2.0 || read(OWNED) != 2.0 {
+                assert!(start.elapsed() < Duration::from_secs(60), "not both shards have failed");
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
         };
         shards.until(counted).run_result(async |_| Err("no database")).await.expect("a run");
         assert_eq!(read(OWNED), 0.0);
