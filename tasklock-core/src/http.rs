@@ -1,7 +1,9 @@
-//! [`LockError`] as an HTTP response, for axum.
+//! [`LockError`] as an HTTP or gRPC response, for the features `axum` and `tower`.
 
-use axum_core::response::{IntoResponse, Response};
-use http::{StatusCode, header::RETRY_AFTER};
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+};
 
 use crate::error::LockError;
 
@@ -17,21 +19,64 @@ use crate::error::LockError;
 ///
 /// `Retry-After` is one second, because most locks are released long before their leases would expire. The body contains neither
 /// the key nor the holder.
-impl IntoResponse for LockError {
-    fn into_response(self) -> Response {
-        let (status, text) = match &self {
-            LockError::Held { .. } => (StatusCode::CONFLICT, "locked"),
-            LockError::InvalidKey(_) => return (StatusCode::BAD_REQUEST, "not a name for a lock").into_response(),
-            LockError::NoMember { .. } => return (StatusCode::NOT_FOUND, "not a member of the pool").into_response(),
-            LockError::ShutDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting down"),
-            LockError::Timeout { .. } | LockError::Deadlock { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
-            error if error.is_retryable() => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
-            error => {
-                tracing::error!(target: "tasklock", "{error}");
-                return (StatusCode::INTERNAL_SERVER_ERROR, "internal error").into_response();
-            }
-        };
-        (status, [(RETRY_AFTER, "1")], text).into_response()
+#[cfg(feature = "axum")]
+impl axum_core::response::IntoResponse for LockError {
+    fn into_response(self) -> axum_core::response::Response {
+        response(&self).map(axum_core::body::Body::from)
+    }
+}
+
+/// Returns the response for an HTTP client.
+pub(crate) fn response(error: &LockError) -> Response<String> {
+    let (status, text) = status_and_text(error);
+    let mut response = Response::new(text.to_owned());
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
+    if matches!(status, StatusCode::CONFLICT | StatusCode::SERVICE_UNAVAILABLE) {
+        headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+    }
+    response
+}
+
+/// Returns the response for a gRPC client. It has its status in the headers and no body: gRPC calls this form "Trailers-Only".
+#[cfg(feature = "tower")]
+pub(crate) fn grpc_response(error: &LockError) -> Response<String> {
+    const INVALID_ARGUMENT: u16 = 3;
+    const NOT_FOUND: u16 = 5;
+    const ABORTED: u16 = 10;
+    const INTERNAL: u16 = 13;
+    const UNAVAILABLE: u16 = 14;
+
+    let (status, text) = status_and_text(error);
+    let code = match status {
+        StatusCode::BAD_REQUEST => INVALID_ARGUMENT,
+        StatusCode::NOT_FOUND => NOT_FOUND,
+        StatusCode::CONFLICT => ABORTED,
+        StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
+        _ => INTERNAL,
+    };
+    let mut response = Response::new(String::new());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert("grpc-status", code.into());
+    headers.insert("grpc-message", HeaderValue::from_static(text));
+    response
+}
+
+/// Returns what a client learns about `error`. Logs an error of the code or the settings, because the client cannot report it.
+fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
+    match error {
+        LockError::Held { .. } => (StatusCode::CONFLICT, "locked"),
+        LockError::InvalidKey(_) => (StatusCode::BAD_REQUEST, "not a name for a lock"),
+        LockError::NoMember { .. } => (StatusCode::NOT_FOUND, "not a member of the pool"),
+        LockError::ShutDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting down"),
+        LockError::Timeout { .. } | LockError::Deadlock { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+        error if error.is_retryable() => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+        error => {
+            tracing::error!(target: "tasklock", "{error}");
+            (StatusCode::INTERNAL_SERVER_ERROR, "internal error")
+        }
     }
 }
 
@@ -47,7 +92,7 @@ mod tests {
     };
 
     fn answer(error: LockError) -> (u16, Option<String>) {
-        let response = error.into_response();
+        let response = response(&error);
         let retry = response.headers().get(RETRY_AFTER).map(|v| v.to_str().unwrap().to_owned());
         (response.status().as_u16(), retry)
     }

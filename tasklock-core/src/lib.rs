@@ -39,7 +39,7 @@ pub mod engine;
 mod error;
 mod escape;
 mod holder;
-#[cfg(feature = "axum")]
+#[cfg(any(feature = "axum", feature = "tower"))]
 mod http;
 mod jobs;
 mod key;
@@ -60,6 +60,8 @@ mod stripes;
 pub mod testing;
 mod time_limits;
 mod token;
+#[cfg(feature = "tower")]
+pub mod tower;
 mod workers;
 
 pub use crate::{

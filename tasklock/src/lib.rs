@@ -77,6 +77,7 @@
 //! | set environment variables | [`from_env`] |
 //! | collect metrics and traces | the feature `metrics`, [`Observer`], and `docs/operations.md` |
 //! | lock several keys, or share a lock | [`locks`] |
+//! | lock the requests of a web or gRPC service | the feature `tower`, and `docs/tower.md` |
 //! | handle errors | [`LockError`] |
 //! | lock in synchronous code | [`blocking`] |
 //! | test a service | [`scope()`], and the module `testing` |
@@ -100,6 +101,7 @@
 //! | `metrics` | reports waits, holds, losses, jobs and leaders to the recorder of the crate `metrics` 0.25 |
 //! | `s3-profiles` | replaces `s3`, and also takes keys from a profile in `~/.aws`; needs Rust 1.88 |
 //! | `testing` | adds the module `testing`: failing stores, lost locks and tests for backends; may change in any version |
+//! | `tower` | adds the module `tower`: a layer that runs each request of axum, tonic or hyper under a lock |
 
 pub mod blocking;
 mod connect;
@@ -143,6 +145,9 @@ pub use tasklock_redis::{QuorumConfig, QuorumLock, RedisConfig, RedisLock};
 #[cfg(feature = "testing")]
 #[doc(inline)]
 pub use tasklock_core::testing;
+#[cfg(feature = "tower")]
+#[doc(inline)]
+pub use tasklock_core::tower;
 #[doc(inline)]
 pub use tasklock_core::{auth, inspect, keys, locks};
 #[cfg(feature = "dynamodb")]

@@ -76,7 +76,7 @@ pub(super) const PARTS: &[Part] = &[
         examples: true,
         ..Part::new(
             "examples",
-            "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service -F redis-tests,postgres-tests,cron",
+            "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service -F redis-tests,postgres-tests,tower-tests,cron",
         )
     },
     Part { doctests: true, ..Part::new("docs", EVERYTHING) },

@@ -1,4 +1,5 @@
-//! The service of the example `axum`, started as a process of its own and spoken to over HTTP.
+//! The service of the example `axum`, started as a process of its own and spoken to over HTTP. The tests of the tower
+//! layer are here, too, because they need the same crates.
 
 #![cfg(unix)]
 
@@ -6,6 +7,8 @@
 mod alerts;
 #[cfg(feature = "postgres-tests")]
 mod commits;
+#[cfg(feature = "tower-tests")]
+mod layer;
 mod metrics;
 #[cfg(feature = "postgres-tests")]
 mod postgres;

@@ -1,0 +1,93 @@
+//! How the client of one request learns of a [`LockError`].
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{
+    HeaderMap, Response,
+    header::{CONTENT_LENGTH, CONTENT_TYPE},
+};
+use http_body::Frame;
+
+use super::body::{BoxError, LockBody};
+use crate::{
+    error::LockError,
+    http::{grpc_response, response},
+};
+
+/// The function of [`LockLayer::on_error`](super::LockLayer::on_error).
+pub(super) type OnError = Arc<dyn Fn(LockError) -> Response<LockBody> + Send + Sync>;
+
+/// Turns errors into responses, in the protocol of one request.
+#[derive(Clone)]
+pub(super) struct Errors {
+    protocol: Protocol,
+    on_error: Option<OnError>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Protocol {
+    Http,
+    Grpc,
+}
+
+impl Errors {
+    pub(super) fn new(request_headers: &HeaderMap, on_error: Option<OnError>) -> Self {
+        Errors { protocol: Protocol::of(request_headers), on_error }
+    }
+
+    pub(super) fn response(&self, error: LockError) -> Response<LockBody> {
+        match (&self.on_error, self.protocol) {
+            (Some(on_error), _) => on_error(error),
+            (None, Protocol::Http) => response(&error).map(LockBody::new),
+            (None, Protocol::Grpc) => grpc_response(&error).map(LockBody::new),
+        }
+    }
+
+    /// Returns the end of a response whose status line has been sent. gRPC still has its trailers for a status. In plain HTTP,
+    /// only an error of the body shows the client that the response is incomplete.
+    pub(super) fn end_of_stream(&self, error: LockError) -> Result<Frame<Bytes>, BoxError> {
+        if self.protocol == Protocol::Http {
+            return Err(error.into());
+        }
+        let (head, _) = self.response(error.clone()).into_parts();
+        let mut trailers = head.headers;
+        // Some clients take trailers without a status for a success.
+        let reports_failure = trailers.get("grpc-status").is_some_and(|code| code != "0");
+        if !reports_failure {
+            return Err(error.into());
+        }
+        trailers.remove(CONTENT_TYPE);
+        trailers.remove(CONTENT_LENGTH);
+        Ok(Frame::trailers(trailers))
+    }
+}
+
+impl Protocol {
+    /// gRPC-Web counts as HTTP, because it has no HTTP trailers.
+    fn of(request_headers: &HeaderMap) -> Self {
+        let content_type = request_headers.get(CONTENT_TYPE);
+        match content_type.and_then(|value| value.as_bytes().strip_prefix(b"application/grpc")) {
+            Some([] | [b'+' | b';', ..]) => Protocol::Grpc,
+            _ => Protocol::Http,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn protocol(content_type: &str) -> Protocol {
+        Protocol::of(&HeaderMap::from_iter([(CONTENT_TYPE, content_type.parse().unwrap())]))
+    }
+
+    #[test]
+    fn the_content_type_selects_the_protocol() {
+        assert_eq!(protocol("application/grpc"), Protocol::Grpc);
+        assert_eq!(protocol("application/grpc+proto"), Protocol::Grpc);
+        assert_eq!(protocol("application/grpc-web+proto"), Protocol::Http);
+        assert_eq!(protocol("application/json"), Protocol::Http);
+        assert_eq!(Protocol::of(&HeaderMap::new()), Protocol::Http);
+    }
+}

@@ -1,0 +1,29 @@
+//! [`RequestLock`]: the lock of one request.
+
+use crate::{error::LockError, locker::lease::Lease, locks::keyed::KeyLock};
+
+/// What happens to the handler if the server drops its request.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OnDisconnect {
+    Cancel,
+    Finish,
+}
+
+/// A lock, and the kind of body that runs under it.
+pub(super) struct RequestLock {
+    pub(super) lock: KeyLock,
+    pub(super) on_disconnect: OnDisconnect,
+}
+
+impl RequestLock {
+    pub(super) async fn synchronized<F, Fut>(self, body: F) -> Result<Fut::Output, LockError>
+    where
+        F: FnOnce(Lease) -> Fut + Send + 'static,
+        Fut: Future<Output: Send + 'static> + Send + 'static,
+    {
+        match self.on_disconnect {
+            OnDisconnect::Cancel => self.lock.synchronized_with(body).await,
+            OnDisconnect::Finish => self.lock.synchronized_detached_with(body).await,
+        }
+    }
+}

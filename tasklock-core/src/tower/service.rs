@@ -1,0 +1,157 @@
+//! [`LockService`]: runs each request of an inner service under its lock.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use http::{Method, Request, Response, request::Parts};
+use http_body::Body;
+use tower_service::Service;
+
+use super::{
+    body::{BoxError, LockBody},
+    errors::{Errors, OnError},
+    request_lock::{OnDisconnect, RequestLock},
+    streaming,
+};
+use crate::{
+    locker::{lease::Lease, locker::Locker},
+    locks::keyed::KeyLock,
+    options::Options,
+};
+
+/// What the head of a request says about its lock.
+pub(super) enum Selection {
+    Locked(KeyLock),
+    Unlocked,
+    /// An extractor has failed with this response.
+    #[cfg(feature = "axum")]
+    Rejected(Response<LockBody>),
+}
+
+/// The user's function for keys. It is asynchronous because axum's extractors are.
+pub(super) type Select = Arc<dyn for<'a> Fn(&'a Locker, &'a mut Parts) -> BoxFuture<'a, Selection> + Send + Sync>;
+
+/// When the lock of a request is released.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum HoldUntil {
+    HandlerReturns,
+    ResponseEnds,
+}
+
+/// All that a layer passes to its services.
+#[derive(Clone)]
+pub(super) struct Settings {
+    pub(super) locker: Locker,
+    pub(super) select: Select,
+    pub(super) options: Options,
+    pub(super) hold_until: HoldUntil,
+    pub(super) on_disconnect: OnDisconnect,
+    pub(super) on_error: Option<OnError>,
+}
+
+/// A service that runs each request of the inner service `S` under a lock. Made by [`LockLayer`](super::LockLayer).
+///
+/// # Readiness
+///
+/// This service is always ready. Each request first acquires its lock, then waits until its own clone of `S` is ready, and calls
+/// that clone. So requests that wait for one key use none of the capacity of `S`, and cannot starve other keys. An error of the
+/// inner `poll_ready` is the result of the request.
+///
+/// To limit the number of waiting requests, put a concurrency limit outside this service.
+#[derive(Clone, Debug)]
+pub struct LockService<S> {
+    inner: S,
+    settings: Arc<Settings>,
+}
+
+impl<S> LockService<S> {
+    pub(super) fn new(inner: S, settings: Arc<Settings>) -> Self {
+        LockService { inner, settings }
+    }
+}
+
+impl<S, B, ResponseBody> Service<Request<B>> for LockService<S>
+where
+    S: Service<Request<B>, Response = Response<ResponseBody>> + Clone + Send + 'static,
+    S::Future: Send,
+    S::Error: Send,
+    B: Send + 'static,
+    ResponseBody: Body<Data = Bytes> + Send + 'static,
+    ResponseBody::Error: Into<BoxError>,
+{
+    type Response = Response<LockBody>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<LockBody>, S::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let mut inner = self.inner.clone();
+        let handler = move |request| {
+            // Boxed, because each future around the handler would hold another copy of it.
+            async move {
+                poll_fn(|cx| inner.poll_ready(cx)).await?;
+                let response = inner.call(request).await?;
+                Ok(response.map(LockBody::new))
+            }
+            .boxed()
+        };
+        serve(self.settings.clone(), request, handler).boxed()
+    }
+}
+
+async fn serve<B: Send + 'static, E: Send + 'static>(
+    settings: Arc<Settings>,
+    request: Request<B>,
+    handler: impl FnOnce(Request<B>) -> BoxFuture<'static, Result<Response<LockBody>, E>> + Send + 'static,
+) -> Result<Response<LockBody>, E> {
+    let (mut head, body) = request.into_parts();
+    let selection = (settings.select)(&settings.locker, &mut head).await;
+    let mut request = Request::from_parts(head, body);
+    let lock = match selection {
+        Selection::Locked(lock) => settings.apply_to(lock),
+        Selection::Unlocked => return handler(request).await,
+        #[cfg(feature = "axum")]
+        Selection::Rejected(response) => return Ok(response),
+    };
+
+    let errors = Errors::new(request.headers(), settings.on_error.clone());
+    // A response to HEAD ends with its headers, whatever body the handler has returned.
+    let holds_stream = settings.hold_until == HoldUntil::ResponseEnds && request.method() != Method::HEAD;
+    let handler_with_lease = move |lease: Lease| {
+        request.extensions_mut().insert(lease);
+        handler(request)
+    };
+    let outcome = if holds_stream {
+        streaming::respond(lock, errors.clone(), handler_with_lease).await
+    } else {
+        lock.synchronized(handler_with_lease).await
+    };
+    outcome.unwrap_or_else(|error| Ok(errors.response(error)))
+}
+
+impl Settings {
+    fn apply_to(&self, lock: KeyLock) -> RequestLock {
+        let lock = lock.set(|options| options.clone_from(&self.options));
+        RequestLock { lock, on_disconnect: self.on_disconnect }
+    }
+}
+
+impl fmt::Debug for Settings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Settings")
+            .field("locker", &self.locker)
+            .field("options", &self.options)
+            .field("hold_until", &self.hold_until)
+            .field("on_disconnect", &self.on_disconnect)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,160 @@
+//! Holds a lock until a streamed response has ended.
+//!
+//! One `synchronized` call covers the handler and its stream, so both have the lease, the span and the cancellation of a body.
+//! The server needs the response before that call returns, so the parts of the response leave the call in three ways:
+//!
+//! 1. The head goes through a oneshot channel. The server receives it with a [`Relay`] as its body.
+//! 2. Each frame but the last goes through a channel with one slot. The stream is polled only while that slot is free, so a slow
+//!    client slows the stream down.
+//! 3. The last frame is the result of the call. So the client sees the end only after the release, and only if the lock was held
+//!    until then.
+//!
+//! The relay owns the call, and polls it whenever the server wants a frame. Dropping the relay cancels the call. A detached body
+//! survives that, but it ends when it finds the channel closed.
+
+use std::{
+    future::ready,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _,
+    future::{BoxFuture, Either, select},
+};
+use http::Response;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt as _;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{
+    body::{BoxError, LockBody},
+    errors::Errors,
+    request_lock::RequestLock,
+};
+use crate::{error::LockError, locker::lease::Lease};
+
+/// What a body yields: a frame, an error, or its end.
+type Item = Option<Result<Frame<Bytes>, BoxError>>;
+
+/// The `synchronized` call, which returns the last item of the stream.
+type Call = BoxFuture<'static, Result<Item, LockError>>;
+
+/// What the handler has returned.
+enum Reply<E> {
+    /// An error, or a response with an empty body.
+    Complete(Result<Response<LockBody>, E>),
+    Streamed(Response<Frames>),
+}
+
+/// The frames of a stream, without the last one.
+struct Frames {
+    /// Each frame comes with the size of the rest of the stream.
+    receiver: mpsc::Receiver<(Frame<Bytes>, SizeHint)>,
+    remaining: SizeHint,
+}
+
+/// The body that the server receives in place of the handler's stream.
+struct Relay {
+    /// `None` after the last item.
+    call: Option<Call>,
+    frames: Frames,
+    errors: Errors,
+}
+
+/// Runs `handler` under `lock`, and returns its response. The lock stays held until the body of that response has ended.
+pub(super) async fn respond<F, Fut, E>(
+    lock: RequestLock,
+    errors: Errors,
+    handler: F,
+) -> Result<Result<Response<LockBody>, E>, LockError>
+where
+    F: FnOnce(Lease) -> Fut + Send + 'static,
+    Fut: Future<Output = Result<Response<LockBody>, E>> + Send + 'static,
+    E: Send + 'static,
+{
+    let (sender, reply) = oneshot::channel();
+    let call: Call = lock.synchronized(async move |lease| produce(handler(lease).await, sender).await).boxed();
+    let (reply, call) = match select(reply, call).await {
+        Either::Left(replied) => replied,
+        Either::Right((outcome, reply)) => {
+            // A short stream can end before its head is read.
+            let last = outcome?;
+            (reply.await, ready(Ok(last)).boxed())
+        }
+    };
+    match reply {
+        Ok(Reply::Streamed(head)) => {
+            let relay = |frames| LockBody::new(Relay { call: Some(call), frames, errors });
+            Ok(Ok(head.map(relay)))
+        }
+        Ok(Reply::Complete(response)) => call.await.map(|_| response),
+        // The handler was dropped before it returned, and the call has the reason.
+        Err(_) => Err(call.await.err().unwrap_or(LockError::ShutDown)),
+    }
+}
+
+/// Passes the handler's response on, and returns its last item. This runs under the lock.
+///
+/// A send fails only if the server has dropped the request, and then nobody needs the response.
+async fn produce<E>(response: Result<Response<LockBody>, E>, reply: oneshot::Sender<Reply<E>>) -> Item {
+    let (head, body) = match response {
+        Ok(response) if !response.body().is_end_stream() => response.into_parts(),
+        complete => {
+            let _ = reply.send(Reply::Complete(complete));
+            return None;
+        }
+    };
+    let (sender, receiver) = mpsc::channel(1);
+    let frames = Frames { receiver, remaining: body.size_hint() };
+    let _ = reply.send(Reply::Streamed(Response::from_parts(head, frames)));
+    tokio::select! {
+        biased;
+        () = sender.closed() => None,
+        last = forward(body, &sender) => last,
+    }
+}
+
+/// Sends each item of `body` but the last, which it returns.
+async fn forward(mut body: LockBody, sender: &mpsc::Sender<(Frame<Bytes>, SizeHint)>) -> Item {
+    loop {
+        let slot = sender.reserve().await.ok()?;
+        match body.frame().await {
+            Some(Ok(frame)) if frame.is_data() && !body.is_end_stream() => slot.send((frame, body.size_hint())),
+            // A server does not poll again after trailers or an error, or if the body says that it has ended.
+            last => return last,
+        }
+    }
+}
+
+impl Body for Relay {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Item> {
+        let Some(call) = &mut self.call else { return Poll::Ready(None) };
+        // A call that succeeds leaves no frame in the channel, because it has read its last item while the slot was free.
+        if let Poll::Ready(outcome) = call.poll_unpin(cx) {
+            self.call = None;
+            self.frames.remaining = SizeHint::with_exact(0);
+            return Poll::Ready(outcome.unwrap_or_else(|error| Some(self.errors.end_of_stream(error))));
+        }
+        match self.frames.receiver.poll_recv(cx) {
+            Poll::Ready(Some((frame, remaining))) => {
+                self.frames.remaining = remaining;
+                Poll::Ready(Some(Ok(frame)))
+            }
+            // A closed channel is not the end: the call is releasing the lock, and wakes this task when it has a result.
+            Poll::Ready(None) | Poll::Pending => Poll::Pending,
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.call.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.frames.remaining
+    }
+}
