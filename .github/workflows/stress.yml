@@ -24,6 +24,7 @@ jobs:
           - random
           - bugs
           - upgrade
+          - actix
     steps:
       - uses: actions/checkout@v4
         with:

@@ -33,7 +33,7 @@ usage: cargo xtask <task>
                  further arguments go to each test program, and --no-run only builds
   stress         runs the long scenarios, traffic spikes, random tests with fresh
                  seeds, the seeded bugs and the clients of all releases
-  stress PART    runs one of these: long, load, random, bugs or upgrade; a
+  stress PART    runs one of these: long, load, random, bugs, upgrade or actix; a
                  further argument selects tests or bugs by a part of their names
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present

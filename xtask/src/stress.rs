@@ -5,13 +5,19 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-use crate::{Failure, bugs, cargo, programs, test, upgrade};
+use crate::{Failure, bugs, cargo, programs, target, test, upgrade, workspace};
 
 /// A part takes the filters for the names of its tests.
 type Part = fn(&[String]) -> Result<(), Failure>;
 
-const PARTS: [(&str, Part); 5] =
-    [("long", long), ("load", load), ("random", random), ("bugs", seeded_bugs), ("upgrade", upgrade::run)];
+const PARTS: [(&str, Part); 6] = [
+    ("long", long),
+    ("load", load),
+    ("random", random),
+    ("bugs", seeded_bugs),
+    ("upgrade", upgrade::run),
+    ("actix", actix),
+];
 
 /// The programs with random tests, and how many times as many seeds they get as in `cargo xtask test`.
 const RANDOM: [(u32, &str); 4] = [
@@ -116,6 +122,14 @@ fn seeded_bugs(filters: &[String]) -> Result<(), Failure> {
     bugs::find(&filters.join(" "))
 }
 
+/// The recipe for actix-web has a workspace of its own, so that no other command builds that framework.
+fn actix(filters: &[String]) -> Result<(), Failure> {
+    let mut doctests = cargo::command("test");
+    doctests.args(["--doc", "--manifest-path"]).arg(workspace().join("tests/actix/Cargo.toml"));
+    doctests.arg("--target-dir").arg(target()?.join("actix"));
+    cargo::run(doctests.arg("--").args(filters))
+}
+
 fn fail_with(failures: &[String]) -> Result<(), Failure> {
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
 }
@@ -125,7 +139,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::workspace;
 
     #[test]
     fn each_part_is_documented_and_runs_nightly() {
@@ -139,6 +152,6 @@ mod tests {
     #[test]
     fn a_misspelt_part_names_the_others() {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
-        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade");
+        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade, actix");
     }
 }

@@ -1,5 +1,9 @@
-//! The service is in `examples/`. Here the code of the page on operations is compiled, because it needs the service's dependencies.
+//! The service is in `examples/`. Here the code of two pages is compiled, because they need the service's dependencies.
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/operations.md")]
 pub mod operations {}
+
+#[cfg(all(doctest, feature = "tower-tests"))]
+#[doc = include_str!("../../../docs/tower.md")]
+pub mod tower_layer {}

@@ -90,7 +90,9 @@ fn the_architecture_is_up_to_date() {
 /// The blocks of Rust in the documents are compiled, each with the tests of what it is about, and run where they can be.
 #[test]
 fn every_page_with_code_is_a_test() {
-    let sources = ["examples/src/lib.rs", "examples/service/src/lib.rs", "tests/src/pages.rs"].map(read);
+    let sources =
+        ["examples/src/lib.rs", "examples/service/src/lib.rs", "tests/actix/src/lib.rs", "tests/src/pages.rs"]
+            .map(read);
     for page in pages() {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
         let least = usize::from(read(&page).contains("```rust"));
