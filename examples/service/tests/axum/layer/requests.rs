@@ -12,6 +12,7 @@ use tasklock::{
     testing::{Fault, Op, lose},
     tower::LockLayer,
 };
+use tokio::runtime::Runtime;
 
 use super::{
     KEY, Lockers, SLOW, in_time,
@@ -213,4 +214,22 @@ async fn a_detached_handler_does_not_run_if_its_client_leaves_during_the_wait() 
     drop(guard);
     let _guard = in_time(lockers.server.acquire(KEY)).await.unwrap();
     assert!(web.has_no_visit());
+}
+
+#[test]
+fn with_detach_on_the_handler_outlives_the_runtime_of_its_server() {
+    let main = Runtime::new().unwrap();
+    let worker = Runtime::new().unwrap();
+    let lockers = main.block_on(async { Lockers::new() });
+    let layer = by_tenant(&lockers.server).detach().detach_on(main.handle().clone());
+    let visit = worker.block_on(async {
+        let mut web = Web::start(layer).await;
+        let _client = web.post("/acme").await;
+        web.visit().await
+    });
+    drop(worker);
+
+    assert!(main.block_on(lockers.is_held()));
+    visit.reply(done());
+    assert_eq!(main.block_on(lockers.server.shutdown()).lost, 0);
 }
