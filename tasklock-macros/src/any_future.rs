@@ -7,7 +7,7 @@ use quote::quote;
 use crate::attr::OnError;
 use crate::function::AnyFutureFn;
 use crate::locked::Expansion;
-use crate::wrap::hidden;
+use crate::names::hidden;
 
 impl Expansion {
     /// For a function that makes its future in any way. The terms come from the arguments, as in an `async fn`.

@@ -19,8 +19,7 @@ use syn::{Arm, Block, Expr, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg
 use crate::attr::Args;
 use crate::function::{Function, Kind};
 use crate::moved::{is_shadowed, is_taken_whole, mentions};
-use crate::names::Names;
-use crate::wrap::hidden;
+use crate::names::{Names, hidden};
 
 /// Generated statements.
 #[derive(Default)]

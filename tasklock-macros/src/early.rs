@@ -14,8 +14,7 @@ use crate::function::FutureFn;
 use crate::key::Access;
 use crate::locked::{Expansion, Terms};
 use crate::moved::{self, may_move, mentions};
-use crate::names::Names;
-use crate::wrap::hidden;
+use crate::names::{Names, hidden};
 
 /// The statements before the last block.
 struct Statements<'a> {

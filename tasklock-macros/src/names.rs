@@ -1,4 +1,4 @@
-//! The names that a key may start with, and their declared types.
+//! The names that a key may start with, and their declared types. Also the names of generated variables.
 
 use proc_macro2::{Ident, Span};
 use quote::ToTokens;
@@ -22,6 +22,11 @@ pub(crate) struct Declared {
     pub(crate) references: usize,
     /// Whether the type is `T` or `impl Trait`.
     pub(crate) generic: bool,
+}
+
+/// A variable that the user's code cannot see.
+pub(crate) fn hidden(name: &str) -> Ident {
+    Ident::new(&format!("__tasklock_{name}"), Span::mixed_site())
 }
 
 impl Names {

@@ -6,19 +6,14 @@
 //! async move { lock(terms).synchronized(future).await }
 //! ```
 
-use proc_macro2::{Ident, Span, TokenStream};
+use proc_macro2::{Ident, TokenStream};
 use quote::quote;
 use syn::visit_mut::{self, VisitMut};
 use syn::{Expr, Item, Stmt};
 
 use crate::locked::{Expansion, Terms};
 use crate::moved::mentions;
-use crate::names::Names;
-
-/// A variable that the user's code cannot see.
-pub(crate) fn hidden(name: &str) -> Ident {
-    Ident::new(&format!("__tasklock_{name}"), Span::mixed_site())
-}
+use crate::names::{Names, hidden};
 
 impl Expansion {
     /// The parameters, and the variables that these statements declare.
