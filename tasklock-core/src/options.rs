@@ -138,6 +138,9 @@ pub enum OnDeadlock {
     Log,
     /// In addition, one wait of the cycle ends with [`LockError::Deadlock`](crate::LockError::Deadlock). The other tasks continue when
     /// the body of that wait has ended.
+    ///
+    /// If the cycle has limits, the first one selects the wait. If that limit is a `max_hold`, the wait of its holder ends. If it is
+    /// the limit of a wait, this wait ends early with its usual [`LockError::Timeout`](crate::LockError::Timeout).
     Fail,
 }
 
@@ -201,15 +204,14 @@ impl Options {
         matches!(self.wait, Wait::Try | Wait::For(Duration::ZERO))
     }
 
-    /// Whether the call waits for as long as one holder keeps the key.
-    pub(crate) fn waits_without_end(&self) -> bool {
-        let is_limited = self.wait != Wait::Forever || self.retry.attempts_allowed() < u32::MAX;
-        !is_limited && self.mode != Mode::Member
+    /// Whether the lease ends after its ttl, because it is not renewed.
+    pub(crate) fn expires(&self) -> bool {
+        self.renew == Renew::Off && self.ttl != Ttl::Never
     }
 
     /// Whether the lease is not renewed, or has a maximum hold. So no task waits for it forever.
     pub(crate) fn ends_by_itself(&self) -> bool {
-        self.max_hold.is_some() || self.renew == Renew::Off && self.ttl != Ttl::Never
+        self.max_hold.is_some() || self.expires()
     }
 
     /// Returns when an acquisition that began at `started` times out.

@@ -1,6 +1,6 @@
 //! [`Part`]: what one acquisition knows about the user's call that it belongs to.
 
-use crate::options::Options;
+use crate::{clock::Mono, options::Options};
 
 /// A call of `any`, `all` or a job consists of several acquisitions, all with the user's options. The default is a whole call.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -11,6 +11,8 @@ pub struct Part {
     pub is_begun: bool,
     /// The call may end although this key stays held, so this wait causes no deadlock.
     pub has_other_end: bool,
+    /// When the first key of `all` reaches its maximum hold, which ends the call.
+    pub first_key_until: Option<Mono>,
 }
 
 impl Part {

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     backend::erased::DynLock,
-    clock::Mono,
+    clock::{Clock, Mono},
     ending::LossReason,
     engine::{Answer, Call, Input, StoreCall},
     error::{BackendError, LockError},
@@ -51,6 +51,10 @@ impl Driver {
 
     pub(crate) fn runtime(&self) -> &Handle {
         &self.services.runtime
+    }
+
+    pub(crate) fn clock(&self) -> Clock {
+        self.services.clock
     }
 
     pub(crate) fn now(&self) -> Mono {

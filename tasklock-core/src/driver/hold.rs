@@ -101,6 +101,10 @@ impl Hold {
         self.acquired
     }
 
+    pub(crate) fn expires(&self) -> bool {
+        self.options.expires()
+    }
+
     pub(crate) fn ends_by_itself(&self) -> bool {
         self.options.ends_by_itself()
     }
@@ -144,7 +148,7 @@ impl Hold {
         self.options.max_hold
     }
 
-    pub(super) fn max_until(&self) -> Mono {
+    pub(crate) fn max_until(&self) -> Mono {
         self.options.max_hold.map_or(Mono::NEVER, |max| self.acquired.after(max))
     }
 

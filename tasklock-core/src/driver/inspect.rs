@@ -53,6 +53,13 @@ impl Driver {
         stripe.find(key).and_then(|slot| stripe.slot(slot)).is_some_and(|slot| slot.tasks.holds().next().is_some())
     }
 
+    /// The holder of a lock that tasks of this process wait for, as far as it is known without a call to the store.
+    pub(crate) fn known_holder(&self, key: &Key) -> Option<Arc<Holder>> {
+        let mut stripe = self.stripes.of(key);
+        let slot = stripe.find(key)?;
+        stripe.slot(slot)?.tasks.known_holder(self.now())
+    }
+
     pub(crate) fn stats(&self) -> Stats {
         let background = self.services.closing.background.load(Ordering::Acquire);
         let mut stats = Stats { background, queued_calls: self.services.admission.queued(), ..Stats::default() };

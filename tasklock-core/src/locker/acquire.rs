@@ -24,7 +24,7 @@ impl Locker {
     ///
     /// | error | cause |
     /// |---|---|
-    /// | [`LockError::Timeout`] | the lock was not free within `wait` |
+    /// | [`LockError::Timeout`] | the lock was not free within `wait`, or this limited wait has ended a deadlock |
     /// | [`LockError::Held`] | the lock is held, and `wait` is zero |
     /// | [`LockError::WouldDeadlock`] | the calling body already holds `key` |
     /// | [`LockError::Deadlock`] | bodies wait for each other, and the locker has [`OnDeadlock::Fail`](crate::OnDeadlock::Fail) |
@@ -119,7 +119,7 @@ async fn take_over(locker: &Locker, wanted: Wanted<'_>, mut error: LockError) ->
 
 /// Waits in the queue of this process until the task has a lock that it can use.
 async fn wait(locker: &Locker, wanted: Wanted<'_>, mut now: Mono) -> Result<Guard, LockError> {
-    let Wanted { key, options, .. } = wanted;
+    let options = wanted.options;
     let driver = locker.driver();
     let mut task = None;
     loop {
@@ -128,7 +128,7 @@ async fn wait(locker: &Locker, wanted: Wanted<'_>, mut now: Mono) -> Result<Guar
             Enqueued::Ended(acquired) => acquired,
             Enqueued::Waiting(waiting) => match Watch::start(locker, wanted) {
                 None => waiting.await,
-                Some(watch) => Box::pin(unless_deadlocked(waiting, watch, key)).await,
+                Some(watch) => Box::pin(unless_deadlocked(waiting, watch)).await,
             },
         };
         match acquired {
@@ -155,10 +155,10 @@ async fn wait(locker: &Locker, wanted: Wanted<'_>, mut now: Mono) -> Result<Guar
     }
 }
 
-async fn unless_deadlocked(waiting: Waiting<'_>, watch: Watch, key: &Key) -> Acquired {
+async fn unless_deadlocked(waiting: Waiting<'_>, watch: Watch) -> Acquired {
     tokio::select! {
         biased;
         acquired = waiting => acquired,
-        cycle = watch.deadlock() => Acquired::Failed(LockError::Deadlock { key: key.clone(), cycle }.into()),
+        error = watch.deadlock() => Acquired::Failed(error.into()),
     }
 }

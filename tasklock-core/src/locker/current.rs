@@ -14,6 +14,7 @@ use tokio::task::{Id, try_id};
 
 use super::lease::Lease;
 use crate::{
+    clock::Mono,
     driver::driver::Driver,
     key::name::Key,
     mode::Mode,
@@ -46,6 +47,20 @@ pub(super) struct Frame {
 pub(super) struct Bodies {
     innermost: Arc<Frame>,
     task: Option<Id>,
+}
+
+/// Identifies a body for as long as some [`Bodies`] include it.
+pub(super) type BodyId = usize;
+
+/// One of some [`Bodies`], with the locks that it keeps while the code waits.
+#[derive(Clone, Copy)]
+pub(super) struct Keeper<'a> {
+    pub(super) id: BodyId,
+    /// The ID of the driver of its locks.
+    pub(super) driver: usize,
+    /// When a maximum hold cancels this body, or the code that it waits for.
+    pub(super) cancelled: Mono,
+    frame: &'a Frame,
 }
 
 /// The code that has started a detached body.
@@ -128,31 +143,60 @@ impl Bodies {
         self.task == try_id() && RUNNING.try_with(|frame| Arc::ptr_eq(frame, &self.innermost)).unwrap_or(false)
     }
 
-    pub(super) fn may_hang(&self) -> bool {
-        self.lasting().next().is_some()
+    pub(super) fn keep_a_lock(&self) -> bool {
+        self.keepers().any(|keeper| keeper.keys().next().is_some())
     }
 
-    /// Returns the bodies that wait without end. A body that is cancelled after some time ends the wait of its whole task, and
-    /// so of that task's callers. It does not end a detached body.
-    fn lasting(&self) -> impl Iterator<Item = &Frame> {
-        let cancels = |frame: &&Frame| frame.is_cancellable.load(Ordering::Relaxed) && frame.lease.0.ends_by_itself();
-        let freed = self.innermost.blocked(self.task).find(cancels).map(|frame| frame.task);
-        self.innermost.blocked(self.task).take_while(move |frame| Some(frame.task) != freed)
+    /// Returns the bodies from the innermost one outwards.
+    ///
+    /// A body that is cancelled ends the wait of its whole task, and so of that task's callers. It does not end a detached body.
+    /// So each task inherits the earliest cancellation from the tasks inside it. If the cause is a lease without renewal, the
+    /// bodies are left out: that lease is meant to expire, and its holder may extend it.
+    pub(super) fn keepers(&self) -> impl Iterator<Item = Keeper<'_>> {
+        let frames: Vec<_> = self.innermost.blocked(self.task).collect();
+        let mut keepers = Vec::new();
+        let mut cancelled = Mono::NEVER;
+        for of_task in frames.chunk_by(|inner, outer| inner.task == outer.task) {
+            for frame in of_task.iter().filter(|frame| frame.is_cancellable.load(Ordering::Relaxed)) {
+                if frame.lease.0.expires() {
+                    return keepers.into_iter();
+                }
+                // Keys are acquired in their order, so the first one reaches its maximum hold first. But a lent one may have none.
+                let max_hold = frame.leases()[0].0.max_until().min(frame.lease.0.max_until());
+                cancelled = cancelled.min(max_hold);
+            }
+            let id = |frame: &Frame| std::ptr::from_ref(frame).addr();
+            keepers.extend(of_task.iter().map(|frame| Keeper {
+                id: id(frame),
+                driver: frame.locker,
+                cancelled,
+                frame,
+            }));
+        }
+        keepers.into_iter()
     }
 
-    /// Returns the leases that keep all other tasks out for as long as these bodies run, each with the ID of its driver.
-    pub(super) fn kept(&self) -> impl Iterator<Item = (usize, &Lease)> {
-        self.lasting().flat_map(|frame| frame.leases().iter().filter(is_kept).map(|lease| (frame.locker, lease)))
-    }
-
-    /// Returns the lease of `key` if it is among those that are [kept](Bodies::kept).
-    pub(super) fn kept_lease(&self, driver: &Arc<Driver>, key: &Key) -> Option<&Lease> {
-        self.lasting().find_map(|frame| frame.lease_of(driver, key)).filter(is_kept)
+    /// Returns the body that keeps `key`, and its lease.
+    pub(super) fn keeper_of(&self, driver: &Arc<Driver>, key: &Key) -> Option<(Keeper<'_>, &Lease)> {
+        let found = self.keepers().find_map(|keeper| Some((keeper, keeper.frame.lease_of(driver, key)?)));
+        found.filter(|(_, lease)| is_kept(lease))
     }
 }
 
-fn is_kept(Lease(hold): &&Lease) -> bool {
-    hold.mode() == Mode::Exclusive && hold.is_held() && !hold.ends_by_itself()
+impl<'a> Keeper<'a> {
+    pub(super) fn keys(self) -> impl Iterator<Item = &'a Key> {
+        self.frame.leases().iter().filter(|lease| is_kept(lease)).map(Lease::key)
+    }
+
+    /// An upper bound for the number of its keys, in constant time.
+    pub(super) fn size(self) -> usize {
+        self.frame.leases().len()
+    }
+}
+
+/// Whether the lease keeps all other tasks out for as long as its body runs, or until its maximum hold.
+fn is_kept(Lease(hold): &Lease) -> bool {
+    hold.mode() == Mode::Exclusive && hold.is_held() && !hold.expires()
 }
 
 impl Awaiting {

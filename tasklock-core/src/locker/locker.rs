@@ -2,8 +2,6 @@
 
 use std::{fmt, sync::Arc};
 
-use tokio::sync::Mutex;
-
 use super::{guard::Guard, owners::Owners};
 use crate::{
     backend::Capabilities,
@@ -57,14 +55,12 @@ struct Inner {
     prefix: Prefix,
     options: Arc<Options>,
     owners: Arc<Owners>,
-    /// Held during a search for a deadlock at the store.
-    searching: Arc<Mutex<()>>,
 }
 
 impl Locker {
     pub(crate) fn of(handle: DriverHandle, prefix: Prefix, options: Options) -> Self {
-        let (owners, searching) = Default::default();
-        Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners, searching }))
+        let owners = Arc::default();
+        Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners }))
     }
 
     /// Returns what the backend can do.
@@ -139,10 +135,6 @@ impl Locker {
 
     pub(crate) fn owners(&self) -> &Arc<Owners> {
         &self.0.owners
-    }
-
-    pub(super) fn searching(&self) -> &Mutex<()> {
-        &self.0.searching
     }
 
     /// Converts the keys. An empty list is an error.

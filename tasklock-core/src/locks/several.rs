@@ -106,10 +106,11 @@ async fn one_by_one(
             }
         })?;
         losses.push(loss(guard.lease().clone()));
+        part.first_key_until.get_or_insert(guard.lease().0.max_until());
         guards.push(guard);
         part.is_begun = true;
         // The loss of an earlier key ends the call.
-        part.has_other_end = options.ends_by_itself();
+        part.has_other_end = options.expires();
     }
     guards.check().map(|()| guards)
 }

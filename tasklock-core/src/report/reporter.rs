@@ -56,6 +56,7 @@ pub(crate) enum Report {
     Broken,
     Deadlock { cycle: Vec<Blocked> },
     NotSearched { error: LockError },
+    PartlySearched { cause: String },
     Panicked { text: String },
     BodyDropped,
     Job { text: String, is_problem: bool },
@@ -132,6 +133,9 @@ impl Reporter {
             }
             Report::NotSearched { error } => {
                 tracing::debug!(target: "tasklock", key = %shown, backend, "no search for a deadlock: {}", Escaped(error));
+            }
+            Report::PartlySearched { cause } => {
+                tracing::warn!(target: "tasklock", key = %shown, backend, "the search for deadlocks is incomplete: {}", Escaped(cause));
             }
             Report::Panicked { text } => {
                 tracing::error!(target: "tasklock", key = %shown, backend, "a detached body panicked after its caller had gone: {}", Escaped(text));

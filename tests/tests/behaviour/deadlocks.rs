@@ -1,6 +1,9 @@
 //! Bodies that wait for each other. Each locker on a common store stands for a process.
 
+mod limits;
+mod older_clients;
 mod random;
+mod sizes;
 
 use std::{
     future::pending,
@@ -12,7 +15,7 @@ use std::{
 };
 
 use tasklock::{
-    LockError, Locker, LockerBuilder, MemoryLock, OnDeadlock, OnLost, Renew, RetryPolicy, Ttl,
+    LockError, Locker, LockerBuilder, MemoryLock, OnDeadlock, Renew, Ttl,
     backend::{
         AcquireReply, AsyncLock, BoxFuture, Capabilities, Claim, Extensions, ReleaseReply, RenewReply, Request,
         StepResult, ValueChange, ValueStore, WaitReply,
@@ -36,6 +39,10 @@ const S: fn(u64) -> Duration = Duration::from_secs;
 struct Counted {
     store: MemoryLock,
     calls: Arc<AtomicUsize>,
+    /// The calls that change a value.
+    writes: Arc<AtomicUsize>,
+    /// The duration of each call for a value.
+    latency: Duration,
     keeps_objects: bool,
 }
 
@@ -50,10 +57,24 @@ impl Counted {
         &self.store
     }
 
-    async fn has_edge(&self, held: &str) -> bool {
-        let key = tasklock::__private::stored_key(&format!("tasklock:{held}\nwaits"));
-        self.store.value(&key).await.unwrap().is_some()
+    async fn delayed<T>(&self, call: impl Future<Output = T>) -> T {
+        if !self.latency.is_zero() {
+            sleep(self.latency).await;
+        }
+        call.await
     }
+
+    async fn edges(&self, held: &str) -> Option<String> {
+        self.store.value(&edges_key(held)).await.unwrap()
+    }
+
+    async fn has_edge(&self, held: &str) -> bool {
+        self.edges(held).await.is_some()
+    }
+}
+
+fn edges_key(held: &str) -> Key {
+    tasklock::__private::stored_key(&format!("tasklock:{held}\nwaits"))
 }
 
 impl AsyncLock for Counted {
@@ -92,11 +113,12 @@ impl AsyncLock for Counted {
 
 impl ValueStore for Counted {
     fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>> {
-        self.values().value(key)
+        Box::pin(self.delayed(async { self.values().value(key).await }))
     }
 
     fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>> {
-        self.values().change(key, change)
+        self.writes.fetch_add(1, SeqCst);
+        Box::pin(self.delayed(async { self.values().change(key, change).await }))
     }
 
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
@@ -287,10 +309,10 @@ async fn a_cycle_through_two_stores_is_found_in_one_process() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_cycle_that_ends_by_itself_is_not_reported() {
+async fn a_cycle_that_ends_without_a_failure_is_not_reported() {
     const LONG: Duration = Duration::from_secs(200);
     type Case = fn(&Locker) -> Task;
-    let cases: [Case; 12] = [
+    let cases: [Case; 8] = [
         // The wait moves to another task, or is no longer polled.
         |lock| {
             let mut b = Box::pin(lock.key("b").synchronized(async {}));
@@ -309,20 +331,15 @@ async fn a_cycle_that_ends_by_itself_is_not_reported() {
                 Ok(())
             })
         },
-        |lock| inside(lock.key("a"), lock.key("b").wait(LONG).synchronized(async {})),
-        |lock| {
-            inside(lock.key("a"), lock.key("b").retry(RetryPolicy::default().max_attempts(500)).synchronized(async {}))
-        },
-        |lock| inside(lock.key("a").max_hold(LONG), lock.key("b").synchronized(async {})),
-        |lock| inside(lock.key("a").max_hold(LONG).on_lost(OnLost::Finish), lock.key("b").synchronized(async {})),
+        // A lease without renewal is meant to expire.
         |lock| inside(lock.key("a").ttl(LONG).renew(Renew::Off), lock.key("b").synchronized(async {})),
         // The end of another lease cancels the wait.
         |lock| {
-            let (middle, b) = (lock.key("middle").max_hold(LONG), lock.key("b"));
+            let (middle, b) = (lock.key("middle").ttl(LONG).renew(Renew::Off), lock.key("b"));
             inside(lock.key("a"), async { middle.synchronized(b.synchronized(async {})).await? })
         },
         |lock| {
-            let both = lock.all(["0", "b"]).max_hold(LONG);
+            let both = lock.all(["0", "b"]).ttl(LONG).renew(Renew::Off);
             inside(lock.key("a"), async move { both.synchronized(async {}).await })
         },
         |lock| {
@@ -401,6 +418,33 @@ async fn without_values_or_rights_only_one_process_is_searched() {
         only_failure([nest(&one, "c", "d"), nest(&one, "d", "c")]).await;
         tasks.iter().for_each(Task::abort);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn searches_that_keep_failing_cause_one_warning() {
+    let (log, _gathering) = logged();
+    let store = MemoryLock::new();
+    let (backend, faults) = Faulty::new(store.clone());
+    faults.always(Op::Value, Fault::Refuse);
+    let _busy = Locker::new(store).unwrap().acquire("busy").await.unwrap();
+    let lock = Locker::new(backend).unwrap();
+    let _waits = nest(&lock, "a", "busy");
+    sleep(S(300)).await;
+    assert_eq!(log.count("the search for deadlocks is incomplete: "), 1, "{:?}", log.lines());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_that_hangs_at_the_store_does_not_delay_a_cycle_within_the_process() {
+    let store = MemoryLock::new();
+    let (backend, faults) = Faulty::new(store.clone());
+    faults.always(Op::Change, Fault::Hang);
+    let _busy = Locker::new(store).unwrap().acquire("busy").await.unwrap();
+    let lock = fails(Locker::builder(backend)).build().unwrap();
+    let _waits = nest(&lock, "x", "busy");
+    sleep(S(1)).await;
+    let start = Instant::now();
+    only_failure([nest(&lock, "a", "b"), nest(&lock, "b", "a")]).await;
+    assert_eq!(start.elapsed().as_secs(), 3);
 }
 
 #[tokio::test(start_paused = true)]

@@ -12,10 +12,15 @@
 use super::edge::Edge;
 use crate::lease_id::LeaseId;
 
+/// How far each counter has to rise.
+const RISE: u64 = 2;
+
 #[derive(Default)]
 pub(super) struct Suspicion {
     waits: Vec<LeaseId>,
     counts: Option<Vec<u64>>,
+    /// How many searches have proven the cycle.
+    proofs: u64,
 }
 
 impl Suspicion {
@@ -23,11 +28,19 @@ impl Suspicion {
     pub(super) fn is_proven_by<'a>(&mut self, cycle: impl Iterator<Item = (&'a Edge, bool)> + Clone) -> bool {
         let waits: Vec<_> = cycle.clone().map(|(edge, _)| edge.wait).collect();
         let counts: Vec<_> = cycle.filter_map(|(edge, is_read)| is_read.then_some(edge.count)).collect();
-        if waits != self.waits {
-            *self = Suspicion { waits, counts: None };
-            return counts.is_empty();
-        }
-        let first = self.counts.get_or_insert_with(|| counts.clone());
-        first.iter().zip(counts).all(|(first, now)| now.saturating_sub(*first) >= 2)
+        let is_proven = if waits == self.waits {
+            let first = self.counts.get_or_insert_with(|| counts.clone());
+            first.iter().zip(counts).all(|(first, now)| now.saturating_sub(*first) >= RISE)
+        } else {
+            *self = Suspicion { waits, counts: None, proofs: 0 };
+            counts.is_empty()
+        };
+        self.proofs += u64::from(is_proven);
+        is_proven
+    }
+
+    /// Whether the next search should come soon. After its own proof, a process still raises its counters for the others.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.proofs <= RISE
     }
 }

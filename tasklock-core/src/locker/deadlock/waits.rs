@@ -1,104 +1,213 @@
 //! [`Wait`], and the table of the long waits in this process.
+//!
+//! The table leads from a held key to its body, and from the body to its waits. So its size is the sum of keys and waits, although
+//! each pair of them is an edge.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
-    },
+    collections::{BTreeMap, BTreeSet, HashMap},
+    sync::{Arc, Mutex},
 };
 
 use tokio::sync::watch;
 
-use super::edge::Edge;
+use super::edge::{Edge, Limit, LimitKind};
 use crate::{
+    clock::{Mono, wall_micros},
+    driver::waiting::Wanted,
     holder::Blocked,
     key::name::Key,
     lease_id::LeaseId,
-    locker::{current::Bodies, locker::Locker},
+    locker::{
+        current::{Bodies, BodyId, Keeper},
+        locker::Locker,
+    },
     mutex::lock,
     options::OnDeadlock,
 };
 
-/// How many reported cycles a wait remembers.
-const REMEMBERED: usize = 16;
-
-/// The driver and the hash of a held key, and the ID of a wait.
-type Entry = (usize, u64, LeaseId);
-
-/// The hash of each key in a cycle, with its holder.
-type Locks = Vec<(u64, String)>;
-
 /// One table for all lockers, because a body may wait for a lock of another locker.
-static WAITS: Mutex<BTreeMap<Entry, Arc<Wait>>> = Mutex::new(BTreeMap::new());
+static TABLE: Mutex<Table> = Mutex::new(Table { held: BTreeSet::new(), bodies: BTreeMap::new() });
 
-/// A task inside a body waits for a lock, without a limit.
+/// The ID of a driver, and the hash of a key.
+type HeldKey = (usize, u64);
+
+struct Table {
+    held: BTreeSet<(HeldKey, BodyId)>,
+    bodies: BTreeMap<BodyId, Body>,
+}
+
+/// A body with at least one wait. That wait keeps the [`BodyId`] in use.
+struct Body {
+    keys: Vec<HeldKey>,
+    waits: BTreeMap<LeaseId, Arc<Wait>>,
+    /// The signatures of the reported cycles.
+    reported: BTreeSet<u64>,
+}
+
+/// A task inside a body waits for a lock.
 pub(super) struct Wait {
     pub(super) id: LeaseId,
     pub(super) locker: Locker,
     pub(super) wanted: Key,
     pub(super) bodies: Bodies,
-    /// See [`Edge::count`].
-    pub(super) count: AtomicU64,
-    /// Ends the wait with this cycle. The channel is closed when the wait is over.
-    pub(super) verdict: watch::Sender<Option<Arc<[Blocked]>>>,
-    reported: Mutex<VecDeque<Locks>>,
+    /// Ends the wait. The channel is closed when the wait is over.
+    pub(super) verdict: watch::Sender<Option<Verdict>>,
+    /// When the wait ends with `Timeout`.
+    times_out: Mono,
+    /// When the maximum hold of an earlier key ends the call of `all`.
+    cancelled: Mono,
+    /// The wall clock minus the monotonic clock, in microseconds.
+    clock_offset: i128,
+    /// The [`Edge::count`] of each held key whose edge was sent to the store.
+    counts: Mutex<HashMap<Key, u64>>,
+}
+
+/// How a wait ends a deadlock.
+#[derive(Clone)]
+pub(super) enum Verdict {
+    Timeout,
+    Deadlock(Arc<[Blocked]>),
 }
 
 /// The wait is in the table until this is dropped.
-pub(super) struct Entered(Vec<Entry>);
+pub(super) struct Entered {
+    wait: LeaseId,
+    bodies: Vec<BodyId>,
+}
 
 impl Wait {
-    pub(super) fn new(locker: &Locker, wanted: &Key, bodies: Bodies) -> Self {
-        let (count, verdict, reported) = Default::default();
-        Wait { id: LeaseId::fresh(), locker: locker.clone(), wanted: wanted.clone(), bodies, count, verdict, reported }
+    pub(super) fn new(locker: &Locker, wanted: Wanted<'_>, bodies: Bodies) -> Self {
+        // The time of the last attempt is unknown. It counts as the first limit, because this caller expects a `Timeout` anyway.
+        let counts_attempts = wanted.options.retry.attempts_allowed() < u32::MAX;
+        let times_out = if counts_attempts { wanted.since } else { wanted.options.end_of_wait(wanted.since) };
+        // The wall clock does not follow paused time. All lockers of such a test share the monotonic clock instead.
+        let clock = locker.driver().clock();
+        let clock_offset = if clock.is_paused() { 0 } else { i128::from(wall_micros()) - micros(clock.now()) };
+        Wait {
+            id: LeaseId::fresh(),
+            locker: locker.clone(),
+            wanted: wanted.key.clone(),
+            bodies,
+            verdict: watch::Sender::default(),
+            times_out,
+            cancelled: wanted.part.first_key_until.unwrap_or(Mono::NEVER),
+            clock_offset,
+            counts: Mutex::default(),
+        }
     }
 
     pub(super) fn enter(self: &Arc<Self>) -> Entered {
-        let entries = self.bodies.kept().map(|(driver, lease)| (driver, lease.key().hash64(), self.id));
-        let entered = Entered(entries.collect());
-        lock(&WAITS).extend(entered.0.iter().map(|entry| (*entry, self.clone())));
+        let mut entered = Entered { wait: self.id, bodies: Vec::new() };
+        let Table { held, bodies } = &mut *lock(&TABLE);
+        for keeper in self.bodies.keepers() {
+            let body = bodies.entry(keeper.id).or_insert_with(|| {
+                let keys: Vec<_> = keeper.keys().map(|key| (keeper.driver, key.hash64())).collect();
+                held.extend(keys.iter().map(|key| (*key, keeper.id)));
+                Body { keys, waits: BTreeMap::new(), reported: BTreeSet::new() }
+            });
+            body.waits.insert(self.id, self.clone());
+            entered.bodies.push(keeper.id);
+        }
         entered
+    }
+
+    /// Whether the wait is for a lock of this locker.
+    pub(super) fn is_at(&self, locker: &Locker) -> bool {
+        self.locker.driver().id() == locker.driver().id()
+    }
+
+    /// Returns the bodies that hold locks of the wait's own locker. Only their edges can go to its store.
+    pub(super) fn own_keepers(&self) -> impl Iterator<Item = Keeper<'_>> {
+        self.bodies.keepers().filter(|keeper| keeper.driver == self.locker.driver().id())
     }
 
     /// Returns the edge from the lock `held` of this locker. Once that is `None`, it stays so.
     pub(super) fn edge(&self, locker: &Locker, held: &Key) -> Option<Edge> {
-        let goes_on = !self.verdict.is_closed() && self.verdict.borrow().is_none();
-        let lease = self.bodies.kept_lease(locker.driver(), held).filter(|_| goes_on)?;
+        if self.verdict.is_closed() || self.verdict.borrow().is_some() {
+            return None;
+        }
+        let (keeper, lease) = self.bodies.keeper_of(locker.driver(), held)?;
+        let max_hold = lease.0.max_until().min(keeper.cancelled).min(self.cancelled);
+        let (at, kind) = (self.times_out, LimitKind::Wait).min((max_hold, LimitKind::MaxHold));
+        let on_wall_clock = u64::try_from(micros(at) + self.clock_offset).unwrap_or(0);
         Some(Edge {
             wait: self.id,
-            count: self.count.load(Ordering::Acquire),
+            count: lock(&self.counts).get(held).copied().unwrap_or(0),
             may_fail: self.locker.options().on_deadlock == OnDeadlock::Fail,
+            limit: (at != Mono::NEVER).then_some(Limit { at: on_wall_clock, kind }),
             blocked: Blocked { holder: lease.0.owner().to_string(), holds: held.clone(), wants: self.wanted.clone() },
         })
     }
-}
 
-/// Returns true once for each cycle of locks, although a body may wait several times at once. `waits` are those of its bodies.
-pub(super) fn is_news(waits: &[Arc<Wait>], mut locks: Locks) -> bool {
-    locks.sort_unstable();
-    // Several watchers may find the cycle at one moment.
-    let _table = lock(&WAITS);
-    let is_news = !waits.iter().any(|wait| lock(&wait.reported).contains(&locks));
-    for mut reported in waits.iter().map(|wait| lock(&wait.reported)).filter(|reported| !reported.contains(&locks)) {
-        reported.truncate(REMEMBERED - 1);
-        reported.push_front(locks.clone());
+    /// The edge from `held` is about to be written.
+    pub(super) fn note_sent(&self, held: &Key) {
+        lock(&self.counts).entry(held.clone()).or_default();
     }
-    is_news
+
+    /// The store has confirmed the write of the edge from `held`.
+    pub(super) fn note_confirmed(&self, held: &Key) {
+        *lock(&self.counts).entry(held.clone()).or_default() += 1;
+    }
+
+    /// Returns the held keys whose edges were sent to the store.
+    pub(super) fn sent(&self) -> Vec<Key> {
+        lock(&self.counts).keys().cloned().collect()
+    }
+
+    pub(super) fn has_sent(&self) -> bool {
+        !lock(&self.counts).is_empty()
+    }
 }
 
-/// Returns the waits in the body that has this lock, each with its edge.
+fn micros(time: Mono) -> i128 {
+    i128::from(time.as_nanos() / 1_000)
+}
+
+/// Returns the waits in the body that has this lock, each with its edge. They are in the order of their IDs.
 pub(super) fn under(locker: &Locker, held: &Key) -> Vec<(Arc<Wait>, Edge)> {
-    let entry = |id| (locker.driver().id(), held.hash64(), LeaseId::from_u128(id));
-    let waits: Vec<_> = lock(&WAITS).range(entry(0)..=entry(u128::MAX)).map(|(_, wait)| wait.clone()).collect();
-    waits.into_iter().filter_map(|wait| wait.edge(locker, held).map(|edge| (wait, edge))).collect()
+    let key = (locker.driver().id(), held.hash64());
+    let mut waits = BTreeMap::new();
+    {
+        let table = lock(&TABLE);
+        // Several nested bodies have a reentrant lock.
+        let bodies = table.held.range((key, BodyId::MIN)..=(key, BodyId::MAX));
+        for body in bodies.filter_map(|(_, id)| table.bodies.get(id)) {
+            waits.extend(body.waits.iter().map(|(id, wait)| (*id, wait.clone())));
+        }
+    }
+    waits.into_values().filter_map(|wait| wait.edge(locker, held).map(|edge| (wait, edge))).collect()
+}
+
+/// Returns true unless one of these bodies has reported one of these signatures. The bodies then remember them.
+pub(super) fn is_news(bodies: &[BodyId], signatures: &[u64]) -> bool {
+    // Several searchers may find the cycle at one moment, so this is one step.
+    let mut table = lock(&TABLE);
+    let knows = |body: &Body| signatures.iter().any(|signature| body.reported.contains(signature));
+    if bodies.iter().filter_map(|id| table.bodies.get(id)).any(knows) {
+        return false;
+    }
+    for id in bodies {
+        if let Some(body) = table.bodies.get_mut(id) {
+            body.reported.extend(signatures);
+        }
+    }
+    true
 }
 
 impl Drop for Entered {
     fn drop(&mut self) {
-        let mut waits = lock(&WAITS);
-        let removed: Vec<_> = self.0.iter().map(|entry| waits.remove(entry)).collect();
-        // The last clone of a locker may run foreign code.
-        drop((waits, removed));
+        // Dropped after the table is unlocked, because the last clone of a locker may run foreign code.
+        let mut removed = Vec::new();
+        let Table { held, bodies } = &mut *lock(&TABLE);
+        for id in &self.bodies {
+            let Some(body) = bodies.get_mut(id) else { continue };
+            removed.push(body.waits.remove(&self.wait));
+            if body.waits.is_empty() {
+                for key in &body.keys {
+                    held.remove(&(*key, *id));
+                }
+                bodies.remove(id);
+            }
+        }
     }
 }

@@ -1,0 +1,163 @@
+//! The board: lockers with many edges tell each other which locks their searches have reached.
+//!
+//! Only a lock that some body waits for can be in a cycle, but its holder does not know who waits. So a locker with many edges
+//! *marks* the remote locks of its graph on the board, and writes the edges of its own locks only if they are marked.
+//!
+//! The board consists of the 32 short-lived values `PREFIX\nwanted/N`. The hash of a key selects the part, and gives a mark of six
+//! hexadecimal digits. A part is a sequence of such marks. Writers add theirs by compare-and-swap, and nobody removes any.
+//!
+//! A part without room becomes `*`, which marks every key. Nobody writes it again, so it expires and begins anew. So a collision,
+//! an old mark or a full part costs needless writes, and hides no cycle.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::values;
+use crate::{
+    backend::{
+        ValueChange,
+        value_store::{MOST, When},
+    },
+    error::{BackendError, LockError},
+    key::name::{Key, Prefix},
+    locker::locker::Locker,
+};
+
+const PART_BITS: u32 = 5;
+/// The hexadecimal digits of a mark.
+const DIGITS: usize = 6;
+/// The text of a full part.
+const EVERY_KEY: &str = "*";
+/// How often one search tries to change a part that other lockers change, too.
+const ATTEMPTS: usize = 4;
+
+type Mark = u32;
+
+/// What one search needs of one part of the board.
+pub(super) struct Visit {
+    part: u64,
+    wanted: BTreeSet<Mark>,
+    held: Vec<(Mark, Key)>,
+}
+
+/// Returns the visits that mark the `wanted` keys, and check the `held` ones.
+pub(super) fn visits<'a>(wanted: impl Iterator<Item = &'a Key>, held: Vec<Key>) -> Vec<Visit> {
+    let mut visits = BTreeMap::new();
+    for (part, mark) in wanted.map(place) {
+        visits.entry(part).or_insert_with(|| Visit::of(part)).wanted.insert(mark);
+    }
+    for key in held {
+        let (part, mark) = place(&key);
+        visits.entry(part).or_insert_with(|| Visit::of(part)).held.push((mark, key));
+    }
+    visits.into_values().collect()
+}
+
+impl Visit {
+    fn of(part: u64) -> Self {
+        Visit { part, wanted: BTreeSet::new(), held: Vec::new() }
+    }
+
+    /// Marks the wanted keys for the time `keep`, and returns the held keys that are marked.
+    pub(super) async fn run(self, locker: &Locker, keep: Duration) -> Result<Vec<Key>, LockError> {
+        let key = key_of(locker.prefix(), self.part);
+        for _ in 0..ATTEMPTS {
+            let text = values::get(locker, key.clone()).await?;
+            if text.as_deref() == Some(EVERY_KEY) {
+                return Ok(self.held.into_iter().map(|(_, key)| key).collect());
+            }
+            let marks = decode(text.as_deref().unwrap_or_default());
+            if !self.wanted.is_empty() {
+                // Even without a new mark, because the write keeps the part from expiring.
+                let to = Some((encode(&(&marks | &self.wanted)), keep.into()));
+                let when = text.map_or(When::Absent, When::Equal);
+                if !values::change(locker, key.clone(), ValueChange { when, to }).await? {
+                    continue;
+                }
+            }
+            return Ok(self.held.into_iter().filter(|(mark, _)| marks.contains(mark)).map(|(_, key)| key).collect());
+        }
+        Err(BackendError::transient("too many processes change the list of wanted keys at once").into())
+    }
+}
+
+fn key_of(prefix: &Prefix, part: u64) -> Key {
+    // No key of a user has a line break.
+    Key::stored(&format!("{}\nwanted/{part}", prefix.as_str()))
+}
+
+/// Returns the part and the mark of a key.
+fn place(key: &Key) -> (u64, Mark) {
+    // The multiplication lets the high bits depend on the whole name.
+    let hash = fnv(key.name()).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let part = hash >> (u64::BITS - PART_BITS);
+    let mark = (hash << PART_BITS) >> (u64::BITS as usize - 4 * DIGITS);
+    (part, mark as Mark)
+}
+
+/// FNV-1a, which is equal in all processes.
+fn fnv(name: &str) -> u64 {
+    name.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+fn encode(marks: &BTreeSet<Mark>) -> String {
+    if marks.len() * DIGITS > MOST {
+        return EVERY_KEY.to_owned();
+    }
+    marks.iter().map(|mark| format!("{mark:0DIGITS$x}")).collect()
+}
+
+/// Skips what is no mark.
+fn decode(text: &str) -> BTreeSet<Mark> {
+    let mark = |digits| Mark::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok();
+    text.as_bytes().chunks_exact(DIGITS).filter_map(mark).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep;
+
+    use super::*;
+    use crate::{MemoryLock, key::name::IntoKey as _};
+
+    const KEEP: Duration = Duration::from_secs(25);
+
+    fn keys(name: &str, count: usize) -> Vec<Key> {
+        (0..count).map(|number| Key::new(format!("{name}{number}")).unwrap()).collect()
+    }
+
+    async fn marked(locker: &Locker, wanted: &[Key], held: &[Key]) -> usize {
+        let mut marked = 0;
+        for visit in visits(wanted.iter(), held.to_vec()) {
+            marked += visit.run(locker, KEEP).await.unwrap().len();
+        }
+        marked
+    }
+
+    #[test]
+    fn the_format_is_frozen() {
+        let prefix = Prefix::new("shop").unwrap();
+        assert_eq!(key_of(&prefix, 31).as_str(), "shop:\nwanted/31");
+        assert_eq!(place(&"job:7".into_key_in(&prefix).unwrap()), (12, 0x64_d530));
+        assert_eq!(encode(&BTreeSet::from([0xab_cdef, 1])), "000001abcdef");
+        assert_eq!(decode("000001no hex\u{e4}\u{e4}\u{e4}abcdef12"), BTreeSet::from([1, 0xab_cdef]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_board_marks_every_key_until_it_expires() {
+        let locker = Locker::new(MemoryLock::new()).unwrap();
+        let wanted = keys("wanted", 30_000);
+        let others = keys("other", 100);
+        marked(&locker, &wanted[..5_000], &[]).await;
+        assert_eq!(marked(&locker, &[], &wanted[..5_000]).await, 5_000);
+        assert_eq!(marked(&locker, &[], &others).await, 0);
+
+        marked(&locker, &wanted, &[]).await;
+        sleep(KEEP / 2).await;
+        assert_eq!(marked(&locker, &wanted[..500], &others).await, 100);
+        sleep(KEEP * 3 / 4).await;
+        assert_eq!(marked(&locker, &[], &others).await, 0);
+    }
+}

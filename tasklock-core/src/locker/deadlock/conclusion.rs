@@ -1,0 +1,85 @@
+//! What follows from a proven cycle: one report in each process, and the end of at most one wait.
+//!
+//! The choice depends only on the edges, so all processes choose the same wait.
+//!
+//! | cycle | chosen wait | its error |
+//! |---|---|---|
+//! | The first limit is that of a wait. | that wait | `Timeout` |
+//! | The first limit is a maximum hold. | the wait under that lock | `Deadlock` |
+//! | There is no limit. | the highest ID among the waits with `OnDeadlock::Fail` | `Deadlock` |
+//!
+//! So a cycle with a limit fails the body that would have failed anyway. If that wait lacks `OnDeadlock::Fail`, no wait ends.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+use super::{
+    edge::{Edge, LimitKind},
+    graph::{Graph, Step},
+    waits::{self, Verdict},
+};
+use crate::report::reporter::Report;
+
+/// Whether all local edges of the cycle still exist. No edge returns after its end, so they have all existed at one moment.
+pub(super) fn lasts(graph: &Graph, cycle: &[&Step]) -> bool {
+    cycle.iter().all(|step| {
+        let held = &graph[step.from];
+        step.local.as_ref().is_none_or(|wait| wait.edge(&held.locker, &held.key).is_some())
+    })
+}
+
+/// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
+pub(super) fn conclude(graph: &Graph, cycle: &[&Step]) {
+    let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
+    if is_news(graph, cycle) {
+        let wanted = &graph[cycle[0].to];
+        wanted.locker.driver().report(&wanted.key, Report::Deadlock { cycle: blocked() });
+    }
+    let Some(position) = chosen(cycle) else { return };
+    let Step { edge, local: Some(wait), .. } = cycle[position] else { return };
+    let verdict = if edge.limit.is_some_and(|limit| limit.kind == LimitKind::Wait) {
+        Verdict::Timeout
+    } else {
+        let mut from_chosen = blocked();
+        from_chosen.rotate_left(position);
+        Verdict::Deadlock(from_chosen.into())
+    };
+    wait.verdict.send_replace(Some(verdict));
+}
+
+/// Returns the position of the wait that has to end.
+fn chosen(cycle: &[&Step]) -> Option<usize> {
+    let edges = || cycle.iter().map(|step| &step.edge).enumerate();
+    let first_limit = edges().filter(|(_, edge)| edge.limit.is_some()).min_by_key(|(_, edge)| (edge.limit, edge.wait));
+    let highest_id = || edges().filter(|(_, edge)| edge.may_fail).max_by_key(|(_, edge)| edge.wait);
+    let (position, edge) = first_limit.or_else(highest_id)?;
+    edge.may_fail.then_some(position)
+}
+
+/// Bodies that wait several times at once form many cycles. These are one deadlock if they have the same locks or the same bodies.
+fn is_news(graph: &Graph, cycle: &[&Step]) -> bool {
+    let mut own_bodies = Vec::new();
+    let mut by_locks = 0;
+    let mut by_bodies = 0;
+    for step in cycle {
+        let Edge { wait, blocked, .. } = &step.edge;
+        let driver = graph[step.from].locker.driver();
+        by_locks ^= hash((&blocked.holds, &blocked.holder));
+        by_bodies ^= match step.local.as_ref().map(|wait| wait.bodies.keeper_of(driver, &blocked.holds)) {
+            Some(Some((keeper, _))) => {
+                own_bodies.push(keeper.id);
+                hash(keeper.keys().next())
+            }
+            // The lease has just ended, so the table may have forgotten an earlier report.
+            Some(None) => return false,
+            // A value does not name the body, but all keys of a body have the same waits.
+            None => hash(wait),
+        };
+    }
+    waits::is_news(&own_bodies, &[by_locks, by_bodies])
+}
+
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,129 @@
+//! [`Schedule`]: the long waits of one locker, and when each of them is searched next.
+//!
+//! A new wait is due at once. Its pauses then grow by half, from 1 s to 15 s. All waits with the longest pause are due together, so
+//! they share one search. A wait in a cycle that awaits its proof has the shortest pause.
+//!
+//! One search takes a limited number of wanted keys. Waits with an edge at the store go first, because another process may need
+//! their counters. So a backlog of other waits does not delay a proof.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{suspicion::Suspicion, values, waits::Wait};
+use crate::lease_id::LeaseId;
+
+const FIRST_PAUSE: Duration = Duration::from_secs(1);
+const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+/// How long a value outlasts the pause after its write.
+const MARGIN: Duration = Duration::from_secs(10);
+/// A value with this lifetime lasts until the next search of any wait.
+pub(super) const LONGEST_KEEP: Duration = LONGEST_PAUSE.saturating_add(MARGIN);
+/// The most wanted keys from which one search starts.
+const MOST_WANTED: usize = 2_048;
+/// With more edges than these, a locker writes only those that other processes need.
+const FEW_EDGES: usize = 64;
+
+pub(super) struct Schedule {
+    entries: BTreeMap<LeaseId, Entry>,
+    /// The sum of [`Entry::edges`].
+    edges: usize,
+    /// No entry is due before this time.
+    next_search: Option<Instant>,
+    /// A locker with many edges makes no search before this time, so that each search serves many waits.
+    rests_until: Instant,
+    /// When the waits with the longest pause are due.
+    common_search: Instant,
+}
+
+pub(super) struct Entry {
+    wait: Arc<Wait>,
+    /// The number of edges that the wait could write.
+    edges: usize,
+    due: Instant,
+    /// The pause after the next search.
+    pause: Duration,
+    pub(super) suspicion: Suspicion,
+    /// False if the store has no short-lived values, or has rejected them.
+    pub(super) uses_store: bool,
+}
+
+impl Schedule {
+    pub(super) fn new() -> Self {
+        let now = Instant::now();
+        Schedule { entries: BTreeMap::new(), edges: 0, next_search: None, rests_until: now, common_search: now }
+    }
+
+    pub(super) fn add(&mut self, wait: Arc<Wait>) {
+        let due = Instant::now();
+        let edges = wait.own_keepers().map(|keeper| keeper.size()).sum();
+        let uses_store = values::exist_at(&wait.locker);
+        let entry = Entry { wait, edges, due, pause: FIRST_PAUSE, suspicion: Suspicion::default(), uses_store };
+        self.entries.insert(entry.wait.id, entry);
+        self.edges += edges;
+        self.next_search = Some(self.next_search.map_or(due, |next| next.min(due)));
+    }
+
+    pub(super) fn remove(&mut self, wait: LeaseId) {
+        self.edges -= self.entries.remove(&wait).map_or(0, |entry| entry.edges);
+    }
+
+    pub(super) fn entry(&mut self, wait: LeaseId) -> Option<&mut Entry> {
+        self.entries.get_mut(&wait)
+    }
+
+    pub(super) fn uses_store(&self, wait: LeaseId) -> bool {
+        self.entries.get(&wait).is_some_and(|entry| entry.uses_store)
+    }
+
+    pub(super) fn has_few_edges(&self) -> bool {
+        self.edges <= FEW_EDGES
+    }
+
+    /// Returns how long the store has to keep an edge of this wait.
+    pub(super) fn keep(&self, wait: LeaseId) -> Duration {
+        self.entries.get(&wait).map_or(FIRST_PAUSE, |entry| entry.pause) + MARGIN
+    }
+
+    pub(super) fn next_search(&self) -> Option<Instant> {
+        self.next_search.map(|next| if self.has_few_edges() { next } else { next.max(self.rests_until) })
+    }
+
+    /// Returns the waits for the next search, in the order of their IDs. So the same wait finds a cycle each time.
+    pub(super) fn due(&self) -> Vec<Arc<Wait>> {
+        let now = Instant::now();
+        let mut due: Vec<_> = self.entries.values().filter(|entry| entry.due <= now).collect();
+        due.sort_by_cached_key(|entry| (!entry.wait.has_sent(), entry.due));
+        let mut wanted = HashSet::new();
+        due.retain(|entry| {
+            if wanted.len() < MOST_WANTED {
+                wanted.insert(&entry.wait.wanted);
+            }
+            wanted.contains(&entry.wait.wanted)
+        });
+        due.sort_unstable_by_key(|entry| entry.wait.id);
+        due.into_iter().map(|entry| entry.wait.clone()).collect()
+    }
+
+    /// A search for the waits `searched` has ended. It has found the waits `suspected` in cycles that await their proof.
+    pub(super) fn plan(&mut self, searched: &[Arc<Wait>], suspected: &HashSet<LeaseId>) {
+        let now = Instant::now();
+        let others = searched.iter().map(|wait| &wait.id).filter(|id| !suspected.contains(id));
+        for id in others.chain(suspected) {
+            let Some(entry) = self.entries.get_mut(id) else { continue };
+            let pause = if suspected.contains(id) { SHORTEST_PAUSE } else { entry.pause };
+            if pause == LONGEST_PAUSE && self.common_search <= now {
+                self.common_search = now + LONGEST_PAUSE;
+            }
+            entry.due = if pause == LONGEST_PAUSE { self.common_search } else { now + pause };
+            entry.pause = LONGEST_PAUSE.min(pause * 3 / 2);
+        }
+        self.next_search = self.entries.values().map(|entry| entry.due).min();
+        self.rests_until = now + SHORTEST_PAUSE;
+    }
+}
