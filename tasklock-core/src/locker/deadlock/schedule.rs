@@ -4,7 +4,7 @@
 //! they share one search. A wait in a cycle that awaits its proof has the shortest pause.
 //!
 //! One search takes a limited number of wanted keys. Waits with an edge at the store go first, because another process may need
-//! their counters. So a backlog of other waits does not delay a proof.
+//! their counters. During a proof, the searches are small. So a backlog of other waits does not delay the proof.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -26,6 +26,7 @@ const MARGIN: Duration = Duration::from_secs(10);
 pub(super) const LONGEST_KEEP: Duration = LONGEST_PAUSE.saturating_add(MARGIN);
 /// The most wanted keys from which one search starts.
 const MOST_WANTED: usize = 2_048;
+const MOST_WANTED_DURING_PROOF: usize = 128;
 /// With more edges than these, a locker writes only those that other processes need.
 const FEW_EDGES: usize = 64;
 
@@ -33,6 +34,8 @@ pub(super) struct Schedule {
     entries: BTreeMap<LeaseId, Entry>,
     /// The sum of [`Entry::edges`].
     edges: usize,
+    /// The waits in cycles that await their proof.
+    suspected: HashSet<LeaseId>,
     /// No entry is due before this time.
     next_search: Option<Instant>,
     /// A locker with many edges makes no search before this time, so that each search serves many waits.
@@ -56,7 +59,14 @@ pub(super) struct Entry {
 impl Schedule {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Schedule { entries: BTreeMap::new(), edges: 0, next_search: None, rests_until: now, common_search: now }
+        Schedule {
+            entries: BTreeMap::new(),
+            edges: 0,
+            suspected: HashSet::new(),
+            next_search: None,
+            rests_until: now,
+            common_search: now,
+        }
     }
 
     pub(super) fn add(&mut self, wait: Arc<Wait>) {
@@ -70,6 +80,7 @@ impl Schedule {
     }
 
     pub(super) fn remove(&mut self, wait: LeaseId) {
+        self.suspected.remove(&wait);
         self.edges -= self.entries.remove(&wait).map_or(0, |entry| entry.edges);
     }
 
@@ -98,10 +109,11 @@ impl Schedule {
     pub(super) fn due(&self) -> Vec<Arc<Wait>> {
         let now = Instant::now();
         let mut due: Vec<_> = self.entries.values().filter(|entry| entry.due <= now).collect();
-        due.sort_by_cached_key(|entry| (!entry.wait.has_sent(), entry.due));
+        due.sort_by_cached_key(|entry| (!self.suspected.contains(&entry.wait.id), !entry.wait.has_sent(), entry.due));
+        let most = if self.suspected.is_empty() { MOST_WANTED } else { MOST_WANTED_DURING_PROOF };
         let mut wanted = HashSet::new();
         due.retain(|entry| {
-            if wanted.len() < MOST_WANTED {
+            if wanted.len() < most || self.suspected.contains(&entry.wait.id) {
                 wanted.insert(&entry.wait.wanted);
             }
             wanted.contains(&entry.wait.wanted)
@@ -116,7 +128,13 @@ impl Schedule {
         let others = searched.iter().map(|wait| &wait.id).filter(|id| !suspected.contains(id));
         for id in others.chain(suspected) {
             let Some(entry) = self.entries.get_mut(id) else { continue };
-            let pause = if suspected.contains(id) { SHORTEST_PAUSE } else { entry.pause };
+            let pause = if suspected.contains(id) {
+                self.suspected.insert(*id);
+                SHORTEST_PAUSE
+            } else {
+                self.suspected.remove(id);
+                entry.pause
+            };
             if pause == LONGEST_PAUSE && self.common_search <= now {
                 self.common_search = now + LONGEST_PAUSE;
             }

@@ -209,8 +209,8 @@ mod long {
         let busy = keys("busy", 320);
         let held = keys("held", 320);
         let _busy = lock.all(&busy).acquire().await.unwrap();
-        // Each pair of a held and a busy key is an edge, and the second body leads to all of them.
-        let _tasks = [body(&lock, &held, &busy), body(&lock, &keys("a", 1), &held)];
+        // Each pair of a held and a busy key is an edge, and the one wait of the third body leads to all of them.
+        let _tasks = [body(&lock, &held, &busy), body(&lock, &["a".to_owned()], &held), nest(&lock, "b", "a")];
         sleep(S(5)).await;
         assert_eq!(log.count("the search for deadlocks is incomplete: it follows at most 100000 pairs"), 1);
         assert_eq!(log.count("deadlock: "), 0);
