@@ -1,6 +1,8 @@
 //! [`Part`]: what one acquisition knows about the user's call that it belongs to.
 
-use crate::{clock::Mono, options::Options};
+use std::{num::NonZeroU32, time::Duration};
+
+use crate::options::Options;
 
 /// A call of `any`, `all` or a job consists of several acquisitions, all with the user's options. The default is a whole call.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
@@ -11,8 +13,23 @@ pub struct Part {
     pub is_begun: bool,
     /// The call may end although this key stays held, so this wait causes no deadlock.
     pub has_other_end: bool,
-    /// When the first key of `all` reaches its maximum hold, which ends the call.
-    pub first_key_until: Option<Mono>,
+    /// The time from the start of this part until the first key of `all` reaches its maximum hold, which ends the call.
+    pub max_hold_left: Option<Millis>,
+}
+
+/// A duration from 1 ms to 49 days. It keeps a [`Part`] within one word: each future of a lock has several copies of it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Millis(NonZeroU32);
+
+impl Millis {
+    pub(crate) fn nearest(duration: Duration) -> Self {
+        let millis = u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+        Millis(NonZeroU32::new(millis).unwrap_or(NonZeroU32::MIN))
+    }
+
+    pub(crate) fn duration(self) -> Duration {
+        Duration::from_millis(self.0.get().into())
+    }
 }
 
 impl Part {

@@ -26,7 +26,7 @@ use crate::{
     lease_id::LeaseId,
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     options::{Options, Wait},
-    part::Part,
+    part::{Millis, Part},
     report::reporter::Report,
     retry::ERROR_PAUSES,
     time_limits::{CallTimer, has_mostly_queued, is_long_attempt},
@@ -82,11 +82,13 @@ async fn one_by_one(
         lease.lost().await;
         lease.0.lost_error()
     };
+    let mut first_max_hold = Mono::NEVER;
     for key in keys {
         if give_up != Mono::NEVER {
             Arc::make_mut(&mut options).wait = Wait::For(give_up.since(driver.now()).max(SHORTEST_WAIT));
         }
         let begun = driver.now();
+        part.max_hold_left = (first_max_hold != Mono::NEVER).then(|| Millis::nearest(first_max_hold.since(begun)));
         let next = tokio::select! {
             biased;
             Some(error) = losses.next() => Err(error),
@@ -106,7 +108,7 @@ async fn one_by_one(
             }
         })?;
         losses.push(loss(guard.lease().clone()));
-        part.first_key_until.get_or_insert(guard.lease().0.max_until());
+        first_max_hold = first_max_hold.min(guard.lease().0.max_until());
         guards.push(guard);
         part.is_begun = true;
         // The loss of an earlier key ends the call.

@@ -90,7 +90,7 @@ impl Wait {
             bodies,
             verdict: watch::Sender::default(),
             times_out,
-            cancelled: wanted.part.first_key_until.unwrap_or(Mono::NEVER),
+            cancelled: wanted.part.max_hold_left.map_or(Mono::NEVER, |left| wanted.since.after(left.duration())),
             clock_offset,
             counts: Mutex::default(),
         }

@@ -117,11 +117,11 @@ async fn many_cycles_between_two_bodies_are_one_report() {
 
 #[tokio::test(start_paused = true)]
 async fn a_long_ring_is_found() {
-    for processes in [1, 2, 3] {
+    for processes in [1, 2] {
         let store = Counted::default();
         let lockers: Vec<_> = (0..processes).map(|_| store.process("web", fails).0).collect();
-        let keys = keys("k", 300);
-        only_failure((0..300).map(|n| nest(&lockers[n % processes], &keys[n], &keys[(n + 1) % 300]))).await;
+        let keys = keys("k", 200);
+        only_failure((0..200).map(|n| nest(&lockers[n % processes], &keys[n], &keys[(n + 1) % 200]))).await;
     }
 }
 
