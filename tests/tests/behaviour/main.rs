@@ -8,6 +8,7 @@ mod blocking_threads;
 mod bodies;
 mod cancellation;
 mod chaos;
+mod checklist;
 mod conformance;
 mod deadlines;
 mod deadlocks;
