@@ -173,11 +173,11 @@ early! {
 }
 
 /// The type of a parameter that a detached body may take along. `(&&Probe::of(&value)).carry(value)` selects the first of the two
-/// traits below that fits the type.
+/// traits below that fits the type. `Names` are the types in `T` that may be generic parameters, and so may not be `'static`.
 #[derive(Debug)]
-pub struct Probe<T>(PhantomData<fn(T)>);
+pub struct Probe<T, Names>(PhantomData<fn(T, Names)>);
 
-impl<T> Probe<T> {
+impl<T, Names> Probe<T, Names> {
     /// Takes only the type of the value.
     pub fn of(_: &T) -> Self {
         Probe(PhantomData)
@@ -192,7 +192,7 @@ pub trait CarryWhole {
     }
 }
 
-impl<T: Send> CarryWhole for &Probe<T> {}
+impl<T: Send, Names: Unpin> CarryWhole for &Probe<T, Names> {}
 
 /// The parameter stays with the caller, except for the fields that the body uses.
 pub trait CarryFields {
@@ -202,7 +202,7 @@ pub trait CarryFields {
     }
 }
 
-impl<T> CarryFields for Probe<T> {}
+impl<T, Names> CarryFields for Probe<T, Names> {}
 
 /// Makes the compiler warn of a `return` that comes before a variable of the options.
 #[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \

@@ -4,17 +4,22 @@
 //! then the function must still compile. Only the compiler knows whether a type is `Send`, so the type decides:
 //!
 //! ```text
-//! let permit = (&&Probe::of(&permit)).carry(permit);  // a `Box` if the type is `Send`, and otherwise the plain value
-//! move |_| async move { permit.number }               // captures a `Box` as a whole, and of a plain value only the field
+//! let permit = probe.carry(permit);      // a `Box` if the type is `Send`, and otherwise the plain value
+//! move |_| async move { permit.number }  // captures a `Box` as a whole, and of a plain value only the field
 //! ```
 //!
-//! No such test exists for `'static`. So a parameter stays with the caller unless its type plainly borrows nothing.
+//! No such test exists for `'static`. So a parameter stays with the caller if its type shows a lifetime, or may contain a generic
+//! parameter. A macro does not see those of its `impl`. But nearly all concrete types are `Unpin`, and a generic parameter is only if
+//! a bound says so. So the probe also requires `Unpin` of each plain name in the type.
 
 use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
 use syn::visit::{self, Visit};
-use syn::{Arm, Block, Expr, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg, Macro, Pat, Signature, Stmt, Type};
+use syn::{
+    Arm, Block, Expr, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg, GenericArgument, Macro, Pat, Signature,
+    Stmt, Type, TypePath,
+};
 
 use crate::attr::Args;
 use crate::function::{Function, Kind};
@@ -26,7 +31,8 @@ use crate::names::{Names, hidden};
 pub(crate) struct Carried {
     /// After the key has been computed.
     pub(crate) before_the_call: TokenStream,
-    pub(crate) in_the_body: TokenStream,
+    /// The statements that make the body capture a value, each with the number of named parameters before it.
+    pub(crate) captures: Vec<(usize, TokenStream)>,
 }
 
 /// How a body uses a parameter, apart from the variables that shadow it.
@@ -51,17 +57,21 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
     let krate = args.krate();
     let private = quote!(#krate::__private);
     let mut carried = Carried::default();
+    let mut earlier = Names::default();
 
     for (index, input) in function.sig.inputs.iter_mut().enumerate() {
         let FnArg::Typed(parameter) = input else { continue };
-        if !parameter.attrs.is_empty() || !is_plainly_static(&parameter.ty, &signature) {
+        let named_before = earlier.params.len();
+        earlier.collect(&parameter.pat);
+        let Some(leaves) = plain_names(&parameter.ty, &signature).filter(|_| parameter.attrs.is_empty()) else {
             continue;
-        }
+        };
+        let probe = quote!(#private::Probe::<_, (#(::core::marker::PhantomData<#leaves>,)*)>);
         if let (Pat::Wild(_), None) = (&*parameter.pat, rebound) {
             // In parentheses, or `#[tracing::instrument]` would record the parameter, and so require `Debug`.
             let name = hidden(&format!("unnamed_{index}"));
             *parameter.pat = Pat::Verbatim(quote!((#name)));
-            carried.add(&private, &name, quote!(&#name), Usage::Nowhere);
+            carried.add(&private, &name, quote!(#probe::of(&#name)), Usage::Nowhere, named_before);
             continue;
         }
         // Under `#[async_trait]`, a parameter `_` has the name `__arg0`, and only a `let` brings a parameter into the future.
@@ -74,20 +84,21 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
         if is_left_behind && !is_in_option {
             // The compiler must not call the user's `mut` needless.
             let mutability = binding.mutability;
-            carried.add(&private, name, quote!(&#mutability #name), usage(name, &body));
+            let position = names.params.iter().rposition(|other| other == name).unwrap_or(named_before);
+            carried.add(&private, name, quote!(#probe::of(&#mutability #name)), usage(name, &body), position);
         }
     }
     carried
 }
 
 impl Carried {
-    fn add(&mut self, private: &TokenStream, name: &Ident, reference: TokenStream, usage: Usage) {
+    fn add(&mut self, private: &TokenStream, name: &Ident, probe: TokenStream, usage: Usage, position: usize) {
         let (variable, value) = match usage {
             Usage::Whole => return,
             Usage::Fields => (name.clone(), quote!(#name)),
             Usage::Nowhere => {
                 let variable = hidden(&format!("with_{}", name.unraw()));
-                self.in_the_body.extend(quote!(let _ = &#variable.1;));
+                self.captures.push((position, quote!(let _ = &#variable.1;)));
                 (variable, quote!((#name, ())))
             }
         };
@@ -96,7 +107,7 @@ impl Carried {
             let mut #variable = {
                 #[allow(unused_imports)]
                 use #private::{CarryFields as _, CarryWhole as _};
-                (&&#private::Probe::of(#reference)).carry(#value)
+                (&&#probe).carry(#value)
             };
         });
     }
@@ -117,22 +128,49 @@ fn binding_of<'a>(pattern: &'a Pat, rebound: Option<&'a Vec<Stmt>>) -> Option<&'
     bindings.rev().find(|binding| binding.ident == parameter.ident)
 }
 
-/// Whether the type has no lifetime, and no name that may be a generic parameter. A macro does not see the parameters of its
-/// `impl`, so `Self` and all names in capitals count as generic.
-fn is_plainly_static(ty: &Type, signature: &Signature) -> bool {
-    fn all_plain(tokens: TokenStream, signature: &Signature) -> bool {
+/// Returns the names in the type that may be generic parameters of an `impl`. Returns `None` if the type may borrow in another way.
+fn plain_names(ty: &Type, signature: &Signature) -> Option<Vec<Ident>> {
+    fn is_plain(tokens: TokenStream, signature: &Signature) -> bool {
         tokens.into_iter().all(|token| match token {
-            TokenTree::Group(group) => all_plain(group.stream(), signature),
+            TokenTree::Group(group) => is_plain(group.stream(), signature),
             TokenTree::Punct(punct) => !"&'!".contains(punct.as_char()),
             TokenTree::Ident(name) => {
                 let is_declared = signature.generics.type_params().any(|generic| generic.ident == name);
-                let has_small_letter = name.to_string().chars().any(char::is_lowercase);
-                has_small_letter && !is_declared && name != "Self" && name != "impl"
+                let is_a_letter = name.to_string().len() == 1;
+                !is_declared && !is_a_letter && name != "Self" && name != "impl"
             }
             TokenTree::Literal(_) => true,
         })
     }
-    all_plain(ty.to_token_stream(), signature)
+
+    struct Leaves(Option<Vec<Ident>>);
+    impl Visit<'_> for Leaves {
+        fn visit_type_path(&mut self, ty: &TypePath) {
+            let segments = &ty.path.segments;
+            let begins_with_a_type =
+                segments.len() > 1 && segments[0].ident.to_string().starts_with(char::is_uppercase);
+            if ty.qself.is_some() || begins_with_a_type {
+                self.0 = None;
+            }
+            if let (Some(leaves), Some(name)) = (&mut self.0, ty.path.get_ident()) {
+                leaves.push(name.clone());
+            }
+            visit::visit_type_path(self, ty);
+        }
+
+        fn visit_generic_argument(&mut self, argument: &GenericArgument) {
+            // A name in capitals may be a constant, which the probe cannot take as a type.
+            let text = argument.to_token_stream().to_string();
+            if matches!(argument, GenericArgument::Type(Type::Path(_))) && !text.contains(char::is_lowercase) {
+                self.0 = None;
+            }
+            visit::visit_generic_argument(self, argument);
+        }
+    }
+
+    let mut leaves = Leaves(is_plain(ty.to_token_stream(), signature).then(Vec::new));
+    leaves.visit_type(ty);
+    leaves.0
 }
 
 fn usage(name: &Ident, body: &Block) -> Usage {
@@ -267,12 +305,14 @@ mod tests {
     }
 
     #[test]
-    fn a_type_that_may_borrow_is_not_plainly_static() {
+    fn a_type_that_may_borrow_is_not_probed() {
         let signature = syn::parse_str("async fn f<Store>()").unwrap();
-        let is_static = |ty| is_plainly_static(&syn::parse_str(ty).unwrap(), &signature);
-        assert!(["Permit", "Arc<dyn Pool>", "(u8, [sync::Guard; 2])"].into_iter().all(is_static));
-        for ty in ["&Permit", "Permit<'_>", "Arc<Store>", "Vec<T>", "Self::Item", "impl Send", "permit!()"] {
-            assert!(!is_static(ty), "{ty}");
+        let names = |ty| Some(plain_names(&syn::parse_str(ty).unwrap(), &signature)?.len());
+        let plain = ["DB", "Arc<dyn Pool>", "(u8, [sync::Guard; 2])", "Map<Key, Arc<Row>>"];
+        assert_eq!(plain.map(names), [1, 0, 1, 2].map(Some));
+        let generic = ["Arc<Store>", "Vec<T>", "Self", "Msg::Item", "<Msg as Job>::Item", "Array<u8, LEN>"];
+        for ty in ["&Permit", "Permit<'_>", "impl Send", "permit!()"].into_iter().chain(generic) {
+            assert_eq!(names(ty), None, "{ty}");
         }
     }
 }

@@ -180,10 +180,10 @@ use proc_macro::TokenStream;
 /// disconnects. **A statement that the body has sent, such as a `COMMIT`, then outlives the lock.**
 ///
 /// With `detach`, the body continues with its lock, as in `Locker::synchronized_detached`. It takes each parameter that it uses as a
-/// whole, and owned parameters such as `_permit`. These must be `Send`, and must not borrow.
+/// whole, and each one whose name begins with an underscore, such as `_permit`. These must be `Send`, and must not borrow.
 ///
-/// A parameter named `_`, or one that the body shadows, goes along if its type is `Send` and shows no lifetime, generic parameter or
-/// `Self`. A shadowed one must not occur in an option. All other parameters end with the caller, so call a guard `_permit` to be sure.
+/// In an `async fn`, a parameter `_` or a shadowed one goes along, too, if its type allows that: see `docs/commits.md`. All other
+/// parameters end with the caller, and so does each `_` inside a pattern. So call a guard `_permit`.
 ///
 /// # Examples
 ///

@@ -74,11 +74,18 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
 
 /// Generates statements that move whole parameters into a detached body. A closure would take only the fields that it uses, and
 /// leave a permit or a guard to the caller.
-pub(crate) fn whole(names: &Names, body: &Group) -> TokenStream {
+///
+/// `others` are further such statements, each with the number of named parameters before its own.
+pub(crate) fn whole(names: &Names, body: &Group, others: &[(usize, TokenStream)]) -> TokenStream {
     let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
-    let receiver = names.receiver.map(|span| Ident::new("self", span));
-    let taken = names.params.iter().chain(&receiver).filter(|name| is_taken_whole(name, names, &body));
-    quote!(#(let _ = &#taken;)*)
+    let capture = |name: &Ident| is_taken_whole(name, names, &body).then(|| quote!(let _ = &#name;));
+    let mut captures = others.to_vec();
+    captures.extend(names.params.iter().enumerate().filter_map(|(index, name)| Some((index, capture(name)?))));
+    captures.sort_by_key(|(position, _)| *position);
+    // A future drops its captures in the order of their first use, and a function drops its last parameter first.
+    let parameters = captures.into_iter().rev().map(|(_, statement)| statement);
+    let receiver = names.receiver.and_then(|span| capture(&Ident::new("self", span)));
+    parameters.chain(receiver).collect()
 }
 
 /// Whether a detached body uses this parameter, or its name shows that it is a guard, such as `_permit`.

@@ -224,13 +224,31 @@ async fn parameters_that_cannot_enter_a_task_stay_with_the_caller() {
         work(request).await
     }
     struct Service<T>(T);
-    impl<T: Send> Service<T> {
+    impl<Message: Send> Service<Message> {
         #[synchronized(key = "job", detach)]
-        async fn generic<Other: Send>(_: T, _: Self, _: Other, ended: Ended) -> Done {
+        async fn generic<Other: Send>(_: Message, _: Box<Message>, _: Self, _: Other, ended: Ended) -> Done {
             work(ended).await
         }
     }
     let text = String::from("borrowed");
     assert_finishes("job", |_, ended| local(Rc::new(()), &text, Request { ended, _local: Rc::new(()) })).await;
-    assert_finishes("job", |_, ended| Service::generic(&text, Service(&text), &text, ended)).await;
+    assert_finishes("job", |_, ended| Service::generic(&text, Box::new(&text), Service(&text), &text, ended)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn parameters_are_dropped_in_the_order_of_a_plain_function() {
+    struct Noted(&'static str, Ended);
+    impl Drop for Noted {
+        fn drop(&mut self) {
+            self.1.0.lock().unwrap().push(self.0.to_owned());
+        }
+    }
+    #[synchronized(key = "job", detach)]
+    async fn run(_connection: Noted, _: Noted, _transaction: Noted, used: Noted) {
+        assert_eq!(used.0, "d");
+    }
+    let dropped = Ended::default();
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Noted(name, dropped.clone()));
+    scope(Locker::new(MemoryLock::new()).unwrap(), run(a, b, c, d)).await.unwrap();
+    assert_eq!(*dropped.0.lock().unwrap(), ["d", "c", "b", "a"]);
 }
