@@ -237,7 +237,11 @@ pub(crate) fn describe(cycle: &[Blocked], show: impl Fn(&Key) -> String) -> Stri
     };
     let more = (cycle.len() > MOST).then(|| format!("and {} more", cycle.len() - MOST));
     let bodies = cycle.iter().take(MOST).map(body).chain(more).collect::<Vec<_>>().join("; ");
-    format!("deadlock: {bodies}. Acquire these keys in one order, or together with `all`")
+    let advice = match cycle {
+        [only] if only.holds == only.wants => "A body must not acquire its own key again, except with `reentrant`",
+        _ => "Acquire these keys in one order, or together with `all`",
+    };
+    format!("deadlock: {bodies}. {advice}")
 }
 
 /// The state of one lock at the store: its holders and its waiters.

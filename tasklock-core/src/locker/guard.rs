@@ -2,7 +2,7 @@
 
 use std::{fmt, ops::Deref, sync::Arc};
 
-use super::lease::Lease;
+use super::{current, lease::Lease};
 use crate::{
     backend::value_store::{check_keep, check_value},
     driver::{driver::Driver, handle::DriverHandle, hold::Hold, releasing::Releasing},
@@ -37,7 +37,16 @@ pub struct Guard {
 
 impl Guard {
     pub(super) fn new(handle: Arc<DriverHandle>, hold: Arc<Hold>) -> Self {
-        Guard { handle, lease: Lease(hold), is_released: false, is_used: true }
+        let guard = Guard { handle, lease: Lease(hold), is_released: false, is_used: true };
+        guard.spare_if_detached();
+        guard
+    }
+
+    /// A shutdown spares all locks that a detached body has acquired, as it spares the lock of that body.
+    pub(super) fn spare_if_detached(&self) {
+        if current::is_detached() {
+            self.lease.0.detach();
+        }
     }
 
     pub(super) fn set_used(&mut self, is_used: bool) {

@@ -33,7 +33,11 @@ impl Guards {
 
     /// The holder has all locks, and uses them from now on.
     pub(crate) fn complete(mut self) -> Self {
-        self.0.iter_mut().for_each(|guard| guard.set_used(true));
+        for guard in &mut self.0 {
+            guard.set_used(true);
+            // Another task may have made the guard.
+            guard.spare_if_detached();
+        }
         self
     }
 

@@ -268,3 +268,28 @@ async fn a_detached_try_skips_a_held_lock() {
     held.release().await.unwrap();
     assert_eq!(lock.try_synchronized_detached("job", async { 7 }).await.unwrap(), Some(7));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_spares_the_guards_of_a_detached_body() {
+    let (lock, ..) = faulty();
+    let inner = lock.clone();
+    let (ended, has_ended) = oneshot::channel();
+    let body = async move {
+        let one = inner.acquire("one").await.unwrap();
+        let several = inner.all(["a", "b"]).acquire().await.unwrap();
+        sleep(S(3)).await;
+        ended.send(one.is_held() && several.is_held()).unwrap();
+    };
+    abandon(lock.synchronized_detached("job", body)).await;
+    assert_eq!(lock.shutdown().await.lost, 0);
+    assert_eq!(has_ended.await, Ok(true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_with_max_hold_that_waits_for_itself_gets_fitting_advice() {
+    let (lock, ..) = faulty_with(|builder| builder.max_hold(S(30)).on_deadlock(tasklock::OnDeadlock::Fail));
+    let inner = lock.clone();
+    let error =
+        lock.synchronized_detached("job", async move { inner.acquire("job").await }).await.unwrap().unwrap_err();
+    assert!(error.to_string().contains("must not acquire its own key again"), "{error}");
+}
