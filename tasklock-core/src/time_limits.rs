@@ -4,7 +4,7 @@
 //!
 //! | call | times out after | a slow store gets up to |
 //! |---|---|---|
-//! | attempt, confirmation | `patience`, and at least 5 s | half of the ttl, at most 1 min |
+//! | attempt, confirmation | `patience`, and at least 5 s; after an outage in the queue only the rest of `patience`, and at least 1 s | half of the ttl, at most 1 min |
 //! | attempt for several keys | 10 s, or the rest of `wait` | half of the ttl, at most 1 min, within `wait` |
 //! | renewal | a quarter of the lease's remaining time: 2 ms to 5 s; longer after a slow renewal | the deadline, at most 10 min |
 //! | `extend`, `set_value` | the limit of a renewal | half of the remaining time, at most 1 min |
@@ -22,13 +22,16 @@
 //!
 //! | state | evidence | result |
 //! |---|---|---|
-//! | slow | The store answers an earlier request of this call. With a ttl above 30 s, any answer counts, and pings test for one. | The limit restarts. |
-//! | silent | Nothing was answered for 5 s. For a caller with a short `wait`: for that wait, from 0.5 s to 2 s. | An outage: it uses up `patience`, also in the queue. |
+//! | slow | The store has answered a part of this call. With a ttl above 30 s, an answer to any other call or to a ping counts, too. | The limit restarts. |
+//! | silent | No call was answered for 5 s. For a caller that gives up, the length of its own wait is enough, counted as 0.5 s to 2 s. | An outage: it uses up `patience`, also in the queue. |
 //! | failing | Every admitted call since the last success has failed. | An outage, with the error of the store. |
 //! | overloaded | Neither silent nor failing, and the caller's time has gone into this process's queue or backlog. | `is_overloaded()`. |
 //!
-//! This process has a *backlog* if one of its timers was 20 ms late during the caller's wait. A backlog of a tenth of that wait also
-//! lengthens the silence that makes an outage, because the answers may be unread. [`StoreHealth`] keeps all that evidence.
+//! This process has a *backlog* if one of its timers was 20 ms late during the caller's wait. Answers may then be unread, so the store
+//! counts as silent only after a longer time.
+//!
+//! [`StoreHealth`] keeps all that evidence. A caller that gives up in the queue or during a backlog gets the error of
+//! [`StoreHealth::outage_error`]. If there is none, the error is overload.
 //!
 //! # The limits of backends
 //!

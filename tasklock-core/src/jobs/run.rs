@@ -9,10 +9,10 @@
 //!
 //! # When the tick is recorded
 //!
-//! | mode | phase | if the job fails, or loses its lock | if the process dies during the job |
+//! | mode | phase | if the job fails, or a lost lock cancels it | if the process dies during the job |
 //! |---|---|---|---|
-//! | default | `Recording`: after the job has succeeded, even if the lock is lost by then | not recorded | not recorded, so the job runs again |
-//! | `at_most_once` | `Claiming`: under the lock, before the job begins | stays recorded | stays recorded, so the job never ends |
+//! | default | `Recording`: after the job has succeeded, even if the lock is lost after the job's end | not recorded | not recorded, so the job runs again |
+//! | `at_most_once` | `Claiming`: under the lock, before the job begins | stays recorded | stays recorded, so no process finishes the job |
 //!
 //! The record is written with a compare-and-swap, and names this run. So the run recognizes its own write after a lost reply, and a
 //! paused process cannot claim a tick concurrently with the next holder. A claim with an unknown outcome is never dropped in
