@@ -124,8 +124,7 @@ async fn send(subject: &mut Child, which: Signal) {
     }
 }
 
-async fn no_overlap(task: &str, program: &str, phase: Phase, which: Signal) {
-    let server = RedisServer::start();
+async fn no_overlap(server: RedisServer, task: &str, program: &str, phase: Phase, which: Signal) {
     let name = format!("`{task}` with `{program}` receives {which:?} while {phase:?}");
     let case = Case { shell: Shell::new(server.url()), server, name };
     let has_run = !matches!(phase, Phase::Connecting | Phase::Waiting);
@@ -147,7 +146,9 @@ async fn no_overlap(task: &str, program: &str, phase: Phase, which: Signal) {
 
 async fn sweep(task: &str, programs: [&str; 2], phases: &[Phase]) {
     for phase in phases {
-        let cases = programs.map(|program| SIGNALS.map(|which| no_overlap(task, program, *phase, which)));
+        // Starting a server blocks the thread that all cases share. So all servers start before any case has a call in flight.
+        let case = |program, which| no_overlap(RedisServer::start(), task, program, *phase, which);
+        let cases = programs.map(|program| SIGNALS.map(|which| case(program, which)));
         join_all(cases.into_iter().flatten()).await;
     }
 }
