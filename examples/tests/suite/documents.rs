@@ -290,6 +290,7 @@ fn sources(file: &str) -> Vec<String> {
         "tests/src",
         "tests/macros/tests/suite",
         "examples/tests/suite",
+        "examples/service/tests/axum",
     ];
     let paths: Vec<PathBuf> = match file {
         "suite" => {
