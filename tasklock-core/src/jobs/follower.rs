@@ -103,7 +103,7 @@ impl<'a> Follower<'a> {
                 Err(Undone::Lock(error)) if error.is_retryable() => {
                     self.report(&ScheduleEvent::Interrupted { tick, error });
                     next = Some(tick);
-                    failures = failures + 1;
+                    failures += 1;
                     self.pause(failures).await;
                     continue;
                 }
