@@ -24,7 +24,8 @@ impl Expansion {
 
     /// Generates a tuple of the terms that borrows nothing. The default locker is no part of it: a `scope` may begin later.
     pub(crate) fn evaluate(&self, terms: &Terms) -> TokenStream {
-        let (krate, Terms { keys, locker, ttl, wait, max_hold, permits, owner }) = (&self.krate, terms);
+        let krate = &self.krate;
+        let Terms { keys, locker, ttl, wait, max_hold, permits, owner } = terms;
         let values = [
             locker.clone(),
             ttl.as_ref().map(|ttl| quote!(::core::convert::Into::<#krate::Ttl>::into(#ttl))),

@@ -9,8 +9,13 @@ use super::{
 use crate::{
     error::LockError,
     key::name::{IntoKey, Key},
-    locker::{guards::Guards, lease::Lease, locker::Locker, synchronized::synchronized},
-    options::{Options, Wait, setters},
+    locker::{
+        guards::Guards,
+        lease::Lease,
+        locker::Locker,
+        synchronized::{synchronized, unless_held},
+    },
+    options::{Options, setters},
 };
 
 /// A lock on several keys: all of them, or none. Made by [`Locker::all`].
@@ -91,11 +96,7 @@ impl AllKeys {
     ///
     /// As [`acquire`](AllKeys::acquire).
     pub async fn try_acquire(&self) -> Result<Option<Guards>, LockError> {
-        match self.clone().wait(Wait::Try).acquire().await {
-            Ok(guards) => Ok(Some(guards)),
-            Err(LockError::Held { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_held(self.trying().acquire().await)
     }
 
     synchronized!(self, (&self), Vec<Lease>);

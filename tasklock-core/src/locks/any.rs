@@ -11,8 +11,14 @@ use crate::{
     holder::Holder,
     key::name::{IntoKey, Key},
     lease_id::LeaseId,
-    locker::{acquire::acquire, guard::Guard, lease::Lease, locker::Locker, synchronized::synchronized},
-    options::{Options, Wait, setters},
+    locker::{
+        acquire::acquire,
+        guard::Guard,
+        lease::Lease,
+        locker::Locker,
+        synchronized::{synchronized, unless_held},
+    },
+    options::{Options, setters},
     part::Part,
 };
 
@@ -84,11 +90,7 @@ impl AnyKey {
     ///
     /// As [`acquire`](AnyKey::acquire).
     pub async fn try_acquire(&self) -> Result<Option<Guard>, LockError> {
-        match self.clone().wait(Wait::Try).acquire().await {
-            Ok(guard) => Ok(Some(guard)),
-            Err(LockError::Held { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_held(self.trying().acquire().await)
     }
 
     synchronized!(self, (&self), Lease);

@@ -5,9 +5,15 @@ use std::{future::Future, num::NonZeroU32, pin::pin, slice, sync::Arc};
 use crate::{
     error::{InvalidOption, LockError},
     key::name::{IntoKey, InvalidKey, Key},
-    locker::{acquire::acquire, guard::Guard, lease::Lease, locker::Locker, synchronized::synchronized},
+    locker::{
+        acquire::acquire,
+        guard::Guard,
+        lease::Lease,
+        locker::Locker,
+        synchronized::{synchronized, unless_held},
+    },
     mode::Mode,
-    options::{Options, Wait, setters},
+    options::{Options, setters},
     part::Part,
 };
 
@@ -258,11 +264,7 @@ impl KeyLock {
     ///
     /// As [`Locker::acquire`].
     pub async fn try_acquire(&self) -> Result<Option<Guard>, LockError> {
-        match self.clone().wait(Wait::Try).acquire().await {
-            Ok(guard) => Ok(Some(guard)),
-            Err(LockError::Held { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_held(self.trying().acquire().await)
     }
 
     synchronized!(self, (self), Lease);

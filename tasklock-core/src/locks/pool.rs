@@ -17,9 +17,14 @@ use crate::{
     error::{Applied, LockError, missing},
     holder::LockState,
     key::name::{IntoKey, InvalidKey, Key, check_name, pool_key},
-    locker::{acquire::acquire, lease::Lease, locker::Locker, synchronized::synchronized},
+    locker::{
+        acquire::acquire,
+        lease::Lease,
+        locker::Locker,
+        synchronized::{synchronized, unless_held},
+    },
     mode::{Choice, Mode},
-    options::{Options, Wait, setters},
+    options::{Options, setters},
     part::Part,
     report::reporter::Report,
     retry::{ERROR_PAUSES, TRY_ATTEMPTS},
@@ -111,7 +116,10 @@ impl Pool {
     ///
     /// As [`Locker::acquire`]: no member stays held, and no waiter remains in the queue.
     pub async fn acquire(&self) -> Result<PoolGuard, LockError> {
-        self.acquire_by(None).await
+        let Parts { locker, of: key, options } = self.target.get()?;
+        options.check()?;
+        let call = pin!(acquire(locker, key, options, Part::default(), None));
+        locker.driver().acquisition(slice::from_ref(key)).run(call).await.map(PoolGuard)
     }
 
     /// Acquires a free member, without waiting. Returns `None` if no member is free, or if other waiters come first.
@@ -124,11 +132,7 @@ impl Pool {
     ///
     /// As [`acquire`](Pool::acquire).
     pub async fn try_acquire(&self) -> Result<Option<PoolGuard>, LockError> {
-        match self.acquire_by(Some(Wait::Try)).await {
-            Ok(guard) => Ok(Some(guard)),
-            Err(LockError::Held { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_held(self.trying().acquire().await)
     }
 
     synchronized!(self, (&self), Lease);
@@ -346,14 +350,6 @@ impl Pool {
 
     pub(crate) fn options(&self) -> Result<&Arc<Options>, LockError> {
         self.target.options()
-    }
-
-    async fn acquire_by(&self, wait: Option<Wait>) -> Result<PoolGuard, LockError> {
-        let Parts { locker, of: key, options } = self.target.get()?;
-        let options = Arc::new(Options { wait: wait.unwrap_or(options.wait), ..Options::clone(options) });
-        options.check()?;
-        let call = pin!(acquire(locker, key, &options, Part::default(), None));
-        locker.driver().acquisition(slice::from_ref(key)).run(call).await.map(PoolGuard)
     }
 
     pub(super) fn choosing(self, name: &str, choice: fn(Arc<str>) -> Choice) -> Self {

@@ -9,10 +9,15 @@ use crate::{
     holder::Owner,
     key::name::IntoKey,
     locker::{
-        acquire::acquire, guard::Guard, held::Held, lease::Lease, locker::Locker, owners::OwnerShare,
-        synchronized::synchronized,
+        acquire::acquire,
+        guard::Guard,
+        held::Held,
+        lease::Lease,
+        locker::Locker,
+        owners::OwnerShare,
+        synchronized::{synchronized, unless_held},
     },
-    options::{Options, Ttl, Wait, setters},
+    options::{Options, Ttl, setters},
     report::acquisition::Granted,
     token::FencingToken,
 };
@@ -101,11 +106,7 @@ impl ReentrantKey {
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
     pub async fn try_acquire(&self) -> Result<Option<ReentrantGuard>, LockError> {
-        match self.clone().wait(Wait::Try).acquire().await {
-            Ok(guard) => Ok(Some(guard)),
-            Err(LockError::Held { .. }) => Ok(None),
-            Err(error) => Err(error),
-        }
+        unless_held(self.trying().acquire().await)
     }
 
     synchronized!(self, (&self), Lease);

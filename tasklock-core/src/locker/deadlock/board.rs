@@ -1,6 +1,6 @@
 //! The board: lockers with many edges tell each other which locks their searches have reached.
 //!
-//! Only a lock that some body waits for can be in a cycle, but its holder does not know who waits. So a locker with many edges
+//! Only a lock that some body waits for can be in a cycle, but its holder does not know its waiters. So a locker with many edges
 //! *marks* the remote locks of its graph on the board, and writes the edges of its own locks only if they are marked.
 //!
 //! The board consists of the 32 short-lived values `PREFIX\nwanted/N`. The hash of a key selects the part, and gives a mark of six

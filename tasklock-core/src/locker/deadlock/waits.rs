@@ -128,7 +128,8 @@ impl Wait {
         }
         let (keeper, lease) = self.bodies.keeper_of(locker.driver(), held)?;
         let max_hold = lease.0.max_until().min(keeper.cancelled).min(self.cancelled);
-        let (at, kind) = (self.times_out, LimitKind::Wait).min((max_hold, LimitKind::MaxHold));
+        let at = self.times_out.min(max_hold);
+        let kind = if self.times_out <= max_hold { LimitKind::Wait } else { LimitKind::MaxHold };
         let on_wall_clock = u64::try_from(micros(at) + self.clock_offset).unwrap_or(0);
         Some(Edge {
             wait: self.id,
