@@ -12,7 +12,6 @@ use super::tick::hash;
 use crate::{
     backend::value_store::{MOST, When},
     error::LockError,
-    key::name::Key,
     locker::locker::Locker,
     locks::value::LockValue,
     options::{Options, Ttl},
@@ -89,8 +88,7 @@ impl JobIndex<'_> {
     }
 
     async fn page(&self, path: &str) -> Result<Page, LockError> {
-        // No key of a user has a line break.
-        let value = LockValue::at(self.locker, Key::stored(&format!("{}\njobs/{path}", self.locker.prefix().as_str())));
+        let value = LockValue::at(self.locker, self.locker.prefix().own_key(&format!("jobs/{path}")));
         let value = value.waiting_as(self.options, self.part);
         Ok(Page { text: value.get().await?.unwrap_or_default(), value })
     }

@@ -177,6 +177,11 @@ impl Prefix {
         &self.0
     }
 
+    /// Returns a key for tasklock's own data under this prefix. It contains a line break, so no user can create an equal key.
+    pub(crate) fn own_key(&self, name: &str) -> Key {
+        Key::joined(self, &format!("\n{name}"))
+    }
+
     fn len(&self) -> u32 {
         u32::try_from(self.0.len()).unwrap_or(0)
     }

@@ -84,8 +84,7 @@ impl Visit {
 }
 
 fn key_of(prefix: &Prefix, part: u64) -> Key {
-    // No key of a user has a line break.
-    Key::stored(&format!("{}\nwanted/{part}", prefix.as_str()))
+    prefix.own_key(&format!("wanted/{part}"))
 }
 
 /// Returns the part and the mark of a key.
