@@ -51,6 +51,7 @@ mod mode;
 mod mutex;
 mod options;
 mod part;
+pub mod race;
 #[cfg(feature = "testing")]
 mod replay;
 mod report;

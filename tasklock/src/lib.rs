@@ -149,7 +149,7 @@ pub use tasklock_core::testing;
 #[doc(inline)]
 pub use tasklock_core::tower;
 #[doc(inline)]
-pub use tasklock_core::{auth, inspect, keys, locks};
+pub use tasklock_core::{auth, inspect, keys, locks, race};
 #[cfg(feature = "dynamodb")]
 pub use tasklock_dynamo as dynamodb;
 #[cfg(feature = "etcd")]

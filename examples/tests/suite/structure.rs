@@ -10,7 +10,7 @@ use super::documents::{root, rust_files};
 
 /// The modules of the core. Each module imports only from modules before it.
 const CORE: &str = "workers mutex ending key token replay clock stripes lease_id mode escape holder error http retry connect options \
-                    part time_limits report backend engine driver memory locker locks jobs tower blocking testing private";
+                    part time_limits report backend engine driver memory locker locks jobs race tower blocking testing private";
 
 /// Every other published crate is the backend of a store.
 const WITHOUT_STORE: [&str; 5] = ["tasklock", "tasklock-cli", "tasklock-core", "tasklock-macros", "tasklock-record"];

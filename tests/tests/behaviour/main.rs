@@ -36,6 +36,7 @@ mod panics;
 mod polled;
 mod pools;
 mod programs;
+mod race;
 mod reentrant;
 mod release;
 mod renewals;

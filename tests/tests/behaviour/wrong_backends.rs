@@ -6,13 +6,14 @@ use std::{
 };
 
 use tasklock::{
-    FencingToken, MemoryLock,
+    Fencing, FencingToken, Locker, MemoryLock,
     backend::{
         AcquireReply, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Claim, Extensions, Grant, Intent,
         LeaseId, ReleaseReply, RenewReply, Request, Revoke, StepResult, Validity, WaitReply,
     },
     inspect::LockState,
     keys::Key,
+    race::{self, Race, ViolationKind},
     testing::conformance,
 };
 use tasklock_tests::servers::PATIENCE;
@@ -323,4 +324,17 @@ fn the_suite_detects_each_defect() {
         }
     }
     assert!(missed.is_empty(), "not failed: {missed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_race_finds_tokens_that_do_not_rise_unless_they_are_weak() {
+    for (fencing, verdict) in [(Fencing::Strong, race::Verdict::Unsafe), (Fencing::Weak, race::Verdict::NoViolation)] {
+        let mut store = Bad::new(Wrong::TokenResets);
+        store.capabilities.fencing = fencing;
+        let race = Race::start([(); 3].map(|()| Locker::new(store.clone()).unwrap())).unwrap();
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let report = race.finish().await;
+        assert_eq!(report.verdict(), verdict, "{report:#?}");
+        assert!(report.violations.iter().all(|violation| violation.kind == ViolationKind::StaleToken), "{report:#?}");
+    }
 }

@@ -1,0 +1,183 @@
+//! [`Race`]: runs the contests.
+//!
+//! A store with a race condition fails only if requests arrive together. So the contests `Lock` and `Value` run in *rounds*, in which
+//! all clients send at the same moment. In the other contests, each client takes its turns by itself.
+
+use std::{
+    fmt,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+use tokio_util::sync::CancellationToken;
+
+use super::{
+    client::{Client, KEEP},
+    contest::Contest,
+    report::{Report, ViolationKind},
+    scoreboard::{Errors, Scoreboard},
+    seat::Seat,
+};
+use crate::{
+    clock::{Clock, wall_micros},
+    error::{InvalidOption, LockError},
+    locker::locker::Locker,
+    mutex::lock,
+};
+
+/// How long a turn holds its lock, so that a second holder would overlap with it.
+const HOLD: Duration = Duration::from_millis(20);
+/// How long the calls in flight may take at the end.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// A running check of a store: see [the module](crate::race). Dropping it ends the check, and releases its locks.
+#[must_use = "dropping the race ends it: call `finish` for its report"]
+pub struct Race {
+    scoreboard: Arc<Mutex<Scoreboard>>,
+    stop: CancellationToken,
+    tasks: JoinSet<()>,
+}
+
+impl Race {
+    /// Starts a short race of [`Contest::Lock`] and [`Contest::Value`]. Let it run for a second or two. If a call fails, for example
+    /// because the store throttles, the verdict is at best [`Unchecked`](super::Verdict::Unchecked).
+    ///
+    /// Connect each client by itself, to the same store. Clones of one backend may share a connection or a cache, which hides a
+    /// race in the server. Four clients are enough. The leases have the ttl of their locker, or 30 s instead of `Ttl::Never`.
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::InvalidOption`] for fewer than three clients, for clones of one locker, and for different prefixes.
+    pub fn start(clients: impl IntoIterator<Item = Locker>) -> Result<Self, LockError> {
+        Self::of(&Vec::from_iter(clients), Contest::SHORT, Errors::SpoilTheRace)
+    }
+
+    /// Starts a race with every [`Contest`] that the store supports. While it runs, you can restart the store, or cause a failover.
+    /// Failed calls then count as an outage, and leave no gap if the store recovers before the end.
+    ///
+    /// # Errors
+    ///
+    /// As [`start`](Race::start), which also says how to connect the clients.
+    pub fn start_stress(clients: impl IntoIterator<Item = Locker>) -> Result<Self, LockError> {
+        Self::of(&Vec::from_iter(clients), Contest::ALL, Errors::AreExpected)
+    }
+
+    fn of(lockers: &[Locker], contests: &[Contest], errors: Errors) -> Result<Self, LockError> {
+        let first = check(lockers)?;
+        let contests: Vec<_> = contests.iter().copied().filter(|contest| contest.is_supported_by(first)).collect();
+        let scoreboard = Scoreboard::new(&contests, lockers.len(), first.capabilities().fencing, errors);
+        let mut race = Race {
+            scoreboard: Arc::new(Mutex::new(scoreboard)),
+            stop: CancellationToken::new(),
+            tasks: JoinSet::new(),
+        };
+        for contest in contests {
+            let seated = |seat: Seat| Client::new(seat, lockers[seat.client].clone(), race.scoreboard.clone());
+            let clients = Seat::all_of(contest, lockers.len()).into_iter().map(seated).collect();
+            race.tasks.spawn_on(compete(contest, clients, race.stop.clone()), first.driver().runtime());
+        }
+        Ok(race)
+    }
+
+    /// Returns what the race has seen so far, for example to show its progress.
+    #[must_use]
+    pub fn report(&self) -> Report {
+        lock(&self.scoreboard).report()
+    }
+
+    /// Ends the race, and returns its report. Calls in flight get up to 5 s.
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped, the race ends at once, and its locks are released in the background.
+    pub async fn finish(mut self) -> Report {
+        self.stop.cancel();
+        let all_ended = async { while self.tasks.join_next().await.is_some() {} };
+        // The report shows a call that is still in flight as an outage.
+        _ = timeout(GRACE, all_ended).await;
+        self.report()
+    }
+}
+
+impl fmt::Debug for Race {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Race").field("contests", &self.tasks.len()).finish_non_exhaustive()
+    }
+}
+
+/// Rejects clients that would pass or fail whatever the store does. Returns the first client.
+fn check(lockers: &[Locker]) -> Result<&Locker, InvalidOption> {
+    let invalid = |limit| InvalidOption::new("clients", lockers.len(), limit);
+    // Two clients could never exceed the permits of the semaphore.
+    let [first, _, _, ..] = lockers else { return Err(invalid("a race needs at least three clients")) };
+    for (index, locker) in lockers.iter().enumerate() {
+        if lockers[..index].iter().any(|other| Arc::ptr_eq(other.driver(), locker.driver())) {
+            return Err(invalid("clones of one locker never compete at the store: connect each client by itself"));
+        }
+        if locker.prefix().as_str() != first.prefix().as_str() {
+            return Err(invalid("clients with different prefixes share no lock: give all of them the same prefix"));
+        }
+    }
+    Ok(first)
+}
+
+async fn compete(contest: Contest, clients: Vec<Client>, stop: CancellationToken) {
+    if !matches!(contest, Contest::Lock | Contest::Value) {
+        join_all(clients.iter().map(|client| take_turns(client, &stop))).await;
+        return clients[0].tidy_up().await;
+    }
+    let mut number = 0;
+    while !stop.is_cancelled() {
+        join_all(clients.iter().map(Client::prepare)).await;
+        if contest == Contest::Lock {
+            round_for_the_lock(&clients).await;
+        } else {
+            // The time is higher than the value that an earlier race has left.
+            number = i64::try_from(wall_micros()).unwrap_or(0).max(number + 1);
+            round_for_the_value(&clients, number).await;
+        }
+        sleep(contest.pause()).await;
+    }
+}
+
+/// A winner keeps the lock until all clients have their answer, so a second winner always overlaps with it.
+async fn round_for_the_lock(clients: &[Client]) {
+    let guards = join_all(clients.iter().map(|client| client.acquire(0))).await;
+    join_all(clients.iter().zip(guards).map(|(client, guards)| client.release(guards))).await;
+}
+
+async fn round_for_the_value(clients: &[Client], number: i64) {
+    let clock = Clock::current();
+    let start = clock.now();
+    let outcomes = join_all(clients.iter().map(|client| client.write(number))).await;
+    let winners = outcomes.into_iter().filter(|has_won| *has_won).count();
+    // If the first value has expired meanwhile, a second write may succeed.
+    let may_have_expired = clock.now().since(start) > KEEP / 2;
+    if winners > 1 && !may_have_expired {
+        let key = clients[0].seat.key();
+        let description = format!("{winners} of {} conditional writes to {key:?} succeeded", clients.len());
+        clients[0].scoreboard().violation(Contest::Value, ViolationKind::SecondWriter, description);
+    }
+}
+
+async fn take_turns(client: &Client, stop: &CancellationToken) {
+    let contest = client.seat.contest;
+    let mut turn = 0;
+    while !stop.is_cancelled() {
+        client.prepare().await;
+        let Some(guards) = stop.run_until_cancelled(client.acquire(turn)).await else { return };
+        match guards.first() {
+            Some(guard) if contest == Contest::Held => _ = stop.run_until_cancelled(guard.lost()).await,
+            Some(_) => sleep(HOLD).await,
+            None => {}
+        }
+        client.release(guards).await;
+        stop.run_until_cancelled(sleep(contest.pause())).await;
+        turn += 1;
+    }
+}

@@ -1,0 +1,217 @@
+//! [`Scoreboard`]: all that the clients of a race have seen.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, SystemTime},
+};
+
+use tokio::time::Instant;
+
+use super::{
+    contest::Contest,
+    latency::Histogram,
+    referee::{Referee, name_of},
+    report::{Loss, Outage, Report, Score, Violation, ViolationKind},
+    seat::Seat,
+};
+use crate::{backend::capabilities::Fencing, ending::LossReason, error::LockError, locker::lease::Lease};
+
+/// The most violations, and the most losses, that a report lists.
+const LISTED: usize = 100;
+/// An attempt that exceeds its wait by this time counts as an outage.
+const UNRESPONSIVE: Duration = Duration::from_secs(2);
+/// A contest with fewer answers for each client says too little.
+const FEWEST_ANSWERS: u64 = 3;
+
+/// What a failed call means for the verdict.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Errors {
+    /// A store that throttles has not been raced.
+    SpoilTheRace,
+    /// An operator causes outages on purpose.
+    AreExpected,
+}
+
+pub(super) struct Scoreboard {
+    start: Instant,
+    clients: usize,
+    errors: Errors,
+    referee: Referee,
+    tallies: BTreeMap<Contest, Tally>,
+    violations: Vec<Violation>,
+    violation_count: u64,
+    losses: Vec<Loss>,
+    loss_count: u64,
+}
+
+#[derive(Default)]
+struct Tally {
+    won: u64,
+    rejected: u64,
+    errors: u64,
+    last_error: Option<LockError>,
+    latencies: Histogram,
+    unanswered: BTreeMap<Seat, Unanswered>,
+    longest_outage: Option<Outage>,
+}
+
+/// The attempts of one seat since the last answer that it got.
+struct Unanswered {
+    since: Instant,
+    at: SystemTime,
+    has_failed: bool,
+}
+
+impl Scoreboard {
+    pub(super) fn new(contests: &[Contest], clients: usize, fencing: Fencing, errors: Errors) -> Self {
+        Scoreboard {
+            start: Instant::now(),
+            clients,
+            errors,
+            referee: Referee::new(fencing),
+            tallies: contests.iter().map(|contest| (*contest, Tally::default())).collect(),
+            violations: Vec::new(),
+            violation_count: 0,
+            losses: Vec::new(),
+            loss_count: 0,
+        }
+    }
+
+    pub(super) fn attempt_begins(&mut self, seat: Seat) {
+        let first = || Unanswered { since: Instant::now(), at: SystemTime::now(), has_failed: false };
+        self.tally(seat).unanswered.entry(seat).or_insert_with(first);
+    }
+
+    /// `outcome` says whether the attempt has won.
+    pub(super) fn attempt_ends(&mut self, seat: Seat, outcome: Result<bool, LockError>, latency: Duration) {
+        let has_won = match outcome {
+            Ok(has_won) => has_won,
+            Err(error) => return self.call_failed(seat, error),
+        };
+        let tally = self.tally(seat);
+        tally.won += u64::from(has_won);
+        tally.rejected += u64::from(!has_won);
+        tally.latencies.add(latency);
+        let outage = tally.unanswered.remove(&seat).and_then(|unanswered| unanswered.outage(seat));
+        let outage = outage.map(|outage| Outage { is_over: true, ..outage });
+        tally.longest_outage = longest(tally.longest_outage.into_iter().chain(outage));
+    }
+
+    pub(super) fn call_failed(&mut self, seat: Seat, error: LockError) {
+        let tally = self.tally(seat);
+        tally.errors += 1;
+        tally.last_error = Some(error);
+        if let Some(unanswered) = tally.unanswered.get_mut(&seat) {
+            unanswered.has_failed = true;
+        }
+    }
+
+    pub(super) fn hold_begins(&mut self, seat: Seat, lease: &Lease) {
+        if let Some((kind, description)) = self.referee.enter(seat.client, lease) {
+            self.violation(seat.contest, kind, description);
+        }
+    }
+
+    /// Call this before the release.
+    pub(super) fn hold_ends(&mut self, seat: Seat, lease: &Lease) {
+        self.referee.leave(seat.client, lease);
+        let Err(LockError::Lost { reason, token, .. }) = lease.check() else { return };
+        self.loss_count += 1;
+        if self.losses.len() < LISTED {
+            self.losses.push(Loss { at: SystemTime::now(), contest: seat.contest, reason });
+        }
+        if reason == LossReason::Revoked {
+            let lease = format!("the lease of client {} on {:?} (token {token})", seat.client, name_of(lease));
+            let description = format!("{lease} vanished before its deadline: {reason}");
+            self.violation(seat.contest, ViolationKind::ForgottenLease, description);
+        }
+    }
+
+    pub(super) fn violation(&mut self, contest: Contest, kind: ViolationKind, description: String) {
+        self.violation_count += 1;
+        if self.violations.len() < LISTED {
+            self.violations.push(Violation { at: SystemTime::now(), contest, kind, description });
+        }
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let without_waits = self.tallies.iter().filter(|(contest, _)| contest.wait().is_zero());
+        Report {
+            length: self.start.elapsed(),
+            clients: self.clients,
+            scores: self.tallies.iter().map(|(contest, tally)| tally.score(*contest)).collect(),
+            violations: self.violations.clone(),
+            violation_count: self.violation_count,
+            losses: self.losses.clone(),
+            loss_count: self.loss_count,
+            longest_outage: longest(without_waits.flat_map(|(_, tally)| tally.outages())),
+            gaps: self.gaps(),
+        }
+    }
+
+    /// Contests with the same gap share a sentence, because an outage hits all of them.
+    fn gaps(&self) -> Vec<String> {
+        let mut gaps = BTreeMap::<_, Vec<_>>::new();
+        for (contest, tally) in &self.tallies {
+            if let Some(gap) = self.gap(tally) {
+                gaps.entry(gap).or_default().push(contest.to_string());
+            }
+        }
+        gaps.into_iter().map(|(gap, contests)| format!("{gap} ({})", contests.join(", "))).collect()
+    }
+
+    fn gap(&self, tally: &Tally) -> Option<&'static str> {
+        let answers = tally.won + tally.rejected;
+        if tally.errors > 0 && (answers == 0 || self.errors == Errors::SpoilTheRace) {
+            Some("calls to the store failed")
+        } else if tally.present_outages().next().is_some() {
+            Some("the store was unavailable at the end")
+        } else if answers < FEWEST_ANSWERS * self.clients as u64 {
+            Some("the store answered too few attempts in this time")
+        } else if tally.won == 0 {
+            Some("no client got the key: another doctor holds it, or a killed one whose lease has not expired")
+        } else {
+            None
+        }
+    }
+
+    fn tally(&mut self, seat: Seat) -> &mut Tally {
+        self.tallies.entry(seat.contest).or_default()
+    }
+}
+
+impl Tally {
+    fn score(&self, contest: Contest) -> Score {
+        Score {
+            contest,
+            won: self.won,
+            rejected: self.rejected,
+            errors: self.errors,
+            last_error: self.last_error.clone(),
+            latency: self.latencies.latency(),
+        }
+    }
+
+    fn present_outages(&self) -> impl Iterator<Item = Outage> {
+        self.unanswered.iter().filter_map(|(seat, unanswered)| unanswered.outage(*seat))
+    }
+
+    fn outages(&self) -> impl Iterator<Item = Outage> {
+        // A missing permission is no outage.
+        let has_never_worked = self.won + self.rejected == 0;
+        let is_forbidden = has_never_worked && self.last_error.as_ref().is_some_and(|error| !error.is_retryable());
+        self.present_outages().filter(move |_| !is_forbidden).chain(self.longest_outage)
+    }
+}
+
+impl Unanswered {
+    fn outage(&self, seat: Seat) -> Option<Outage> {
+        let length = self.since.elapsed();
+        let is_overdue = length > seat.contest.wait() + UNRESPONSIVE;
+        (self.has_failed || is_overdue).then_some(Outage { at: self.at, length, is_over: false })
+    }
+}
+
+fn longest(outages: impl Iterator<Item = Outage>) -> Option<Outage> {
+    outages.max_by_key(|outage| outage.length)
+}
