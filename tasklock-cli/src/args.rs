@@ -92,11 +92,8 @@ pub(crate) enum Task {
         #[command(flatten)]
         output: Output,
     },
-    /// Check the store, and say what to change
-    Doctor {
-        #[command(flatten)]
-        output: Output,
-    },
+    /// Check the store's settings, let several clients race for a lock, and say what to change
+    Doctor(Doctor),
     /// Delete the idle records of all prefixes now. Clients also do that by themselves
     Sweep {
         #[command(flatten)]
@@ -366,6 +363,15 @@ pub(crate) struct List {
 }
 
 #[derive(Args, Debug)]
+pub(crate) struct Doctor {
+    /// Race for this time, such as 2m, with every kind of lock. Restart the store or cause a failover meanwhile
+    #[arg(long, value_name = "TIME", value_parser = parse_stress)]
+    pub(crate) stress: Option<Duration>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Debug)]
 pub(crate) struct Output {
     /// Print JSON: one object per line
     #[arg(long)]
@@ -418,6 +424,11 @@ fn parse_without_months(text: &str) -> Result<Duration, String> {
 fn parse_limit(text: &str) -> Result<Duration, String> {
     let limit = parse_without_months(text)?;
     if limit.is_zero() { Err("a limit is more than 0; without this flag, there is none".to_owned()) } else { Ok(limit) }
+}
+
+fn parse_stress(text: &str) -> Result<Duration, String> {
+    let length = parse_without_months(text)?;
+    if length < Duration::from_secs(1) { Err("the shortest race takes 1s".to_owned()) } else { Ok(length) }
 }
 
 fn parse_name(text: &str) -> Result<String, &'static str> {

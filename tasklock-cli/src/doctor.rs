@@ -1,18 +1,18 @@
 //! Checks a store, and says what to change: `doctor`.
 
+mod finding;
+mod race;
+mod report;
+
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use serde_json::json;
-use tasklock::{
-    Fencing, FencingToken, LockError, Locker, Reach,
-    inspect::{Findings, Unchecked},
-};
+use tasklock::{Fencing, FencingToken, LockError, Locker, Reach, inspect::Findings};
 use tokio::{join, time::sleep};
 
+use self::finding::{Finding, print};
 use crate::{
-    args::Cli,
+    args::{Cli, Doctor},
     exit::{Failure, STORE},
-    show::print,
     store::{connect, describe, has, leave},
 };
 
@@ -28,65 +28,47 @@ const UNREACHABLE: &str = "start the server, or correct the address, user, passw
 const UPGRADE: &str = "upgrade tasklock in this program";
 const REFUSES: &str = "the server must accept writes: it must not be a replica or full, and the user needs all rights";
 
-struct Finding {
-    check: &'static str,
-    result: String,
-    /// What to change, if anything.
-    advice: Option<String>,
-    /// What the check needs, if the store has refused it.
-    unchecked: Option<String>,
-}
-
-impl Finding {
-    fn good(check: &'static str, result: impl Into<String>) -> Self {
-        Finding { check, result: result.into(), advice: None, unchecked: None }
-    }
-
-    fn bad(check: &'static str, result: impl Into<String>, advice: impl Into<String>) -> Self {
-        Finding { check, result: result.into(), advice: Some(advice.into()), unchecked: None }
-    }
-
-    fn unchecked(Unchecked { subject, needs, .. }: Unchecked) -> Self {
-        Finding { unchecked: Some(needs), ..Self::good("settings", format!("not checked: {subject}")) }
-    }
-
-    fn failed(check: &'static str, error: impl Into<Failure>, advice: &str) -> Self {
-        Self::bad(check, error.into().message.unwrap_or_default(), advice)
-    }
-}
-
-/// Performs all checks. The exit status is 1 if something should be changed.
-pub(crate) async fn check(cli: &Cli, as_json: bool) -> Result<u8, Failure> {
-    let findings = match connect(cli).await {
+/// Performs all checks, and returns the exit status.
+pub(crate) async fn check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
+    match connect(cli).await {
         Ok(lock) => {
-            let findings = findings(cli, &lock).await;
+            let status = check_with(cli, &lock, wanted).await;
             leave(&lock).await;
-            findings
+            status
         }
         Err(failure) if failure.code == STORE => {
             let is_too_old = failure.message.as_ref().is_some_and(|message| message.contains(UPGRADE));
             let advice = if is_too_old { UPGRADE } else { repair(cli, failure.is_temporary, UNREACHABLE) };
-            vec![Finding::failed("store", failure, advice)]
+            print(&[Finding::failed("store", failure, advice)], wanted.output.json)?;
+            Ok(1)
         }
-        Err(failure) => return Err(failure),
+        Err(failure) => Err(failure),
+    }
+}
+
+async fn check_with(cli: &Cli, lock: &Locker, wanted: &Doctor) -> Result<u8, Failure> {
+    let findings = findings(cli, lock).await;
+    print(&findings, wanted.output.json)?;
+    let needs_change = findings.iter().any(|finding| finding.advice.is_some());
+
+    let locks_work = findings.iter().any(|finding| finding.check == "lock" && finding.advice.is_none());
+    let race = if locks_work {
+        race::check(cli, lock, wanted.stress).await
+    } else {
+        report::not_run("whether clients exclude each other", "a store that grants locks".to_owned())
     };
-    let line = |finding: &Finding| {
-        let Finding { check, advice, result, unchecked } = finding;
-        if as_json {
-            return format!(
-                "{}\n",
-                json!({ "check": check, "result": result, "advice": advice, "unchecked": unchecked })
-            );
-        }
-        let (mark, next_line) = match (advice, unchecked) {
-            (Some(advice), _) => ("!!", format!("\n              -> {advice}")),
-            (None, Some(needs)) => ("??", format!("\n              -> the check needs {needs}")),
-            (None, None) => ("ok", String::new()),
-        };
-        format!("{mark}  {check:<9} {result}{next_line}\n")
+    // A script that waits for the verdict of `--stress` must not take a missing one for a good one.
+    let lacks_verdict = wanted.stress.is_some() && race.unchecked.is_some();
+    let status = if needs_change || race.advice.is_some() {
+        1
+    } else if lacks_verdict {
+        STORE
+    } else {
+        0
     };
-    print(&findings.iter().map(line).collect::<String>())?;
-    Ok(if findings.iter().any(|finding| finding.advice.is_some()) { 1 } else { 0 })
+    // The reader may have gone, as after `| head`. The status still counts.
+    _ = print(&[race], wanted.output.json);
+    Ok(status)
 }
 
 async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
@@ -120,7 +102,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     match lock.findings().await {
         Ok(Findings { advice, unchecked, .. }) => {
             findings.extend(advice.into_iter().map(|advice| Finding::bad("settings", advice.found, advice.change)));
-            findings.extend(unchecked.into_iter().map(Finding::unchecked));
+            findings.extend(unchecked.into_iter().map(Finding::unchecked_setting));
         }
         Err(error) => findings.push(Finding::failed("settings", error, "allow the user to read the settings")),
     }

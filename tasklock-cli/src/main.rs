@@ -19,7 +19,7 @@
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
 //! | `output`, `table` | write text, JSON and tables, without control characters |
 //! | `messages` | writes to stderr without blocking |
-//! | `doctor` | checks a store |
+//! | `doctor` | checks a store, and lets clients race on it |
 //! | `sweep` | deletes idle records |
 //! | `schema` | prints and applies the schema of PostgreSQL or MySQL: `schema` |
 //! | `generate` | writes completions and manual pages |
@@ -139,7 +139,7 @@ async fn perform(deferred: Deferred) -> Result<u8, Failure> {
 
 async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
     match &cli.task {
-        Task::Doctor { output } => doctor::check(cli, output.json).await,
+        Task::Doctor(wanted) => doctor::check(cli, wanted).await,
         Task::Schema { apply } => schema::perform(cli, *apply).await,
         Task::Spare { command } => Ok(supervisor::spare(command)?),
         Task::Next(next) => tick::print_next(next),
@@ -213,7 +213,7 @@ impl Task {
     fn needs_supervisor(&self) -> bool {
         !matches!(
             self,
-            Task::Doctor { .. }
+            Task::Doctor(_)
                 | Task::Schema { .. }
                 | Task::Spare { .. }
                 | Task::Next(_)

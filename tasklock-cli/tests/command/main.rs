@@ -4,6 +4,7 @@
 
 mod deploys;
 mod descendants;
+mod doctor;
 mod environment;
 mod fleet;
 mod flock;

@@ -93,7 +93,7 @@ async fn a_check_without_a_result_is_named_and_is_no_fault() {
     assert!(status(&output) == 0 && text(&output.stdout).contains("??  settings  not checked: eviction"), "{output:?}");
     let report = text(&shell.show("doctor --json").await.stdout);
     let lines = report.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
-    let unchecked: Vec<_> = lines.filter(|line| !line["unchecked"].is_null()).collect();
+    let unchecked: Vec<_> = lines.filter(|line| line["check"] == "settings" && !line["unchecked"].is_null()).collect();
     assert!(
         matches!(&unchecked[..], [one] if one["advice"].is_null() && one["unchecked"] == "a server with the command INFO"),
         "{report}"

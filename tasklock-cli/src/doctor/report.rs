@@ -1,0 +1,175 @@
+//! Puts the report of a race into words, and into JSON.
+
+use std::time::{Duration, SystemTime};
+
+use serde_json::{Value, json};
+use tasklock::{
+    LossReason,
+    race::{Loss, Outage, Report, Score, Verdict, Violation, ViolationKind},
+};
+
+use super::finding::Finding;
+use crate::output::ms;
+
+const CHECK: &str = "race";
+/// The text lists this many violations and losses. The JSON has all that the report has.
+const LISTED: usize = 10;
+
+const UNSAFE_SERVER: &str =
+    "two processes can hold one lock: upgrade the server, remove a cache or proxy before it, or choose another store";
+const UNSAFE_AT_FAULTS: &str = "two processes can hold one lock. If you caused a fault at these times, let the store keep its \
+    data through it, or check fencing tokens in your database. Otherwise upgrade the server, or choose another store";
+
+pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
+    let finding = match report.verdict() {
+        Verdict::NoViolation => Finding::good(CHECK, format!("no violation seen: {}", extent(report))),
+        Verdict::Unsafe => {
+            let result = format!("unsafe: {}; {}", count(report.violation_count, "violation"), extent(report));
+            Finding::bad(CHECK, result, if is_stress { UNSAFE_AT_FAULTS } else { UNSAFE_SERVER })
+        }
+        Verdict::Unchecked => {
+            let error = report.scores.iter().find_map(|score| score.last_error.as_ref());
+            let needs = match error {
+                Some(error) => format!("a store that serves all clients until the end. One error was: {error}"),
+                None => "more time: run `tasklock doctor --stress 1m`".to_owned(),
+            };
+            Finding::unchecked(CHECK, &report.gaps.join("; "), needs)
+        }
+    };
+    let details = if is_stress { details(report) } else { report.violations.iter().take(1).map(line_of).collect() };
+    Finding { details, fields: fields(report), ..finding }
+}
+
+/// The finding of a race that could not begin.
+pub(super) fn not_run(cause: &str, needs: String) -> Finding {
+    Finding { fields: vec![("verdict", json!(name_of(Verdict::Unchecked)))], ..Finding::unchecked(CHECK, cause, needs) }
+}
+
+pub(super) fn progress(report: &Report) -> String {
+    let counts = [
+        count(answers(report), "answer"),
+        count(report.scores.iter().map(|score| score.errors).sum(), "error"),
+        count(report.loss_count, "lost lock"),
+        count(report.violation_count, "violation"),
+    ];
+    let outage = report.longest_outage.map(|outage| format!("; longest outage: {}", length_of(outage)));
+    format!("after {}s: {}{}", report.length.as_secs(), counts.join(", "), outage.unwrap_or_default())
+}
+
+fn extent(report: &Report) -> String {
+    format!("{} clients got {} in {:.1?}", report.clients, count(answers(report), "answer"), report.length)
+}
+
+fn answers(report: &Report) -> u64 {
+    report.scores.iter().map(|score| score.won + score.rejected).sum()
+}
+
+fn details(report: &Report) -> Vec<String> {
+    let mut lines = list("violations", report.violation_count, report.violations.iter().map(line_of));
+    let loss = |loss: &Loss| format!("{} {}: {}", moment(loss.at), loss.contest, loss.reason);
+    lines.extend(list("lost locks", report.loss_count, report.losses.iter().map(loss)));
+    lines.push(match report.longest_outage {
+        Some(outage) => format!("longest outage: {}, from {}", length_of(outage), moment(outage.at)),
+        None => "longest outage: none seen".to_owned(),
+    });
+    if report.verdict() == Verdict::Unsafe {
+        lines.extend(report.gaps.iter().map(|gap| format!("not checked: {gap}")));
+    }
+    lines.push(row(["contest", "won", "rejected", "errors", "median", "p99", "max"].map(str::to_owned)));
+    for Score { contest, won, rejected, errors, latency, .. } in &report.scores {
+        let [won, rejected, errors] = [won, rejected, errors].map(u64::to_string);
+        let [median, p99, max] = [latency.median, latency.p99, latency.max].map(|time| format!("{time:.1?}"));
+        lines.push(row([contest.to_string(), won, rejected, errors, median, p99, max]));
+    }
+    lines
+}
+
+fn list(title: &str, total: u64, items: impl Iterator<Item = String>) -> Vec<String> {
+    let heading = match total {
+        0 => format!("{title}: none"),
+        _ if total > LISTED as u64 => format!("{title}: {total}, of which the first {LISTED} follow"),
+        _ => format!("{title}: {total}"),
+    };
+    [heading].into_iter().chain(items.take(LISTED).map(|item| format!("  {item}"))).collect()
+}
+
+fn row([name, cells @ ..]: [String; 7]) -> String {
+    format!("{name:<10}{}", cells.map(|cell| format!("{cell:>10}")).concat())
+}
+
+fn line_of(violation: &Violation) -> String {
+    format!("{} {}", moment(violation.at), violation.description)
+}
+
+fn length_of(outage: Outage) -> String {
+    format!("{:.1?}{}", outage.length, if outage.is_over { "" } else { " so far" })
+}
+
+fn count(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+fn moment(time: SystemTime) -> String {
+    humantime::format_rfc3339_millis(time).to_string()
+}
+
+fn fields(report: &Report) -> Vec<(&'static str, Value)> {
+    let outage =
+        |outage: Outage| json!({ "at": moment(outage.at), "length_ms": ms(outage.length), "over": outage.is_over });
+    vec![
+        ("verdict", json!(name_of(report.verdict()))),
+        ("clients", json!(report.clients)),
+        ("length_ms", json!(ms(report.length))),
+        ("violation_count", json!(report.violation_count)),
+        ("violations", report.violations.iter().map(violation_object).collect()),
+        ("lost_lock_count", json!(report.loss_count)),
+        ("lost_locks", report.losses.iter().map(loss_object).collect()),
+        ("longest_outage", json!(report.longest_outage.map(outage))),
+        ("contests", report.scores.iter().map(score_object).collect()),
+    ]
+}
+
+fn name_of(verdict: Verdict) -> &'static str {
+    match verdict {
+        Verdict::NoViolation => "no_violation",
+        Verdict::Unsafe => "unsafe",
+        Verdict::Unchecked => "unchecked",
+    }
+}
+
+fn violation_object(violation: &Violation) -> Value {
+    let kind = match violation.kind {
+        ViolationKind::SecondHolder => "second_holder",
+        ViolationKind::StaleToken => "stale_token",
+        ViolationKind::SecondWriter => "second_writer",
+        ViolationKind::ForgottenLease => "forgotten_lease",
+        _ => "other",
+    };
+    let Violation { at, contest, description, .. } = violation;
+    json!({ "at": moment(*at), "contest": contest.to_string(), "kind": kind, "description": description })
+}
+
+fn loss_object(loss: &Loss) -> Value {
+    let reason = match loss.reason {
+        LossReason::Expired => "expired",
+        LossReason::Revoked => "revoked",
+        LossReason::Unreachable => "unreachable",
+        LossReason::SessionClosed => "session_closed",
+        _ => "other",
+    };
+    json!({ "at": moment(loss.at), "contest": loss.contest.to_string(), "reason": reason })
+}
+
+fn score_object(score: &Score) -> Value {
+    let millis = |time: Duration| time.as_micros() as f64 / 1000.0;
+    json!({
+        "contest": score.contest.to_string(),
+        "won": score.won,
+        "rejected": score.rejected,
+        "errors": score.errors,
+        "last_error": score.last_error.as_ref().map(ToString::to_string),
+        "median_ms": millis(score.latency.median),
+        "p99_ms": millis(score.latency.p99),
+        "max_ms": millis(score.latency.max),
+    })
+}
