@@ -37,8 +37,8 @@ impl S3Config {
     /// # Errors
     ///
     /// - [`LockError::InvalidOption`] if the region is unknown, or if region or endpoint is invalid.
-    /// - [`LockError::Backend`] if the server cannot be reached or ignores conditions, or if keys, bucket or rights are missing.
-    ///   Also if the endpoint is the bucket's own host, and other clients use the endpoint of the server.
+    /// - [`LockError::Backend`] if the server cannot be reached, ignores conditions or is known to be unsafe, or if credentials,
+    ///   bucket or permissions are missing. Also if the endpoint is the bucket's own host, and other clients use the endpoint of the server.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     pub async fn connect(self) -> Result<S3Lock, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;
@@ -57,6 +57,7 @@ impl S3Config {
         };
         let silent = |_| BackendError::transient(format!("S3 at {} does not answer", connection.subject.host));
         timeout(FIRST_REPLY, first_replies).await.map_err(silent)??;
+        connection.check_server()?;
 
         let lock = RecordLock::new(S3Store(Arc::new(connection)), self.options);
         match lock.check_conditions().await {

@@ -96,6 +96,11 @@ impl Connection {
         body.await.map(Vec::from).map_err(|error| Failure::of(&error))
     }
 
+    /// Returns the name that the server has given itself in its first reply.
+    pub(crate) fn server(&self) -> Option<&str> {
+        self.signer.transport.server()
+    }
+
     pub(crate) fn close(&self) {
         self.signer.transport.close_idle();
     }

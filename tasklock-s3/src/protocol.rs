@@ -3,6 +3,7 @@
 mod checkup;
 mod lifecycle;
 mod own_host;
+mod unsafe_servers;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 

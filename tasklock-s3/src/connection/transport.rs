@@ -2,14 +2,14 @@
 
 use std::{
     fmt, mem,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
     time::{Duration, UNIX_EPOCH},
 };
 
 use async_trait::async_trait;
 use http::{
-    HeaderMap, Method,
-    header::{CONTENT_LENGTH, DATE},
+    HeaderMap, Method, StatusCode,
+    header::{CONTENT_LENGTH, DATE, SERVER},
 };
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper_util::{
@@ -50,6 +50,8 @@ type Pool = Client<Dialer, HttpRequestBody>;
 pub(crate) struct Transport {
     dialer: Dialer,
     shared: Arc<Mutex<Shared>>,
+    /// The header `Server` of the first reply.
+    server: Arc<OnceLock<Option<String>>>,
 }
 
 #[derive(Default)]
@@ -67,7 +69,11 @@ struct Unanswered<'a> {
 
 impl Transport {
     pub(super) fn new(tls: Tls) -> Self {
-        Transport { dialer: Dialer::new(tls), shared: Arc::default() }
+        Transport { dialer: Dialer::new(tls), shared: Arc::default(), server: Arc::default() }
+    }
+
+    pub(super) fn server(&self) -> Option<&str> {
+        self.server.get()?.as_deref()
     }
 
     pub(super) fn close_idle(&self) {
@@ -111,6 +117,10 @@ impl Transport {
             Err(error) => return Err(Failure::Broken(error.to_string())),
         };
         let time = date(&head.headers);
+        // Another status may come from a proxy, which has its own name.
+        if head.status.is_success() || head.status == StatusCode::NOT_FOUND {
+            self.server.get_or_init(|| Some(head.headers.get(SERVER)?.to_str().ok()?.to_owned()));
+        }
         if !head.status.is_success() {
             let region = head.headers.get("x-amz-bucket-region").and_then(|region| region.to_str().ok());
             return Err(Failure::Refused(Box::new(Refusal::new(head.status, &body, region, time))));
