@@ -13,7 +13,9 @@ pub mod faults;
 pub mod holding;
 pub mod jobs;
 pub mod keeping;
+pub mod permissions;
 pub mod processes;
+pub mod race;
 pub mod shards;
 pub mod suites;
 
@@ -92,6 +94,8 @@ macro_rules! shared_tests {
                     shards::a_restart_loop_disturbs_no_shard
                     shards::work_that_ends_stays_on_its_process
                 }
+                $crate::shared_tests! { @if [$processes] $server $type: race::the_race_finds_no_violation }
+                $crate::shared_tests! { @if [$durable] own $type: race::a_restart_during_the_race_is_an_outage }
                 $crate::shared_tests! { @long [true] $server $type: $processes $ttl $queue $readers $jobs $remote }
             }
 

@@ -1,8 +1,7 @@
 //! Examples on a Redis server, as a reader would run it.
 
-use std::{collections::HashMap, fs, path::Path};
+use std::{fs, path::Path};
 
-use tasklock::redis::Value;
 use tasklock_tests::servers::RedisServer;
 
 use crate::run;
@@ -23,10 +22,7 @@ async fn the_documented_rights_are_enough() {
     assert_eq!(server.ask::<String>(&words).await, "OK");
     let url = server.url().replace("//", "//locks:secret@");
     let output = run::quickstart(&url);
-    let mut refused: Vec<HashMap<String, Value>> = server.ask(&["ACL", "LOG"]).await;
-    // The driver tells its name, where the server knows what to do with it, and goes on.
-    refused.retain(|entry| entry.get("object") != Some(&Value::BulkString(b"client|setinfo".to_vec())));
-    assert!(refused.is_empty(), "{refused:?}");
+    assert_eq!(server.denials().await, [""; 0]);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 

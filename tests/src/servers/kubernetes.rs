@@ -24,6 +24,9 @@ use futures_util::future::LocalBoxFuture;
 pub const ADMIN: &str = "admin";
 /// The namespace of the common tests.
 const NAMESPACE: &str = "locks";
+/// The file `audit.log` gets the requests of service accounts.
+const AUDIT: &str =
+    "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{ level: Metadata, userGroups: ['system:serviceaccounts'] }]";
 
 /// A cluster without nodes. Its folder has `ca.pem`, and the client certificate `admin.pem` with `admin.key`.
 #[derive(Debug)]
@@ -41,12 +44,13 @@ impl Server for Kubernetes {
         make_signed(&folder, "server", "api", Some("subjectAltName=IP:127.0.0.1"));
         make_signed(&folder, "admin", "admin/O=system:masters", Some("extendedKeyUsage=clientAuth"));
         fs::write(folder.file("tokens.csv"), format!("{ADMIN},admin,1,system:masters\n")).expect("a file");
+        fs::write(folder.file("audit.yaml"), AUDIT).expect("a file");
         let flags = format!(
             "--etcd-servers={etcd_url} --bind-address=127.0.0.1 --advertise-address=127.0.0.1 --secure-port={port} \
              --endpoint-reconciler-type=none --tls-cert-file=server.pem --tls-private-key-file=server.key --client-ca-file=ca.pem \
              --token-auth-file=tokens.csv --authorization-mode=RBAC --service-cluster-ip-range=10.0.0.0/24 \
              --service-account-issuer=https://127.0.0.1:{port} --service-account-key-file=server.pem \
-             --service-account-signing-key-file=server.key"
+             --service-account-signing-key-file=server.key --audit-policy-file=audit.yaml --audit-log-path=audit.log"
         );
         let mut command = program("kube-apiserver");
         command.args(flags.split(' '));

@@ -1,6 +1,6 @@
 //! A server for the tests of MySQL.
 
-use std::{path::Path, process::Command};
+use std::{env, path::Path, process::Command};
 
 use crate::servers::{Folder, free_port, make_certificates};
 use tasklock::mysql::{MySqlConfig, MySqlLock, MySqlStore};
@@ -8,8 +8,9 @@ use tasklock::mysql::{MySqlConfig, MySqlLock, MySqlStore};
 use super::{Durable, ONE_CLOCK, Process, Records, Remote, Server, program, run};
 use futures_util::future::LocalBoxFuture;
 
-/// Small files make the start quick. Only root needs `--user`.
-const OPTIONS: [&str; 4] = ["--no-defaults", "--user=root", "--skip-name-resolve", "--loose-innodb-log-file-size=8M"];
+/// Small files make the start quick. Only root needs `--user`. MySQL would open a second, fixed port for its protocol X.
+const OPTIONS: [&str; 5] =
+    ["--no-defaults", "--user=root", "--skip-name-resolve", "--loose-innodb-log-file-size=8M", "--loose-mysqlx=OFF"];
 
 /// MariaDB with the database `shop`, its table of locks, and the user `service` with the rights that the schema names.
 #[derive(Debug)]
@@ -30,11 +31,7 @@ impl MySql {
         // A server removes the temporary tables of others from a shared folder.
         let places = [("datadir", folder.file("data")), ("tmpdir", folder.path().to_owned())];
         let places = places.map(|(name, path)| format!("--{name}={}", path.display()));
-        let mut install = program("mariadb-install-db");
-        let options_of_install = OPTIONS.iter().filter(|option| !option.starts_with("--user"));
-        install.args(options_of_install).args(&places);
-        run(install.args(["--skip-test-db", "--auth-root-authentication-method=normal"]));
-        let mut command = program("mariadbd");
+        let mut command = program(install(&places));
         command.args(OPTIONS).args(places).args(["--bind-address=127.0.0.1", "--max-connections=1000"]).args(options);
         command.arg(format!("--port={port}")).arg(format!("--socket={}", socket.display()));
         let is_ready = move || client(&socket, "DO 1").output().is_ok_and(|output| output.status.success());
@@ -114,6 +111,18 @@ impl Records for MySql {
     async fn connect(&self, url: &str) -> MySqlLock {
         MySqlConfig::from_url(url).expect("an address").connect().await.expect("a connection")
     }
+}
+
+/// Fills the data folder, and returns the name of the server's program. The variable `TASKLOCK_TEST_MYSQL` selects MySQL.
+fn install(places: &[String]) -> &'static str {
+    if env::var_os("TASKLOCK_TEST_MYSQL").is_some() {
+        run(program("mysqld").args(OPTIONS).args(places).arg("--initialize-insecure"));
+        return "mysqld";
+    }
+    let mut install = program("mariadb-install-db");
+    install.args(OPTIONS.iter().filter(|option| !option.starts_with("--user"))).args(places);
+    run(install.args(["--skip-test-db", "--auth-root-authentication-method=normal"]));
+    "mariadbd"
 }
 
 fn client(socket: &Path, sql: &str) -> Command {

@@ -2,6 +2,7 @@
 //!
 //! Each client has dummy keys and an endpoint on this machine. Without keys, a client would turn to a metadata service.
 
+mod seaweed;
 mod wire;
 
 use std::{future::Future, sync::Arc};
@@ -16,7 +17,7 @@ use tasklock::{
 };
 use tokio::{io::BufReader, net::TcpStream};
 
-pub use self::wire::Message;
+pub use self::{seaweed::Seaweed, wire::Message};
 use super::{Durable, ONE_CLOCK, Process, Records, Remote, Server, http_status, program};
 use futures_util::future::LocalBoxFuture;
 
@@ -104,29 +105,9 @@ impl Records for Minio {
 
 #[allow(clippy::missing_panics_doc)]
 impl Minio {
-    /// Signs a request as the administrator, and returns the reply.
-    pub async fn send(&self, mut request: Message) -> Message {
-        let service = if request.method() == "POST" { "sts" } else { "s3" };
-        let host = format!("127.0.0.1:{}", self.port);
-        let mut signed = http::Request::builder().method(request.method());
-        signed = signed.uri(format!("http://{host}{}", request.target()));
-        for (name, value) in request.headers.iter().filter(|(name, _)| !matches!(&***name, "host" | "authorization")) {
-            signed = signed.header(name, value);
-        }
-        let mut signed = signed.body(request.body.clone().into()).expect("a request");
-        let keys = AwsCredential { key_id: KEY.to_owned(), secret_key: SECRET.to_owned(), token: None };
-        AwsAuthorizer::new(&keys, service, "us-east-1").try_authorize(&mut signed, None).expect("a signature");
-        let headers = signed.headers().iter().map(|(name, value)| (name.to_string(), value.to_str().unwrap().into()));
-        request.headers = headers.chain([("host".to_owned(), host)]).collect();
-        // A reply in HTTP/1.0 has no chunks.
-        request.line = request.line.replace("HTTP/1.1", "HTTP/1.0");
-
-        let mut server = BufReader::new(TcpStream::connect(("127.0.0.1", self.port)).await.expect("a connection"));
-        request.write(&mut server).await.expect("a sent request");
-        let mut reply = Message::read(&mut server).await.expect("a reply");
-        reply.line = reply.line.replace("HTTP/1.0", "HTTP/1.1");
-        reply.headers.remove("connection");
-        reply
+    /// See [`send`].
+    pub async fn send(&self, request: Message) -> Message {
+        send(self.port, request).await
     }
 
     /// Creates a bucket, or stores an object or a setting.
@@ -162,30 +143,70 @@ impl Minio {
         ]
     }
 
-    /// Starts a gateway that answers each request with `serve`. Without a reply, it closes the connection.
-    ///
-    /// Like Amazon, the gateway first rejects each request whose signature omits a header that it must cover.
+    /// See [`gateway`].
     pub async fn gateway<F, Fut>(&self, serve: F) -> Proxy
     where
         F: Fn(Message) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Option<Message>> + Send,
     {
-        let serve = Arc::new(serve);
-        Proxy::with(self.port, move |client, _| {
-            let (serve, mut client) = (serve.clone(), BufReader::new(client));
-            async move {
-                while let Some(request) = Message::read(&mut client).await {
-                    let reply = match request.unsigned_header() {
-                        Some(_) => Some(Message::refusal(403, "AccessDenied")),
-                        None => serve(request).await,
-                    };
-                    let Some(reply) = reply else { break };
-                    let _ = reply.write(&mut client).await;
-                }
-            }
-        })
-        .await
+        gateway(self.port, serve).await
     }
+}
+
+/// Signs a request as the administrator, and returns the reply of the server at this port.
+pub async fn send(port: u16, request: Message) -> Message {
+    let keys = AwsCredential { key_id: KEY.to_owned(), secret_key: SECRET.to_owned(), token: None };
+    send_as(&keys, port, request).await
+}
+
+/// As [`send`], with these credentials.
+#[allow(clippy::missing_panics_doc)]
+pub async fn send_as(keys: &AwsCredential, port: u16, mut request: Message) -> Message {
+    let service = if request.method() == "POST" { "sts" } else { "s3" };
+    let host = format!("127.0.0.1:{port}");
+    let mut signed = http::Request::builder().method(request.method());
+    signed = signed.uri(format!("http://{host}{}", request.target()));
+    for (name, value) in request.headers.iter().filter(|(name, _)| !matches!(&***name, "host" | "authorization")) {
+        signed = signed.header(name, value);
+    }
+    let mut signed = signed.body(request.body.clone().into()).expect("a request");
+    AwsAuthorizer::new(keys, service, "us-east-1").try_authorize(&mut signed, None).expect("a signature");
+    let headers = signed.headers().iter().map(|(name, value)| (name.to_string(), value.to_str().unwrap().into()));
+    request.headers = headers.chain([("host".to_owned(), host)]).collect();
+    // A reply in HTTP/1.0 has no chunks.
+    request.line = request.line.replace("HTTP/1.1", "HTTP/1.0");
+
+    let mut server = BufReader::new(TcpStream::connect(("127.0.0.1", port)).await.expect("a connection"));
+    request.write(&mut server).await.expect("a sent request");
+    let mut reply = Message::read(&mut server).await.expect("a reply");
+    reply.line = reply.line.replace("HTTP/1.0", "HTTP/1.1");
+    reply.headers.remove("connection");
+    reply
+}
+
+/// Starts a gateway that answers each request with `serve`. Without a reply, it closes the connection.
+///
+/// Like Amazon, the gateway first rejects each request whose signature omits a header that it must cover.
+pub async fn gateway<F, Fut>(port: u16, serve: F) -> Proxy
+where
+    F: Fn(Message) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Option<Message>> + Send,
+{
+    let serve = Arc::new(serve);
+    Proxy::with(port, move |client, _| {
+        let (serve, mut client) = (serve.clone(), BufReader::new(client));
+        async move {
+            while let Some(request) = Message::read(&mut client).await {
+                let reply = match request.unsigned_header() {
+                    Some(_) => Some(Message::refusal(403, "AccessDenied")),
+                    None => serve(request).await,
+                };
+                let Some(reply) = reply else { break };
+                let _ = reply.write(&mut client).await;
+            }
+        }
+    })
+    .await
 }
 
 /// The address of a place such as `key:secret@bucket/folder`, at this port of `127.0.0.1`.

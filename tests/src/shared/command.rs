@@ -136,7 +136,7 @@ pub async fn doctor_finds_that_locks_work(server: &dyn Server) {
     let output = scene.show("doctor --json").await;
     let findings: Vec<Value> = text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let list = scene.backend().await.extensions().list.map(|_| "list");
-    for check in ["store", "lock"].into_iter().chain(list) {
+    for check in ["store", "lock", "race"].into_iter().chain(list) {
         let is_good = |finding: &Value| finding["check"] == check && finding["advice"].is_null();
         assert!(findings.iter().any(is_good), "{check}: {output:?}");
     }

@@ -287,7 +287,10 @@ pub async fn tokens_of_readers_lie_between_those_of_writers(server: &dyn Server)
 
 /// Two bodies acquire two locks in opposite order. They have a client each if the store has short-lived values.
 pub async fn one_wait_of_a_deadlock_fails(server: &dyn Server) {
-    let scene = Scene::on(server);
+    deadlock_in(&Scene::on(server)).await;
+}
+
+pub(super) async fn deadlock_in(scene: &Scene<'_>) {
     let client = async || scene.builder_at(&scene.url).await.on_deadlock(OnDeadlock::Fail).build().expect("a locker");
     let has_values = scene.backend().await.extensions().values.is_some_and(|values| values.frees_space());
     let one = client().await;

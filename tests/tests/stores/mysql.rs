@@ -9,9 +9,9 @@ use tasklock::{
     record::{Record, RecordStore as _},
 };
 use tasklock_tests::{
-    Scene, logged,
+    Scene, eventually, logged,
     servers::{Records as _, Server as _, mysql::MySql},
-    shared::suites,
+    shared::{permissions::use_every_feature, suites},
     shared_tests, status, text,
 };
 
@@ -31,6 +31,20 @@ shared_tests!(MySql {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_adapter_passes_its_suite() {
     suites::the_adapter_passes_its_suite(MySql::shared().await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_grant_causes_no_denial() {
+    let server = MySql::shared().await;
+    server.admin("SET GLOBAL userstat = 1");
+    let url = server.user("documented", "SELECT, INSERT, UPDATE, DELETE ON shop.tasklock");
+    let denials =
+        || server.admin("SELECT access_denied FROM information_schema.user_statistics WHERE user = 'documented'");
+    use_every_feature(&Scene::on(server).at(&url)).await;
+    assert_eq!(denials(), "0");
+
+    refusal(&format!("{url}?table=forbidden")).await;
+    eventually("the server counts a denial", async || denials() != "0").await;
 }
 
 /// Returns the message of a connection that fails for good.

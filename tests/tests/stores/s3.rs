@@ -5,7 +5,9 @@ mod doctor;
 mod hosted;
 mod jobs;
 mod keys;
+mod races;
 mod requests;
+mod versions;
 
 use tasklock_tests::{
     servers::{Server as _, s3::Minio},

@@ -1,6 +1,7 @@
 //! A proxy between the SDK and the emulator. It counts requests and injects faults.
 
 use std::{
+    collections::BTreeSet,
     fmt, io,
     net::{Ipv4Addr, SocketAddr},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -130,6 +131,7 @@ pub struct Proxy {
 struct Board {
     rules: Vec<Rule>,
     seen: Vec<Kind>,
+    actions: BTreeSet<String>,
 }
 
 #[derive(Debug)]
@@ -197,6 +199,12 @@ impl Proxy {
         self.board().seen.iter().filter(|seen| **seen == kind).count()
     }
 
+    /// The actions that a policy of IAM would have to allow for all requests so far, such as `GetItem`.
+    #[must_use]
+    pub fn actions(&self) -> BTreeSet<String> {
+        self.board().actions.clone()
+    }
+
     fn add(&self, kind: Kind, contains: &str, skip: usize, times: usize, fault: Fault) {
         let contains = contains.to_owned();
         self.board().rules.push(Rule { kind, contains, skip, times, fault });
@@ -211,6 +219,7 @@ impl Board {
     /// Counts a request, and returns the fault for it.
     fn meet(&mut self, kind: Kind, body: &str) -> Option<Fault> {
         self.seen.push(kind);
+        self.actions.extend(actions_of(body));
         for rule in self.rules.iter_mut().filter(|rule| rule.kind == kind && body.contains(&rule.contains)) {
             if rule.skip > 0 {
                 rule.skip -= 1;
@@ -306,6 +315,16 @@ fn refusal(status: u16, code: &str) -> Vec<u8> {
         "HTTP/1.1 {status} Injected\r\ncontent-type: application/x-amz-json-1.0\r\ncontent-length: {length}\r\n\r\n"
     );
     [head.into_bytes(), body.into_bytes()].concat()
+}
+
+/// A transaction needs the actions of its parts.
+fn actions_of(request: &str) -> Vec<String> {
+    let operation = request.split("DynamoDB_20120810.").nth(1).and_then(|rest| rest.lines().next()).unwrap_or_default();
+    if operation != "TransactWriteItems" {
+        return vec![operation.to_owned()];
+    }
+    let parts = ["ConditionCheck", "Delete", "Put", "Update"].into_iter();
+    parts.filter(|part| request.contains(&format!("{part:?}:"))).map(|part| format!("{part}Item")).collect()
 }
 
 fn kind_of(request: &str) -> Kind {

@@ -6,7 +6,11 @@ use tasklock::{
     Locker,
     dynamodb::{DynamoLock, aws_sdk_dynamodb::Client},
 };
-use tasklock_tests::servers::dynamodb::{Emulator, Fault, Kind, TABLE};
+use tasklock_tests::{
+    Scene,
+    servers::dynamodb::{Emulator, Fault, Kind, TABLE},
+    shared::permissions::use_every_feature,
+};
 
 async fn advice(store: DynamoLock) -> Vec<String> {
     let advice = Locker::new(store).unwrap().advice().await.unwrap();
@@ -62,4 +66,13 @@ async fn a_global_table_is_named() {
     assert!(found.contains("replicas in eu-west-1") && found.contains("Delete={RegionName=eu-west-1}"), "{found}");
     table["MultiRegionConsistency"] = json!("STRONG");
     assert!(of_table(table).await.join("\n").contains("has no transactions"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_actions_cause_no_denial() {
+    let emulator = Emulator::start().await;
+    let before = emulator.proxy().actions();
+    use_every_feature(&Scene::on(&emulator)).await;
+    let actions = emulator.proxy().actions();
+    assert_eq!(Vec::from_iter(actions.difference(&before)), ["GetItem", "Scan", "UpdateItem"], "{before:?}");
 }

@@ -14,10 +14,12 @@ use tasklock::{
     record::RecordStore as _,
 };
 use tasklock_tests::{
-    eventually, logged, secrets,
+    Scene, eventually, logged, secrets,
     servers::{
         Folder, Remote as _, Server as _, etcd::Etcd, free_port, make_certificates, make_own_authority, make_signed,
+        program, run,
     },
+    shared::permissions::use_every_feature,
 };
 
 use super::{assert_notifies, findings, store, write};
@@ -151,4 +153,19 @@ async fn passwords_are_never_shown() {
     server.demand_login("readwrite");
     let templates = ["", "/folder?timeout=5s"].map(|rest| format!("{}{rest}", url(&server, "shop:PASSWORD")));
     secrets::are_never_shown(&templates, server.port(), EtcdConfig::from_url).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_role_causes_no_denial() {
+    let server = Etcd::start().await;
+    server.demand_login("readwrite");
+    let has_denied = || {
+        let metrics =
+            run(program("curl").args(["--noproxy", "*", &format!("http://127.0.0.1:{}/metrics", server.port())]));
+        metrics.lines().any(|line| line.contains(r#"grpc_code="PermissionDenied""#) && !line.ends_with(" 0"))
+    };
+    let url = url(&server, "shop:secret");
+    use_every_feature(&Scene::on(&server).at(&url)).await;
+    assert!(!has_denied(), "{}", server.process.log());
+    assert!(tasklock::connect(format!("{url}/other")).await.is_err() && has_denied());
 }

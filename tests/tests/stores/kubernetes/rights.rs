@@ -5,11 +5,12 @@ use tasklock::{
     record::{Record, RecordStore as _, Write},
 };
 use tasklock_tests::{
-    eventually, logged,
+    Scene, eventually, logged,
     servers::{
         Records as _, Server as _,
         kubernetes::{ADMIN, Kubernetes},
     },
+    shared::permissions::use_every_feature,
     soon,
 };
 
@@ -41,6 +42,25 @@ async fn pass_the_lock(url: &str) -> Locker {
 
 async fn findings(lock: &Locker) -> Vec<String> {
     lock.advice().await.unwrap().into_iter().map(|advice| advice.found).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_role_causes_no_denial() {
+    let server = Kubernetes::shared().await;
+    let namespace = server.namespace().await;
+    let token = server.apply_manifest(&namespace, str::to_owned).await;
+    let denials = || {
+        let log = std::fs::read_to_string(server.file("audit.log")).unwrap();
+        let is_denial = |line: &&str| line.contains(&namespace) && line.contains(r#""code":403"#);
+        log.lines().filter(is_denial).map(str::to_owned).collect::<Vec<_>>()
+    };
+    let scene = Scene::on(server).at(server.url_for(&namespace, &token));
+    use_every_feature(&scene).await;
+    scene.locker().await.findings().await.unwrap();
+    assert_eq!(denials(), [""; 0]);
+
+    assert!(tasklock::connect(server.url_for("default", &token)).await.is_err());
+    eventually("the audit log has a denial", async || !denials().is_empty()).await;
 }
 
 #[tokio::test]

@@ -2,11 +2,12 @@
 
 use tasklock::{LockError, Locker, postgres::PostgresConfig};
 use tasklock_tests::{
-    eventually,
+    Scene, eventually,
     servers::{
         free_port,
         postgres::{Bouncer, Postgres, Settings, locker, own_server, prepare, url_at},
     },
+    shared::permissions::use_every_feature,
     soon,
 };
 
@@ -93,4 +94,13 @@ async fn addresses_of_libpq_work() {
     }
     let unknown = format!("postgres://service@localhost:{}/postgres?sslmode=verify-full", server.port());
     assert!(refused(&unknown).await.to_lowercase().contains("certificate"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_grants_cause_no_denial() {
+    let server = own_server().await;
+    let scene = Scene::on(&server);
+    use_every_feature(&scene).await;
+    scene.locker().await.findings().await.unwrap();
+    assert!(!server.log().contains("ERROR"), "{}", server.log());
 }

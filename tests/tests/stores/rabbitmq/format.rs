@@ -4,7 +4,11 @@ use tasklock::{
     connect,
     lapin::{Connection, ConnectionProperties, options::QueueDeclareOptions, types::FieldTable},
 };
-use tasklock_tests::servers::{Server as _, rabbitmq::Broker};
+use tasklock_tests::{
+    Scene,
+    servers::{Server as _, rabbitmq::Broker},
+    shared::permissions::use_every_feature,
+};
 
 const MARKER: &str = "tasklock.1.later-format";
 
@@ -39,4 +43,15 @@ async fn a_user_with_the_queues_of_one_prefix_still_locks() {
     let url = restricted("narrow", r"^tasklock\.1:billing:").await;
     let lock = connect(format!("{url}?prefix=billing")).await.unwrap();
     lock.acquire("job").await.unwrap().release().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_permissions_cause_no_denial() {
+    let broker = Broker::shared().await;
+    let url = restricted("documented", r"^tasklock\.1").await;
+    let scene = Scene::on(broker).at(format!("{url}?timeout=30s"));
+    use_every_feature(&scene).await;
+    scene.locker().await.findings().await.unwrap();
+    let log = broker.log();
+    assert!(log.contains("vhost 'documented'") && !log.contains("refused for user 'documented'"), "{log}");
 }

@@ -3,7 +3,7 @@
 use std::{num::NonZeroU32, process::Command, time::Duration};
 
 use tasklock::{
-    LockError, Locker, RedisConfig, RedisLock, Ttl, When,
+    LockError, Locker, RedisConfig, RedisLock, Ttl,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, Mode, ReleaseReply, RenewReply, Request},
     connect, connector, from_env,
     inspect::Owner,
@@ -316,43 +316,6 @@ async fn rights() {
     let with = |user: &str| server.url().replace("redis://", &format!("redis://{user}:hunter2@"));
     works(&connect(with("deaf")).await.unwrap()).await;
     works(&connect(with("mute")).await.unwrap()).await;
-}
-
-/// The ACL rule of docs/redis.md allows all features.
-#[tokio::test]
-async fn the_documented_rights_are_enough() {
-    let server = RedisServer::start();
-    let guide = include_str!("../../../../docs/redis.md");
-    let rights = guide.lines().find(|line| line.starts_with("ACL SETUSER")).expect("the command");
-    let _: Value = server.ask(&rights.split(' ').collect::<Vec<_>>()).await;
-    let url = server.url().replace("redis://", "redis://locks:secret@");
-    let (lock, other) = (connect(&url).await.unwrap(), connect(&url).await.unwrap());
-    works(&lock).await;
-    for key in [lock.key("job").ttl(Ttl::Never), lock.rw("job").reader(), lock.semaphore("job", 1)] {
-        let held = key.acquire().await.unwrap();
-        held.extend(Duration::from_secs(20)).await.unwrap();
-        held.set_value("half", Ttl::Never).await.unwrap();
-        let waiter = tokio::spawn({
-            let other = other.clone();
-            async move { other.semaphore("job", 1).acquire().await.unwrap() }
-        });
-        eventually("the waiter is in the wait queue", async || lock.inspect("job").await.unwrap().waiters == Some(1))
-            .await;
-        held.release().await.unwrap();
-        let next = waiter.await.unwrap();
-        assert!(lock.break_lock("job").await.unwrap());
-        drop(next);
-    }
-    let value = lock.value("job");
-    assert!(value.set_if(When::Equal("half".to_owned()), "7", Duration::from_secs(5)).await.unwrap());
-    assert_eq!(value.get().await.unwrap().as_deref(), Some("7"));
-    assert!(value.delete_if(When::AtLeast(7)).await.unwrap());
-    lock.all(["a", "b"]).acquire().await.unwrap().release().await.unwrap();
-    assert_eq!(lock.inspect_all(["a", "b"]).await.unwrap().len(), 2);
-    // This user may not write other keys.
-    let mut stray = connection_to(&url).await;
-    let refused: Result<Value, _> = redis::cmd("SET").arg("other").arg("1").query_async(&mut stray).await;
-    assert!(refused.is_err());
 }
 
 /// The client uses the caller's own connection until it is closed, and then opens a new one.

@@ -1,7 +1,7 @@
 //! Pools on a real server: cancelled and killed waiters, large assignments, and keys that expire.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     fs,
     path::Path,
     pin::pin,
@@ -390,10 +390,7 @@ async fn the_documented_rights_are_enough() {
     assert_eq!(members(&pool).await.len(), 2);
     assert!(pool.contains("a").await.unwrap());
     pool.clear().await.unwrap();
-    let refused: Vec<HashMap<String, Value>> = server.ask(&["ACL", "LOG"]).await;
-    let known =
-        |entry: &HashMap<String, Value>| entry.get("object") == Some(&Value::BulkString(b"client|setinfo".to_vec()));
-    assert!(refused.iter().all(known), "{refused:?}");
+    assert_eq!(server.denials().await, [""; 0]);
 }
 
 /// Sends steps of the pool script for the pool of the test.

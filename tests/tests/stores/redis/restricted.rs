@@ -4,8 +4,9 @@ use std::{pin::Pin, time::Duration};
 
 use tasklock::{LockError, Locker, RedisConfig, connect, connector, redis::Value, testing::conformance::Suite};
 use tasklock_tests::{
-    eventually, logged,
+    Scene, eventually, logged,
     servers::{Proxy, RedisCluster, RedisQuorum, RedisServer, RedisSettings, free_port},
+    shared::permissions::use_every_feature,
     soon,
     wait_queue::{got, waiting},
 };
@@ -42,6 +43,21 @@ async fn waiters_get_the_lock(here: &Locker, there: &Locker) {
         assert!(next.fencing_token() > token);
         next.release().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_user_causes_no_denial() {
+    let server = RedisServer::start();
+    let page = include_str!("../../../../docs/redis.md");
+    server.set_documented_user(page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap()).await;
+    let url = format!("{}?timeout=30s", server.url().replace("//", "//locks:secret@"));
+    let scene = Scene::on(&server).at(&url);
+    use_every_feature(&scene).await;
+    scene.locker().await.findings().await.unwrap();
+    assert_eq!(server.denials().await, [""; 0]);
+
+    let stranger = connect(format!("{url}&prefix=other")).await.unwrap();
+    assert!(stranger.acquire("job").await.is_err() && !server.denials().await.is_empty());
 }
 
 #[tokio::test]

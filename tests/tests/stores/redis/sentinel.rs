@@ -1,7 +1,7 @@
 //! A master and two replicas with three sentinels. The master is killed, paused and replaced, and sentinels hang. Every
 //! call ends, and fencing tokens rise.
 
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 use tasklock::{
     LockError, Locker, RedisConfig, RedisLock, Ttl, connect, connector,
@@ -13,7 +13,7 @@ use tasklock_tests::{
     Scene, eventually,
     load::{BusyLocks, Load},
     servers::{PATIENCE, RedisSentinels, patient},
-    shared::{processes::add_to_a_fenced_database, suites::run_all},
+    shared::{permissions::use_every_feature, processes::add_to_a_fenced_database, suites::run_all},
     soon,
 };
 
@@ -54,9 +54,9 @@ async fn the_suite() {
 async fn the_suite_with_no_more_rights_than_it_needs() {
     let sentinels = RedisSentinels::start().await;
     let page = include_str!("../../../../docs/redis-topologies.md");
-    let rule = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
+    let documented = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
     // The suite uses its own key prefixes.
-    let rule = rule.replace("~{tasklock:*}:1:*", "~{*}:1:*");
+    let rule = documented.replace("~{tasklock:*}:1:*", "~{*}:1:*");
     let words: Vec<_> = rule.split(' ').collect();
     let _: Value = sentinels.servers()[0].ask(&words).await;
     let rights = page.lines().find_map(|line| line.strip_prefix("At the sentinels, if they have users: `")).unwrap();
@@ -67,11 +67,12 @@ async fn the_suite_with_no_more_rights_than_it_needs() {
     }
     let url = url(&sentinels).replace("://", "://locks:secret@") + "&sentinel_user=asks&sentinel_pass=secret";
     run_all(async || RedisConfig::from_url(&url).unwrap().connect().await.unwrap()).await;
-    for sentinel in sentinels.sentinels() {
-        let mut refused: Vec<HashMap<String, Value>> = sentinel.ask(&["ACL", "LOG"]).await;
-        // The driver sends its name, and ignores the refusal.
-        refused.retain(|entry| entry.get("object") != Some(&Value::BulkString(b"client|setinfo".to_vec())));
-        assert!(refused.is_empty(), "{refused:?}");
+
+    let master = &sentinels.servers()[0];
+    master.set_documented_user(documented).await;
+    use_every_feature(&Scene::on(master).at(url)).await;
+    for server in sentinels.sentinels().iter().chain([master]) {
+        assert_eq!(server.denials().await, [""; 0]);
     }
 }
 

@@ -1,12 +1,16 @@
 //! Users with few rights, and the advice about a bucket.
 
+use std::sync::{Arc, Mutex};
+
+use object_store::aws::AwsCredential;
 use tasklock::{record::RecordStore as _, s3::S3Lock};
 use tasklock_tests::{
     Scene,
     servers::{
         Records as _, Remote as _, Server as _,
-        s3::{KEY, Message, Minio, SECRET, url},
+        s3::{KEY, Message, Minio, SECRET, send_as, url},
     },
+    shared::permissions::use_every_feature,
     soon, status, text,
 };
 
@@ -27,13 +31,32 @@ async fn scene() -> Scene<'static> {
     Scene::on(Minio::shared().await).at(url("locks/team", Minio::shared().await.port()))
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_documented_policy_causes_no_denial() {
+    let server = Minio::shared().await;
+    let [key, secret, token] = server.keys_with(&documented_policy()).await.map(|(_, value)| value);
+    let denials = Arc::new(Mutex::new(Vec::new()));
+    let noted = denials.clone();
+    // The gateway signs as the user, because an address cannot have a session token.
+    let gateway = server.gateway(move |request| {
+        let keys = AwsCredential { key_id: key.clone(), secret_key: secret.clone(), token: Some(token.clone()) };
+        let (noted, line) = (noted.clone(), request.line.clone());
+        async move {
+            let reply = send_as(&keys, server.port(), request).await;
+            noted.lock().unwrap().extend((reply.status() == 403).then_some(line));
+            Some(reply)
+        }
+    });
+    let gateway = gateway.await;
+    let address = |folder| url(&format!("{KEY}:{SECRET}@locks/{folder}"), gateway.port());
+    use_every_feature(&Scene::on(server).at(address("team"))).await;
+    assert_eq!(*denials.lock().unwrap(), [""; 0]);
+    assert!(tasklock::connect(address("other")).await.is_err() && !denials.lock().unwrap().is_empty());
+}
+
 #[tokio::test]
-async fn the_documented_policy_suffices() {
+async fn doctor_names_the_optional_permissions() {
     let (scene, policy) = (scene().await, documented_policy());
-    for words in ["run job --try -- true", "once report --every 1d -- true", "ls", "jobs"] {
-        let (status, output) = run(&scene, &policy, words).await;
-        assert!(status == 0 && !output.contains("no right"), "{words}: {output}");
-    }
     let (_, output) = run(&scene, &policy, "doctor").await;
     assert!(!output.contains("no right"), "{output}");
     for right in ["s3:GetLifecycleConfiguration", "s3:GetBucketVersioning"] {
