@@ -24,6 +24,7 @@ jobs:
           - random
           - bugs
           - upgrade
+          - versions
           - actix
     steps:
       - uses: actions/checkout@v4

@@ -99,7 +99,7 @@ pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
         unpack(&unpacked)?;
     }
     if !from_conda.is_empty() && is_there("micromamba") {
-        install_from_conda(&from_conda)?;
+        install_from_conda(&target()?.join(CONDA_FOLDER), &from_conda)?;
     }
     let still: Vec<String> = missing().map(|program| program.missing()).collect();
     if still.is_empty() { Ok(()) } else { Err(still.join("\n").into()) }
@@ -150,8 +150,7 @@ fn unpack(packages: &[&str]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn install_from_conda(packages: &[&str]) -> Result<(), Failure> {
-    let prefix = target()?.join(CONDA_FOLDER);
+pub(crate) fn install_from_conda(prefix: &Path, packages: &[&str]) -> Result<(), Failure> {
     let mut install = Command::new("micromamba");
     install.arg(if prefix.join("conda-meta").is_dir() { "install" } else { "create" });
     install.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);

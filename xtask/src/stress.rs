@@ -5,17 +5,18 @@ use std::{
     time::{Instant, UNIX_EPOCH},
 };
 
-use crate::{Failure, bugs, cargo, programs, target, test, upgrade, workspace};
+use crate::{Failure, bugs, cargo, programs, target, test, upgrade, versions, workspace};
 
 /// A part takes the filters for the names of its tests.
 type Part = fn(&[String]) -> Result<(), Failure>;
 
-const PARTS: [(&str, Part); 6] = [
+const PARTS: [(&str, Part); 7] = [
     ("long", long),
     ("load", load),
     ("random", random),
     ("bugs", seeded_bugs),
     ("upgrade", upgrade::run),
+    ("versions", versions::run),
     ("actix", actix),
 ];
 
@@ -152,6 +153,6 @@ mod tests {
     #[test]
     fn a_misspelt_part_names_the_others() {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
-        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade, actix");
+        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade, versions, actix");
     }
 }

@@ -68,7 +68,7 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         modules: Some(&["etcd"]),
-        ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl"])
+        ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl", "curl"])
     },
     Part { programs: &["redis-server", "postgres", "systemd-analyze"], ..Part::new("cli", "-p tasklock-cli") },
     Part {

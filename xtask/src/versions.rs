@@ -1,0 +1,100 @@
+//! `cargo xtask stress versions`: the tests of stores on other versions of their servers than Debian has.
+
+use std::{ffi::OsStr, fs, path::Path};
+
+use crate::{Failure, cargo, programs, target, test};
+
+struct Version {
+    /// A package of conda-forge. Without a number, it is the newest version.
+    package: &'static str,
+    /// The exact names of tests in the program `stores`.
+    tests: &'static [&'static str],
+    /// A variable that tells the fixture which server it has.
+    variable: Option<&'static str>,
+}
+
+const VERSIONS: [Version; 5] = [
+    Version {
+        package: "mysql-server",
+        tests: &[
+            "mysql::shared::the_suite_passes",
+            "mysql::the_adapter_passes_its_suite",
+            "mysql::shared::doctor_finds_that_locks_work",
+        ],
+        variable: Some("TASKLOCK_TEST_MYSQL"),
+    },
+    Version {
+        package: "postgresql",
+        tests: &[
+            "postgres::shared::the_suite_passes",
+            "postgres::shared::doctor_finds_that_locks_work",
+            "postgres::setup::the_documented_grants_cause_no_denial",
+        ],
+        variable: None,
+    },
+    // The package also has the server under the name `redis-server`.
+    Version {
+        package: "valkey-server",
+        tests: &[
+            "redis::shared::the_suite_passes",
+            "redis::shared::doctor_finds_that_locks_work",
+            "redis::restricted::the_documented_user_causes_no_denial",
+        ],
+        variable: None,
+    },
+    Version {
+        package: "seaweedfs=4.09",
+        tests: &["s3::versions::an_unsafe_seaweedfs_is_rejected_and_fails_the_race"],
+        variable: None,
+    },
+    Version {
+        package: "seaweedfs",
+        tests: &["s3::versions::a_repaired_seaweedfs_passes_the_race_and_the_suite"],
+        variable: None,
+    },
+];
+
+/// The filters select packages by a part of their names.
+pub(crate) fn run(filters: &[String]) -> Result<(), Failure> {
+    let is_selected = |version: &&Version| filters.is_empty() || filters.iter().any(|it| version.package.contains(it));
+    let versions: Vec<_> = VERSIONS.iter().filter(is_selected).collect();
+    if versions.is_empty() {
+        return Err(format!("no package matches {filters:?}").into());
+    }
+    // The fixtures also need the client of MariaDB, and the user that Debian's PostgreSQL creates.
+    programs::ensure(&["mariadb", "openssl", "postgres"])?;
+    let mut build = cargo::command("build");
+    let built = cargo::artifacts(build.args(cargo::EVERYTHING).args(["--bin", "tasklock", "--test", "stores"]))?;
+    let stores = built.iter().find(|program| program.is_test).ok_or("cargo has built no tests")?;
+    let failed = |version: &Version| Some(format!("{}: {}", version.package, version.test(stores).err()?));
+    let failures: Vec<_> = versions.into_iter().filter_map(failed).collect();
+    if failures.is_empty() { Ok(()) } else { Err(failures.join("\n").into()) }
+}
+
+impl Version {
+    fn test(&self, stores: &cargo::Artifact) -> Result<(), Failure> {
+        let name = self.package.split('=').next().unwrap_or_default();
+        // Installed anew each time, so that the newest version stays the newest.
+        let prefix = target()?.join("versions");
+        if prefix.exists() {
+            fs::remove_dir_all(&prefix)?;
+        }
+        programs::install_from_conda(&prefix, &[self.package])?;
+        println!("\n{}", installed(&prefix, name)?);
+
+        let selection: Vec<_> = ["--exact"].iter().chain(self.tests).map(|word| (*word).to_owned()).collect();
+        if test::list(stores, &selection)?.len() != self.tests.len() {
+            return Err(format!("one of these tests does not exist: {:?}", self.tests).into());
+        }
+        let mut tests = test::command(stores);
+        tests.env("TASKLOCK_TEST_PROGRAMS", prefix.join("bin"));
+        cargo::run(tests.envs(self.variable.map(|variable| (variable, "1"))).args(selection))
+    }
+}
+
+/// Returns name, version and build of a package, such as `postgresql-18.6-hcb5e64f_3`.
+fn installed(prefix: &Path, name: &str) -> Result<String, Failure> {
+    let files = fs::read_dir(prefix.join("conda-meta"))?.flatten().map(|entry| entry.path());
+    let mut packages = files.filter_map(|file| file.file_stem().and_then(OsStr::to_str).map(str::to_owned));
+    Ok(packages.find(|package| package.starts_with(name)).ok_or(format!("micromamba has not installed {name}"))?)
+}
