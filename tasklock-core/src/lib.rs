@@ -1,11 +1,11 @@
 //! The core of tasklock: the API for users, the interface for backends, and everything in between.
 //!
-//! To use tasklock, depend on the crate `tasklock`. It exports this crate, and adds the macro `#[synchronized]` and addresses
-//! such as `redis://host`.
+//! To use tasklock, depend on the `tasklock` crate instead. It re-exports this crate, and adds the `#[synchronized]` macro and
+//! addresses such as `redis://host`. The manual is in the repository's `docs/` folder, and paths such as `docs/errors.md` refer to it.
 //!
 //! ```text
 //! users      #[synchronized]   synchronized(key, body)   guards
-//! core       Locker: waits, retries, renews leases, ends them at their deadline, releases them
+//! core       Locker: waits, retries, renews and releases leases, enforces their deadlines
 //! backends   AsyncLock: try_acquire, wait, renew, release, inspect
 //! stores     memory, files, sockets, Redis, DynamoDB, RabbitMQ, yours
 //! ```
@@ -14,14 +14,14 @@
 //! |---|---|
 //! | lock a key | [`Locker`] |
 //! | set options | [`LockerBuilder`] |
-//! | make sure that the store fits the service | [`Demand`] |
+//! | check at start-up that the store supports what you need | [`Demand`] |
 //! | count waits and losses | [`Observer`] |
 //! | reject late writes in a database | [`FencingToken`] |
 //! | write a backend | [`backend::AsyncLock`] |
 //! | test a backend, or a service with a failing store | the module `testing` (feature `testing`) |
 //!
-//! **What is not guaranteed:** a paused process may still write after its lease has expired. Only the database can reject that
-//! write, by the fencing token. `docs/guarantees.md` describes every fault.
+//! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
+//! `docs/guarantees.md` describes what happens under each fault.
 
 #[doc(hidden)]
 #[path = "private.rs"]

@@ -120,11 +120,12 @@ pub enum Fairness {
     /// turns: each has one waiter in the store's queue, or up to 64 readers.
     #[default]
     Bounded,
-    /// First come, first served, among all tasks of all processes. Every task enters the store's queue, so every acquisition and
-    /// every release is a call to the store.
+    /// FIFO order across all tasks of all processes. Every task joins the store's queue, so every acquisition and every release
+    /// is a call to the store.
     ///
-    /// This works on `memory:` and Redis: the backend must declare [`fair`](crate::backend::Capabilities::fair) and
-    /// [`reserves_tokens`](crate::backend::Capabilities::reserves_tokens). On other backends, `Strict` changes nothing.
+    /// This works on `memory:` and Redis, and on Kubernetes, S3, MySQL and etcd. It has no effect on other stores, on Redis without
+    /// notifications, or with `queue=off`, because the backend must declare both [`fair`](crate::backend::Capabilities::fair) and
+    /// [`reserves_tokens`](crate::backend::Capabilities::reserves_tokens).
     Strict,
 }
 

@@ -18,6 +18,12 @@
 //! [`#[synchronized]`](macro@synchronized) acquires a lock for `acme`, runs the function and releases the lock. Calls for other
 //! teamspaces run in parallel.
 //!
+//! Each lock is a [`Lease`] that tasklock renews in the background, so a crashed process cannot keep it. If renewals fail, tasklock
+//! cancels the function before the lease expires.
+//!
+//! These pages are the API reference. The manual, with a tutorial and a page for each store, is in the repository's `docs/` folder.
+//! Paths such as `docs/tutorial.md` refer to it, and `cargo xtask book` builds it as a searchable site.
+//!
 //! # Three ways to lock
 //!
 //! ```
@@ -39,7 +45,7 @@
 //!
 //! Most services need only these calls:
 //!
-//! | call | use |
+//! | call | effect |
 //! |---|---|
 //! | [`#[synchronized]`](macro@synchronized) | locks a whole function |
 //! | [`Locker::synchronized`] | locks an async block |
@@ -47,20 +53,20 @@
 //! | [`Locker::synchronized_detached`] | lets the block finish even if its caller is dropped, as in an HTTP handler that writes |
 //! | [`Locker::acquire`] | returns a guard |
 //!
-//! All other names combine the same parts, on each [kind of lock](locks): `try_` does not wait, `_detached` outlives the caller, and
+//! Every [kind of lock](locks) names its methods the same way: `try_` does not wait, `_detached` outlives the caller, and
 //! `_with` passes the [`Lease`] to a closure.
 //!
 //! # Choose a store
 //!
-//! All instances of a service use one store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and call [`from_env`].
-//! `docs/stores.md` says which store has which features.
+//! All instances of a service must use the same store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and call [`from_env`].
+//! `docs/stores.md` compares the stores.
 //!
-//! | instances of the service run | address | feature |
+//! | where your service runs | address | feature |
 //! |---|---|---|
 //! | in one process | `memory:` | none |
 //! | on one Linux or macOS machine, as one user | `socket:` or `file:` | `local` |
 //! | on several machines, with Redis or Valkey | `redis://host`, over TLS `rediss://host` | `redis`, `redis-tls` |
-//! | on several machines, even while one of three Redis servers is down | `redis-quorum://a,b,c` | `redis` |
+//! | on several machines, with three Redis servers of which one may fail | `redis-quorum://a,b,c` | `redis` |
 //! | on several machines, with PostgreSQL | `postgres://host/database` | `postgres`, `postgres-tls` |
 //! | on several machines, with MySQL or MariaDB; for leaders and jobs | `mysql://host/database` | `mysql` |
 //! | in Kubernetes, for leaders and jobs | `kubernetes://namespace` | `kubernetes` |
@@ -74,23 +80,23 @@
 //! | task | start at |
 //! |---|---|
 //! | set options, such as the longest wait | [`Locker::key`] for one call, [`LockerBuilder`] for all calls |
-//! | set environment variables | [`from_env`] |
-//! | collect metrics and traces | the feature `metrics`, [`Observer`], and `docs/operations.md` |
+//! | configure tasklock through environment variables | [`from_env`] |
+//! | collect metrics and traces | [`Observer`], or the `metrics` feature |
 //! | lock several keys, or share a lock | [`locks`] |
-//! | lock the requests of a web or gRPC service | the feature `tower`, and `docs/tower.md` |
+//! | lock HTTP or gRPC requests | `tower::LockLayer`, with the `tower` feature |
 //! | handle errors | [`LockError`] |
 //! | lock in synchronous code | [`blocking`] |
 //! | test a service | [`scope()`], and the module `testing` |
 //! | write a backend for another store | [`backend::AsyncLock`]; with conditional writes, the feature `record` |
 //!
-//! # What is not guaranteed
+//! # Late writes
 //!
-//! A paused process may still write after its lock has expired. Only your database can reject that write: see [`FencingToken`].
+//! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
 //! `docs/guarantees.md` describes what happens under each fault.
 //!
 //! # Features
 //!
-//! The features of the stores are above. `redis`, `dynamodb`, `mysql` and `rabbitmq` need Rust 1.88.
+//! The table above lists the feature for each store. `redis`, `dynamodb`, `mysql` and `rabbitmq` need Rust 1.88.
 //!
 //! | feature | effect |
 //! |---|---|
@@ -98,8 +104,8 @@
 //! | `axum` | lets a handler return a [`LockError`], as a response such as 409 Conflict |
 //! | `cron` | adds `Locker::schedule`: jobs that run at the times of a cron expression, in a time zone |
 //! | `kubernetes-unversioned` | replaces `kubernetes` if your program selects a version feature of `k8s-openapi`; both need Rust 1.95 |
-//! | `metrics` | reports waits, holds, losses, jobs and leaders to the recorder of the crate `metrics` 0.25 |
-//! | `s3-profiles` | replaces `s3`, and also takes keys from a profile in `~/.aws`; needs Rust 1.88 |
+//! | `metrics` | reports waits, holds, losses, jobs and leaders through the `metrics` crate, version 0.25 |
+//! | `s3-profiles` | replaces `s3`, and also reads credentials from a profile in `~/.aws`; needs Rust 1.88 |
 //! | `testing` | adds the module `testing`: failing stores, lost locks and tests for backends; may change in any version |
 //! | `tower` | adds the module `tower`: a layer that runs each request of axum, tonic or hyper under a lock |
 
