@@ -17,31 +17,31 @@ const REFERENCE: &str = "\
 Example:
   TASKLOCK_URL=redis://host tasklock run backup -- /usr/local/bin/backup.sh
 
-The command finds its lock in TASKLOCK_KEY, and its fencing token in TASKLOCK_TOKEN.
+The child process finds its key in TASKLOCK_KEY and its fencing token in TASKLOCK_TOKEN.
 
-The exit status is that of the command, or one of these:
+The exit status is that of the child process, or one of these:
    64  the arguments or settings are wrong
    69  the store failed, or did not answer
    75  the lock was held
-   79  the lock was lost, and the command was ended
-  124  the command was ended after --max-hold
-  126  the command cannot be executed
-  127  the command does not exist";
+   79  the lock was lost, and the child process was ended
+  124  the child process was ended after --max-hold
+  126  the program is not executable
+  127  the program does not exist";
 
-/// Locks for programs on any number of machines.
+/// Run programs under a distributed lock, like flock across machines.
 ///
-/// All machines must use the same store: a Redis or PostgreSQL server, for example. Without a store, the locks are files on this
+/// All machines must use the same store, such as a Redis or PostgreSQL server. Without a store, locks are files on this
 /// machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
 #[command(after_long_help = REFERENCE)]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
-    /// REDIS_HOST, else files on this machine. The process list shows this flag to all users: put a password into
-    /// TASKLOCK_URL
+    /// REDIS_HOST, else files on this machine. Every user can read this flag in the process list, so put passwords
+    /// into TASKLOCK_URL
     #[arg(long, global = true, value_name = "ADDRESS", hide_env_values = true)]
     pub(crate) url: Option<String>,
-    /// Say which store is used, which holder the command waits for, and what happens to the lock
+    /// Print the store, the current holder while waiting, and what happens to the lock
     #[arg(long, short, global = true)]
     pub(crate) verbose: bool,
     #[command(subcommand)]
@@ -50,32 +50,32 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Task {
-    /// Run a command under a lock
+    /// Run a program under a lock
     Run(Run),
-    /// Run a command on one machine, although cron starts it on several
+    /// Run a job on one machine when cron starts it on several
     Once(Once),
-    /// Stay running, and run a command at the times of a cron expression, each time on one machine
+    /// Replace cron: keep running, and run each tick of a cron expression on one machine
     Schedule(Schedule),
-    /// Run a command on one machine, and on another one when the command ends or the machine fails
+    /// Run a program on one machine, and fail over to another when it exits or the machine dies
     Leader(Leader),
-    /// Run one command for each shard, and spread the shards over all machines that run this
+    /// Run one child process per shard, and spread the shards over all machines
     Shards(Shards),
-    /// In a script under a lock: start a daemon that keeps running when tasklock ends the script
+    /// In a locked script, start a daemon that keeps running when tasklock ends the script
     Spare {
-        /// The command that starts the daemon, and its arguments. A `--` may stand before it
+        /// The program that starts the daemon, and its arguments, optionally after `--`
         #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
         command: Vec<OsString>,
     },
     /// List the held locks
     Ls(List),
-    /// Show the holders of some locks, and the last run of jobs
+    /// Show the holders of locks, and the last run of jobs
     Who {
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
         #[command(flatten)]
         output: Output,
     },
-    /// List the jobs, each with its last run, its last failure and a run in progress
+    /// List jobs with their last run, last failure and current run
     Jobs(Jobs),
     /// Show the owner of each shard, and the share of each machine
     Fleet(Fleet),
@@ -83,10 +83,10 @@ pub(crate) enum Task {
     Next(Next),
     /// Forget that a job is done, so that it can run again
     Forget(Forget),
-    /// Break a lock: the next waiter gets it, even if the present holder still runs
+    /// Break a lock, so that the next waiter gets it even if the holder is still running
     Break {
         key: String,
-        /// Only if the holder has not renewed the lock for this time
+        /// Only if the holder has not renewed its lease for this long
         #[arg(long, value_name = "TIME", value_parser = parse_time)]
         if_silent: Option<Duration>,
         #[command(flatten)]
@@ -94,41 +94,41 @@ pub(crate) enum Task {
     },
     /// Check the store's settings, let several clients race for a lock, and say what to change
     Doctor(Doctor),
-    /// Delete the idle records of all prefixes now. Clients also do that by themselves
+    /// Delete the idle records of all prefixes now. Clients also do this automatically
     Sweep {
         #[command(flatten)]
         output: Output,
     },
-    /// Print the SQL script that creates or upgrades the schema in PostgreSQL, or the table if the address is MySQL
+    /// Print the SQL that creates or upgrades the PostgreSQL schema, or the table for a MySQL address
     Schema {
-        /// Run the script on the store instead. Locks may be in use meanwhile
+        /// Run the SQL on the store instead of printing it. Locks can stay in use
         #[arg(long)]
         apply: bool,
     },
-    /// Print a script that completes commands in your shell
+    /// Print a shell completion script
     Completions { shell: Shell },
-    /// Write the manual pages of all commands into a directory, such as /usr/local/share/man/man1
+    /// Write the man pages of all commands into a directory, such as /usr/local/share/man/man1
     Manpages { directory: PathBuf },
 }
 
 #[derive(Args, Debug)]
 #[command(args_override_self = true, version)] // as in `flock`
 pub(crate) struct Run {
-    /// Name of the lock
+    /// Key of the lock
     pub(crate) key: String,
-    /// Let other commands with --shared run at the same time
+    /// Acquire a shared (read) lock: other holders with --shared can run concurrently
     #[arg(long, short, conflicts_with = "permits", overrides_with = "exclusive")]
     pub(crate) shared: bool,
-    /// Let no other command run at the same time. This is the default
+    /// Acquire an exclusive lock. This is the default
     #[arg(long, short = 'x', short_alias = 'e', conflicts_with = "permits", overrides_with = "shared")]
     exclusive: bool,
-    /// As in flock, without effect: the command never inherits the lock
+    /// Ignored, for compatibility with flock: the child process never inherits the lock
     #[arg(long, short = 'o')]
     close: bool,
-    /// As in flock, without effect: tasklock must stay to renew the lock, and passes signals on
+    /// Ignored, for compatibility with flock: tasklock stays to renew the lease and forward signals
     #[arg(long, short = 'F')]
     no_fork: bool,
-    /// Let this number of commands run at the same time. Give all commands of a lock the same number
+    /// Use a semaphore: N holders can run concurrently. Give all of them the same N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
     #[command(flatten)]
@@ -144,10 +144,10 @@ pub(crate) struct Run {
 pub(crate) struct Once {
     /// Name of the job
     pub(crate) key: String,
-    /// The times of the job, as in its crontab line, such as '0 3 * * *'
+    /// Cron expression of the job, as in its crontab line, such as '0 3 * * *'
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: Option<String>,
-    /// Instead of --cron: the period, such as 1d or 15min. Days begin at midnight, local time
+    /// Instead of --cron: the period, such as 1d or 15min. Days begin at local midnight
     #[arg(long, value_name = "TIME", value_parser = parse_period)]
     pub(crate) every: Option<Duration>,
     #[command(flatten)]
@@ -162,13 +162,13 @@ pub(crate) struct Once {
 pub(crate) struct Schedule {
     /// Name of the job
     pub(crate) key: String,
-    /// The times of the job, as in a crontab, such as '0 3 * * *'. With six fields, the first one is the second
+    /// Cron expression of the job, such as '0 3 * * *'. With six fields, seconds come first
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: String,
-    /// At the start, run the latest tick that was due, unless it or a later tick is done
+    /// At startup, run the latest due tick, unless it or a later one is done
     #[arg(long)]
     pub(crate) catch_up: bool,
-    /// How late a tick may begin if a later tick is due, too. Older ticks are left out
+    /// Skip a tick that is later than this, if a newer tick is also due
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1h")]
     pub(crate) max_delay: Duration,
     #[command(flatten)]
@@ -183,36 +183,35 @@ pub(crate) struct Job {
     /// Time zone of the job, such as Europe/London or UTC. `local` is the zone of this machine
     #[arg(long, default_value = "local")]
     pub(crate) zone: String,
-    /// Do not repeat a command that fails, or whose machine fails
+    /// Never repeat a job that has begun, even if it fails or its machine dies
     #[arg(long)]
     pub(crate) at_most_once: bool,
-    /// Run a command that fails again on this machine, up to N times. The pauses double from 1s to 1min
+    /// Retry a failed job on this machine up to N times. The backoff doubles from 1s to 1min
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "at_most_once")]
     pub(crate) retries: u32,
-    /// Delay the command by up to this time. The delay comes from the name of the job, so it is equal on all machines
+    /// Delay the job by up to this time. The delay is derived from the job's name, so all machines agree on it
     #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
     pub(crate) jitter: Option<Duration>,
-    /// After the first TERM, let a running command continue for this time before it receives the signal. Default: it receives TERM at
-    /// once
+    /// After the first TERM, let a running job continue this long before forwarding the signal. Default: forward it at once
     #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
     pub(crate) drain: Option<Duration>,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Jobs {
-    /// Only jobs whose name begins with this text
+    /// Only jobs whose name has this prefix
     #[arg(default_value = "")]
     pub(crate) prefix: String,
-    /// For monitoring: print one line, and end with status 1 if a job has failed, hangs, or has missed a tick
+    /// For monitoring: print one line, and exit with 1 if a job has failed, hangs, or has missed a tick
     #[arg(long)]
     pub(crate) check: bool,
-    /// How long after its time a tick that has not begun counts as missed
+    /// Count a tick as missed if it has not begun this long after it was due
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1h")]
     pub(crate) max_delay: Duration,
-    /// Count every run that has taken longer than this as hung. Without it, a run hangs if it delays the next tick by --max-delay
+    /// Count any run longer than this as hung. A run also counts as hung if it delays the next tick by --max-delay
     #[arg(long, value_name = "TIME", value_parser = parse_limit)]
     pub(crate) max_run_time: Option<Duration>,
-    /// Let --check fail if it finds fewer jobs, as with a wrong store or prefix
+    /// Make --check fail if it finds fewer than N jobs, as with a wrong store or prefix
     #[arg(long, value_name = "N", default_value_t = 0, requires = "check")]
     pub(crate) min_jobs: usize,
     #[command(flatten)]
@@ -221,7 +220,7 @@ pub(crate) struct Jobs {
 
 #[derive(Args, Debug)]
 pub(crate) struct Next {
-    /// The times of a job, as in a crontab, such as '0 3 * * *'
+    /// A cron expression, such as '0 3 * * *'
     pub(crate) expression: String,
     /// Time zone of the job, such as Europe/London or UTC. `local` is the zone of this machine
     #[arg(long, default_value = "local")]
@@ -257,12 +256,12 @@ pub(crate) struct Leader {
 
 #[derive(Args, Debug)]
 pub(crate) struct Shards {
-    /// Name of the shards. Shard 3 has the lock KEY:3, and its command finds 3 in TASKLOCK_SHARD
+    /// Name of the shards. Shard 3 has the lock KEY:3, and its child process finds 3 in TASKLOCK_SHARD
     pub(crate) key: String,
-    /// Number of shards: 1 to 256. A machine with another number waits until the older ones have stopped
+    /// Number of shards: 1 to 256. A machine with a different count waits until the running ones have stopped
     #[arg(long, value_name = "N")]
     pub(crate) count: u32,
-    /// Highest number of shards that this machine takes. Default: no limit
+    /// Maximum number of shards that this machine takes. Default: no limit
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_shards: Option<u32>,
     #[command(flatten)]
@@ -273,10 +272,10 @@ pub(crate) struct Shards {
 pub(crate) struct Fleet {
     /// Name of the shards
     pub(crate) key: String,
-    /// Number of shards, in case no running instance states it
+    /// Number of shards, in case no running instance reports it
     #[arg(long, value_name = "N")]
     pub(crate) count: Option<u32>,
-    /// For monitoring: print one line, and exit with 1 if a shard has no owner. Waits up to 10s for a shard that moves
+    /// For monitoring: print one line, and exit with 1 if a shard has no owner. Waits up to 10s for a moving shard
     #[arg(long)]
     pub(crate) check: bool,
     #[command(flatten)]
@@ -296,7 +295,7 @@ pub(crate) struct Wait {
     /// Exit status if the lock was not acquired
     #[arg(long, short = 'E', value_name = "CODE", default_value_t = 75)]
     pub(crate) conflict_exit_code: u8,
-    /// Do not say that the lock was not acquired
+    /// Print no message if the lock was not acquired
     #[arg(long, short)]
     pub(crate) quiet: bool,
 }
@@ -304,26 +303,27 @@ pub(crate) struct Wait {
 /// A command, and what happens to it if the lock is lost.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Guarded {
-    /// Time from the last renewal until another command can get the lock. Default: `ttl` in the address of the store, or
+    /// Length of the lease: the lock is free this long after its last renewal. Default: `ttl` in the address of the store, or
     /// DEFAULT_LOCK_DURATION_SEC, or 30s
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) ttl: Option<Ttl>,
-    /// What happens to the command if the lock cannot be renewed, or is broken
+    /// What happens to the child process if the lock is lost or broken
     #[arg(long, value_enum, default_value_t = OnLost::Term)]
     pub(crate) on_lost: OnLost,
     /// Time from TERM to KILL; after a lost lock, at most half of the ttl. Default: a third of the ttl, but at most 10s
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) grace: Option<Duration>,
-    /// End the command after this time, as if it had failed with status 124: TERM, and KILL after the grace period
+    /// Time limit for each attempt. The child process then gets TERM, and KILL after the grace period, and fails with
+    /// status 124
     #[arg(long, value_name = "TIME", value_parser = parse_limit)]
     pub(crate) max_hold: Option<Duration>,
-    /// Name under which others see this holder. Default: tasklock@HOST:PID
+    /// The holder's name, as others see it. Default: tasklock@HOST:PID
     #[arg(long, value_parser = parse_name)]
     pub(crate) name: Option<String>,
-    /// Instead of CMD: run this text in the shell of SHELL, or in /bin/sh
+    /// Instead of CMD: run this shell code with $SHELL, or /bin/sh
     #[arg(long = "command", short = 'c', value_name = "TEXT", allow_hyphen_values = true, conflicts_with = "command")]
     pub(crate) script: Option<OsString>,
-    /// The command and its arguments. A `--` may stand before it
+    /// The program and its arguments, optionally after `--`
     #[arg(required = true, trailing_var_arg = true, value_name = "CMD")]
     pub(crate) command: Vec<OsString>,
     /// The value of `--url`, which the command passes on to the commands that it starts.
@@ -343,19 +343,19 @@ pub(crate) enum OnLost {
     Term,
     /// Send KILL
     Kill,
-    /// Let the command continue beside the next one
+    /// Let the child process keep running, concurrently with the next holder
     Keep,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct List {
-    /// Only locks whose name begins with this text
+    /// Only locks whose key has this prefix
     #[arg(default_value = "")]
     pub(crate) prefix: String,
     /// Refresh the list every 2 s
     #[arg(long)]
     pub(crate) watch: bool,
-    /// Highest number of locks to show. Default: 1000, and all with --json
+    /// Maximum number of locks to show. Default: 1000, and all with --json
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<usize>,
     #[command(flatten)]
