@@ -30,6 +30,7 @@ const NEEDED: &[Program] = &[
     Program::new("openssl", Debian, "openssl"),
     Program::new("pgbouncer", Debian, "pgbouncer"),
     Program::new("postgres", Debian, "postgresql"),
+    Program::new("prometheus", DebianUnpacked, "prometheus"),
     Program::new("promtool", DebianUnpacked, "prometheus"),
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),

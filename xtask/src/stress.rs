@@ -53,7 +53,7 @@ fn find(name: &str) -> Result<(&'static str, Part), Failure> {
     Ok(part.ok_or(format!("there is no part {name}: choose one of {names}"))?)
 }
 
-/// The modules `long`: the long scenarios on every store, and very many keys.
+/// The modules `long`: the long scenarios on every store, very many keys, the tutorial and the dashboard.
 fn long(filters: &[String]) -> Result<(), Failure> {
     run_modules("long", filters, None)
 }
@@ -68,16 +68,8 @@ fn run_modules(module: &str, filters: &[String], threads: Option<&str>) -> Resul
     programs::ensure(&programs::all())?;
     // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
     let mut build = cargo::command("build");
-    build.args(cargo::EVERYTHING).args([
-        "--profile",
-        "stress",
-        "--bin",
-        "tasklock",
-        "--bin",
-        "worker",
-        "--example",
-        "axum",
-    ]);
+    build.args(cargo::EVERYTHING).args(["--profile", "stress", "--bin", "tasklock", "--bin", "worker"]);
+    build.args(["--example", "axum", "--example", "monitoring", "--example", "tutorial"]);
     let built = cargo::artifacts(build.args(test::WITH_STRESS.iter().flat_map(|program| ["--test", program])))?;
     let mut jobs = Vec::new();
     for program in built.iter().filter(|program| program.is_test) {

@@ -93,10 +93,25 @@ fn every_page_with_code_is_a_test() {
     let sources =
         ["examples/src/lib.rs", "examples/service/src/lib.rs", "tests/actix/src/lib.rs", "tests/src/pages.rs"]
             .map(read);
-    for page in pages() {
+    // The blocks of the tutorial are excerpts of an example. Its own test compares them with that file.
+    for page in pages().filter(|page| page != "docs/tutorial.md") {
         let included = sources.iter().filter(|source| source.contains(&format!("/{page}\")]"))).count();
         let least = usize::from(read(&page).contains("```rust"));
         assert!((least..=1).contains(&included), "{page} is included by {included} members");
+    }
+}
+
+/// GitHub cannot include a file in a page, so the page has a copy of each short file.
+#[test]
+fn the_manual_links_each_file_for_operators_and_shows_the_short_ones_unchanged() {
+    let pages = read("docs/deploys.md") + &read("docs/operations.md");
+    for entry in fs::read_dir(root().join("docs/deploy")).expect("the folder") {
+        let name = entry.expect("an entry").file_name().into_string().expect("a name in UTF-8");
+        assert!(pages.contains(&format!("](deploy/{name})")), "no page links to docs/deploy/{name}");
+    }
+    for (language, name) in [("ini", "report.service"), ("yaml", "deployment.yaml")] {
+        let block = format!("```{language}\n{}```", read(&format!("docs/deploy/{name}")));
+        assert!(pages.contains(&block), "docs/deploys.md differs from docs/deploy/{name}");
     }
 }
 

@@ -127,8 +127,7 @@ async fn the_unit_for_systemd_is_valid_and_drains() {
     let (report, file) = (shell.folder.file("report.sh"), shell.folder.file("report.service"));
     fs::write(&report, format!("#!/bin/sh\n{UNTIL_GO}\n")).unwrap();
     fs::set_permissions(&report, fs::Permissions::from_mode(0o755)).unwrap();
-    let page = include_str!("../../../docs/deploys.md");
-    let unit = page.split("```").find_map(|block| block.strip_prefix("ini\n")).unwrap();
+    let unit = include_str!("../../../docs/deploy/report.service");
     let unit = unit.replace("/usr/local/bin/tasklock", env!("CARGO_BIN_EXE_tasklock"));
     let unit = unit.replace("/usr/local/bin/report.sh", report.to_str().unwrap());
     fs::write(&file, &unit).unwrap();

@@ -72,7 +72,7 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part { programs: &["redis-server", "postgres", "systemd-analyze"], ..Part::new("cli", "-p tasklock-cli") },
     Part {
-        programs: &["redis-server", "postgres", "curl", "promtool"],
+        programs: &["redis-server", "postgres", "curl", "prometheus", "promtool"],
         examples: true,
         ..Part::new(
             "examples",

@@ -1,4 +1,4 @@
-//! The alert rules of `docs/operations.md`. `promtool` evaluates them on series that the service has produced.
+//! The alert rules of `docs/deploy/alerts.yml`. `promtool` evaluates them on series that the service has produced.
 
 use std::{collections::BTreeMap, fmt::Write as _, fs, thread};
 
@@ -10,7 +10,7 @@ use super::{
     service::{Answer, Service},
 };
 
-const PAGE: &str = include_str!("../../../../docs/operations.md");
+const RULES: &str = include_str!("../../../../docs/deploy/alerts.yml");
 /// The service has no job, no leader and no shards, so these always fire.
 const ABSENT: [&str; 3] = ["JobOverdue", "NobodyLeads", "ShardsWithoutOwner"];
 /// Each scrape stands for one minute. The rules need a quarter of an hour.
@@ -60,8 +60,8 @@ fn assert_fires(scrapes: &[String], alerts: &[&str]) {
     for alert in ABSENT.iter().chain(alerts) {
         writeln!(test, r#"    - {{labels: '{{alertname="{alert}"}}', value: 1}}"#).expect("a text");
     }
-    let (folder, rules) = (Folder::new(), PAGE.split("```yaml\n").nth(1).and_then(|rest| rest.split("```").next()));
-    fs::write(folder.file("rules.yml"), rules.expect("the rules")).expect("a file");
+    let folder = Folder::new();
+    fs::write(folder.file("rules.yml"), RULES).expect("a file");
     fs::write(folder.file("test.yml"), test).expect("a file");
     for (arguments, file) in [(["check", "rules"], "rules.yml"), (["test", "rules"], "test.yml")] {
         let output = program("promtool").args(arguments).arg(folder.file(file)).output().expect("promtool");
@@ -76,6 +76,14 @@ fn with_hung_holder(url: Option<&str>) -> (Service, std::net::TcpStream) {
     let holder = service.open("POST", ENDLESS);
     service.until_status("/teamspaces/acme", "held");
     (service, holder)
+}
+
+#[test]
+fn the_manual_says_what_to_do_about_each_alert() {
+    let page = include_str!("../../../../docs/operations.md");
+    for alert in RULES.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(page.contains(&format!("| `{alert}` |")), "docs/operations.md lacks {alert}");
+    }
 }
 
 #[test]

@@ -7,6 +7,8 @@
 mod alerts;
 #[cfg(feature = "postgres-tests")]
 mod commits;
+#[cfg(feature = "redis-tests")]
+mod dashboard;
 #[cfg(feature = "tower-tests")]
 mod layer;
 mod metrics;
@@ -16,6 +18,8 @@ mod postgres;
 mod redis;
 mod service;
 mod traces;
+#[cfg(feature = "redis-tests")]
+mod tutorial;
 
 use std::{net::TcpStream, process::Command, thread};
 
@@ -100,7 +104,8 @@ fn a_signal_lets_what_has_begun_end() {
 
 #[test]
 fn a_store_that_is_not_compiled_in_is_named_with_its_feature() {
-    let output = Command::new(program()).env("TASKLOCK_URL", "etcd-no-such://x").output().expect("the example runs");
+    let output =
+        Command::new(program("axum")).env("TASKLOCK_URL", "etcd-no-such://x").output().expect("the example runs");
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8_lossy(&output.stderr);
     assert!(text.contains("unknown scheme") && text.contains("memory"), "{text}");

@@ -26,7 +26,12 @@ impl Service {
 
     /// Locking by this address.
     pub(crate) fn on(url: Option<&str>) -> Self {
-        let mut command = Command::new(program());
+        Self::of_example("axum", url)
+    }
+
+    /// Any example that listens on `ADDR`, and prints its address first.
+    pub(crate) fn of_example(name: &str, url: Option<&str>) -> Self {
+        let mut command = Command::new(program(name));
         command.env("ADDR", "127.0.0.1:0").env_remove("TASKLOCK_URL").stdout(Stdio::piped());
         if let Some(url) = url {
             command.env("TASKLOCK_URL", url);
@@ -118,10 +123,10 @@ impl Answer {
 }
 
 /// `cargo test` builds the examples of a package before it runs its tests, unless it is told which targets to build.
-pub(crate) fn program() -> PathBuf {
+pub(crate) fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("this program's path");
     let target = test.ancestors().nth(2).expect("a target folder");
-    let program = target.join("examples").join("axum");
-    assert!(program.is_file(), "{} is missing: build it by `cargo build --example axum`", program.display());
+    let program = target.join("examples").join(name);
+    assert!(program.is_file(), "{} is missing: build it by `cargo build --example {name}`", program.display());
     program
 }

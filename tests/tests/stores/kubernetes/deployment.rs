@@ -14,8 +14,7 @@ async fn the_deployment_is_accepted_and_its_job_drains() {
     let server = Kubernetes::shared().await;
     let namespace = server.namespace().await;
     let shell = Shell::new(server.url_for(&namespace, &server.apply_manifest(&namespace, str::to_owned).await));
-    let page = include_str!("../../../../docs/deploys.md");
-    let manifest = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).unwrap();
+    let manifest = include_str!("../../../../docs/deploy/deployment.yaml");
     let path = format!("/apis/apps/v1/namespaces/{namespace}/deployments?fieldValidation=Strict");
     let pod = &server.create(&path, manifest).await["spec"]["template"]["spec"];
     let arguments: Vec<_> =
