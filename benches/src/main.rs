@@ -78,12 +78,12 @@ struct Plan {
     #[cfg_attr(not(feature = "dynamodb"), allow(dead_code))]
     dynamodb_span: Duration,
     crowd_rounds: usize,
-    /// The length of a round with several processes, or with many tasks that wait for each other.
+    /// The length of a round with several processes or many tasks, if it measures only throughput.
     crowd_span: Duration,
+    /// The length of a round that measures long waits. The end of a round cuts off each wait, so it must be far longer than they are.
+    wait_span: Duration,
     /// The length of such a round in Redis if all waits are short.
     brief_span: Duration,
-    /// The rounds of the table that the chart shows.
-    chart_rounds: usize,
     rabbit_rounds: usize,
     rabbit_cycles: usize,
     /// New keys for RabbitMQ. Each one creates a queue.
@@ -110,8 +110,8 @@ impl Plan {
         dynamodb_span: Duration::from_secs(60),
         crowd_rounds: 3,
         crowd_span: Duration::from_secs(2),
-        brief_span: Duration::from_secs(1),
-        chart_rounds: 5,
+        wait_span: Duration::from_secs(15),
+        brief_span: Duration::from_secs(2),
         rabbit_rounds: 3,
         rabbit_cycles: 200,
         rabbit_names: 300,
@@ -131,8 +131,8 @@ impl Plan {
         dynamodb_span: Duration::from_secs(2),
         crowd_rounds: 1,
         crowd_span: Duration::from_millis(300),
+        wait_span: Duration::from_millis(300),
         brief_span: Duration::from_millis(150),
-        chart_rounds: 1,
         rabbit_rounds: 1,
         rabbit_cycles: 20,
         rabbit_names: 20,
@@ -144,7 +144,7 @@ impl Plan {
 
     fn with_rounds(self, rounds: usize) -> Self {
         let rounds = rounds.max(1);
-        Self { rounds, redis_rounds: rounds, crowd_rounds: rounds, chart_rounds: rounds, rabbit_rounds: rounds, ..self }
+        Self { rounds, redis_rounds: rounds, crowd_rounds: rounds, rabbit_rounds: rounds, ..self }
     }
 }
 

@@ -50,10 +50,9 @@ pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -
 /// Four processes of sixteen tasks use one key.
 fn hot(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer, hold: Duration) -> Result<Table, Failure> {
     let kinds: Vec<Kind> = kinds.iter().copied().filter(|kind| kind.waits()).collect();
-    let (rounds, span) =
-        if hold.is_zero() { (plan.crowd_rounds, plan.brief_span) } else { (plan.chart_rounds, plan.crowd_span) };
+    let span = if hold.is_zero() { plan.brief_span } else { plan.wait_span };
     let crowd = Crowd { processes: 4, tasks: 16, guests: 0, hold, span };
-    let per_kind = interleave(kinds.len(), rounds, |at| crowd.run(runtime, kinds[at], server))?;
+    let per_kind = interleave(kinds.len(), plan.crowd_rounds, |at| crowd.run(runtime, kinds[at], server))?;
     let rows = kinds.iter().zip(&per_kind).map(|(kind, rounds)| {
         let max = worst(rounds, |seen| seen.wait_ms(1.0));
         let cells = vec![

@@ -233,7 +233,7 @@ impl Stage<'_> {
     }
 
     async fn crew(&self, at: usize, way: Way, tasks: usize, hold: Duration, room: &Arc<Room>) -> Result<Crew, Failure> {
-        let (started, span) = (Instant::now(), self.plan.crowd_span);
+        let (started, span) = (Instant::now(), self.plan.wait_span);
         let task = |_| {
             let (peer, room) = (self.peers[at].clone(), room.clone());
             async move {

@@ -1,4 +1,4 @@
-//! The chart of the README: the waits for a busy lock in Redis, beside those of `rslock`.
+//! The chart of the README: the waits for a contended lock in Redis, beside those of `rslock`.
 //!
 //! The chart is narrow, so that its text stays readable on a phone. It has no background, and each colour has about the
 //! same contrast to white as to black: an image cannot rely on knowing the theme of its page.
@@ -30,7 +30,7 @@ pub(super) fn draw(record: &Record) -> Option<String> {
         most = most.max(table.cell(subject, "wait_max_ms")?.value?);
     }
     let mut lines = vec![
-        r#"<text y="18" font-size="18" font-weight="600">Wait for a busy lock in Redis</text>"#.to_owned(),
+        r#"<text y="18" font-size="18" font-weight="600">Wait for a contended lock in Redis</text>"#.to_owned(),
         r#"<text y="41">64 tasks in 4 processes hold it for 1 ms. Shorter is better.</text>"#.to_owned(),
     ];
     for (group, (label, field)) in GROUPS.into_iter().enumerate() {
@@ -56,7 +56,7 @@ pub(super) fn draw(record: &Record) -> Option<String> {
     Some(format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}" role="img"
   font-family="Helvetica, Arial, sans-serif" font-size="15" fill="{GREY}">
-<title>Waits for a busy lock in Redis, with tasklock and with rslock</title>
+<title>Waits for a contended lock in Redis, with tasklock and with rslock</title>
 {}
 </svg>
 "#,

@@ -48,11 +48,12 @@ const REDIS: &[Layout] = &[
         corner: "library",
         rows: WAITING,
         columns: &[
-            ("turns per second", "redis_hot_key_1_ms", "{per_second}"),
+            ("ops/s", "redis_hot_key_1_ms", "{per_second}"),
             ("median wait, ms", "redis_hot_key_1_ms", "{wait_p50_ms}"),
             ("p99 wait, ms", "redis_hot_key_1_ms", "{wait_p99_ms}"),
-            ("turns per task, fewest:most", "redis_hot_key_1_ms", "{least_over_most}"),
-            ("requests per turn", "redis_hot_key_1_ms", "{calls_per_acquisition}"),
+            ("longest wait, ms", "redis_hot_key_1_ms", "{wait_max_ms}"),
+            ("acquisitions per task, fewest:most", "redis_hot_key_1_ms", "{least_over_most}"),
+            ("requests per op", "redis_hot_key_1_ms", "{calls_per_acquisition}"),
         ],
     },
     Layout {
@@ -60,9 +61,9 @@ const REDIS: &[Layout] = &[
         corner: "library",
         rows: WAITING,
         columns: &[
-            ("1 process: turns per second", "redis_one_process_0_guests", "{per_second}"),
+            ("1 process: ops/s", "redis_one_process_0_guests", "{per_second}"),
             ("p99 wait, ms", "redis_one_process_0_guests", "{wait_p99_ms}"),
-            ("4 processes: turns per second", "redis_hot_key_0_ms", "{per_second}"),
+            ("4 processes: ops/s", "redis_hot_key_0_ms", "{per_second}"),
             ("p99 wait, ms", "redis_hot_key_0_ms", "{wait_p99_ms}"),
         ],
     },
@@ -83,9 +84,9 @@ const REDIS: &[Layout] = &[
         rows: FREE,
         columns: &[
             ("1 task: median, µs", "redis_free_1", "{us_p50}"),
-            ("1 task: turns per second", "redis_free_1", RATE),
-            ("64 tasks: turns per second", "redis_free_64", RATE),
-            ("640 tasks: turns per second", "redis_free_640", RATE),
+            ("1 task: ops/s", "redis_free_1", RATE),
+            ("64 tasks: ops/s", "redis_free_64", RATE),
+            ("640 tasks: ops/s", "redis_free_640", RATE),
         ],
     },
     Layout {
@@ -94,9 +95,9 @@ const REDIS: &[Layout] = &[
         rows: FREE,
         columns: &[
             ("1 task: median, µs", "redis_delayed_1", "{us_p50}"),
-            ("1 task: turns per second", "redis_delayed_1", RATE),
-            ("64 tasks: turns per second", "redis_delayed_64", RATE),
-            ("640 tasks: turns per second", "redis_delayed_640", RATE),
+            ("1 task: ops/s", "redis_delayed_1", RATE),
+            ("64 tasks: ops/s", "redis_delayed_64", RATE),
+            ("640 tasks: ops/s", "redis_delayed_640", RATE),
         ],
     },
     Layout {
@@ -104,9 +105,9 @@ const REDIS: &[Layout] = &[
         corner: "client + server",
         rows: &[PLAIN, RSLOCK, TASKLOCK],
         columns: &[
-            ("1 task: µs per turn", "redis_free_1", COST),
-            ("64 tasks: µs per turn", "redis_free_64", COST),
-            ("640 tasks: µs per turn", "redis_free_640", COST),
+            ("1 task: µs per op", "redis_free_1", COST),
+            ("64 tasks: µs per op", "redis_free_64", COST),
+            ("640 tasks: µs per op", "redis_free_640", COST),
         ],
     },
 ];
@@ -117,9 +118,9 @@ const SHARED: &[Layout] = &[
         corner: "library",
         rows: &[DISTRIBUTED, TASKLOCK],
         columns: &[
-            ("reads per second", "shared_mixed", "{reads_per_second}"),
+            ("reads/s", "shared_mixed", "{reads_per_second}"),
             ("p99 wait, ms", "shared_mixed", "{read_wait_p99_ms}"),
-            ("writes per second", "shared_mixed", "{writes_per_second}"),
+            ("writes/s", "shared_mixed", "{writes_per_second}"),
             ("p99 wait, ms", "shared_mixed", "{write_wait_p99_ms}"),
             ("wrong grants", "shared_mixed", "{overlaps}"),
         ],
@@ -129,12 +130,12 @@ const SHARED: &[Layout] = &[
         corner: "library",
         rows: &[DISTRIBUTED, TASKLOCK],
         columns: &[
-            ("turns per second", "shared_permits", "{per_second}"),
+            ("ops/s", "shared_permits", "{per_second}"),
             ("p99 wait, ms", "shared_permits", "{wait_p99_ms}"),
-            ("turns per task, fewest:most", "shared_permits", "{least_over_most}"),
+            ("acquisitions per task, fewest:most", "shared_permits", "{least_over_most}"),
         ],
     },
-    // Without writers: in tasklock, their turn is that of the table "free".
+    // Without writers: in tasklock, their latency is that of the table "free".
     Layout {
         name: "free-shared",
         corner: "library and lock",
@@ -144,7 +145,7 @@ const SHARED: &[Layout] = &[
             ("`distributed-lock-redis`, one of 8 permits", "distributed-lock-redis, a permit of 8"),
             ("tasklock, one of 8 permits", "tasklock, a permit of 8"),
         ],
-        columns: &[("median turn, µs", "shared_uncontended", "{us_p50}")],
+        columns: &[("median latency, µs", "shared_uncontended", "{us_p50}")],
     },
 ];
 
@@ -153,9 +154,9 @@ const POOLS: &[Layout] = &[Layout {
     corner: "library",
     rows: &[("`redis-allocator` (Python)", "redis-allocator (Python)"), TASKLOCK],
     columns: &[
-        ("turns per second", "pools_busy", "{per_second}"),
+        ("ops/s", "pools_busy", "{per_second}"),
         ("p99 wait, ms", "pools_busy", "{wait_p99_ms}"),
-        ("turns per worker, fewest:most", "pools_busy", "{least_over_most}"),
+        ("acquisitions per worker, fewest:most", "pools_busy", "{least_over_most}"),
     ],
 }];
 
@@ -181,10 +182,10 @@ const MEMORY: &[Layout] = &[Layout {
         ("tasklock, `synchronized`", "tasklock, &str, synchronized"),
     ],
     columns: &[
-        ("1 key: turn, ns", "uncontended_1_1", "{ns_p50}"),
-        ("1024 keys: turn, ns", "uncontended_1_1024", "{ns_p50}"),
-        ("1024 keys, 2 threads: turn, ns", "uncontended_2_1024", "{ns_p50}"),
-        ("64 tasks want one lock: turns per second", "hot_key_64", "{per_second}"),
+        ("1 key: ns per op", "uncontended_1_1", "{ns_p50}"),
+        ("1024 keys: ns per op", "uncontended_1_1024", "{ns_p50}"),
+        ("1024 keys, 2 threads: ns per op", "uncontended_2_1024", "{ns_p50}"),
+        ("64 tasks want one lock: ops/s", "hot_key_64", "{per_second}"),
     ],
 }];
 
@@ -199,7 +200,7 @@ const LOCAL: &[Layout] = &[Layout {
         ("tasklock, `file:`", "tasklock, file:"),
         ("tasklock, `socket:`", "tasklock, socket:"),
     ],
-    columns: &[("16 keys: turn, ns", "local_16", "{ns_p50}"), ("1024 keys: turn, ns", "local_1024", "{ns_p50}")],
+    columns: &[("16 keys: ns per op", "local_16", "{ns_p50}"), ("1024 keys: ns per op", "local_1024", "{ns_p50}")],
 }];
 
 const POSTGRES: &[Layout] = &[
@@ -210,9 +211,9 @@ const POSTGRES: &[Layout] = &[
             ("one round trip", "one round trip"),
             ("a committed `UPDATE`", "a committed UPDATE"),
             ("two `UPDATE`s; only the first waits for the disk", "two UPDATEs, only the first waits for the disk"),
-            ("advisory lock, one turn", "advisory lock, lock + unlock"),
-            ("`distributed-lock-postgres`, one turn", "distributed-lock-postgres, acquire + release"),
-            ("tasklock, one turn", "tasklock, acquire + release"),
+            ("advisory lock, acquire and release", "advisory lock, lock + unlock"),
+            ("`distributed-lock-postgres`, acquire and release", "distributed-lock-postgres, acquire + release"),
+            ("tasklock, acquire and release", "tasklock, acquire + release"),
         ],
         columns: &[
             ("median, µs", "postgres", "{us_p50}"),
@@ -229,8 +230,8 @@ const POSTGRES: &[Layout] = &[
             TASKLOCK,
         ],
         columns: &[
-            ("turns per second", "postgres_crowd", "{per_second}"),
-            ("turns per process, fewest:most", "postgres_crowd", "{least_over_most}"),
+            ("ops/s", "postgres_crowd", "{per_second}"),
+            ("acquisitions per process, fewest:most", "postgres_crowd", "{least_over_most}"),
         ],
     },
     Layout {
@@ -250,13 +251,13 @@ const POSTGRES: &[Layout] = &[
             ("16 tasks", "tasklock, 16 tasks on 16 keys"),
             ("16 tasks, `connections=16`", "tasklock, 16 tasks on 16 keys, 16 connections"),
         ],
-        columns: &[("turns per second", "postgres_slow_commits", "{per_second}")],
+        columns: &[("ops/s", "postgres_slow_commits", "{per_second}")],
     },
     Layout {
         name: "postgres-peak",
         corner: "load",
         rows: &[("16 tasks", "tasklock, 16 tasks"), ("1600 tasks", "tasklock, 1600 tasks")],
-        columns: &[("turns per second", "postgres_peak", "{per_second}")],
+        columns: &[("ops/s", "postgres_peak", "{per_second}")],
     },
 ];
 
@@ -292,9 +293,9 @@ const DYNAMODB: &[Layout] = &[Layout {
     columns: &[
         ("median wait, ms", "dynamodb_busy", "{wait_p50_ms}"),
         ("p99 wait, ms", "dynamodb_busy", "{wait_p99_ms}"),
-        ("requests per turn", "dynamodb_busy", "{requests}"),
-        ("write units per turn", "dynamodb_busy", "{write_units}"),
-        ("crowd: turns per client, fewest:most", "dynamodb_busy", "{least_over_most}"),
+        ("requests per op", "dynamodb_busy", "{requests}"),
+        ("write units per op", "dynamodb_busy", "{write_units}"),
+        ("crowd: acquisitions per client, fewest:most", "dynamodb_busy", "{least_over_most}"),
     ],
 }];
 
@@ -314,6 +315,6 @@ const RECORDS: &[Layout] = &[Layout {
         ("requests: cached", "records", "{requests_cached}"),
         ("not cached", "records", "{requests_not_cached}"),
         ("new key", "records", "{requests_new_key}"),
-        ("turns per process, fewest:most", "records", "{least_over_most}"),
+        ("acquisitions per process, fewest:most", "records", "{least_over_most}"),
     ],
 }];

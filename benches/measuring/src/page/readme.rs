@@ -5,9 +5,9 @@ use crate::subject::Failure;
 
 /// The label of each row, and the table and column of the page that have its figures.
 const HEADLINES: [(&str, &str, &str); 3] = [
-    ("p99 wait for one lock, ms: 64 tasks in 4 processes take turns of 1 ms", "busy", "p99 wait, ms"),
-    ("turns per task in that test, fewest and most", "busy", "turns per task, fewest:most"),
-    ("acquire and release a free lock, median, µs", "free", "1 task: median, µs"),
+    ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
+    ("acquisitions per task in that test, fewest and most", "busy", "acquisitions per task, fewest:most"),
+    ("acquire and release an uncontended lock, median, µs", "free", "1 task: median, µs"),
 ];
 
 /// Writes the figures of `page` into `readme`.
