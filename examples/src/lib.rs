@@ -23,6 +23,10 @@ pub mod commits {}
 pub mod deadlocks {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/doctor.md")]
+pub mod doctor {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/errors.md")]
 pub mod errors {}
 

@@ -88,6 +88,7 @@
 //! | lock in synchronous code | [`blocking`] |
 //! | test a service | [`scope()`], and the module `testing` |
 //! | write a backend for another store | [`backend::AsyncLock`]; with conditional writes, the feature `record` |
+//! | check that your own server is safe | [`race`] |
 //!
 //! # Late writes
 //!

@@ -155,7 +155,7 @@ fn the_root_of_the_crate_is_as_decided() {
         LockerBuilder LossReason MemoryLock Observed Observer OnDeadlock OnLost QuorumConfig QuorumLock RabbitConfig RabbitLock Reach \
         RedisConfig RedisLock ReleaseMode Renew RetryPolicy SocketLock Ttl Wait When connect connector connector_from_env current \
         default_locker from_env install_default scope synchronized";
-    const MODULES: &str = "__private auth backend blocking dynamodb errors etcd inspect keys kubernetes lapin locks mysql postgres prelude record redis s3 testing tower";
+    const MODULES: &str = "__private auth backend blocking dynamodb errors etcd inspect keys kubernetes lapin locks mysql postgres prelude race record redis s3 testing tower";
     // Old names are hidden, and no part of that decision.
     let code = read("tasklock/src/lib.rs").replace("\npub use crate::deprecated::*;", "");
     let mut found = BTreeSet::new();

@@ -91,7 +91,7 @@ use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
 ///    If the store limits the ttl, also set [`max_ttl`](Capabilities::max_ttl).
 /// 2. Write the six methods without a default: `capabilities`, `try_acquire`, `renew`, `release`, `inspect` and `ping`.
 /// 3. Run the test suite for backends: `tasklock::testing::conformance::run_all` (feature `testing`). It tests what the
-///    backend declares.
+///    backend declares. Then let a [`Race`](crate::race::Race) check the real server.
 /// 4. Add `wait` if the store can notify waiters, [`event`](AsyncLock::event) if it reports lost leases, and
 ///    [`extensions`](AsyncLock::extensions) if it can do more than lock single keys.
 /// 5. Register an address for the backend with `tasklock::backend::register_scheme`, if users are to select it by `TASKLOCK_URL`.
