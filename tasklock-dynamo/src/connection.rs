@@ -4,6 +4,7 @@ mod checkup;
 pub(crate) mod client;
 mod credentials;
 mod date;
+mod profile;
 mod repeat;
 
 use std::{

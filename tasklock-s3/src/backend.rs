@@ -44,7 +44,7 @@ impl S3Config {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;
         let variables = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
         let keys = self.key_source(&variables)?;
-        let region = if let KeySource::Profile(name) = &keys { profile::region(name).await } else { None };
+        let region = if let KeySource::Profile(name) = &keys { profile::region(name).await? } else { None };
         let has_profile = matches!(keys, KeySource::Profile(_));
         let settings = self.settings(keys, region, &variables)?;
         let (may_be_own_host, connection) = (settings.may_be_own_host, Connection::new(settings)?);

@@ -41,9 +41,11 @@ use crate::layout::Folder;
 ///
 /// 1. `s3://ACCESS_KEY:SECRET@bucket`, or [`keys`](S3Config::keys).
 /// 2. `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN`.
-/// 3. The role of a web identity, or of a container.
-/// 4. The [profile](S3Config::profile), if one is named.
-/// 5. The role of the instance, unless `AWS_EC2_METADATA_DISABLED` is `true`.
+/// 3. The role of a web identity.
+/// 4. The profile of `profile=`, or of [`profile`](S3Config::profile).
+/// 5. The role of a container.
+/// 6. The profile of `AWS_PROFILE`. If one of the two roles comes first, a warning names both.
+/// 7. The role of the instance, unless `AWS_EC2_METADATA_DISABLED` is `true`.
 ///
 /// # Examples
 ///
@@ -222,7 +224,7 @@ impl S3Config {
             may_be_own_host: hosts::may_be_of_bucket(&endpoint, &self.bucket),
             expects_throttling: self.options == self.options.clone().queue(false),
             encryption: self.encryption.settings()?,
-            keys: keys.in_region(&region),
+            keys,
             region,
             endpoint,
             tls: trusting(self.authorities.clone().or_else(|| bundle.clone())),

@@ -4,7 +4,7 @@ use std::{error::Error, iter};
 
 use http::StatusCode;
 use serde::Deserialize;
-use tasklock_core::backend::BackendError;
+use tasklock_core::{__private::connect::aws::TEMPORARY_CODES, backend::BackendError};
 use tasklock_record::StoreTime;
 
 /// S3 has one code for a missing right and for a policy that demands encryption.
@@ -90,7 +90,7 @@ impl Failure {
                 501 => false,
                 // MinIO sends 499 for a request that it has cancelled.
                 408 | 429 | 499.. => true,
-                _ => refusal.code == "RequestTimeout",
+                _ => refusal.code == "RequestTimeout" || TEMPORARY_CODES.contains(&refusal.code.as_str()),
             },
             Failure::Unreachable(_) | Failure::Broken(_) => true,
             Failure::Tls(_) => false,
@@ -114,8 +114,11 @@ impl Refusal {
             code: String,
             message: String,
             region: Option<String>,
+            /// STS wraps its error in another element.
+            error: Option<Box<Document>>,
         }
-        let document: Document = quick_xml::de::from_reader(body).unwrap_or_default();
+        let mut document: Document = quick_xml::de::from_reader(body).unwrap_or_default();
+        let document = document.error.take().map_or(document, |inner| *inner);
         let region = region.or(document.region.as_deref()).filter(|region| !region.is_empty()).map(printable);
         Refusal { status, code: printable(&document.code), message: printable(&document.message), region, time }
     }

@@ -1,5 +1,7 @@
 //! The harness of the integration tests: [`servers`], [`processes`], and the scenarios that all stores run ([`shared`]).
 
+#[cfg(any(feature = "dynamodb", feature = "s3"))]
+pub mod aws;
 pub mod cancellation;
 pub mod child;
 pub mod load;
@@ -8,6 +10,7 @@ pub mod local;
 mod pages;
 pub mod pools;
 pub mod processes;
+pub mod saved;
 mod scene;
 #[cfg(feature = "redis")]
 pub mod script;

@@ -1,6 +1,10 @@
 //! Reads the files of certificates and keys.
 
-use std::{path::Path, sync::Arc};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use rustls::{
     RootCertStore,
@@ -13,7 +17,10 @@ use x509_cert::{
     der::{Decode as _, Encode as _, pem},
 };
 
-use super::files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file};
+use super::{
+    encoding::{BOM, decoded},
+    files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file},
+};
 
 /// The content of the files.
 #[derive(Clone)]
@@ -31,7 +38,7 @@ impl Certificates {
     ) -> Result<Self, String> {
         let mut certificates = Vec::new();
         if let Some(path) = authorities {
-            certificates = chain(path)?;
+            certificates = certificates_in(path)?;
             if RootCertStore::empty().add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
                 return Err(format!("{} is no authority: its certificates are broken", named(path)));
             }
@@ -46,13 +53,46 @@ impl Certificates {
 pub fn authorities_as_pem(path: &Path) -> Result<String, String> {
     let Certificates { authorities, .. } = Certificates::read(Some(path), None, None)?;
     let usable = authorities.iter().filter(|authority| RootCertStore::empty().add((*authority).clone()).is_ok());
-    Ok(usable.filter_map(|der| pem::encode_string("CERTIFICATE", pem::LineEnding::LF, der).ok()).collect())
+    Ok(usable.map(|der| encode("CERTIFICATE", der)).collect())
+}
+
+/// Returns the certificates of a file in plain PEM format, which each driver accepts.
+pub fn certificates_as_pem(path: &Path) -> Result<String, String> {
+    Ok(certificates_in(path)?.iter().map(|der| encode("CERTIFICATE", der)).collect())
+}
+
+/// Returns the private key of a file in plain PEM format, which each driver accepts.
+pub fn key_as_pem(path: &Path) -> Result<String, String> {
+    let key = private_key(path)?;
+    let label = match key {
+        PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+        PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+        _ => "PRIVATE KEY",
+    };
+    Ok(encode(label, key.secret_der()))
+}
+
+/// Returns the authorities of the system, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+#[must_use]
+pub fn system_authorities() -> Vec<CertificateDer<'static>> {
+    let mut authorities = rustls_native_certs::load_native_certs().certs;
+    let skipped = skipped_system_authorities().unwrap_or_default();
+    authorities.extend(CertificateDer::pem_slice_iter(skipped.as_bytes()).flatten());
+    authorities
+}
+
+/// Returns the authorities of `SSL_CERT_FILE` in PEM format, if a driver would skip some of them because of a BOM or UTF-16.
+#[must_use]
+pub fn skipped_system_authorities() -> Option<String> {
+    let path = env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file())?;
+    let content = read_file(&path, CERTIFICATE_LIMIT).ok()?;
+    if tidy(&content) == content { None } else { authorities_as_pem(&path).ok() }
 }
 
 /// Returns at least one certificate, because a file may be empty while it is being replaced.
-fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     // The errors of the parser quote the file, which may contain a key.
-    match CertificateDer::pem_slice_iter(&pem(path)?).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(&tidy(&read_file(path, CERTIFICATE_LIMIT)?)).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(format!("{} has no certificate in PEM format", named(path))),
         Err(_) => Err(format!("{} has a broken certificate", named(path))),
@@ -61,11 +101,8 @@ fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 /// Compares the public keys itself, because the check of `rustls` rejects certificates of X.509 version 1.
 fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
-    let (chain, content) = (chain(certificate)?, pem(key)?);
-    let private = PrivateKeyDer::from_pem_slice(&content).or_else(|_| PrivateKeyDer::try_from(content.as_slice()));
-    let private = private.map_err(|_| {
-        format!("{} has no private key in PEM format; remove a passphrase with `openssl pkey`", named(key))
-    })?;
+    let chain = certificates_in(certificate)?;
+    let private = private_key(key)?;
     let signer = any_supported_type(&private).map_err(|_| {
         format!("{} has an unsupported key: use RSA of 2048 bits or more, P-256, P-384 or Ed25519", named(key))
     })?;
@@ -81,7 +118,25 @@ fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     Ok(CertifiedKey::new(chain, signer))
 }
 
-fn pem(path: &Path) -> Result<Vec<u8>, String> {
+/// Like psql, this also accepts a key in DER format.
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let content = read_file(path, CERTIFICATE_LIMIT)?;
-    Ok(content.strip_prefix("\u{feff}".as_bytes()).map(<[u8]>::to_vec).unwrap_or(content))
+    let key = PrivateKeyDer::from_pem_slice(&tidy(&content)).or_else(|_| PrivateKeyDer::try_from(content));
+    key.map_err(|_| {
+        format!("{} has no private key in PEM format; remove a passphrase with `openssl pkey`", named(path))
+    })
+}
+
+/// Removes what hides a block from the parser, which expects `-----BEGIN` at the start of a line.
+fn tidy(content: &[u8]) -> Vec<u8> {
+    let content = decoded(content);
+    // A bundle that `cat` has made has the BOM of each part.
+    let lines = content.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_prefix(BOM).unwrap_or(line));
+    // A text that was copied from YAML is indented. Next to other blocks, an indented one stays hidden, as it does from OpenSSL.
+    let is_indented = !lines.clone().any(|line| line.starts_with(b"-----BEGIN"));
+    lines.flat_map(|line| if is_indented { line.trim_ascii_start() } else { line }).copied().collect()
+}
+
+fn encode(label: &str, der: &[u8]) -> String {
+    pem::encode_string(label, pem::LineEnding::LF, der).unwrap_or_default()
 }

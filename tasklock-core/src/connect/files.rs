@@ -1,13 +1,20 @@
-//! Reads the files that an address names. They may be replaced while the program runs.
+//! Reads all files that people save: passwords, tokens, certificates and settings. They may be replaced while the program runs.
+//!
+//! Errors name the file and the cause, and never the content. Where a driver accepts content in place of a path, the backend reads
+//! the file here, because drivers reject or skip what editors add to a file.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read as _},
     path::Path,
     sync::{Arc, Mutex},
 };
 
-use super::{shown::printable, warning::warn};
+use super::{
+    encoding::{as_text, decoded},
+    shown::printable,
+    warning::warn,
+};
 use crate::mutex::lock;
 
 /// The largest file of passwords, in MiB. Tokens of cloud providers have up to about 16 KiB.
@@ -15,7 +22,7 @@ pub const PASSWORD_LIMIT: u64 = 1;
 /// The largest file of certificates or keys, in MiB. All public authorities together have about 250 KiB.
 pub const CERTIFICATE_LIMIT: u64 = 16;
 
-/// Reads a file of at most `limit` MiB. The error names the file, and never its content.
+/// Reads the bytes of a file of at most `limit` MiB.
 pub fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>, String> {
     let (bytes, mut content) = (limit << 20, Vec::new());
     let cannot = |why: String| format!("cannot read {}: {why}", named(path));
@@ -25,6 +32,65 @@ pub fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>, String> {
         return Err(cannot(format!("it is larger than the limit of {limit} MiB; check the path")));
     }
     Ok(content)
+}
+
+/// Reads a file of settings in UTF-8 or UTF-16. Its comments begin with `#`, and may have any encoding.
+pub fn read_text(path: &Path, limit: u64) -> Result<String, String> {
+    let text = as_text(&read_file(path, limit)?);
+    text.lines().zip(1..).for_each(|(line, number)| warn_of_other_encoding(path, line, number));
+    Ok(text)
+}
+
+/// Warns if a line of [`as_text`] has lost a character outside its comment. The line may be unused, so this is no error.
+pub fn warn_of_other_encoding(path: &Path, line: &str, number: usize) {
+    let is_comment = |before: &str| before.trim_start().starts_with('#') || before.contains(" #");
+    if line.split_once(char::REPLACEMENT_CHARACTER).is_some_and(|(before, _)| !is_comment(before)) {
+        warn(format_args!(
+            "line {number} of {} is not in UTF-8, so its value is wrong: save the file as UTF-8",
+            named(path)
+        ));
+    }
+}
+
+/// Reads a file with one token, and removes the white space around it.
+pub fn read_token(path: &Path) -> Result<String, String> {
+    token_in(&read_file(path, PASSWORD_LIMIT)?, path)
+}
+
+/// As [`read_token`], for the content of that file.
+pub fn token_in(content: &[u8], path: &Path) -> Result<String, String> {
+    match std::str::from_utf8(&decoded(content)).map(str::trim) {
+        Ok(token) if !token.contains(char::is_control) => Ok(token.to_owned()),
+        _ => Err(format!("the token file {} must contain only the token: write it in one line, in UTF-8", named(path))),
+    }
+}
+
+/// Reads a file with one password. Spaces and bytes of any encoding are part of the password, but line breaks at its end are not.
+pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, String> {
+    let content = read_file(path, PASSWORD_LIMIT)?;
+    let content = decoded(&content);
+    let mut password = &*content;
+    while let [rest @ .., b'\n' | b'\r'] = password {
+        password = rest;
+    }
+    let file = named(path);
+    match password {
+        [] => Err(format!("the password file {file} is empty")),
+        _ if password.iter().any(|byte| matches!(byte, b'\n' | 0)) => {
+            Err(format!("the password file {file} must contain only the password: one line, in UTF-8"))
+        }
+        _ => Ok(password.to_vec()),
+    }
+}
+
+/// Reads an optional file as the AWS SDK does: whole, and waiting for the writer of a named pipe.
+pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
+    match fs::read(path) {
+        Ok(content) => Ok(Some(content)),
+        // A process may also lack the permission for the folder, for example for the home folder of root.
+        Err(_) if !path.exists() => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}", named(path))),
+    }
 }
 
 /// Returns the files of the client's certificate and key, unless both are missing. `names` is what the error calls them.

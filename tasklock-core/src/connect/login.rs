@@ -1,12 +1,6 @@
 //! [`Login`]: where user and password of a connection come from.
 
-use std::{
-    fmt,
-    future::pending,
-    panic::AssertUnwindSafe,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fmt, future::pending, panic::AssertUnwindSafe, path::PathBuf, time::Duration};
 
 use futures_util::FutureExt as _;
 use tokio::time::{sleep, timeout};
@@ -14,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::{
     address::Address,
     credentials::{Credentials, CredentialsProvider},
-    files::{LastValid, PASSWORD_LIMIT, named, read_file},
+    files::{LastValid, read_password},
     pauses::Pauses,
     warning::warn,
 };
@@ -139,23 +133,6 @@ async fn ask(provider: &CredentialsProvider) -> Result<Credentials, BackendError
         Err(_) => format!("no answer within {PROVIDER_TIMEOUT:?}"),
     };
     Err(BackendError::transient(format!("the provider of credentials failed: {why}")))
-}
-
-fn read_password(path: &Path) -> Result<Vec<u8>, String> {
-    let content = read_file(path, PASSWORD_LIMIT)?;
-    // Editors on Windows begin a file with a byte order mark.
-    let mut password = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&content);
-    while let [rest @ .., b'\n' | b'\r'] = password {
-        password = rest;
-    }
-    let file = named(path);
-    match password {
-        [] => Err(format!("the password file {file} is empty")),
-        _ if password.iter().any(|byte| matches!(byte, b'\n' | 0)) => {
-            Err(format!("the password file {file} must contain only the password: one line, in UTF-8"))
-        }
-        _ => Ok(password.to_vec()),
-    }
 }
 
 /// Without user and password.

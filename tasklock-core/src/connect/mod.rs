@@ -8,7 +8,8 @@
 //! | name an address in a message, or quote a driver's error | [`Shown`]; nothing else may show a part of an address |
 //! | get user and password for a connection | [`Login`] |
 //! | encrypt a connection | [`Tls`]; with the feature `tls`, its `client_config`, and `tls_failure` for the errors |
-//! | read a file that an address names | [`read_file`] |
+//! | read a file that a person has saved | [`read_text`], [`read_token`]; for certificates `Tls`, or `certificates_as_pem` |
+//! | log in at AWS | [`aws`] |
 //! | share a few connections, so that renewals go first | [`Turns`], with the priority of the [`CallContext`] |
 //! | limit the time for a reply, without giving up a slow store | [`reply_within`], [`when_overdue`] |
 //! | pause between attempts to connect | [`Pauses`] |
@@ -16,12 +17,14 @@
 
 mod address;
 mod ambiguity;
+pub mod aws;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;
 #[cfg(feature = "tls")]
 mod common_name;
 pub(crate) mod credentials;
+mod encoding;
 mod files;
 #[cfg(feature = "tls")]
 mod handshake;
@@ -46,7 +49,11 @@ mod warning;
 pub use self::{
     address::Address,
     call::{CallContext, Priority, reply_within, when_overdue},
-    files::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, read_file},
+    encoding::{as_text, decoded},
+    files::{
+        CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, read_file, read_text, read_token, token_in,
+        warn_of_other_encoding,
+    },
     hint::EXAMPLES,
     login::Login,
     parts::Host,
@@ -60,4 +67,10 @@ pub use self::{
     warning::{SETUP, warn},
 };
 #[cfg(feature = "tls")]
-pub use self::{certificates::authorities_as_pem, handshake::tls_failure};
+pub use self::{
+    certificates::{
+        authorities_as_pem, certificates_as_pem, certificates_in, key_as_pem, skipped_system_authorities,
+        system_authorities,
+    },
+    handshake::tls_failure,
+};

@@ -26,6 +26,7 @@ use x509_cert::{
 };
 
 use super::{
+    certificates::system_authorities,
     common_name::{is_common_name, may_vouch_for},
     tls::Verify,
 };
@@ -114,7 +115,7 @@ impl ServerCertVerifier for Verifier {
             Ok(()) => has_name().map_err(|_| CertificateError::NotValidForName)?,
             // The rules of the public web cannot accept version 1.
             Err(error) if self.system_roots && !is_old && (error == UNKNOWN || error == BAD_SIGNATURE) => {
-                let by_system = self.chain(rustls_native_certs::load_native_certs().certs, server, intermediates, now);
+                let by_system = self.chain(system_authorities(), server, intermediates, now);
                 by_system.map_err(|error| if is_own_authority { UNKNOWN } else { error })?;
                 has_name()?;
             }

@@ -13,11 +13,11 @@ use aws_smithy_http_client::{
     tls::{Provider, TlsContext, TrustStore, rustls_provider::CryptoMode},
 };
 use tasklock_core::{
-    __private::connect::{authorities_as_pem, warn},
+    __private::connect::{authorities_as_pem, skipped_system_authorities, warn},
     LockError,
 };
 
-use super::credentials::BackgroundCredentials;
+use super::{credentials::BackgroundCredentials, profile};
 use crate::{config::Settings, error::invalid_option};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,11 +25,15 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns a client that does not repeat requests.
 pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
     let Settings { region, endpoint, call_timeout } = settings;
-    let mut loader = aws_config::defaults(BehaviorVersion::latest()).http_client(http_client(Some(authorities())));
-    if let Some(region) = region {
-        loader = loader.region(region);
-    }
-    let aws = loader.load().await;
+    let http = http_client(Some(authorities()));
+    let loader = || {
+        let loader = aws_config::defaults(BehaviorVersion::latest()).http_client(http.clone());
+        match region.clone() {
+            Some(region) => loader.region(region),
+            None => loader,
+        }
+    };
+    let (aws, token_file) = profile::load(loader).await?;
     if aws.region().is_none() {
         return Err(invalid_option("region", "", "no region is known: add `region=…`, or set AWS_REGION"));
     }
@@ -39,7 +43,7 @@ pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
         .build();
     let mut config = Builder::from(&aws).retry_config(RetryConfig::disabled()).timeout_config(timeouts);
     if let Some(provider) = aws.credentials_provider() {
-        config = config.credentials_provider(BackgroundCredentials::new(provider));
+        config = config.credentials_provider(BackgroundCredentials::new(provider, token_file));
     }
     if let Some(endpoint) = endpoint {
         // Without TLS, a machine needs no certificate authorities.
@@ -54,6 +58,9 @@ pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
 /// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds authorities.
 fn authorities() -> TlsContext {
     let mut trusted = TrustStore::default();
+    if let Some(pem) = skipped_system_authorities() {
+        trusted = trusted.with_pem_certificate(pem);
+    }
     match env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| authorities_as_pem(file.as_ref())) {
         Some(Ok(pem)) => trusted = trusted.with_pem_certificate(pem),
         Some(Err(problem)) => warn(format_args!("AWS_CA_BUNDLE is ignored: {problem}")),

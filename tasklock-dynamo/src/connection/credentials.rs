@@ -12,10 +12,10 @@ use aws_credential_types::{
     Credentials,
     provider::{self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
+use tasklock_core::__private::connect::aws::{TokenFile, is_outage};
 use tokio::{sync::Mutex, task::JoinHandle, time::timeout};
 
 use super::repeat::repeat_if;
-use crate::error::with_causes;
 
 /// After this time, a load counts as failed, and the next request starts another one.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,12 +31,13 @@ pub(super) struct BackgroundCredentials {
 #[derive(Debug)]
 struct Source {
     provider: SharedCredentialsProvider,
+    token_file: Option<TokenFile>,
     has_delivered: AtomicBool,
 }
 
 impl BackgroundCredentials {
-    pub(super) fn new(provider: SharedCredentialsProvider) -> Self {
-        let source = Arc::new(Source { provider, has_delivered: AtomicBool::new(false) });
+    pub(super) fn new(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> Self {
+        let source = Arc::new(Source { provider, token_file, has_delivered: AtomicBool::new(false) });
         BackgroundCredentials { source, loading: Mutex::default() }
     }
 }
@@ -63,7 +64,7 @@ impl Source {
     /// Returns a `ProviderError` or `ProviderTimedOut` if a later load may succeed.
     async fn load(self: Arc<Self>) -> provider::Result {
         let has_failed = |error: &CredentialsError| matches!(error, CredentialsError::ProviderError(_));
-        let loaded = timeout(LOAD_TIMEOUT, repeat_if(has_failed, || self.provider.provide_credentials())).await;
+        let loaded = timeout(LOAD_TIMEOUT, repeat_if(has_failed, || self.load_once())).await;
         match loaded.map_err(|_| CredentialsError::provider_timed_out(LOAD_TIMEOUT))? {
             Ok(credentials) => {
                 self.has_delivered.store(true, Ordering::Relaxed);
@@ -77,12 +78,12 @@ impl Source {
             Err(error) => Err(error),
         }
     }
-}
 
-/// Returns whether the source was unreachable or overloaded, and has not refused. Only the text tells these apart.
-fn is_outage(error: &CredentialsError) -> bool {
-    let text = with_causes(error);
-    ["dispatch failure", "timed out", "Throttling", "ServiceUnavailable", "Internal"]
-        .iter()
-        .any(|sign| text.contains(sign))
+    async fn load_once(&self) -> provider::Result {
+        if let Some(file) = &self.token_file {
+            // The file may be half-written, so this failure is retried like any other of the source.
+            file.check().map_err(CredentialsError::provider_error)?;
+        }
+        self.provider.provide_credentials().await
+    }
 }

@@ -8,16 +8,10 @@ use std::{
 };
 
 use http::Uri;
-use kube::{
-    Client, Config,
-    config::{AuthInfo, Kubeconfig},
-};
-use secrecy::ExposeSecret as _;
-use tasklock_core::{
-    __private::connect::{CERTIFICATE_LIMIT, PASSWORD_LIMIT, read_file},
-    backend::StepResult,
-};
+use kube::{Client, Config, config::Kubeconfig};
+use tasklock_core::{__private::connect::read_token, backend::StepResult};
 
+use super::files;
 use crate::{
     config::KubernetesConfig,
     error::{self, setup},
@@ -70,7 +64,7 @@ impl Source {
             Source::Kubeconfig { files, context } => of_kubeconfig(files, context)?,
             Source::Pod { folder } => of_pod(folder)?,
         };
-        check_token(&mut config.auth_info)?;
+        files::check_token(&mut config.auth_info)?;
         // A repeated write would hide that the first one may have taken effect.
         config.default_retry = false;
         config.connect_timeout = Some(CONNECT_TIMEOUT);
@@ -78,30 +72,24 @@ impl Source {
     }
 }
 
-pub(super) fn client(config: Config) -> StepResult<Client> {
+pub(super) fn client(mut config: Config) -> StepResult<Client> {
+    files::embed_identity(&mut config.auth_info)?;
     // `kube` uses the default of the process, and panics if the program has two providers and has chosen none.
     let _ = rustls::crypto::ring::default_provider().install_default();
     Client::try_from(config).map_err(|error| error::client(&error))
 }
 
-fn of_kubeconfig(files: &[PathBuf], context: &mut Option<String>) -> StepResult<Config> {
+fn of_kubeconfig(paths: &[PathBuf], context: &mut Option<String>) -> StepResult<Config> {
     let mut merged = Kubeconfig::default();
-    for file in files {
-        let text = read_file(file, CERTIFICATE_LIMIT).map_err(setup)?;
-        // Only `read_from` resolves relative paths, but a pipe can be read only once.
-        let read = if file.is_file() {
-            Kubeconfig::read_from(file)
-        } else {
-            Kubeconfig::from_yaml(&String::from_utf8_lossy(&text))
-        };
-        let name = format!("the kubeconfig `{}`", file.display());
-        merged = read.and_then(|read| merged.merge(read)).map_err(|error| error::kubeconfig(&name, &error))?;
+    for file in paths {
+        let read = files::kubeconfig(file)?;
+        merged = merged.merge(read).map_err(|error| error::kubeconfig(&files::name(file), &error))?;
     }
     *context = context.take().or(merged.current_context).filter(|name| !name.is_empty());
     merged.current_context = context.clone();
     let mut clusters = merged.clusters.iter().filter_map(|named| named.cluster.as_ref());
     let names_a_proxy = clusters.any(|cluster| cluster.proxy_url.is_some());
-    let mut config = Config::try_from(merged).map_err(|error| error::kubeconfig("the kubeconfig", &error))?;
+    let mut config = files::config_of(merged)?;
     // `kubectl` ignores HTTPS_PROXY for this machine.
     let host = config.cluster_url.host().unwrap_or_default().trim_matches(['[', ']']);
     if !names_a_proxy && (host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())) {
@@ -129,29 +117,9 @@ fn of_pod(folder: &Path) -> StepResult<Config> {
     let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
     let invalid = |_| setup("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are no host and port");
     let mut config = Config::new(server.parse().map_err(invalid)?);
-    let namespace = read_file(&folder.join("namespace"), PASSWORD_LIMIT)
+    config.default_namespace = read_token(&folder.join("namespace"))
         .map_err(|why| setup(format!("{why}; the pod needs `automountServiceAccountToken: true`")))?;
-    String::from_utf8_lossy(&namespace).trim().clone_into(&mut config.default_namespace);
-    // `kube` reads both files again each minute. The empty list keeps it from loading the system's authorities.
-    (config.root_cert, config.root_cert_file) = (Some(Vec::new()), Some(folder.join("ca.crt")));
+    files::trust(&mut config, folder.join("ca.crt"))?;
     config.auth_info.token_file = Some(folder.join("token").to_string_lossy().into_owned());
     Ok(config)
-}
-
-/// `kubectl` ignores a line break after a token, but `kube` fails or panics.
-fn check_token(user: &mut AuthInfo) -> StepResult<()> {
-    let token = match (&user.token, &user.token_file) {
-        (Some(token), _) => token.expose_secret().to_owned(),
-        (None, Some(file)) => {
-            String::from_utf8_lossy(&read_file(file.as_ref(), PASSWORD_LIMIT).map_err(setup)?).into_owned()
-        }
-        (None, None) => return Ok(()),
-    };
-    if token.trim().contains(char::is_control) {
-        return Err(setup("the token has a line break or another control character: write it in one line"));
-    }
-    if token.trim() != token {
-        user.token = Some(token.trim().into());
-    }
-    Ok(())
 }

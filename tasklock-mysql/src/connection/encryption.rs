@@ -1,6 +1,6 @@
 //! Gives the driver its settings of TLS. It accepts no configuration of `rustls`, only the content of files.
 
-use std::{path::Path, sync::Mutex};
+use std::sync::Mutex;
 
 use mysql_async::{ClientIdentity, SslOpts};
 use rustls::{
@@ -8,7 +8,7 @@ use rustls::{
     crypto::{CryptoProvider, ring},
 };
 use tasklock_core::__private::{
-    connect::{CERTIFICATE_LIMIT, Tls, read_file, warn},
+    connect::{Tls, authorities_as_pem, certificates_as_pem, key_as_pem, system_authorities, warn},
     lock,
 };
 
@@ -62,10 +62,10 @@ impl Encryption {
         let mut files = Tls::default();
         (files.authorities, files.certificate, files.key) = (authorities.clone(), certificate.clone(), key.clone());
         files.client_config()?;
-        let content = |path: &Path| read_file(path, CERTIFICATE_LIMIT);
         let mut settings = SslOpts::default();
         if let (Some(certificate), Some(key)) = (certificate, key) {
-            let identity = ClientIdentity::new(content(certificate)?.into(), content(key)?.into());
+            let chain = certificates_as_pem(certificate)?.into_bytes();
+            let identity = ClientIdentity::new(chain.into(), key_as_pem(key)?.into_bytes().into());
             settings = settings.with_client_identity(Some(identity));
         }
         if *mode < SslMode::VerifyCa {
@@ -76,10 +76,10 @@ impl Encryption {
                 settings.with_danger_skip_domain_validation(true).with_danger_tls_hostname_override(Some(ANY_NAME));
         }
         let roots = match authorities {
-            Some(path) => vec![content(path)?.into()],
+            Some(path) => vec![authorities_as_pem(path)?.into_bytes().into()],
             None => {
                 // The driver would refuse all of them for one that is broken.
-                let system = rustls_native_certs::load_native_certs().certs.into_iter();
+                let system = system_authorities().into_iter();
                 let valid = system.filter(|root| RootCertStore::empty().add(root.clone()).is_ok());
                 valid.map(|root| root.to_vec().into()).collect()
             }

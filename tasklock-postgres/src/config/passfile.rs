@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_file};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, decoded, read_file, warn};
 
 /// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is none.
 pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, user: &str) -> Result<Vec<u8>, String> {
@@ -17,9 +17,19 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         _ => {}
     }
     let (content, port) = (read_file(file, PASSWORD_LIMIT)?, port.to_string());
-    let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
-    let found = lines.find_map(|line| of_line(line, [hosts, &[&port], &[database], &[user]]));
-    found.ok_or_else(|| format!("no line of `{}` fits", file.display()))
+    let search = |content: &[u8]| {
+        let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
+        lines.find_map(|line| of_line(line, [hosts, &[&port], &[database], &[user]]))
+    };
+    // For psql, a BOM hides the first line. If a later line fits, that password may be the one that works.
+    let (as_psql, as_meant) = (search(&content), search(&decoded(&content)));
+    if as_psql.is_some() && as_psql != as_meant {
+        warn(format_args!(
+            "line 1 of `{}` is ignored, because the file begins with a byte order mark: save it as UTF-8 without a BOM",
+            file.display()
+        ));
+    }
+    as_psql.or(as_meant).ok_or_else(|| format!("no line of `{}` fits", file.display()))
 }
 
 fn of_line(line: &[u8], wanted: [&[&str]; 4]) -> Option<Vec<u8>> {

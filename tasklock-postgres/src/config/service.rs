@@ -1,34 +1,62 @@
 //! Reads `pg_service.conf`, which gives names to groups of parameters.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_file};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, as_text, read_file, warn, warn_of_other_encoding};
 
 use crate::config::{environment::Environment, libpq};
 
 /// Where Debian, and then Red Hat and others, keep the file of the whole machine.
 const SYSTEM: [&str; 3] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql", "/etc"];
 
+type Parameters = BTreeMap<&'static str, String>;
+
 /// Returns the parameters of a service, from the first file that has it.
-pub(super) fn read(service: &str, environment: &Environment) -> Result<BTreeMap<&'static str, String>, String> {
+pub(super) fn read(service: &str, environment: &Environment) -> Result<Parameters, String> {
     let named = environment.get("PGSERVICEFILE").map(PathBuf::from);
     let own = named.or_else(|| environment.file(".pg_service.conf").filter(|file| file.exists()));
     let folders = environment.get("PGSYSCONFDIR").map_or(SYSTEM.to_vec(), |folder| vec![folder]);
     let of_system = folders.into_iter().map(|folder| PathBuf::from(folder).join("pg_service.conf"));
+    // For psql, a BOM or UTF-16 hides a service. If a later file has the service, too, clients must stay at that file's server.
+    let mut hidden: Option<(PathBuf, String)> = None;
     for file in own.into_iter().chain(of_system.filter(|file| file.exists())) {
         let content = read_file(&file, PASSWORD_LIMIT)?;
-        match group(&String::from_utf8_lossy(&content), service) {
-            Ok(None) => {}
-            Ok(Some(parameters)) => return Ok(parameters),
-            Err(why) => return Err(format!("in `{}`, {why}", file.display())),
+        let as_psql = String::from_utf8_lossy(&content);
+        if let Some(parameters) = of_file(&file, &as_psql, service)? {
+            if let Some((first, _)) = hidden {
+                warn(format_args!(
+                    "the service `{service}` of `{}` is ignored in favor of `{}`: save the first file as UTF-8 without a BOM",
+                    first.display(),
+                    file.display()
+                ));
+            }
+            return Ok(parameters);
+        }
+        let text = as_text(&content);
+        if hidden.is_none() && text.lines().any(|line| is_header(line, service)) {
+            hidden = Some((file, text));
         }
     }
-    Err(format!("the service `{service}` is not defined: add it to `~/.pg_service.conf`, or set `PGSERVICEFILE`"))
+    let parameters = hidden.map(|(file, text)| of_file(&file, &text, service)).transpose()?.flatten();
+    parameters.ok_or_else(|| {
+        format!("the service `{service}` is not defined: add it to `~/.pg_service.conf`, or set `PGSERVICEFILE`")
+    })
 }
 
-fn group(text: &str, service: &str) -> Result<Option<BTreeMap<&'static str, String>>, String> {
-    let (header, mut lines) = (format!("[{service}]"), text.lines().map(str::trim).zip(1..));
-    if !lines.any(|(line, _)| line.starts_with(&header)) {
+fn is_header(line: &str, service: &str) -> bool {
+    line.trim_start().starts_with(&format!("[{service}]"))
+}
+
+fn of_file(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
+    group(file, text, service).map_err(|why| format!("in `{}`, {why}", file.display()))
+}
+
+fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
+    let mut lines = text.lines().map(str::trim).zip(1..);
+    if !lines.any(|(line, _)| is_header(line, service)) {
         return Ok(None);
     }
     let mut parameters = BTreeMap::new();
@@ -42,6 +70,7 @@ fn group(text: &str, service: &str) -> Result<Option<BTreeMap<&'static str, Stri
         else {
             return Err(format!("line {number} is no parameter of psql: write `name=value`, without spaces"));
         };
+        warn_of_other_encoding(file, line, number);
         libpq::check(name, value, name)?;
         parameters.entry(*name).or_insert_with(|| value.to_owned());
     }

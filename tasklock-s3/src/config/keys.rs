@@ -1,4 +1,9 @@
-//! Chooses the source of the keys, in the order of the AWS CLI.
+//! Chooses the source of the keys.
+//!
+//! The order is that of the AWS CLI, except that `AWS_PROFILE` comes after the roles of a web identity and of a container. Another
+//! order would change the identity of existing clients, so a warning names the unused profile instead.
+
+use std::path::PathBuf;
 
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
 use tasklock_core::{
@@ -27,26 +32,61 @@ pub(crate) enum KeySource {
         name: &'static str,
         settings: Vec<(Key, String)>,
     },
-    /// The service of a container, with a token that is in no file. `object_store` lacks this source.
+    /// The service of a container. `object_store` takes the token only from a file, and sends a BOM or a line break with it.
     Container {
         url: String,
-        token: Option<String>,
+        token: Option<Token>,
     },
+    WebIdentity(WebIdentity),
     Profile(String),
+}
+
+/// The token for the service of a container.
+pub(crate) enum Token {
+    Fixed(String),
+    File(PathBuf),
+}
+
+/// A token that STS exchanges for the keys of a role.
+pub(crate) struct WebIdentity {
+    pub(crate) token_file: PathBuf,
+    pub(crate) role: String,
+    pub(crate) session: String,
+    /// `None` stands for the STS of the region.
+    sts: Option<String>,
+}
+
+impl WebIdentity {
+    pub(crate) fn sts(&self, region: &str) -> String {
+        self.sts.clone().unwrap_or_else(|| hosts::of_amazon("sts", region))
+    }
 }
 
 impl KeySource {
     /// `named` is the profile of the address.
     pub(super) fn choose(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
-        let of_environment = || variables("AWS_PROFILE").or_else(|| variables("AWS_DEFAULT_PROFILE"));
-        let source = Self::first(login, named.map(str::to_owned).or_else(of_environment), variables)?;
-        if named.is_some() && !matches!(source, KeySource::Profile(_)) {
-            warn(format_args!("`profile` has no effect, because the keys of {} come first", source.name()));
+        let source = Self::first(login, named, variables)?;
+        let first = source.name();
+        match (&source, named, profile_of_environment(variables)) {
+            (KeySource::Profile(_), ..) => {}
+            (_, Some(_), _) => warn(format_args!("`profile` has no effect, because the keys of {first} come first")),
+            (_, None, Some((variable, name))) if matches!(first, CONTAINER | WEB_IDENTITY) => {
+                let choice = if first == CONTAINER {
+                    "add `profile=` to the address"
+                } else {
+                    "unset AWS_WEB_IDENTITY_TOKEN_FILE"
+                };
+                warn(format_args!(
+                    "S3 uses {first}, and not the profile {name:?} of {variable}: to use the profile, {choice}; to keep the \
+                     role, unset {variable}"
+                ));
+            }
+            _ => {}
         }
         Ok(source)
     }
 
-    fn first(login: &Login, profile: Option<String>, variables: Variables<'_>) -> Result<Self, LockError> {
+    fn first(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
         if login.has_password() {
             return Ok(KeySource::Login(login.clone()));
         }
@@ -73,27 +113,26 @@ impl KeySource {
             }));
         }
         if let Some(file) = variables("AWS_WEB_IDENTITY_TOKEN_FILE") {
-            let settings = [
-                (Key::WebIdentityTokenFile, Some(file)),
-                (Key::RoleArn, Some(needed("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE")?)),
-                (Key::RoleSessionName, variables("AWS_ROLE_SESSION_NAME")),
-                (Key::StsEndpoint, url("AWS_ENDPOINT_URL_STS")?),
-            ];
-            return role(WEB_IDENTITY, &settings);
+            return Ok(KeySource::WebIdentity(WebIdentity {
+                token_file: file.into(),
+                role: needed("AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE")?,
+                session: variables("AWS_ROLE_SESSION_NAME").unwrap_or_else(|| "WebIdentitySession".to_owned()),
+                sts: url("AWS_ENDPOINT_URL_STS")?,
+            }));
+        }
+        if let Some(name) = named {
+            return Ok(KeySource::Profile(name.to_owned()));
         }
         if let Some(path) = variables("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
             return role(CONTAINER, &[(Key::ContainerCredentialsRelativeUri, Some(path))]);
         }
         if let Some(full) = url("AWS_CONTAINER_CREDENTIALS_FULL_URI")? {
-            let Some(file) = variables("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE") else {
-                return Ok(KeySource::Container { url: full, token: variables("AWS_CONTAINER_AUTHORIZATION_TOKEN") });
-            };
-            let settings =
-                [(Key::ContainerCredentialsFullUri, Some(full)), (Key::ContainerAuthorizationTokenFile, Some(file))];
-            return role(CONTAINER, &settings);
+            let file = variables("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| Token::File(file.into()));
+            let token = file.or_else(|| variables("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(Token::Fixed));
+            return Ok(KeySource::Container { url: full, token });
         }
         // The instance's role would be another identity than the user has chosen.
-        if let Some(name) = profile {
+        if let Some((_, name)) = profile_of_environment(variables) {
             return Ok(KeySource::Profile(name));
         }
         if variables("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
@@ -105,16 +144,6 @@ impl KeySource {
         role(INSTANCE, &[(Key::MetadataEndpoint, service)])
     }
 
-    /// `object_store` knows the token service of only one partition.
-    pub(super) fn in_region(mut self, region: &str) -> Self {
-        if let KeySource::Role { name: WEB_IDENTITY, settings } = &mut self {
-            if settings.iter().all(|(key, _)| *key != Key::StsEndpoint) {
-                settings.push((Key::StsEndpoint, hosts::of_amazon("sts", region)));
-            }
-        }
-        self
-    }
-
     /// Returns the name for messages.
     pub(crate) fn name(&self) -> &'static str {
         match self {
@@ -122,7 +151,13 @@ impl KeySource {
             KeySource::Environment(_) => "AWS_ACCESS_KEY_ID",
             KeySource::Role { name, .. } => name,
             KeySource::Container { .. } => CONTAINER,
+            KeySource::WebIdentity(_) => WEB_IDENTITY,
             KeySource::Profile(_) => PROFILE,
         }
     }
+}
+
+/// Returns the variable that names a profile, and that name.
+fn profile_of_environment(variables: Variables<'_>) -> Option<(&'static str, String)> {
+    ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find_map(|variable| Some((variable, variables(variable)?)))
 }

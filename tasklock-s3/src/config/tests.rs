@@ -52,8 +52,8 @@ fn each_partition_has_its_hosts() {
         let identity = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn";
         let found = settings(&format!("s3://locks?region={region}"), identity).unwrap();
         assert_eq!(found.bucket_url, format!("https://s3.{region}.{domain}/locks"));
-        let KeySource::Role { settings: role, .. } = found.keys else { panic!("no role") };
-        assert!(role.contains(&(Key::StsEndpoint, format!("https://sts.{region}.{domain}"))), "{role:?}");
+        let KeySource::WebIdentity(identity) = found.keys else { panic!("no web identity") };
+        assert_eq!(identity.sts(region), format!("https://sts.{region}.{domain}"));
         let found = settings(&format!("s3://locks?region={region}&addressing_style=virtual"), KEYS).unwrap();
         assert_eq!(found.bucket_url, format!("https://locks.s3.{region}.{domain}"));
     }
@@ -81,6 +81,18 @@ fn the_first_source_of_keys_is_used() {
         settings("s3://a:b@locks?endpoint=http://127.0.0.1:1", &environment).unwrap().keys.name(),
         "the address"
     );
+}
+
+#[test]
+fn the_profile_of_the_address_comes_before_the_role_of_a_container() {
+    for (environment, name) in [
+        ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/keys", "the profile"),
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:1", "the profile"),
+        ("AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn", "the web identity's role"),
+        (KEYS, "AWS_ACCESS_KEY_ID"),
+    ] {
+        assert_eq!(settings(&format!("{LOCAL}&profile=work"), environment).unwrap().keys.name(), name);
+    }
 }
 
 #[test]

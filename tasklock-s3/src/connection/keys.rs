@@ -72,6 +72,9 @@ impl Keys {
             KeySource::Login(login) => return Ok(Keys::Login(login)),
             KeySource::Environment(keys) => return Ok(Keys::Fixed(Arc::new(keys))),
             KeySource::Container { url, token } => Arc::new(Cached::new(Issuer::Container { transport, url, token })),
+            KeySource::WebIdentity(identity) => {
+                Arc::new(Cached::new(Issuer::WebIdentity { transport, sts: identity.sts(region), identity }))
+            }
             KeySource::Profile(name) => Arc::new(Cached::new(Issuer::Profile { name, region: region.to_owned() })),
             KeySource::Role { settings, .. } => {
                 let client = settings.into_iter().fold(client, |client, (key, value)| client.with_config(key, value));

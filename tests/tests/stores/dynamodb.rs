@@ -3,6 +3,7 @@
 mod checkup;
 mod connecting;
 mod faults;
+mod identity;
 mod input;
 mod long;
 mod many;

@@ -3,6 +3,7 @@
 mod connecting;
 mod doctor;
 mod hosted;
+mod identity;
 mod jobs;
 mod keys;
 mod races;

@@ -1,4 +1,4 @@
-//! The sources of temporary keys that `object_store` lacks.
+//! The sources of temporary keys that `object_store` lacks, or whose files it would read unchecked.
 
 use std::{
     fmt,
@@ -11,24 +11,44 @@ use http::{HeaderValue, header::AUTHORIZATION};
 use object_store::{
     CredentialProvider,
     aws::AwsCredential,
-    client::{HttpRequestBody, HttpService as _},
+    client::{HttpRequest, HttpRequestBody, HttpService as _},
 };
 use serde::Deserialize;
-use tasklock_core::{__private::lock, backend::BackendError};
+use tasklock_core::{
+    __private::{connect::read_token, lock},
+    backend::BackendError,
+};
+use url::Url;
 
 use super::profile;
-use crate::{connection::transport::Transport, error::Failure};
+use crate::{
+    config::keys::{Token, WebIdentity},
+    connection::transport::Transport,
+    error::Failure,
+};
 
 /// Keys stay in the cache while they are valid for this time, as in `object_store`. Keys without an expiry stay for this time.
 const MARGIN: Duration = Duration::from_secs(300);
 
 pub(super) enum Issuer {
-    Container { transport: Transport, url: String, token: Option<String> },
+    Container { transport: Transport, url: String, token: Option<Token> },
+    WebIdentity { transport: Transport, sts: String, identity: WebIdentity },
     Profile { name: String, region: String },
 }
 
 /// Keys, and their expiry.
 type Issued = (AwsCredential, Option<SystemTime>);
+
+/// The keys in the reply of a container's service, or of STS.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Document {
+    access_key_id: String,
+    secret_access_key: String,
+    #[serde(alias = "SessionToken")]
+    token: Option<String>,
+    expiration: Option<String>,
+}
 
 pub(super) struct Cached {
     issuer: Issuer,
@@ -52,7 +72,8 @@ impl CredentialProvider for Cached {
             return Ok(keys.clone());
         }
         let issued = match &self.issuer {
-            Issuer::Container { transport, url, token } => of_container(transport, url, token.as_deref()).await,
+            Issuer::Container { transport, url, token } => of_container(transport, url, token.as_ref()).await,
+            Issuer::WebIdentity { transport, sts, identity } => of_web_identity(transport, sts, identity).await,
             Issuer::Profile { name, region } => profile::keys(name, region).await,
         };
         let (keys, expires) = issued?;
@@ -62,31 +83,67 @@ impl CredentialProvider for Cached {
     }
 }
 
-async fn of_container(transport: &Transport, url: &str, token: Option<&str>) -> Result<Issued, Failure> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Document {
-        access_key_id: String,
-        secret_access_key: String,
-        token: Option<String>,
-        expiration: Option<String>,
-    }
-    let invalid = |problem| Failure::Explained(BackendError::fatal(problem));
+async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -> Result<Issued, Failure> {
     let mut request = http::Request::get(url).body(HttpRequestBody::empty()).map_err(|error| Failure::of(&error))?;
     if let Some(token) = token {
-        let token = HeaderValue::from_str(token.trim());
+        let token = match token {
+            Token::Fixed(token) => token.trim().to_owned(),
+            Token::File(file) => read_token(file).map_err(invalid)?,
+        };
+        let token = HeaderValue::from_str(&token);
         let token = token.map_err(|_| invalid("AWS_CONTAINER_AUTHORIZATION_TOKEN has a control character"))?;
         request.headers_mut().insert(AUTHORIZATION, token);
     }
+    let found: Document = serde_json::from_slice(&send(transport, request).await?).map_err(|_| no_keys())?;
+    Ok(found.into_keys())
+}
+
+async fn of_web_identity(transport: &Transport, sts: &str, identity: &WebIdentity) -> Result<Issued, Failure> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Reply {
+        assume_role_with_web_identity_result: Outcome,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Outcome {
+        credentials: Document,
+    }
+    let token = read_token(&identity.token_file).map_err(invalid)?;
+    let parameters = [
+        ("Action", "AssumeRoleWithWebIdentity"),
+        ("DurationSeconds", "3600"),
+        ("RoleArn", &identity.role),
+        ("RoleSessionName", &identity.session),
+        ("Version", "2011-06-15"),
+        ("WebIdentityToken", &token),
+    ];
+    let url = Url::parse_with_params(sts, parameters).map_err(|error| invalid(error.to_string()))?;
+    let request = http::Request::post(url.as_str()).body(HttpRequestBody::empty());
+    let body = send(transport, request.map_err(|error| invalid(error.to_string()))?).await?;
+    let reply: Reply = quick_xml::de::from_reader(body.as_slice()).map_err(|_| no_keys())?;
+    Ok(reply.assume_role_with_web_identity_result.credentials.into_keys())
+}
+
+async fn send(transport: &Transport, request: HttpRequest) -> Result<Vec<u8>, Failure> {
     let body = async { transport.call(request).await?.into_body().bytes().await };
-    let body = body.await.map_err(|error| Failure::of(&error))?;
-    // The parser's message may quote a secret.
-    let found: Document = serde_json::from_slice(&body).map_err(|_| invalid("the reply has no keys"))?;
-    let expires = found.expiration.and_then(|text| humantime::parse_rfc3339_weak(&text).ok());
-    Ok((
-        AwsCredential { key_id: found.access_key_id, secret_key: found.secret_access_key, token: found.token },
-        expires,
-    ))
+    body.await.map(Vec::from).map_err(|error| Failure::of(&error))
+}
+
+fn invalid(problem: impl Into<String>) -> Failure {
+    Failure::Explained(BackendError::fatal(problem.into()))
+}
+
+/// The parser's message may quote a secret.
+fn no_keys() -> Failure {
+    invalid("the reply has no keys")
+}
+
+impl Document {
+    fn into_keys(self) -> Issued {
+        let expires = self.expiration.and_then(|text| humantime::parse_rfc3339_weak(&text).ok());
+        (AwsCredential { key_id: self.access_key_id, secret_key: self.secret_access_key, token: self.token }, expires)
+    }
 }
 
 impl fmt::Debug for Cached {

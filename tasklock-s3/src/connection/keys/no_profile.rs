@@ -3,12 +3,12 @@
 use std::time::SystemTime;
 
 use object_store::aws::AwsCredential;
-use tasklock_core::backend::BackendError;
+use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::error::Failure;
 
-pub(crate) async fn region(_: &str) -> Option<String> {
-    None
+pub(crate) async fn region(_: &str) -> StepResult<Option<String>> {
+    Ok(None)
 }
 
 pub(super) async fn keys(_: &str, _: &str) -> Result<(AwsCredential, Option<SystemTime>), Failure> {

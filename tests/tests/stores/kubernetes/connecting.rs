@@ -8,7 +8,7 @@ use tasklock::{
     record::{Record, RecordStore as _},
 };
 use tasklock_tests::{
-    Scene, eventually, logged, name, secrets,
+    Scene, eventually, logged, name, saved, secrets,
     servers::{
         Folder, Proxy, Records as _, Remote as _, Server as _, free_port,
         kubernetes::{ADMIN, Kubernetes, address},
@@ -123,6 +123,32 @@ async fn each_kind_of_login_works() {
 }
 
 #[tokio::test]
+async fn files_work_as_people_save_them() {
+    let (server, folder) = (Kubernetes::shared().await, Folder::new());
+    let connect = async |save: saved::Form, user: &Value| {
+        let mut kubeconfig = server.kubeconfig(server.port(), user);
+        kubeconfig["clusters"][0]["cluster"]["certificate-authority"] = "ca.pem".into();
+        fs::write(folder.file("config"), save(&kubeconfig.to_string())).unwrap();
+        tasklock::connect(address("locks", &folder.file("config"))).await
+    };
+    let certified = json!({ "client-certificate": "admin.pem", "client-key": "admin.key" });
+    for save in saved::FORMS {
+        for file in ["ca.pem", "admin.pem", "admin.key"] {
+            fs::write(folder.file(file), save(&fs::read_to_string(server.file(file)).unwrap())).unwrap();
+        }
+        connect(save, &certified).await.unwrap();
+    }
+    fs::write(folder.file("token"), saved::as_utf16(&format!("{ADMIN}\n"))).unwrap();
+    connect(saved::with_bom, &json!({ "tokenFile": "token" })).await.unwrap();
+
+    for file in ["admin.key", "admin.pem", "ca.pem"] {
+        fs::write(folder.file(file), "hunter2").unwrap();
+        let error = connect(saved::with_bom, &certified).await.unwrap_err().to_string();
+        assert!(error.contains(&format!("{file}` has no")) && !secrets::has_mark(&error), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn the_cluster_is_found_as_kubectl_finds_it() {
     let (server, home) = (Kubernetes::shared().await, Folder::new());
     let (code, error) = run("kubernetes://", &home, &[]).await;
@@ -163,6 +189,11 @@ async fn a_pod_uses_its_service_account_and_namespace() {
     fs::copy(server.file("ca.pem"), folder.file("ca.crt")).unwrap();
     assert_eq!(run(&url, &folder, &pod).await, (0, String::new()));
     assert!(server.lease(&namespace, "job").await.is_some());
+
+    for file in ["token", "namespace", "ca.crt"].map(|file| folder.file(file)) {
+        fs::write(&file, saved::with_bom(&fs::read_to_string(&file).unwrap())).unwrap();
+    }
+    assert_eq!(run(&url, &folder, &pod).await, (0, String::new()));
 }
 
 #[tokio::test]

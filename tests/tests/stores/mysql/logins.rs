@@ -11,7 +11,7 @@ use tasklock::{
     record::RecordStore as _,
 };
 use tasklock_tests::{
-    logged, secrets,
+    logged, saved, secrets,
     servers::{Folder, Proxy, Records as _, Remote as _, Server as _, make_own_authority, make_signed, mysql::MySql},
 };
 
@@ -125,4 +125,24 @@ async fn a_client_presents_its_last_valid_certificate() {
     proxy.cut();
     client.store().read("key").await.unwrap();
     assert_eq!(log.count("the last valid certificates are used"), 1, "{log:?}");
+}
+
+#[tokio::test]
+async fn certificates_work_as_people_save_them() {
+    let (server, folder) = (MySql::shared().await, Folder::new());
+    let url = server.user("saving", "ALL ON shop.tasklock");
+    server.admin("ALTER USER saving REQUIRE X509");
+    // Another test signs with the files of the server at the same time.
+    for file in ["ca.pem", "ca.key"] {
+        fs::copy(server.folder().file(file), folder.file(file)).unwrap();
+    }
+    make_signed(&folder, "client", "client", Some("extendedKeyUsage=clientAuth"));
+    for save in saved::FORMS {
+        let parameters =
+            [("ssl-ca", "ca.pem"), ("ssl-cert", "client.pem"), ("ssl-key", "client.key")].map(|(name, file)| {
+                fs::write(folder.file(name), save(&fs::read_to_string(folder.file(file)).unwrap())).unwrap();
+                format!("{name}={}", folder.file(name).display())
+            });
+        server.connect(&format!("{url}?{}", parameters.join("&"))).await;
+    }
 }

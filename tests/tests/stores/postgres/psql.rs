@@ -5,6 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt as _, path::Path, process::Stdio};
 use tasklock::postgres::{PostgresConfig, SCHEMA};
 use tasklock_tests::{
     processes::Worker,
+    saved,
     servers::{
         Folder, free_port, make_own_authority, make_signed,
         postgres::{Postgres, Settings},
@@ -121,6 +122,19 @@ const OTHERS: &str = r"
     | {url}?target_session_attrs=standby | refused primary
     | {url}?keepalives_count=many | refused whole number
     | {url}?nonsense=1 | refused unknown parameter
+";
+
+/// A file that psql reads differently keeps that meaning if it works, so that no client changes its server or password.
+const SAVED: &str = r"
+    PGPASSFILE={files}/bom.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
+    PGPASSFILE={files}/utf16.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
+    PGPASSFILE={files}/stale.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls
+    PGSERVICEFILE={files}/bom.conf | service=saved | service shop tls | refused
+    PGSERVICEFILE={files}/utf16.conf | service=saved | service shop tls | refused
+    PGSERVICEFILE={files}/bom.conf PGSYSCONFDIR={files} | service=saved | service postgres tls
+    | {url}?sslmode=verify-full&sslrootcert={files}/utf16.pem | service shop tls | refused
+    | {url}?sslmode=verify-full&sslrootcert={files}/bundle.pem | service shop tls
+    since 16: SSL_CERT_FILE={files}/bundle.pem | {url}?sslrootcert=system | service shop tls
 ";
 
 /// Describes the newest session.
@@ -254,7 +268,7 @@ impl Scene {
     }
 }
 
-fn write(file: &Path, content: &str, mode: u32) {
+fn write(file: &Path, content: impl AsRef<[u8]>, mode: u32) {
     fs::write(file, content).unwrap();
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).unwrap();
 }
@@ -262,6 +276,27 @@ fn write(file: &Path, content: &str, mode: u32) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn addresses_variables_and_passwords() {
     Scene::open().await.compare(&[PLACES, PASSWORDS, OTHERS].concat()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_as_people_save_them() {
+    let scene = Scene::open().await;
+    let (files, port) = (scene.server.folder(), scene.server.port());
+    let service = |database| format!("[saved]\nhost=localhost\nport={port}\nuser=service\ndbname={database}\n");
+    let [ca, other] = ["ca.pem", "other.pem"].map(|file| fs::read_to_string(files.file(file)).unwrap());
+    for (file, content) in [
+        ("bom.pgpass", saved::with_bom("*:*:*:*:a+b/c\n")),
+        ("utf16.pgpass", saved::as_utf16("*:*:*:*:a+b/c\n")),
+        ("stale.pgpass", saved::with_bom("*:*:*:*:wrong\n*:*:*:*:a+b/c\n")),
+        ("bom.conf", saved::with_bom(&service("shop"))),
+        ("utf16.conf", saved::as_utf16(&service("shop"))),
+        ("pg_service.conf", service("postgres").into_bytes()),
+        ("utf16.pem", saved::as_utf16(&ca)),
+        ("bundle.pem", [saved::with_bom(&other), saved::with_bom(&ca)].concat()),
+    ] {
+        write(&files.file(file), content, 0o600);
+    }
+    scene.compare(SAVED).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

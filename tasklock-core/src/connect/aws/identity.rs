@@ -1,0 +1,74 @@
+//! Finds the settings that decide the identity of a profile, in the order of the AWS SDK.
+
+use super::syntax::{Document, Section};
+
+const KEYS: &[&str] = &["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+/// The last two settings select the STS that issues the credentials.
+const ROLE: &[&str] = &[
+    "role_arn",
+    "role_session_name",
+    "external_id",
+    "source_profile",
+    "credential_source",
+    "endpoint_url",
+    "services",
+];
+pub(super) const TOKEN_FILE: &str = "web_identity_token_file";
+/// The sources that need no other profile. The SDK uses the first one that has any setting.
+const SOURCES: [&[&str]; 6] = [
+    &["credential_source"],
+    &[TOKEN_FILE],
+    &["sso_session", "sso_start_url", "sso_region", "sso_account_id", "sso_role_name"],
+    &["login_session"],
+    &["credential_process"],
+    KEYS,
+];
+
+/// The profiles of both files.
+#[derive(Clone, Copy)]
+pub(super) struct Profiles<'a> {
+    pub(super) config: &'a Document,
+    pub(super) credentials: &'a Document,
+}
+
+impl Profiles<'_> {
+    /// Returns all settings of a profile, unless no file defines it.
+    pub(super) fn get(self, name: &str) -> Option<Section> {
+        let of_config = |header: &str| self.config.sections.get(header);
+        let config = of_config(&format!("profile {name}")).or_else(|| of_config(name).filter(|_| name == "default"));
+        let credentials = self.credentials.sections.get(name);
+        config.or(credentials)?;
+        // A setting of the credentials file replaces that of the config file.
+        Some(config.into_iter().chain(credentials).flat_map(Section::clone).collect())
+    }
+
+    /// Returns the settings of each role that the SDK assumes, and then those of the source of the first credentials. The list is
+    /// empty if the profile supplies no credentials.
+    pub(super) fn identity(self, name: &str) -> Vec<Section> {
+        let mut steps = Vec::new();
+        let mut visited = vec![name.to_owned()];
+        let mut profile = self.get(name).unwrap_or_default();
+        while profile.contains_key("role_arn") {
+            steps.push(only(&profile, ROLE));
+            let source = profile.get("source_profile").filter(|_| !profile.contains_key(TOKEN_FILE));
+            let Some(source) = source.filter(|source| !visited.contains(source)).cloned() else { break };
+            profile = self.get(&source).unwrap_or_default();
+            visited.push(source);
+            // In a source profile, fixed keys come before all other settings.
+            if KEYS[..2].iter().all(|key| profile.contains_key(*key)) {
+                profile = only(&profile, KEYS);
+            }
+        }
+        let source = SOURCES.iter().map(|names| only(&profile, names)).find(|settings| !settings.is_empty());
+        let session = source.as_ref().and_then(|source| source.get("sso_session"));
+        steps.extend(session.and_then(|session| self.config.sections.get(&format!("sso-session {session}"))).cloned());
+        steps.extend(source);
+        steps
+    }
+}
+
+fn only(profile: &Section, names: &[&str]) -> Section {
+    let mut settings = profile.clone();
+    settings.retain(|name, _| names.contains(&name.as_str()));
+    settings
+}

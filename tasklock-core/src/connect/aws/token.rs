@@ -1,0 +1,51 @@
+//! Checks the files of tokens that the AWS SDK reads itself. The SDK offers no way to pass it a token.
+
+use std::{env, path::PathBuf};
+
+use crate::connect::files::{PASSWORD_LIMIT, named, read_file, token_in};
+
+/// The path of a token.
+#[derive(Clone, Debug)]
+pub enum TokenFile {
+    /// The token that STS exchanges for the credentials of a role.
+    WebIdentity(PathBuf),
+    /// The token for the endpoint of a container's role.
+    Container(PathBuf),
+}
+
+impl TokenFile {
+    pub(super) fn of_environment() -> Option<Self> {
+        let web_identity = env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").map(|file| TokenFile::WebIdentity(file.into()));
+        web_identity.or_else(TokenFile::of_container)
+    }
+
+    /// The SDK reads this file even outside a container.
+    pub(super) fn of_container() -> Option<Self> {
+        env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| TokenFile::Container(file.into()))
+    }
+
+    /// Fails if the SDK cannot use the file. The SDK's own error would name no file, and would quote a container's token.
+    pub fn check(&self) -> Result<(), String> {
+        let (TokenFile::WebIdentity(path) | TokenFile::Container(path)) = self;
+        // A pipe can be read only once.
+        if path.exists() && !path.is_file() && !path.is_dir() {
+            return Ok(());
+        }
+        let content = read_file(path, PASSWORD_LIMIT)?;
+        let token = token_in(&content, path)?;
+        // The token of a container becomes a header, which can have no line break.
+        let breaks_header =
+            matches!(self, TokenFile::Container(_)) && content.iter().any(|byte| b"\r\n".contains(byte));
+        let cause = if content.trim_ascii() != token.as_bytes() {
+            "has a byte order mark, or is not in UTF-8"
+        } else if breaks_header {
+            "has a line break"
+        } else {
+            return Ok(());
+        };
+        Err(format!(
+            "the token file {} {cause}: the AWS SDK needs only the token, as `printf %s` writes it",
+            named(path)
+        ))
+    }
+}

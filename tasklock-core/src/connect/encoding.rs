@@ -1,0 +1,61 @@
+//! Undoes what editors and shells do to a text when they save it.
+//!
+//! Notepad may begin a file with a byte order mark (BOM), and `>` in Windows PowerShell writes UTF-16. All other bytes stay as they
+//! are, because a password may contain any of them.
+
+use std::borrow::Cow;
+
+pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
+
+/// Converts UTF-16 to UTF-8, and removes a BOM.
+#[must_use]
+pub fn decoded(content: &[u8]) -> Cow<'_, [u8]> {
+    match from_utf16(content) {
+        Some(text) => Cow::Owned(text.trim_start_matches('\u{feff}').into()),
+        None => Cow::Borrowed(content.strip_prefix(BOM).unwrap_or(content)),
+    }
+}
+
+/// Returns the text of a file of settings, whose lines end with LF or CRLF. Bytes of other encodings become U+FFFD.
+#[must_use]
+pub fn as_text(content: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&decoded(content)).into_owned();
+    if text.contains('\n') { text } else { text.replace('\r', "\n") }
+}
+
+/// Returns `None` unless the content is valid UTF-16.
+fn from_utf16(content: &[u8]) -> Option<String> {
+    // Each ASCII character in UTF-16 has a zero byte. Without one, the bytes of a BOM may be the start of a password.
+    if !content.contains(&0) || content.len() % 2 != 0 {
+        return None;
+    }
+    let to_unit = match content {
+        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => u16::from_be_bytes,
+        _ => return None,
+    };
+    let units = content.chunks_exact(2).map(|pair| to_unit([pair[0], pair[1]]));
+    char::decode_utf16(units).collect::<Result<_, _>>().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_form_of_unicode_becomes_utf8() {
+        for text in ["\u{feff}pä$$ 🔑\r\n", "pä$$ 🔑\r\n"] {
+            let utf16 = |to_bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(to_bytes).collect::<Vec<_>>();
+            for content in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(decoded(&content), "pä$$ 🔑\r\n".as_bytes());
+            }
+        }
+    }
+
+    #[test]
+    fn other_bytes_stay() {
+        for content in [&b"p\xe4ss"[..], b"\xff\xfeab", b"\xfe\xffab", b"\xff\xfea\0b", b"\x30\x82\x01\0", b""] {
+            assert_eq!(decoded(content), content);
+        }
+    }
+}

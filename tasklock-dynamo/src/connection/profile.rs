@@ -1,0 +1,65 @@
+//! Loads the settings of the AWS SDK, with the files in `~/.aws` as the core has read them.
+
+use std::env;
+
+use aws_config::{ConfigLoader, SdkConfig, environment::EnvironmentVariableCredentialsProvider};
+use aws_credential_types::provider::ProvideCredentials as _;
+use aws_runtime::env_config::file::{EnvConfigFileKind as Kind, EnvConfigFiles};
+use tasklock_core::__private::connect::{
+    aws::{Files, Texts, TokenFile},
+    warn,
+};
+
+use crate::error::DynamoError;
+
+/// Returns the settings, and the file of a token that the SDK reads to log in.
+pub(super) async fn load(
+    loader: impl Fn() -> ConfigLoader + Send + Sync,
+) -> Result<(SdkConfig, Option<TokenFile>), DynamoError> {
+    let named = env::var("AWS_PROFILE").ok();
+    let files = Files::read(named.as_deref().unwrap_or("default"));
+    let has_keys = EnvironmentVariableCredentialsProvider::new().provide_credentials().await.is_ok();
+    if has_keys {
+        return Ok((load_as_before(loader, &files).await, None));
+    }
+    files.check().map_err(|message| DynamoError::Credentials { message })?;
+    warn_of_unused_name(named.as_deref(), &files);
+    // With such files, no earlier version has connected.
+    let settings = if files.were_rejected() {
+        load_with(loader(), files.clean()).await
+    } else {
+        load_as_before(loader, &files).await
+    };
+    Ok((settings, files.token_file()))
+}
+
+/// A region or an endpoint that earlier versions have ignored would select another table, and so other locks. The settings of such a
+/// file count only if no region is known without them, because then no earlier version has connected.
+async fn load_as_before(loader: impl Fn() -> ConfigLoader + Send + Sync, files: &Files) -> SdkConfig {
+    let settings = load_with(loader(), files.earlier()).await;
+    if settings.region().is_none() && files.clean() != files.earlier() {
+        return load_with(loader(), files.clean()).await;
+    }
+    files.warn_of_ignored_settings();
+    settings
+}
+
+async fn load_with(loader: ConfigLoader, texts: Texts) -> SdkConfig {
+    let files = EnvConfigFiles::builder().with_contents(Kind::Config, texts.config);
+    loader.profile_files(files.with_contents(Kind::Credentials, texts.credentials).build()).load().await
+}
+
+/// In both cases the SDK may turn to the role of the container or the instance, unlike the AWS CLI.
+fn warn_of_unused_name(named: Option<&str>, files: &Files) {
+    let old_name = env::var("AWS_DEFAULT_PROFILE").ok().filter(|name| !matches!(name.as_str(), "" | "default"));
+    match (named, old_name) {
+        (Some("" | "default"), _) | (None, None) => {}
+        (Some(_), _) if files.has_profile() => {}
+        (Some(name), _) => warn(format_args!("AWS_PROFILE names the profile {name:?}, but no AWS file defines it")),
+        (None, Some(name)) => {
+            warn(format_args!(
+                "DynamoDB ignores AWS_DEFAULT_PROFILE: to log in with the profile {name:?}, set AWS_PROFILE"
+            ));
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads a kubeconfig and the files that it names. `kube` would reject a BOM, UTF-16, or another encoding in a comment.
+
+use std::path::{MAIN_SEPARATOR, Path, PathBuf};
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use kube::{
+    Config,
+    config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError},
+};
+use secrecy::ExposeSecret as _;
+use tasklock_core::{
+    __private::connect::{
+        CERTIFICATE_LIMIT, PASSWORD_LIMIT, as_text, certificates_as_pem, certificates_in, decoded, key_as_pem,
+        read_file, read_text, token_in,
+    },
+    backend::StepResult,
+};
+
+use crate::error::{self, setup};
+
+/// Returns the name of a kubeconfig for messages.
+pub(super) fn name(file: &Path) -> String {
+    format!("the kubeconfig `{}`", file.display())
+}
+
+pub(super) fn kubeconfig(file: &Path) -> StepResult<Kubeconfig> {
+    let text = read_text(file, CERTIFICATE_LIMIT).map_err(setup)?;
+    let mut kubeconfig = Kubeconfig::from_yaml(&text).map_err(|error| error::kubeconfig(&name(file), &error))?;
+    // The paths in a pipe start at the working directory.
+    if let Some(folder) = file.parent().filter(|_| file.is_file()) {
+        resolve_paths(&mut kubeconfig, folder);
+    }
+    Ok(kubeconfig)
+}
+
+/// Lets relative paths start at the folder of the kubeconfig, as `kubectl` does.
+fn resolve_paths(kubeconfig: &mut Kubeconfig, folder: &Path) {
+    let clusters = kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut());
+    let mut paths: Vec<_> = clusters.filter_map(|cluster| cluster.certificate_authority.as_mut()).collect();
+    for user in kubeconfig.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+        paths.extend([&mut user.client_certificate, &mut user.client_key, &mut user.token_file].into_iter().flatten());
+        // A program without a folder is searched in PATH.
+        let program = user.exec.as_mut().and_then(|exec| exec.command.as_mut());
+        paths.extend(program.filter(|program| program.contains(MAIN_SEPARATOR)));
+    }
+    for path in paths {
+        if let Some(resolved) = folder.join(&*path).to_str() {
+            resolved.clone_into(path);
+        }
+    }
+}
+
+/// Returns the settings of the current context, with the authorities of its cluster.
+pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
+    let file = current_cluster(&mut kubeconfig).map(embed_authorities).transpose()?.flatten();
+    let broken =
+        |file| setup(format!("`{file}` has no valid certificate in PEM format: check `certificate-authority`"));
+    let config = Config::try_from(kubeconfig).map_err(|error| match (&error, &file) {
+        (KubeconfigError::ParseCertificates(_), Some(file)) => broken(file),
+        _ => error::kubeconfig("the kubeconfig", &error),
+    })?;
+    let needs_authority = config.cluster_url.scheme_str() == Some("https") && !config.accept_invalid_certs;
+    let has_none = config.root_cert.as_ref().is_some_and(Vec::is_empty);
+    match &file {
+        Some(file) if needs_authority && has_none => Err(broken(file)),
+        _ => Ok(config),
+    }
+}
+
+fn current_cluster(kubeconfig: &mut Kubeconfig) -> Option<&mut Cluster> {
+    let current = kubeconfig.current_context.as_ref()?;
+    let context = kubeconfig.contexts.iter().find(|named| named.name == *current)?.context.as_ref()?;
+    kubeconfig.clusters.iter_mut().find(|named| named.name == context.cluster)?.cluster.as_mut()
+}
+
+/// Returns the file that was read, if any.
+fn embed_authorities(cluster: &mut Cluster) -> StepResult<Option<String>> {
+    let (None, Some(file)) = (&cluster.certificate_authority_data, &cluster.certificate_authority) else {
+        return Ok(None);
+    };
+    let content = read_file(file.as_ref(), CERTIFICATE_LIMIT).map_err(setup)?;
+    cluster.certificate_authority_data = Some(BASE64_STANDARD.encode(as_text(&content)));
+    Ok(Some(file.clone()))
+}
+
+/// Reads the user's certificate and key. Each new client needs this, because the files may have been renewed.
+pub(super) fn embed_identity(user: &mut AuthInfo) -> StepResult<()> {
+    if let (None, Some(file)) = (&user.client_certificate_data, &user.client_certificate) {
+        let pem = certificates_as_pem(file.as_ref()).map_err(setup)?;
+        user.client_certificate_data = Some(BASE64_STANDARD.encode(pem));
+    }
+    // A path that does not exist may be the key itself, so no message may show it.
+    let file = user.client_key.as_ref().map(Path::new).filter(|file| file.exists());
+    if let (None, Some(file)) = (&user.client_key_data, file) {
+        user.client_key_data = Some(BASE64_STANDARD.encode(key_as_pem(file).map_err(setup)?).into());
+    }
+    Ok(())
+}
+
+/// Trusts only the authorities in the file of a pod.
+pub(super) fn trust(config: &mut Config, file: PathBuf) -> StepResult<()> {
+    let authorities = certificates_in(&file).map_err(setup)?;
+    config.root_cert = Some(authorities.iter().map(|authority| authority.to_vec()).collect());
+    // `kube` reads this file again each minute, so it gets each file that it can read.
+    let content = read_file(&file, CERTIFICATE_LIMIT).map_err(setup)?;
+    if decoded(&content) == content {
+        (config.root_cert, config.root_cert_file) = (Some(Vec::new()), Some(file));
+    }
+    Ok(())
+}
+
+/// `kubectl` ignores a line break after a token, but `kube` fails or panics.
+pub(super) fn check_token(user: &mut AuthInfo) -> StepResult<()> {
+    if let Some(token) = &user.token {
+        let token = token.expose_secret().trim();
+        if token.contains(char::is_control) {
+            return Err(setup("the token has a line break or another control character: write it in one line"));
+        }
+        user.token = Some(token.into());
+    } else if let Some(file) = user.token_file.as_ref().map(Path::new) {
+        let content = read_file(file, PASSWORD_LIMIT).map_err(setup)?;
+        let token = token_in(&content, file).map_err(setup)?;
+        // `kube` reads a clean file again each minute. Any other file is read again when the server rejects its token.
+        if token.as_bytes() != content {
+            user.token = Some(token.into());
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,241 @@
+//! How clients log in at AWS: the scenarios that S3 and DynamoDB share.
+//!
+//! The CLI gets a home folder of its own and no variable of this machine. One mock on a loopback port plays STS and the endpoint of a
+//! container. A proxy before the store records the access key of each request, which shows who has logged in.
+
+#![allow(clippy::missing_panics_doc)]
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    fs,
+    sync::{Arc, Mutex},
+};
+
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
+
+use crate::{
+    Shell, name, saved,
+    servers::{Proxy, Remote, built},
+    soon, status, text,
+};
+
+/// The only token that the mock accepts.
+pub const TOKEN: &str = "hunter2.token";
+/// The access key of the container's role. Only the user's own key may succeed in these scenarios.
+pub const CONTAINER_KEY: &str = "container";
+const ROLE: &str = "[profile work]\nrole_arn = arn:aws:iam::1:role/Internal\nsource_profile = work\n";
+const OTHER_KEYS: &str = "[work]\naws_access_key_id = other\naws_secret_access_key = hunter2\n";
+
+/// A machine on AWS.
+#[derive(Debug)]
+pub struct Machine {
+    shell: Shell,
+    mock: Arc<Mock>,
+    mock_url: String,
+    used_keys: Arc<Mutex<BTreeSet<String>>>,
+    _running: (Proxy, JoinSet<()>),
+}
+
+/// STS and the endpoint of a container.
+#[derive(Debug)]
+struct Mock {
+    /// The keys that the store accepts.
+    key: String,
+    secret: String,
+    /// The next replies of STS, before it works again.
+    faults: Mutex<VecDeque<(u16, String)>>,
+}
+
+/// The result of `tasklock run`.
+#[derive(Debug)]
+pub struct Run {
+    /// The exit status.
+    pub status: i32,
+    /// The errors and warnings.
+    pub messages: String,
+    /// The access keys that have reached the store.
+    pub keys: Vec<String>,
+}
+
+impl Machine {
+    /// `address` returns the address of the store at a port, without keys.
+    pub async fn new(server: &impl Remote, address: impl Fn(u16) -> String) -> Self {
+        let variable = |name| server.environment().into_iter().find(|(known, _)| *known == name).expect("a key").1;
+        let (key, secret) = (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"));
+        let mock = Arc::new(Mock { key, secret, faults: Mutex::default() });
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let mock_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let mut serving = JoinSet::new();
+        serving.spawn(mock.clone().serve(listener));
+
+        let used_keys = Arc::<Mutex<BTreeSet<String>>>::default();
+        let recorded = used_keys.clone();
+        let proxy = Proxy::with(server.port(), move |client, server| record(client, server, recorded.clone())).await;
+        let shell = Shell::new(address(proxy.port()));
+        fs::create_dir(shell.folder.file(".aws")).expect("a folder");
+        Machine { shell, mock, mock_url, used_keys, _running: (proxy, serving) }
+    }
+
+    /// Writes a file in the home folder, which is also the working directory.
+    pub fn save(&self, file: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.shell.folder.file(file), content).expect("a file");
+    }
+
+    /// Returns a profile with the user's own keys.
+    #[must_use]
+    pub fn profile(&self, name: &str) -> String {
+        format!("[{name}]\naws_access_key_id = {}\naws_secret_access_key = {}\n", self.mock.key, self.mock.secret)
+    }
+
+    /// Returns the address of the store.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.shell.url
+    }
+
+    /// Takes a lock. `variables` has the form `A=1 B=2`, where `MOCK` stands for the address of the mock.
+    pub async fn run(&self, variables: &str) -> Run {
+        let mut command = self.shell.program(built("tasklock"));
+        command.args(["run", &name("job"), "--wait", "30", "--", "/bin/true"]).env_clear();
+        command.env("TASKLOCK_URL", &self.shell.url).env("HOME", self.shell.folder.path());
+        command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL_STS", &self.mock_url);
+        let variables = variables.replace("MOCK", &self.mock_url);
+        command.envs(variables.split(' ').filter_map(|pair| pair.split_once('=')));
+        let output = soon("the command ends", command.output()).await.expect("the command starts");
+        let keys = std::mem::take(&mut *self.used_keys.lock().unwrap());
+        let run = Run { status: status(&output), messages: text(&output.stderr), keys: keys.into_iter().collect() };
+        assert!(!run.messages.contains("hunter2"), "{run:?}");
+        run
+    }
+
+    /// Asserts that the CLI succeeds with the user's own keys, and returns its warnings.
+    pub async fn logs_in(&self, variables: &str) -> String {
+        let run = self.run(variables).await;
+        assert!(run.status == 0 && run.keys == [self.mock.key.as_str()], "{variables}: {run:?}");
+        run.messages
+    }
+
+    /// Asserts that the CLI fails with these words, before any request reaches the store.
+    pub async fn fails(&self, variables: &str, words: &[&str]) {
+        let run = self.run(variables).await;
+        let has_words = words.iter().all(|word| run.messages.contains(word));
+        assert!(run.status != 0 && run.keys.is_empty() && has_words, "{variables}: {run:?}");
+    }
+
+    /// Lets STS answer its next requests with this error. An empty code gives the page of a proxy.
+    pub fn fail_sts(&self, requests: usize, status: u16, code: &str) {
+        let body = match code {
+            "" => "<html>Oops</html>".to_owned(),
+            code => format!(
+                "<ErrorResponse><Error><Code>{code}</Code><Message>Internal role</Message></Error></ErrorResponse>"
+            ),
+        };
+        *self.mock.faults.lock().unwrap() = vec![(status, body); requests].into();
+    }
+}
+
+impl Mock {
+    async fn serve(self: Arc<Self>, listener: TcpListener) {
+        while let Ok((client, _)) = listener.accept().await {
+            let mut client = BufReader::new(client);
+            let Some(request) = read_request(&mut client).await else { continue };
+            let (status, body) = self.answer(&request);
+            let head = format!("HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {}", body.len());
+            let _ = client.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
+        }
+    }
+
+    fn answer(&self, request: &str) -> (u16, String) {
+        const EXPIRY: &str = "2200-01-01T00:00:00Z";
+        let Mock { key, secret, .. } = self;
+        let json = |key: &str| {
+            format!(r#"{{"AccessKeyId":"{key}","SecretAccessKey":"{secret}","Token":"","Expiration":"{EXPIRY}"}}"#)
+        };
+        let words: Vec<_> = request.split([' ', '&', '=', '?', '\r', '\n']).collect();
+        let action = match (words[1], words.contains(&TOKEN)) {
+            ("/container", _) => return (200, json(CONTAINER_KEY)),
+            ("/guarded", true) => return (200, json(key)),
+            (_, true) => "AssumeRoleWithWebIdentity",
+            _ if words.contains(&"AssumeRole") => "AssumeRole",
+            _ => return (403, String::new()),
+        };
+        if let Some(fault) = self.faults.lock().unwrap().pop_front() {
+            return fault;
+        }
+        let keys = format!("<AccessKeyId>{key}</AccessKeyId><SecretAccessKey>{secret}</SecretAccessKey>");
+        let keys =
+            format!("<Credentials>{keys}<SessionToken></SessionToken><Expiration>{EXPIRY}</Expiration></Credentials>");
+        (200, format!("<{action}Response><{action}Result>{keys}</{action}Result></{action}Response>"))
+    }
+}
+
+async fn read_request(client: &mut BufReader<TcpStream>) -> Option<String> {
+    let mut request = String::new();
+    while client.read_line(&mut request).await.ok()? > "\r\n".len() {}
+    let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    client.take(length.unwrap_or(0)).read_to_string(&mut request).await.ok()?;
+    Some(request)
+}
+
+async fn record(mut client: TcpStream, mut server: TcpStream, keys: Arc<Mutex<BTreeSet<String>>>) {
+    let (mut requests, mut to_client) = client.split();
+    let (mut replies, mut to_server) = server.split();
+    let forward = async {
+        let mut part = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = requests.read(&mut part).await {
+            let sent = text(&part[..length]);
+            let key = sent.split_once("Credential=").and_then(|(_, rest)| rest.split_once('/'));
+            keys.lock().unwrap().extend(key.map(|(key, _)| key.to_owned()));
+            let _ = to_server.write_all(&part[..length]).await;
+        }
+    };
+    tokio::select! {
+        () = forward => {}
+        _ = tokio::io::copy(&mut replies, &mut to_client) => {}
+    }
+}
+
+/// Without the config file, the profile has the keys of somebody else.
+pub async fn a_skipped_file_with_a_role_is_an_error(machine: &Machine) {
+    machine.save(".aws/credentials", OTHER_KEYS);
+    for config in [saved::with_latin1_comment(ROLE), saved::as_utf16(ROLE)] {
+        machine.save(".aws/config", config);
+        machine.fails("AWS_PROFILE=work", &[".aws/config` would supply the credentials", "is not in UTF-8"]).await;
+    }
+    let Mock { key, secret, .. } = &*machine.mock;
+    machine.logs_in(&format!("AWS_PROFILE=work AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret}")).await;
+
+    machine.save(".aws/config", saved::as_utf16(&format!("{ROLE}[profile own]\nregion = us-east-1\n")));
+    machine.save(".aws/credentials", machine.profile("own"));
+    machine.logs_in("AWS_PROFILE=own").await;
+}
+
+/// No earlier version has logged in with one of these files.
+pub async fn files_that_the_sdk_rejects_are_read(machine: &Machine) {
+    let indented = machine.profile("work").replace("\naws", "\n    # comment\n    aws");
+    machine.save(".aws/credentials", indented);
+    assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
+
+    machine.save(".aws/credentials", saved::with_bom(OTHER_KEYS));
+    machine.save(".aws/config", saved::with_bom(ROLE));
+    assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
+
+    machine.save(".aws/credentials", "[work]\nhunter2\n");
+    machine.fails("AWS_PROFILE=work", &["line 2 of", ".aws/credentials"]).await;
+}
+
+/// STS fails for this number of requests, which must outlast the immediate retries of the backend.
+pub async fn an_outage_of_sts_is_retried(machine: &Machine, requests: usize) {
+    machine.save(".aws/credentials", OTHER_KEYS);
+    machine.save(".aws/config", ROLE);
+    // The SDK does not retry this status, so the test need not wait for its pauses.
+    machine.fail_sts(requests, 520, "");
+    machine.logs_in("AWS_PROFILE=work").await;
+
+    machine.fail_sts(requests, 403, "AccessDenied");
+    machine.fails("AWS_PROFILE=work", &["AccessDenied"]).await;
+}

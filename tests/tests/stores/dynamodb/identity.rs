@@ -1,0 +1,81 @@
+//! Who a client logs in as, with profiles, roles and files as people save them.
+
+use tasklock_tests::{
+    aws::{self, CONTAINER_KEY, Machine, TOKEN},
+    saved,
+    servers::{
+        Remote as _,
+        dynamodb::{Emulator, REGION, TABLE},
+    },
+};
+
+const CONTAINER: &str = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/container";
+
+async fn start() -> (Emulator, Machine) {
+    let emulator = Emulator::start().await;
+    let machine = Machine::new(&emulator, |port| emulator.url_at(port)).await;
+    (emulator, machine)
+}
+
+#[tokio::test]
+async fn a_skipped_file_with_a_role_is_an_error() {
+    let (_emulator, machine) = start().await;
+    aws::a_skipped_file_with_a_role_is_an_error(&machine).await;
+}
+
+#[tokio::test]
+async fn files_that_the_sdk_rejects_are_read() {
+    let (_emulator, machine) = start().await;
+    aws::files_that_the_sdk_rejects_are_read(&machine).await;
+}
+
+#[tokio::test]
+async fn an_outage_of_sts_is_retried() {
+    let (_emulator, machine) = start().await;
+    aws::an_outage_of_sts_is_retried(&machine, 8).await;
+}
+
+#[tokio::test]
+async fn no_container_replaces_a_profile_in_silence() {
+    let (_emulator, machine) = start().await;
+    for variable in ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"] {
+        let run = machine.run(&format!("{CONTAINER} {variable}=prod")).await;
+        assert!(run.keys == [CONTAINER_KEY] && run.messages.contains(variable), "{run:?}");
+    }
+    machine.save(".aws/credentials", saved::as_utf16(&machine.profile("default")));
+    machine.fails(CONTAINER, &[".aws/credentials` would supply the credentials of the profile `default`"]).await;
+}
+
+/// With the endpoint of the file, this client would no longer exclude those of earlier versions.
+#[tokio::test]
+async fn a_skipped_file_moves_no_client_to_another_table() {
+    let (_emulator, machine) = start().await;
+    machine.save(".aws/credentials", machine.profile("default"));
+    let (_, endpoint) = machine.url().split_once("endpoint=").unwrap();
+    let config = format!(
+        "[default]\nregion = {REGION}\nservices = own\n[services own]\ndynamodb =\n  endpoint_url = http://127.0.0.1:1\n"
+    );
+    machine.save(".aws/config", saved::with_latin1_comment(&config));
+    let warning =
+        machine.logs_in(&format!("TASKLOCK_URL=dynamodb://{TABLE}?region={REGION} AWS_ENDPOINT_URL={endpoint}")).await;
+    assert!(warning.contains("are ignored, because") && warning.contains(".aws/config` is not in UTF-8"), "{warning}");
+
+    // Without the file no region is known, so no earlier version has connected.
+    assert_eq!(machine.logs_in(&format!("TASKLOCK_URL=dynamodb://{TABLE}?endpoint={endpoint}")).await, "");
+}
+
+#[tokio::test]
+async fn a_token_file_that_the_sdk_cannot_use_is_named() {
+    let (_emulator, machine) = start().await;
+    let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token";
+    let web_identity = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn";
+    for (variables, content, cause) in [
+        (container, format!("{TOKEN}\n").into_bytes(), "`token` has a line break"),
+        (web_identity, saved::with_bom(TOKEN), "`token` has a byte order mark"),
+    ] {
+        machine.save("token", content);
+        machine.fails(variables, &[cause]).await;
+        machine.save("token", TOKEN);
+        machine.logs_in(variables).await;
+    }
+}

@@ -1,0 +1,62 @@
+//! Who a client logs in as, with profiles, roles and files as people save them.
+
+use tasklock_tests::{
+    aws::{self, CONTAINER_KEY, Machine, TOKEN},
+    saved,
+    servers::{
+        Server as _,
+        s3::{Minio, url},
+    },
+};
+
+const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn";
+
+async fn machine() -> Machine {
+    Machine::new(Minio::shared().await, |port| url("locks/team", port)).await
+}
+
+#[tokio::test]
+async fn a_skipped_file_with_a_role_is_an_error() {
+    aws::a_skipped_file_with_a_role_is_an_error(&machine().await).await;
+}
+
+#[tokio::test]
+async fn files_that_the_sdk_rejects_are_read() {
+    aws::files_that_the_sdk_rejects_are_read(&machine().await).await;
+}
+
+#[tokio::test]
+async fn an_outage_of_sts_is_retried() {
+    aws::an_outage_of_sts_is_retried(&machine().await, 1).await;
+}
+
+#[tokio::test]
+async fn a_throttled_web_identity_is_retried() {
+    let machine = machine().await;
+    machine.save("token", TOKEN);
+    machine.fail_sts(1, 400, "Throttling");
+    machine.logs_in(WEB_IDENTITY).await;
+}
+
+#[tokio::test]
+async fn only_the_profile_of_the_address_comes_before_a_container() {
+    let machine = machine().await;
+    machine.save(".aws/credentials", machine.profile("prod"));
+    let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/container";
+    let run = machine.run(&format!("{container} AWS_PROFILE=prod")).await;
+    assert_eq!(run.keys, [CONTAINER_KEY]);
+    assert!(run.messages.contains("the container's role, and not the profile \"prod\" of AWS_PROFILE"), "{run:?}");
+    assert_eq!(machine.logs_in(&format!("{container} TASKLOCK_URL={}&profile=prod", machine.url())).await, "");
+}
+
+#[tokio::test]
+async fn token_files_work_as_people_save_them() {
+    let machine = machine().await;
+    let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE=token";
+    for (variables, save) in [(WEB_IDENTITY, saved::as_utf16 as saved::Form), (container, saved::with_bom)] {
+        machine.save("token", save(&format!("{TOKEN}\n")));
+        machine.logs_in(variables).await;
+        machine.save("token", format!("{TOKEN}\n{TOKEN}"));
+        machine.fails(variables, &["`token` must contain only the token"]).await;
+    }
+}
