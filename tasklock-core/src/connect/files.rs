@@ -60,27 +60,33 @@ pub fn read_token(path: &Path) -> Result<String, String> {
 /// As [`read_token`], for the content of that file.
 pub fn token_in(content: &[u8], path: &Path) -> Result<String, String> {
     match std::str::from_utf8(&decoded(content)).map(str::trim) {
+        // A server may accept a client without a token.
+        Ok("") => {
+            warn(format_args!("the token file {} is empty", named(path)));
+            Ok(String::new())
+        }
         Ok(token) if !token.contains(char::is_control) => Ok(token.to_owned()),
         _ => Err(format!("the token file {} must contain only the token: write it in one line, in UTF-8", named(path))),
     }
 }
 
-/// Reads a file with one password. Spaces and bytes of any encoding are part of the password, but line breaks at its end are not.
+/// Reads a file with one password. Spaces and bytes of any encoding are part of the password, but blank lines after it are not.
 pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, String> {
     let content = read_file(path, PASSWORD_LIMIT)?;
     let content = decoded(&content);
-    let mut password = &*content;
-    while let [rest @ .., b'\n' | b'\r'] = password {
+    let mut lines = content.split(|byte| *byte == b'\n');
+    let mut password = lines.next().unwrap_or_default();
+    while let [rest @ .., b'\r'] = password {
         password = rest;
     }
     let file = named(path);
-    match password {
-        [] => Err(format!("the password file {file} is empty")),
-        _ if password.iter().any(|byte| matches!(byte, b'\n' | 0)) => {
-            Err(format!("the password file {file} must contain only the password: one line, in UTF-8"))
-        }
-        _ => Ok(password.to_vec()),
+    if password.contains(&0) || lines.any(|line| !line.trim_ascii().is_empty()) {
+        return Err(format!("the password file {file} must contain only the password: one line, in UTF-8"));
     }
+    if password.is_empty() {
+        return Err(format!("the password file {file} is empty"));
+    }
+    Ok(password.to_vec())
 }
 
 /// Reads an optional file as the AWS SDK does: whole, and waiting for the writer of a named pipe.

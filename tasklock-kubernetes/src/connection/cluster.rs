@@ -9,7 +9,10 @@ use std::{
 
 use http::Uri;
 use kube::{Client, Config, config::Kubeconfig};
-use tasklock_core::{__private::connect::read_token, backend::StepResult};
+use tasklock_core::{
+    __private::connect::{PASSWORD_LIMIT, read_text},
+    backend::StepResult,
+};
 
 use super::files;
 use crate::{
@@ -117,8 +120,9 @@ fn of_pod(folder: &Path) -> StepResult<Config> {
     let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
     let invalid = |_| setup("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are no host and port");
     let mut config = Config::new(server.parse().map_err(invalid)?);
-    config.default_namespace = read_token(&folder.join("namespace"))
+    let namespace = read_text(&folder.join("namespace"), PASSWORD_LIMIT)
         .map_err(|why| setup(format!("{why}; the pod needs `automountServiceAccountToken: true`")))?;
+    namespace.trim().clone_into(&mut config.default_namespace);
     files::trust(&mut config, folder.join("ca.crt"))?;
     config.auth_info.token_file = Some(folder.join("token").to_string_lossy().into_owned());
     Ok(config)

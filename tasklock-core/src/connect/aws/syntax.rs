@@ -33,7 +33,7 @@ pub(super) fn tidy(content: &[u8]) -> String {
             lines.push(format!("[{}]", header.replace(['"', '\''], "")));
         } else if let Some((name, value)) = line.split_once(['=', ':']) {
             indent_of_setting = Some(indent);
-            lines.push(format!("{}={value}", name.trim_end()));
+            lines.push(format!("{}={}", name.trim_end(), value.trim_start()));
         } else {
             lines.push(line.to_owned());
         }
@@ -109,5 +109,6 @@ fn setting(line: &str) -> Option<(String, &str)> {
     let end = signs.find(|index| line[..*index].ends_with(char::is_whitespace)).unwrap_or(line.len());
     let (name, value) = line[..end].split_once('=')?;
     let name = name.trim_matches(BLANKS);
-    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value.trim_matches(BLANKS)))
+    // The SDK keeps a no-break space around a value, but such a value selects no other identity than the trimmed one.
+    (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))
 }

@@ -75,6 +75,14 @@ fn a_skipped_file_is_no_error_if_the_identity_is_the_same_without_it() {
     }
 }
 
+/// Text that is copied from a web page has no-break spaces.
+#[test]
+fn spaces_and_comments_are_no_part_of_a_value() {
+    let files = files(b"", "[work]\naws_access_key_id =\u{a0}id\n  # comment\n".as_bytes());
+    assert_eq!(files.check(), Ok(()));
+    assert_eq!(files.earlier().credentials.trim(), "[work]\naws_access_key_id=id");
+}
+
 #[test]
 fn a_circle_of_roles_ends() {
     let circle = "[work]\nrole_arn = a\nsource_profile = base\n[base]\nrole_arn = b\nsource_profile = work\n";

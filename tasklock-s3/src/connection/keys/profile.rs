@@ -69,8 +69,12 @@ fn connector() -> Connector {
 }
 
 fn explain(name: &str, error: &CredentialsError) -> Failure {
-    let why: Vec<_> = causes(error).map(ToString::to_string).collect();
-    let problem = printable(&format!("`{name}`: {}", why.join(": ")));
+    let why = match error {
+        // The SDK says only that "the credential provider was not enabled".
+        CredentialsError::CredentialsNotLoaded(_) => "no AWS file has credentials for it".to_owned(),
+        _ => causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": "),
+    };
+    let problem = printable(&format!("`{name}`: {why}"));
     let has_failed = matches!(error, CredentialsError::ProviderError(_));
     let is_temporary = has_failed && is_outage(error) && tls_failure(error).is_none();
     Failure::Explained(if is_temporary { BackendError::transient(problem) } else { BackendError::fatal(problem) })

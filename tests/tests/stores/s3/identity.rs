@@ -41,6 +41,7 @@ async fn a_throttled_web_identity_is_retried() {
 #[tokio::test]
 async fn only_the_profile_of_the_address_comes_before_a_container() {
     let machine = machine().await;
+    machine.fails("AWS_PROFILE=prod", &["`prod`: no AWS file has credentials"]).await;
     machine.save(".aws/credentials", machine.profile("prod"));
     let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/container";
     let run = machine.run(&format!("{container} AWS_PROFILE=prod")).await;
@@ -58,5 +59,7 @@ async fn token_files_work_as_people_save_them() {
         machine.logs_in(variables).await;
         machine.save("token", format!("{TOKEN}\n{TOKEN}"));
         machine.fails(variables, &["`token` must contain only the token"]).await;
+        machine.save("token", "");
+        machine.fails(variables, &["`token` is empty"]).await;
     }
 }
