@@ -18,7 +18,8 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
     }
     let (content, port) = (read_file(file, PASSWORD_LIMIT)?, port.to_string());
     let search = |content: &[u8]| {
-        let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
+        let line_end = if content.contains(&b'\n') { b'\n' } else { b'\r' };
+        let mut lines = content.split(|byte| *byte == line_end).filter(|line| !line.starts_with(b"#"));
         lines.find_map(|line| of_line(line, [hosts, &[&port], &[database], &[user]]))
     };
     // For psql, a BOM hides the first line. If a later line fits, that password may be the one that works.

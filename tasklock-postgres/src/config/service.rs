@@ -56,8 +56,12 @@ fn of_file(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>,
 
 fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
     let mut lines = text.lines().map(str::trim).zip(1..);
-    if !lines.any(|(line, _)| is_header(line, service)) {
+    let Some((header, number)) = lines.find(|(line, _)| is_header(line, service)) else {
         return Ok(None);
+    };
+    // psql takes the rest of such a file for a part of the header, and connects to its default server.
+    if header.contains('\r') {
+        return Err(format!("line {number} ends with a bare carriage return: save the file with LF or CRLF"));
     }
     let mut parameters = BTreeMap::new();
     for (line, number) in lines.take_while(|(line, _)| !line.starts_with('[')) {

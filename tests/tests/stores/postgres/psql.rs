@@ -129,6 +129,8 @@ const SAVED: &str = r"
     PGPASSFILE={files}/bom.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
     PGPASSFILE={files}/utf16.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
     PGPASSFILE={files}/stale.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls
+    PGPASSFILE={files}/cr.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
+    PGSERVICEFILE={files}/cr.conf | {url}?service=saved | refused bare carriage return | service shop tls
     PGSERVICEFILE={files}/bom.conf | service=saved | service shop tls | refused
     PGSERVICEFILE={files}/utf16.conf | service=saved | service shop tls | refused
     PGSERVICEFILE={files}/bom.conf PGSYSCONFDIR={files} | service=saved | service postgres tls
@@ -288,6 +290,8 @@ async fn files_as_people_save_them() {
         ("bom.pgpass", saved::with_bom("*:*:*:*:a+b/c\n")),
         ("utf16.pgpass", saved::as_utf16("*:*:*:*:a+b/c\n")),
         ("stale.pgpass", saved::with_bom("*:*:*:*:wrong\n*:*:*:*:a+b/c\n")),
+        ("cr.pgpass", b"*:*:*:*:a+b/c\r*:*:*:*:wrong\r".to_vec()),
+        ("cr.conf", service("shop").replace('\n', "\r").into_bytes()),
         ("bom.conf", saved::with_bom(&service("shop"))),
         ("utf16.conf", saved::as_utf16(&service("shop"))),
         ("pg_service.conf", service("postgres").into_bytes()),
