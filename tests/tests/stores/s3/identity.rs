@@ -26,11 +26,6 @@ async fn files_that_the_sdk_rejects_are_read() {
 }
 
 #[tokio::test]
-async fn an_outage_of_sts_is_retried() {
-    aws::an_outage_of_sts_is_retried(&machine().await, 1).await;
-}
-
-#[tokio::test]
 async fn a_throttled_web_identity_is_retried() {
     let machine = machine().await;
     machine.save("token", TOKEN);
@@ -61,5 +56,14 @@ async fn token_files_work_as_people_save_them() {
         machine.fails(variables, &["`token` must contain only the token"]).await;
         machine.save("token", "");
         machine.fails(variables, &["`token` is empty"]).await;
+    }
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_outage_of_sts_is_retried() {
+        aws::an_outage_of_sts_is_retried(&machine().await, 1).await;
     }
 }
