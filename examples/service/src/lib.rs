@@ -1,8 +1,12 @@
-//! The service is in `examples/`. Here the code of two pages is compiled, because they need the service's dependencies.
+//! The service is in `examples/`. Here the code of some pages is compiled, because they need the service's dependencies.
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/operations.md")]
 pub mod operations {}
+
+#[cfg(all(doctest, unix))]
+#[doc = include_str!("../../../docs/production.md")]
+pub mod production {}
 
 #[cfg(all(doctest, feature = "tower-tests"))]
 #[doc = include_str!("../../../docs/tower.md")]
