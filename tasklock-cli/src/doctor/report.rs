@@ -29,8 +29,10 @@ pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
         }
         Verdict::Unchecked => {
             let error = report.scores.iter().find_map(|score| score.last_error.as_ref());
+            let was_shut_out = report.scores.iter().any(|score| score.won == 0 && score.rejected > 0);
             let needs = match error {
                 Some(error) => format!("a store that serves all clients until the end. One error was: {error}"),
+                None if was_shut_out => "a time when no other doctor runs".to_owned(),
                 None => "more time: run `tasklock doctor --stress 1m`".to_owned(),
             };
             Finding::unchecked(CHECK, &report.gaps.join("; "), needs)

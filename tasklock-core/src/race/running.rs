@@ -32,8 +32,8 @@ use crate::{
 
 /// How long a turn holds its lock, so that a second holder would overlap with it.
 const HOLD: Duration = Duration::from_millis(20);
-/// How long the calls in flight may take at the end.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long the calls in flight may take at the end. An attempt waits for up to 5 s, and SeaweedFS takes 8 s for contended writes.
+const GRACE: Duration = Duration::from_secs(15);
 
 /// A running check of a store: see [the module](crate::race). Dropping it ends the check, and releases its locks.
 #[must_use = "dropping the race ends it: call `finish` for its report"]
@@ -90,7 +90,7 @@ impl Race {
         lock(&self.scoreboard).report()
     }
 
-    /// Ends the race, and returns its report. Calls in flight get up to 5 s.
+    /// Ends the race, and returns its report. Calls in flight get up to 15 s.
     ///
     /// # Cancel safety
     ///
@@ -170,7 +170,8 @@ async fn take_turns(client: &Client, stop: &CancellationToken) {
     let mut turn = 0;
     while !stop.is_cancelled() {
         client.prepare().await;
-        let Some(guards) = stop.run_until_cancelled(client.acquire(turn)).await else { return };
+        // The end of the race cancels no attempt, because an attempt without an answer counts as an outage.
+        let guards = client.acquire(turn).await;
         match guards.first() {
             Some(guard) if contest == Contest::Held => _ = stop.run_until_cancelled(guard.lost()).await,
             Some(_) => sleep(HOLD).await,

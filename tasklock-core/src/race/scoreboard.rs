@@ -164,8 +164,10 @@ impl Scoreboard {
         let answers = tally.won + tally.rejected;
         if tally.errors > 0 && (answers == 0 || self.errors == Errors::SpoilTheRace) {
             Some("calls to the store failed")
+        } else if tally.unanswered.values().any(|unanswered| unanswered.has_failed) {
+            Some("calls to the store were failing at the end")
         } else if tally.present_outages().next().is_some() {
-            Some("the store was unavailable at the end")
+            Some("the store had not answered all attempts at the end")
         } else if answers < FEWEST_ANSWERS * self.clients as u64 {
             Some("the store answered too few attempts in this time")
         } else if tally.won == 0 {

@@ -107,6 +107,16 @@ async fn an_outage_is_measured_and_is_no_violation() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_slow_answer_at_the_end_leaves_no_gap() {
+    let (clients, faults) = faulty_clients();
+    let race = Race::start_stress(clients).unwrap();
+    sleep(2 * SECOND).await;
+    faults[0].next(Op::Change, Fault::DelayReply(8 * SECOND));
+    let report = after(SECOND, race).await;
+    assert_eq!(report.verdict(), Verdict::NoViolation, "{report:#?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failed_call_leaves_the_short_race_unchecked() {
     let (clients, faults) = faulty_clients();
     faults[1].next(Op::Change, Fault::Refuse);
