@@ -418,7 +418,7 @@ fn parse_without_months(text: &str) -> Result<Duration, String> {
     if text.contains('M') {
         return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
     }
-    parse_time(text).map_err(|error| error.to_string())
+    parse_time(text).map_err(|error| format!("{error}; write a time such as `30s` or `2min`"))
 }
 
 fn parse_limit(text: &str) -> Result<Duration, String> {

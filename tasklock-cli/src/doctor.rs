@@ -22,6 +22,8 @@ const CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);
 const SLOW: Duration = Duration::from_millis(100);
 /// How long the check of notifications holds a lock. Without a notification, the waiter gets the lock after 1 s.
 const HELD: Duration = Duration::from_millis(300);
+/// How long a check waits for its lock. The `wait` of the address is meant for the service, and may be zero.
+const WAIT: Duration = Duration::from_secs(30);
 
 const UNREACHABLE: &str = "start the server, or correct the address, user, password or schema";
 /// All backends say this of a store that has a later format.
@@ -187,13 +189,13 @@ async fn trial(lock: &Locker, key: &str) -> Result<FencingToken, LockError> {
 /// Returns the time from a release until another process would have the lock.
 async fn notification(cli: &Cli, lock: &Locker, key: &str) -> Result<Duration, Failure> {
     let other = connect(cli).await?;
-    let guard = lock.acquire(key).await?;
+    let guard = lock.key(key).wait(WAIT).acquire().await?;
     let release = async {
         sleep(HELD).await;
         let start = Instant::now();
         guard.release().await.map(|_| start)
     };
-    let acquire = async { other.acquire(key).await.map(|_guard| Instant::now()) };
+    let acquire = async { other.key(key).wait(WAIT).acquire().await.map(|_guard| Instant::now()) };
     let (released, acquired) = join!(release, acquire);
     let time = acquired?.saturating_duration_since(released?);
     leave(&other).await;

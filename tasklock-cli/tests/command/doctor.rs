@@ -67,11 +67,19 @@ async fn a_refused_connection_leaves_the_race_unchecked() {
 }
 
 #[tokio::test]
+async fn the_wait_of_the_address_fails_no_check() {
+    let server = RedisServer::durable();
+    let output = Shell::new(format!("{}?wait=0", server.url())).show("doctor").await;
+    assert!(!text(&output.stdout).contains("is held by"), "{output:?}");
+    assert!(text(&output.stdout).contains(" waiters "), "{output:?}");
+}
+
+#[tokio::test]
 async fn stress_ends_by_itself_and_needs_a_time() {
     let shell = Shell::of_files();
     let race = race_in(&shell.show("doctor --stress 1s --json").await);
     assert!(race["length_ms"].as_u64() >= Some(1000) && race["violation_count"] == 0, "{race}");
-    for (time, problem) in [("0", "the shortest race takes 1s"), ("5M", "months"), ("soon", "invalid value")] {
+    for (time, problem) in [("0", "the shortest race takes 1s"), ("5M", "months"), ("soon", "such as `30s`")] {
         let output = shell.show(&format!("doctor --stress {time}")).await;
         assert!(status(&output) == 64 && text(&output.stderr).contains(problem), "{output:?}");
     }
