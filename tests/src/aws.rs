@@ -8,7 +8,10 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     fs,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use tokio::{
@@ -48,6 +51,8 @@ struct Mock {
     secret: String,
     /// The next replies of STS, before it works again.
     faults: Mutex<VecDeque<(u16, String)>>,
+    /// The path `/once` issues keys that need a refresh at once, and fails from then on.
+    has_issued: AtomicBool,
 }
 
 /// The result of `tasklock run`.
@@ -66,7 +71,7 @@ impl Machine {
     pub async fn new(server: &impl Remote, address: impl Fn(u16) -> String) -> Self {
         let variable = |name| server.environment().into_iter().find(|(known, _)| *known == name).expect("a key").1;
         let (key, secret) = (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY"));
-        let mock = Arc::new(Mock { key, secret, faults: Mutex::default() });
+        let mock = Arc::new(Mock { key, secret, faults: Mutex::default(), has_issued: AtomicBool::new(false) });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let mock_url = format!("http://{}", listener.local_addr().expect("an address"));
         let mut serving = JoinSet::new();
@@ -99,8 +104,13 @@ impl Machine {
 
     /// Takes a lock. `variables` has the form `A=1 B=2`, where `MOCK` stands for the address of the mock.
     pub async fn run(&self, variables: &str) -> Run {
+        self.run_program(variables, &["/bin/true"]).await
+    }
+
+    /// As [`run`](Self::run), with this program under the lock.
+    pub async fn run_program(&self, variables: &str, program: &[&str]) -> Run {
         let mut command = self.shell.program(built("tasklock"));
-        command.args(["run", &name("job"), "--wait", "30", "--", "/bin/true"]).env_clear();
+        command.args(["run", &name("job"), "--wait", "30", "--"]).args(program).env_clear();
         command.env("TASKLOCK_URL", &self.shell.url).env("HOME", self.shell.folder.path());
         command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL_STS", &self.mock_url);
         let variables = variables.replace("MOCK", &self.mock_url);
@@ -158,6 +168,8 @@ impl Mock {
         let words: Vec<_> = request.split([' ', '&', '=', '?', '\r', '\n']).collect();
         let action = match (words[1], words.contains(&TOKEN)) {
             ("/container", _) => return (200, json(CONTAINER_KEY)),
+            ("/once", _) if self.has_issued.swap(true, Ordering::Relaxed) => return (503, String::new()),
+            ("/once", _) => return (200, json(key).replace(EXPIRY, "2020-01-01T00:00:00Z")),
             ("/guarded", true) => return (200, json(key)),
             (_, true) => "AssumeRoleWithWebIdentity",
             _ if words.contains(&"AssumeRole") => "AssumeRole",

@@ -12,7 +12,7 @@ use aws_credential_types::{
     Credentials,
     provider::{self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
-use tasklock_core::__private::connect::aws::{TokenFile, is_outage};
+use tasklock_core::__private::connect::aws::{TokenFile, is_outage, warn_if_slow};
 use tokio::{sync::Mutex, task::JoinHandle, time::timeout};
 
 use super::repeat::repeat_if;
@@ -64,7 +64,8 @@ impl Source {
     /// Returns a `ProviderError` or `ProviderTimedOut` if a later load may succeed.
     async fn load(self: Arc<Self>) -> provider::Result {
         let has_failed = |error: &CredentialsError| matches!(error, CredentialsError::ProviderError(_));
-        let loaded = timeout(LOAD_TIMEOUT, repeat_if(has_failed, || self.load_once())).await;
+        let load = warn_if_slow("the AWS SDK", repeat_if(has_failed, || self.load_once()));
+        let loaded = timeout(LOAD_TIMEOUT, load).await;
         match loaded.map_err(|_| CredentialsError::provider_timed_out(LOAD_TIMEOUT))? {
             Ok(credentials) => {
                 self.has_delivered.store(true, Ordering::Relaxed);

@@ -6,7 +6,7 @@ pub(crate) mod profile;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, mem, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use object_store::{
@@ -14,7 +14,7 @@ use object_store::{
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
 use tasklock_core::{
-    __private::connect::Login,
+    __private::connect::{Login, aws::warn_if_slow, warn},
     backend::{BackendError, StepResult},
 };
 use tokio::{
@@ -55,6 +55,8 @@ pub(super) struct Role {
 struct State {
     last: Option<Loaded>,
     loading: Option<JoinHandle<Result<Loaded, Failure>>>,
+    /// Whether the log has the failure of the loads since `last`.
+    has_warned: bool,
 }
 
 type Loaded = (Arc<AwsCredential>, Instant);
@@ -108,7 +110,7 @@ impl Keys {
 
 impl Role {
     async fn keys(&self) -> StepResult<Arc<AwsCredential>> {
-        let State { last, loading } = &mut *self.state.lock().await;
+        let State { last, loading, has_warned } = &mut *self.state.lock().await;
         loop {
             let younger = |age| last.as_ref().filter(|(_, at)| at.elapsed() < age).map(|(keys, _)| keys.clone());
             let usable = match younger(FRESH) {
@@ -116,7 +118,8 @@ impl Role {
                 None => younger(USABLE),
             };
             let limit = if self.name == PROFILE { PROFILE_TIMEOUT } else { LOAD_TIMEOUT };
-            let load = loading.get_or_insert_with(|| tokio::spawn(load(self.source.clone(), limit)));
+            let start = || tokio::spawn(warn_if_slow(self.name, load(self.source.clone(), limit)));
+            let load = loading.get_or_insert_with(start);
             if let (Some(keys), false) = (&usable, load.is_finished()) {
                 return Ok(keys.clone());
             }
@@ -124,8 +127,17 @@ impl Role {
             let loaded = load.await.unwrap_or_else(|error| Err(Failure::of(&error)));
             *loading = None;
             match loaded {
-                Ok(loaded) => *last = Some(loaded),
-                Err(failure) => return usable.ok_or_else(|| self.explain(&failure, last.is_some())),
+                Ok(loaded) => {
+                    *last = Some(loaded);
+                    *has_warned = false;
+                }
+                Err(failure) => {
+                    let error = self.explain(&failure, last.is_some());
+                    if usable.is_some() && !mem::replace(has_warned, true) {
+                        warn(format_args!("the previous credentials are used for up to {USABLE:?}: {error}"));
+                    }
+                    return usable.ok_or(error);
+                }
             }
         }
     }

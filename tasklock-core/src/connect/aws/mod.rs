@@ -10,6 +10,6 @@ mod token;
 
 pub use self::{
     files::{Files, Texts},
-    outage::{TEMPORARY_CODES, is_outage},
+    outage::{TEMPORARY_CODES, is_outage, warn_if_slow},
     token::TokenFile,
 };

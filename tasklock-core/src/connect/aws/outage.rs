@@ -1,11 +1,29 @@
 //! Tells an outage of a source of credentials, such as STS, from a permanent error.
 
-use std::{error::Error, iter};
+use std::{error::Error, iter, pin::pin, time::Duration};
+
+use tokio::time::timeout;
+
+use crate::connect::warning::warn;
 
 /// STS sends these codes with the status 400.
 pub const TEMPORARY_CODES: [&str; 3] = ["Throttling", "RequestLimitExceeded", "IDPCommunicationError"];
 /// Without a status, the SDK or a profile's program reports an outage in these words.
 const SIGNS: [&str; 4] = ["dispatch failure", "timed out", "ServiceUnavailable", "Internal"];
+/// Longer than a login usually takes, and shorter than the time limit of a call to the store.
+const SLOW: Duration = Duration::from_secs(5);
+
+/// Awaits a load of credentials, and warns if it is slow. A request that waits for the load times out as if the store were down.
+pub async fn warn_if_slow<T>(source: &str, load: impl Future<Output = T>) -> T {
+    let mut load = pin!(load);
+    if let Ok(loaded) = timeout(SLOW, &mut load).await {
+        return loaded;
+    }
+    warn(format_args!(
+        "still waiting for credentials from {source}: if calls to the store time out, check STS or that source"
+    ));
+    load.await
+}
 
 /// Returns whether the source was unreachable or overloaded.
 ///

@@ -72,7 +72,11 @@ fn explain(name: &str, error: &CredentialsError) -> Failure {
     let why = match error {
         // The SDK says only that "the credential provider was not enabled".
         CredentialsError::CredentialsNotLoaded(_) => "no AWS file has credentials for it".to_owned(),
-        _ => causes(error).map(ToString::to_string).collect::<Vec<_>>().join(": "),
+        _ => {
+            let mut texts: Vec<_> = causes(error).map(ToString::to_string).collect();
+            texts.dedup();
+            texts.join(": ")
+        }
     };
     let problem = printable(&format!("`{name}`: {why}"));
     let has_failed = matches!(error, CredentialsError::ProviderError(_));

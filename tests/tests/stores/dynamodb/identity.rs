@@ -79,3 +79,16 @@ async fn a_token_file_that_the_sdk_cannot_use_is_named() {
         machine.logs_in(variables).await;
     }
 }
+
+mod long {
+    use super::*;
+
+    /// The SDK retries this status until the request to DynamoDB times out.
+    #[tokio::test]
+    async fn a_long_outage_of_sts_is_named() {
+        let (_emulator, machine) = start().await;
+        machine.save("token", TOKEN);
+        machine.fail_sts(1000, 503, "ServiceUnavailable");
+        machine.fails("AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn", &["check STS"]).await;
+    }
+}

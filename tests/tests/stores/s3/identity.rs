@@ -66,4 +66,12 @@ mod long {
     async fn an_outage_of_sts_is_retried() {
         aws::an_outage_of_sts_is_retried(&machine().await, 1).await;
     }
+
+    #[tokio::test]
+    async fn a_failed_refresh_is_logged_once() {
+        let machine = machine().await;
+        let variables = format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/once TASKLOCK_URL={}&ttl=9s", machine.url());
+        let run = machine.run_program(&variables, &["/bin/sleep", "14"]).await;
+        assert!(run.status == 0 && run.messages.matches("previous credentials are used").count() == 1, "{run:?}");
+    }
 }
