@@ -1,7 +1,7 @@
 //! How clients log in at AWS: the scenarios that S3 and DynamoDB share.
 //!
 //! The CLI gets a home folder of its own and no variable of this machine. One mock on a loopback port plays STS and the endpoint of a
-//! container. A proxy before the store records the access key of each request, which shows who has logged in.
+//! container. A proxy before the store records the access key of each request, which shows the client's identity.
 
 #![allow(clippy::missing_panics_doc)]
 

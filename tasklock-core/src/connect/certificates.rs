@@ -72,7 +72,7 @@ pub fn key_as_pem(path: &Path) -> Result<String, String> {
     Ok(encode(label, key.secret_der()))
 }
 
-/// Returns the authorities of the system, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
+/// Returns the system's CAs, or those that `SSL_CERT_FILE` and `SSL_CERT_DIR` name.
 #[must_use]
 pub fn system_authorities() -> Vec<CertificateDer<'static>> {
     let mut authorities = rustls_native_certs::load_native_certs().certs;
@@ -81,7 +81,7 @@ pub fn system_authorities() -> Vec<CertificateDer<'static>> {
     authorities
 }
 
-/// Returns the authorities of `SSL_CERT_FILE` in PEM format, if a driver would skip some of them because of a BOM or UTF-16.
+/// Returns the CAs of `SSL_CERT_FILE` in PEM format, if a driver would skip some of them because of a BOM or UTF-16.
 #[must_use]
 pub fn skipped_system_authorities() -> Option<String> {
     let path = env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file())?;

@@ -50,7 +50,7 @@ fn resolve_paths(kubeconfig: &mut Kubeconfig, folder: &Path) {
     }
 }
 
-/// Returns the settings of the current context, with the authorities of its cluster.
+/// Returns the settings of the current context, with the CAs of its cluster.
 pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
     let file = current_cluster(&mut kubeconfig).map(embed_authorities).transpose()?.flatten();
     let broken =
@@ -97,11 +97,11 @@ pub(super) fn embed_identity(user: &mut AuthInfo) -> StepResult<()> {
     Ok(())
 }
 
-/// Trusts only the authorities in the file of a pod.
+/// Trusts only the CAs in the file of a pod.
 pub(super) fn trust(config: &mut Config, file: PathBuf) -> StepResult<()> {
     let authorities = certificates_in(&file).map_err(setup)?;
     config.root_cert = Some(authorities.iter().map(|authority| authority.to_vec()).collect());
-    // `kube` reads this file again each minute, so it gets each file that it can read.
+    // `kube` reads this file again each minute, which lets the CA rotate. It cannot read a BOM or UTF-16.
     let content = read_file(&file, CERTIFICATE_LIMIT).map_err(setup)?;
     if decoded(&content) == content {
         (config.root_cert, config.root_cert_file) = (Some(Vec::new()), Some(file));

@@ -18,12 +18,14 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
     }
     let (content, port) = (read_file(file, PASSWORD_LIMIT)?, port.to_string());
     let search = |content: &[u8]| {
+        // Classic Mac editors end each line with a bare CR.
         let line_end = if content.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut lines = content.split(|byte| *byte == line_end).filter(|line| !line.starts_with(b"#"));
         lines.find_map(|line| of_line(line, [hosts, &[&port], &[database], &[user]]))
     };
     // For psql, a BOM hides the first line. If a later line fits, that password may be the one that works.
-    let (as_psql, as_meant) = (search(&content), search(&decoded(&content)));
+    let as_psql = search(&content);
+    let as_meant = search(&decoded(&content));
     if as_psql.is_some() && as_psql != as_meant {
         warn(format_args!(
             "line 1 of `{}` is ignored, because the file begins with a byte order mark: save it as UTF-8 without a BOM",

@@ -1,4 +1,4 @@
-//! Tells an outage of a source of credentials, such as STS, from a permanent error.
+//! Outages of a source of credentials, such as STS: how to tell them from a permanent error, and how to name them in the log.
 
 use std::{error::Error, iter, pin::pin, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Who a client logs in as, with profiles, roles and files as people save them.
+//! The identity of a client, with profiles, roles and files as people save them.
 
 use tasklock_tests::{
     aws::{self, CONTAINER_KEY, Machine, TOKEN},
