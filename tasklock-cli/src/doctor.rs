@@ -4,9 +4,14 @@ mod finding;
 mod race;
 mod report;
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::{
+    ops::Range,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
 
-use tasklock::{Fencing, FencingToken, LockError, Locker, Reach, inspect::Findings};
+use tasklock::{
+    __private::connect::with_one_connection, Fencing, FencingToken, LockError, Locker, Reach, inspect::Findings,
+};
 use tokio::{join, time::sleep};
 
 use self::finding::{Finding, print};
@@ -25,11 +30,16 @@ const HELD: Duration = Duration::from_millis(300);
 /// How long a check waits for its lock. The `wait` of the address is meant for the service, and may be zero.
 const WAIT: Duration = Duration::from_secs(30);
 
-const UNREACHABLE: &str = "start the server, or correct the address, user, password or schema";
-const REFUSES: &str = "the server must accept writes: it must not be a replica or full, and the user needs all rights";
+const NOT_NOTIFIED: &str =
+    "a waiter gets a free lock late. If no finding above names the cause, compare a run without any proxy";
 
 /// Performs all checks, and returns the exit status.
 pub(crate) async fn check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
+    // The services need the other connections of their store.
+    with_one_connection(connect_and_check(cli, wanted)).await
+}
+
+async fn connect_and_check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
     match connect(cli).await {
         Ok(lock) => {
             let status = check_with(cli, &lock, wanted).await;
@@ -37,8 +47,7 @@ pub(crate) async fn check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
             status
         }
         Err(failure) if failure.code == STORE => {
-            let advice = repair(cli, &failure, UNREACHABLE);
-            print(&[Finding::failed("store", failure, advice)], wanted.output.json)?;
+            print(&[Finding::failed("store", failure)], wanted.output.json)?;
             Ok(1)
         }
         Err(failure) => Err(failure),
@@ -82,7 +91,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
             "use a store that is nearer: each lock costs one or two replies",
         ),
         Ok(time) => Finding::good("reply", format!("after {time:.1?}")),
-        Err(error) => Finding::failed("reply", error, "the server must answer, and the user needs all rights"),
+        Err(error) => Finding::failed("reply", error),
     });
 
     #[cfg(feature = "postgres")]
@@ -96,7 +105,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     match lock.list(&key).next().await {
         Ok(_) => findings.push(Finding::good("list", "`tasklock ls` works")),
         Err(LockError::Unsupported { .. }) => {}
-        Err(error) => findings.push(Finding::failed("list", error, "allow the user to list keys, for `tasklock ls`")),
+        Err(error) => findings.push(Finding::failed("list", error)),
     }
     match lock.findings().await {
         Ok(Findings { advice, unchecked, remarks, .. }) => {
@@ -104,50 +113,43 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
             findings.extend(advice.into_iter().map(|advice| Finding::bad("settings", advice.found, advice.change)));
             findings.extend(unchecked.into_iter().map(Finding::unchecked_setting));
         }
-        Err(error) => findings.push(Finding::failed("settings", error, "allow the user to read the settings")),
+        Err(error) => findings.push(Finding::failed("settings", error)),
     }
 
-    let before = SystemTime::now();
     match trial(lock, &key).await {
-        Ok(Trial { token, renewal }) => {
+        Ok(Trial { token, acquiring, renewal }) => {
             findings.push(Finding::good("lock", "acquired, renewed and released"));
             if capabilities.fencing == Fencing::Strong && has(cli, |store| store.tokens_are_time) {
-                let store = UNIX_EPOCH + Duration::from_micros(token.get());
-                let apart = store.duration_since(before).unwrap_or_else(|error| error.duration());
-                let result = format!("{apart:.1?} apart from this machine");
-                let is_wrong = apart > CLOCK_DIFFERENCE;
-                let advice = is_wrong.then(|| "synchronize the clocks with NTP".to_owned());
-                findings.push(Finding { advice, ..Finding::good("clock", result) });
+                findings.push(clock(token, acquiring));
             }
             if capabilities.notifies {
                 findings.push(match notification(cli, lock, &key).await {
                     // A notified waiter first confirms its grant with a renewal, which may wait for distant replicas.
                     Ok(time) if time > HELD + renewal => {
-                        let advice = if has(cli, |store| store.waiters_watch) {
-                            "allow the user to watch, and let proxies pass watches: otherwise, waiters poll"
-                        } else {
-                            "allow the user to publish messages: otherwise, a waiter can get a free lock 10 s late"
-                        };
-                        Finding::bad("waiters", "are not notified of a free lock", advice)
+                        Finding::bad("waiters", "are not notified of a free lock", NOT_NOTIFIED)
                     }
                     Ok(time) => Finding::good("waiters", format!("get a free lock after {time:.1?}")),
-                    Err(error) => Finding::failed("waiters", error, REFUSES),
+                    Err(error) => Finding::failed("waiters", error),
                 });
             }
         }
-        Err(error) => {
-            let failure = Failure::from(error);
-            let advice = repair(cli, &failure, REFUSES);
-            findings.push(Finding::failed("lock", failure, advice));
-        }
+        Err(error) => findings.push(Finding::failed("lock", error)),
     }
     findings
 }
 
-/// The general advice could contradict an error that names its own repair.
-fn repair(cli: &Cli, failure: &Failure, general: &'static str) -> &'static str {
-    let names_repair = !failure.is_temporary && has(cli, |store| store.errors_name_repair);
-    failure.repair.unwrap_or(if names_repair { "do what this message says" } else { general })
+/// The token is the store's time at some moment of the acquisition, which may have waited or been retried.
+fn clock(token: FencingToken, acquiring: Range<SystemTime>) -> Finding {
+    let store = UNIX_EPOCH + Duration::from_micros(token.get());
+    let behind = acquiring.start.duration_since(store).unwrap_or_default();
+    let ahead = store.duration_since(acquiring.end).unwrap_or_default();
+    let apart = behind.max(ahead);
+    let advice = (apart > CLOCK_DIFFERENCE).then(|| "synchronize the clocks with NTP".to_owned());
+    let result = match apart {
+        Duration::ZERO => "agrees with this machine".to_owned(),
+        _ => format!("{apart:.1?} apart from this machine"),
+    };
+    Finding { advice, ..Finding::good("clock", result) }
 }
 
 #[cfg(feature = "postgres")]
@@ -163,7 +165,7 @@ async fn schema(cli: &Cli) -> Option<Finding> {
             ),
         ),
         Ok(revision) => Finding::good("schema", crate::schema::describe(revision)),
-        Err(error) => Finding::failed("schema", error, UNREACHABLE),
+        Err(error) => Finding::failed("schema", error),
     })
 }
 
@@ -182,18 +184,22 @@ async fn reply(lock: &Locker) -> Result<Duration, LockError> {
 /// What one use of a lock has shown.
 struct Trial {
     token: FencingToken,
+    /// When the acquisition began and ended.
+    acquiring: Range<SystemTime>,
     /// The time that a renewal has taken.
     renewal: Duration,
 }
 
 async fn trial(lock: &Locker, key: &str) -> Result<Trial, LockError> {
+    let before = SystemTime::now();
     let guard = lock.key(key).wait(Duration::from_secs(5)).acquire().await?;
+    let acquiring = before..SystemTime::now();
     let token = guard.fencing_token();
     let start = Instant::now();
     guard.extend(Duration::from_secs(30)).await?;
     let renewal = start.elapsed();
     guard.release().await?;
-    Ok(Trial { token, renewal })
+    Ok(Trial { token, acquiring, renewal })
 }
 
 /// Returns the time from a release until another process would have the lock.

@@ -234,6 +234,7 @@ struct Details {
     retryable: bool,
     applied: Applied,
     is_overload: bool,
+    is_throttled: bool,
     /// The store has answered this acquisition before.
     ends_a_wait: bool,
     repair: Option<&'static str>,
@@ -274,6 +275,7 @@ impl BackendError {
             retryable,
             applied,
             is_overload: false,
+            is_throttled: false,
             ends_a_wait: false,
             repair: None,
             source: None,
@@ -331,6 +333,28 @@ impl BackendError {
     #[must_use]
     pub fn repair(&self) -> Option<&'static str> {
         self.0.repair
+    }
+
+    /// Notes whether the store has rejected the request because of a limit on its requests or connections.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn throttled_if(mut self, is_throttled: bool) -> Self {
+        self.0.is_throttled = is_throttled;
+        self
+    }
+
+    /// Returns what [`throttled_if`](BackendError::throttled_if) has noted. To `tasklock doctor`, such a store is not broken.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_throttled(&self) -> bool {
+        self.0.is_throttled
+    }
+
+    /// Returns a temporary error with the same cause, for a later request that had no effect.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn to_transient(&self) -> Self {
+        Self::transient(self.to_string()).throttled_if(self.is_throttled())
     }
 
     /// Returns whether a retry can help.

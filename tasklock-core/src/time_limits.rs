@@ -347,7 +347,7 @@ impl StoreHealth {
     /// Returns the error for a caller that has `waited` in vain, if an outage is to blame.
     pub(crate) fn outage_error(&self, waited: Duration, now: Mono) -> Option<BackendError> {
         if let Some((_, error)) = &self.failing {
-            return Some(BackendError::transient(error.to_string()));
+            return Some(error.to_transient());
         }
         // A process with a backlog sends late, and reads the answers late.
         let lag = self.backlog_during(waited, now).filter(|lag| *lag >= waited / 10);

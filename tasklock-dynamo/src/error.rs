@@ -227,7 +227,7 @@ impl From<DynamoError> for BackendError {
             other if other.is_retryable() => BackendError::transient(message),
             _ => BackendError::fatal(message),
         };
-        converted.with_source(error)
+        converted.throttled_if(matches!(error, DynamoError::Throttled { .. })).with_source(error)
     }
 }
 

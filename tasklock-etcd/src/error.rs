@@ -161,7 +161,7 @@ impl From<Failure> for BackendError {
     fn from(failure: Failure) -> Self {
         match failure.kind {
             Kind::Refused | Kind::Closed | Kind::LoggedOut | Kind::Busy | Kind::Compacted => {
-                BackendError::transient(failure.text)
+                BackendError::transient(failure.text).throttled_if(failure.kind == Kind::Busy)
             }
             Kind::Denied | Kind::NoUsers | Kind::Invalid => BackendError::fatal(failure.text),
             Kind::Cut | Kind::Broken | Kind::InDoubt => BackendError::unknown(failure.text),

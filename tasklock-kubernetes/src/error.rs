@@ -65,7 +65,7 @@ impl Place {
         let said = body["message"].as_str().or(plain).unwrap_or("no message").replace(char::is_control, " ");
         let text = format!("kubernetes at {server} answers `{}` with {status}: {said}", verb.name());
         match status.as_u16() {
-            410 | 429 => BackendError::transient(text),
+            410 | 429 => BackendError::transient(text).throttled_if(status == StatusCode::TOO_MANY_REQUESTS),
             408 | 500.. => verb.in_doubt(text),
             // Quotas, admission policies and the deletion of a namespace have this status, too.
             403 if said.contains(" cannot ") => {
@@ -87,6 +87,7 @@ impl Place {
         BackendError::transient(format!(
             "kubernetes at {server} has too many requests, and demands a pause for {left:.0?} more"
         ))
+        .throttled_if(true)
     }
 
     pub(crate) fn unauthorized(&self) -> BackendError {

@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     /// The handshake of TLS has failed for good.
     BadTls,
     Transient,
+    /// A limit of connections or statements is reached.
+    Throttled,
     /// The server has undone the write in favour of another one.
     Conflict,
     /// The server has done nothing, and another one may be the primary now.
@@ -124,7 +126,7 @@ impl Failure {
             // A deadlock, or a conflict between nodes of a cluster.
             1020 | 1213 | 3101 => (Kind::Conflict, quoted.to_owned()),
             1040 | 1203 | 1226 => {
-                (Kind::Transient, "a limit of connections or statements is reached: raise it, or lower `connections`".to_owned())
+                (Kind::Throttled, "a limit of connections or statements is reached: raise it, or lower `connections`".to_owned())
             }
             1205 => (Kind::Transient, "another transaction, or a backup, has locked the row or the table".to_owned()),
             // Wrong data, or a wrong statement.
@@ -135,7 +137,7 @@ impl Failure {
     }
 
     pub(crate) fn is_permanent(&self) -> bool {
-        !matches!(self.kind, Kind::Transient | Kind::Conflict | Kind::NotPrimary | Kind::Unknown)
+        !matches!(self.kind, Kind::Transient | Kind::Throttled | Kind::Conflict | Kind::NotPrimary | Kind::Unknown)
     }
 
     /// The error of the driver is no `source`, because it may name the user.
@@ -144,7 +146,7 @@ impl Failure {
         match self.kind {
             Kind::Unknown => BackendError::unknown(text),
             _ if self.is_permanent() => BackendError::fatal(text),
-            _ => BackendError::transient(text),
+            _ => BackendError::transient(text).throttled_if(self.kind == Kind::Throttled),
         }
     }
 }

@@ -142,6 +142,10 @@ impl Refusal {
         Refusal { text, is_permanent: self.is_permanent && second.is_permanent, ..self }
     }
 
+    pub(crate) fn is_for_too_many_connections(&self) -> bool {
+        self.source.as_ref().and_then(Error::code) == Some(&SqlState::TOO_MANY_CONNECTIONS)
+    }
+
     pub(crate) fn at(self, host: impl Display) -> Self {
         Refusal { text: format!("{host}: {}", self.text), ..self }
     }

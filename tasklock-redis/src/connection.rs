@@ -4,6 +4,7 @@
 //! [`Calls`](calls::Calls) sends steps over the link. [`Nodes`](nodes::Nodes) finds the server that has a lock: the only one, or
 //! a master of a cluster.
 
+mod balancer;
 pub(crate) mod calls;
 pub(crate) mod checkup;
 pub(crate) mod cluster;

@@ -22,7 +22,8 @@ const PASSING: [&str; 10] = [
 ];
 
 /// Temporary errors without a code: a script ran while its slot began to move, or the server has too many clients.
-const PASSING_WORDS: [&str; 3] = ["non local key", "the cluster is down", "max number of clients"];
+const PASSING_WORDS: [&str; 3] = ["non local key", "the cluster is down", TOO_MANY_CLIENTS];
+const TOO_MANY_CLIENTS: &str = "max number of clients";
 
 /// A reply that names another node.
 #[derive(PartialEq, Eq, Debug)]
@@ -70,7 +71,7 @@ pub(crate) fn crosses_slots(error: &BackendError) -> bool {
 
 /// Returns whether this answer to `PING` means that no other command would succeed on this connection.
 pub(crate) fn bars_client(error: &RedisError) -> bool {
-    matches!(error.code(), None | Some("NOAUTH" | "DENIED")) || error.to_string().contains("max number of clients")
+    matches!(error.code(), None | Some("NOAUTH" | "DENIED")) || error.to_string().contains(TOO_MANY_CLIENTS)
 }
 
 /// A server that does not know `AUTH` or `HELLO` repeats their arguments, or a part of them.
@@ -127,6 +128,7 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
         }
         Some(_) if server_error(&answer).is_retryable() => {
             BackendError::transient(format!("redis at {address}: {says}"))
+                .throttled_if(answer.contains(TOO_MANY_CLIENTS))
         }
         None if !is_refusal(&error) => BackendError::transient(format!("redis at {address} cannot be reached: {says}")),
         _ => BackendError::fatal(format!("redis at {address}: {says}")),

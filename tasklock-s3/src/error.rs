@@ -123,6 +123,12 @@ impl Refusal {
         Refusal { status, code: printable(&document.code), message: printable(&document.message), region, time }
     }
 
+    fn is_throttling(&self) -> bool {
+        let code = self.code.as_str();
+        // MinIO has `SlowDownRead` and `SlowDownWrite`.
+        self.status == 429 || code.starts_with("SlowDown") || matches!(code, "Throttling" | "RequestLimitExceeded")
+    }
+
     /// Returns whether the condition of a write has failed. S3 answers 409 if two writes overlap.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self.status.as_u16(), 304 | 409 | 412) || self.code == "NoSuchKey"
@@ -144,6 +150,7 @@ impl Subject {
                 let is_unprocessed = refusal.status.as_u16() < 499;
                 let error = if is_unprocessed { BackendError::transient } else { outage };
                 error(format!("S3 at {host} cannot serve {place} now: {}", failure.to_string().trim_end()))
+                    .throttled_if(refusal.is_throttling())
             }
             Failure::Refused(refusal) => self.refused(action, refusal),
         }

@@ -7,6 +7,9 @@ use crate::{exit::Failure, output};
 
 /// Further lines of a finding begin below its result.
 const INDENT: &str = "              ";
+const TEMPORARY: &str =
+    "run `tasklock doctor` again. If this error stays, check the address, the server, and any proxy before it";
+const PERMANENT: &str = "correct what this message names: a retry does not help";
 
 #[derive(Default)]
 pub(super) struct Finding {
@@ -31,8 +34,11 @@ impl Finding {
         Finding { advice: Some(advice.into()), ..Self::good(check, result) }
     }
 
-    pub(super) fn failed(check: &'static str, error: impl Into<Failure>, advice: &str) -> Self {
-        Self::bad(check, error.into().message.unwrap_or_default(), advice)
+    /// Only the backend has seen the cause, so the advice guesses none. A backend names a missing permission in its message.
+    pub(super) fn failed(check: &'static str, error: impl Into<Failure>) -> Self {
+        let Failure { message, is_temporary, repair, .. } = error.into();
+        let general = if is_temporary { TEMPORARY } else { PERMANENT };
+        Self::bad(check, message.unwrap_or_default(), repair.unwrap_or(general))
     }
 
     pub(super) fn unchecked(check: &'static str, subject: &str, needs: impl Into<String>) -> Self {

@@ -4,8 +4,8 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 use tasklock::{
-    LossReason,
-    race::{Loss, Outage, Report, Score, Verdict, Violation, ViolationKind},
+    LockError, LossReason,
+    race::{Loss, Outage, Report, Score, Stall, Verdict, Violation, ViolationKind},
 };
 
 use super::finding::Finding;
@@ -15,8 +15,8 @@ const CHECK: &str = "race";
 /// The text lists this many violations and losses. The JSON has all that the report has.
 const LISTED: usize = 10;
 
-const UNSAFE_SERVER: &str =
-    "two processes can hold one lock: upgrade the server, remove a cache or proxy before it, or choose another store";
+const UNSAFE_SERVER: &str = "two processes can hold one lock: check that the address leads to one server, without a cache or a load \
+    balancer. If it does, upgrade the server, or choose another store";
 const UNSAFE_AT_FAULTS: &str = "two processes can hold one lock. If you caused a fault at these times, let the store keep its \
     data through it, or check fencing tokens in your database. Otherwise upgrade the server, or choose another store";
 
@@ -35,11 +35,21 @@ pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
                 None if was_shut_out => "a time when no other doctor runs".to_owned(),
                 None => "more time: run `tasklock doctor --stress 1m`".to_owned(),
             };
-            Finding::unchecked(CHECK, &report.gaps.join("; "), needs)
+            // An operator causes the failures of a drill on purpose.
+            let failure = failure_in(report).filter(|_| !is_stress);
+            let advice = failure.map(|error| format!("calls must not fail. One error was: {error}"));
+            Finding { advice, ..Finding::unchecked(CHECK, &report.gaps.join("; "), needs) }
         }
     };
     let details = if is_stress { details(report) } else { report.violations.iter().take(1).map(line_of).collect() };
     Finding { details, fields: fields(report), ..finding }
+}
+
+/// Returns an error that is not due to the load of the race itself.
+fn failure_in(report: &Report) -> Option<&LockError> {
+    let is_throttled = |error: &LockError| matches!(error, LockError::Backend(error) if error.is_throttled());
+    let mut errors = report.scores.iter().filter_map(|score| score.last_error.as_ref());
+    errors.find(|error| !is_throttled(error) && !error.is_overloaded())
 }
 
 /// The finding of a race that could not begin.
@@ -55,7 +65,8 @@ pub(super) fn progress(report: &Report) -> String {
         count(report.violation_count, "violation"),
     ];
     let outage = report.longest_outage.map(|outage| format!("; longest outage: {}", length_of(outage)));
-    format!("after {}s: {}{}", report.length.as_secs(), counts.join(", "), outage.unwrap_or_default())
+    let stall = report.slowest_moment.map(|stall| format!("; slowest moment: {:.1?}", stall.length));
+    format!("after {}s: {}{}", report.length.as_secs(), counts.join(", "), outage.or(stall).unwrap_or_default())
 }
 
 fn extent(report: &Report) -> String {
@@ -74,6 +85,8 @@ fn details(report: &Report) -> Vec<String> {
         Some(outage) => format!("longest outage: {}, from {}", length_of(outage), moment(outage.at)),
         None => "longest outage: none seen".to_owned(),
     });
+    let stall = |stall: Stall| format!("slowest moment: no answer for {:.1?}, from {}", stall.length, moment(stall.at));
+    lines.extend(report.slowest_moment.map(stall));
     if report.verdict() == Verdict::Unsafe {
         lines.extend(report.gaps.iter().map(|gap| format!("not checked: {gap}")));
     }
@@ -118,6 +131,7 @@ fn moment(time: SystemTime) -> String {
 fn fields(report: &Report) -> Vec<(&'static str, Value)> {
     let outage =
         |outage: Outage| json!({ "at": moment(outage.at), "length_ms": ms(outage.length), "over": outage.is_over });
+    let stall = |stall: Stall| json!({ "at": moment(stall.at), "length_ms": ms(stall.length) });
     vec![
         ("verdict", json!(name_of(report.verdict()))),
         ("clients", json!(report.clients)),
@@ -127,6 +141,7 @@ fn fields(report: &Report) -> Vec<(&'static str, Value)> {
         ("lost_lock_count", json!(report.loss_count)),
         ("lost_locks", report.losses.iter().map(loss_object).collect()),
         ("longest_outage", json!(report.longest_outage.map(outage))),
+        ("slowest_moment", json!(report.slowest_moment.map(stall))),
         ("contests", report.scores.iter().map(score_object).collect()),
     ]
 }

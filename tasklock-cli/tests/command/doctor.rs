@@ -1,21 +1,28 @@
 //! The race of `tasklock doctor`, and `--stress`.
 
+mod causes;
+
 use std::process::Output;
 
 use rustix::process::Signal;
 use serde_json::Value;
-use tasklock_tests::{Shell, eventually, processes::signal, servers::RedisServer, soon, status, text};
+use tasklock_tests::{
+    Shell, eventually,
+    processes::signal,
+    servers::{RedisServer, with_parameters},
+    soon, status, text,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     process::Child,
 };
 
-/// Starts `doctor --stress`, and waits until a client has the lock that it keeps. No renewal is due during a test.
-async fn stress(server: &RedisServer, flags: &str) -> Child {
-    let shell = Shell::new(format!("{}?ttl=1h&timeout=30s", server.url()));
+/// Starts `doctor --stress`, and waits until a client has the lock that it keeps. No lease expires during a test.
+async fn stress(url: &str, flags: &str) -> Child {
+    let shell = Shell::new(with_parameters(url, "ttl=1h&timeout=30s"));
     let mut command = shell.command(format!("doctor --stress 1h {flags}").trim_end());
     let doctor = command.current_dir("/").spawn().unwrap();
-    let observer = tasklock::connect(server.url()).await.unwrap();
+    let observer = tasklock::connect(url).await.unwrap();
     eventually("the race runs", async || !observer.inspect("doctor-race-held-15").await.unwrap().is_free()).await;
     doctor
 }
@@ -39,7 +46,7 @@ fn race_in(output: &Output) -> Value {
 #[tokio::test]
 async fn stress_reports_the_second_holder_when_redis_loses_its_data() {
     let server = RedisServer::durable();
-    let mut doctor = stress(&server, "--json").await;
+    let mut doctor = stress(&server.url(), "--json").await;
     server.kill();
     server.restart_empty();
     until_it_says(&mut doctor, r#"got "doctor-race-held-15""#).await;
@@ -50,7 +57,8 @@ async fn stress_reports_the_second_holder_when_redis_loses_its_data() {
     let is_second_holder =
         |it: &Value| it["kind"] == "second_holder" && it["contest"] == "held" && it["at"].is_string();
     assert!(race["violations"].as_array().unwrap().iter().any(is_second_holder), "{race}");
-    assert_eq!(race["contests"].as_array().unwrap().len(), 9, "{race}");
+    assert_eq!(race["contests"].as_array().unwrap().len(), 10, "{race}");
+    assert!(race["slowest_moment"]["length_ms"].is_u64(), "{race}");
 }
 
 #[tokio::test]
@@ -85,13 +93,81 @@ async fn stress_ends_by_itself_and_needs_a_time() {
     }
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn each_client_keeps_one_connection_to_postgres() {
+    use tasklock_tests::servers::{Proxy, postgres};
+
+    let server = postgres::own_server().await;
+    let proxy = Proxy::to(server.port()).await;
+    let shell = Shell::new(format!("{}?connections=20&timeout=30s", postgres::url_at(proxy.port())));
+    let mut doctor = shell.command("doctor --stress 1h").spawn().unwrap();
+    until_it_says(&mut doctor, "clients race").await;
+    let has_run = async || server.count("SELECT FROM tasklock.entry WHERE key LIKE '%doctor-race-held-%'").await >= 16;
+    eventually("the race runs", has_run).await;
+    let sessions = async || server.count("SELECT FROM pg_stat_activity WHERE usename = 'service'").await;
+    eventually("the four clients have four connections", async || sessions().await == 4).await;
+    interrupt(doctor).await;
+    // Each of five clients needs a second connection while it connects, and one connection reads the revision.
+    assert_eq!(proxy.accepted(), 11);
+}
+
 mod long {
+    use std::time::Duration;
+
+    use tasklock_tests::servers::RedisSentinels;
+
     use super::*;
+
+    /// Waits for two lines of progress that show an outage which is over, and the same number of errors.
+    async fn until_it_has_recovered(doctor: &mut Child) {
+        let mut lines = BufReader::new(doctor.stderr.as_mut().unwrap()).lines();
+        let mut last_errors = None;
+        loop {
+            let line = lines.next_line().await.unwrap().expect("a line");
+            let is_over = line.contains("longest outage") && !line.ends_with("so far");
+            let Some(errors) = line.split(", ").nth(1).filter(|_| is_over) else { continue };
+            if last_errors.replace(errors.to_owned()).as_deref() == Some(errors) {
+                return;
+            }
+        }
+    }
+
+    /// The replicas miss the last second of their master. Returns the exit status and the finding, after the store has recovered.
+    async fn drill_with_a_lagging_failover(replicas: u32) -> (i32, Value) {
+        let all = RedisSentinels::start().await;
+        let url = format!("{}?service={}&replicas={replicas}", all.url(), all.service());
+        let mut doctor = stress(&url, "--json").await;
+        // By now, the replicas have the locks from the start of the drill.
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        all.servers()[0].cut_off_replicas().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        all.servers()[0].kill();
+        all.another_than(0).await;
+        all.servers()[0].restart();
+        soon("the drill recovers", until_it_has_recovered(&mut doctor)).await;
+        let output = interrupt(doctor).await;
+        (status(&output), race_in(&output))
+    }
+
+    #[tokio::test]
+    async fn stress_finds_a_failover_to_a_lagging_replica() {
+        let (status, race) = drill_with_a_lagging_failover(0).await;
+        assert_eq!((status, race["verdict"].as_str()), (1, Some("unsafe")), "{race}");
+        assert!(race["violations"].as_array().unwrap().iter().any(|it| it["contest"] == "fresh"), "{race}");
+    }
+
+    #[tokio::test]
+    async fn stress_finds_no_violation_if_locks_wait_for_all_replicas() {
+        let (_, race) = drill_with_a_lagging_failover(2).await;
+        assert_eq!(race["verdict"], "no_violation", "{race}");
+        assert!(race["slowest_moment"]["length_ms"].as_u64() >= Some(2000), "{race}");
+    }
 
     #[tokio::test]
     async fn stress_that_ends_in_an_outage_has_no_verdict() {
         let server = RedisServer::durable();
-        let doctor = stress(&server, "").await;
+        let doctor = stress(&server.url(), "").await;
         server.kill();
         let output = interrupt(doctor).await;
         let report = text(&output.stdout);

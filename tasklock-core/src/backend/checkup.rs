@@ -1,6 +1,7 @@
 //! [`Checkup`], the extension that finds bad settings of the store.
 
 use super::request::{BoxFuture, StepResult};
+use crate::key::name::Key;
 
 /// Finds settings of the store that endanger locks. Users call [`Locker::findings`](crate::Locker::findings).
 pub trait Checkup: Send + Sync {
@@ -10,6 +11,18 @@ pub trait Checkup: Send + Sync {
     /// Returns the advice, and the checks that the store has refused. The default knows of no such check.
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async { self.advice().await.map(Findings::from) })
+    }
+
+    /// Returns how many servers divide the keys among them. A race chooses keys on each of them.
+    #[doc(hidden)]
+    fn server_count(&self) -> usize {
+        1
+    }
+
+    /// Returns a number for the server that has this key.
+    #[doc(hidden)]
+    fn server_of(&self, _key: &Key) -> usize {
+        0
     }
 }
 

@@ -26,6 +26,7 @@ mod common_name;
 pub(crate) mod credentials;
 mod encoding;
 mod files;
+mod frugality;
 #[cfg(feature = "tls")]
 mod handshake;
 mod hint;
@@ -54,6 +55,7 @@ pub use self::{
         CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, read_file, read_text, read_token, token_in,
         warn_of_other_encoding,
     },
+    frugality::{pool_size, with_one_connection},
     hint::EXAMPLES,
     login::Login,
     parts::Host,

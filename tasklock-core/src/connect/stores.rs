@@ -37,10 +37,6 @@ pub struct Description {
     pub tokens_are_time: bool,
     /// Whether something remains at the store for each key that was ever used.
     pub keeps_every_key: bool,
-    /// Whether waiters watch a record, instead of receiving a message.
-    pub waiters_watch: bool,
-    /// Whether each lasting error names its own repair.
-    pub errors_name_repair: bool,
 }
 
 /// A row has these values unless it names others.
@@ -61,13 +57,10 @@ pub(super) const USUAL: Description = Description {
     tls_feature: None,
     tokens_are_time: false,
     keeps_every_key: false,
-    waiters_watch: false,
-    errors_name_repair: false,
 };
 const LOCAL: Description = Description { example: "", has_host: false, is_reserved: true, feature: "local", ..USUAL };
 const REDIS: Description =
     Description { is_reserved: true, feature: "redis", tls_feature: Some("redis-tls"), tokens_are_time: true, ..USUAL };
-const RECORDS: Description = Description { errors_name_repair: true, ..USUAL };
 
 /// Makes the enum from the rows, so that no store can lack its row.
 macro_rules! stores {
@@ -154,8 +147,7 @@ stores! {
         example: "//namespace",
         tls_advice: "the kubeconfig has the settings of TLS",
         feature: "kubernetes",
-        waiters_watch: true,
-        ..RECORDS
+        ..USUAL
     }
     S3 {
         schemes: &["s3"],
@@ -163,14 +155,14 @@ stores! {
         tls_advice: "for TLS write `endpoint=https://…`",
         feature: "s3",
         keeps_every_key: true,
-        ..RECORDS
+        ..USUAL
     }
     MySql {
         schemes: &["mysql", "mariadb"],
         example: "//localhost/database",
         tls_advice: "for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`",
         feature: "mysql",
-        ..RECORDS
+        ..USUAL
     }
     Etcd {
         schemes: &["etcd"],
@@ -178,7 +170,6 @@ stores! {
         example: "//a,b,c",
         tls_advice: "for TLS write `etcds://`",
         feature: "etcd",
-        waiters_watch: true,
-        ..RECORDS
+        ..USUAL
     }
 }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{contest::Contest, scoreboard::Scoreboard, seat::Seat};
 use crate::{
@@ -71,14 +71,13 @@ impl Client {
 
     async fn attempt(&self, turn: usize) -> Result<Vec<Guard>, LockError> {
         let locker = &self.locker;
-        // The keys are fixed, so a killed race must not leave a lease without expiry.
-        let ttl = locker.options().ttl.duration().unwrap_or(DEFAULT_TTL);
+        let ttl = self.ttl();
         let key = self.seat.key();
         let wait = self.seat.contest.wait();
         let mut pair = [format!("{key}-a"), format!("{key}-b")];
         pair.rotate_left(turn % 2);
         let guard = match self.seat.contest {
-            Contest::Lock | Contest::Value | Contest::Held => {
+            Contest::Lock | Contest::Value | Contest::Held | Contest::Fresh => {
                 return Ok(Vec::from_iter(locker.key(key).ttl(ttl).try_acquire().await?));
             }
             Contest::All => return Ok(Vec::from_iter(locker.all(pair).ttl(ttl).wait(wait).acquire().await?)),
@@ -90,6 +89,22 @@ impl Client {
             Contest::Pool => locker.pool(key).ttl(ttl).wait(wait).acquire().await?.into_guard(),
         };
         Ok(vec![guard])
+    }
+
+    /// The keys are fixed, so a killed race must not leave a lease without expiry.
+    fn ttl(&self) -> Duration {
+        self.locker.options().ttl.duration().unwrap_or(DEFAULT_TTL)
+    }
+
+    /// Returns when the store has confirmed that it still has this lease, or when the lease is lost.
+    pub(super) async fn confirm(&self, guard: &Guard) {
+        while let Err(error) = guard.extend(self.ttl()).await {
+            if !guard.is_held() {
+                return;
+            }
+            self.note(Err(error));
+            sleep(self.seat.contest.pause()).await;
+        }
     }
 
     pub(super) async fn release(&self, guards: Vec<Guard>) {

@@ -12,8 +12,8 @@ pub enum Contest {
     Lock,
     /// All clients write one value at the same moment, on a condition that only the first write can meet.
     Value,
-    /// On each of 16 keys, one client keeps the lock while another tries to get it. This finds a store that forgets a lease. There
-    /// are several keys so that the race reaches the different nodes of a sharded store.
+    /// On each of 16 keys, one client keeps the lock while another tries to get it. This finds a store that forgets a lease. In a
+    /// Redis Cluster, each master has at least four of these keys, so there may be more of them.
     Held,
     /// The clients wait for one lock.
     Queue,
@@ -27,6 +27,9 @@ pub enum Contest {
     Any,
     /// The clients share a pool with two members.
     Pool,
+    /// As [`Held`](Contest::Held), but each lock changes hands after about half a second, as soon as the store has confirmed it once
+    /// more. So a failover always meets young leases, which a lagging replica lacks, and their holders keep them through the outage.
+    Fresh,
 }
 
 impl Contest {
@@ -42,12 +45,13 @@ impl Contest {
         Contest::All,
         Contest::Any,
         Contest::Pool,
+        Contest::Fresh,
     ];
 
     pub(super) fn is_supported_by(self, locker: &Locker) -> bool {
         let extensions = locker.driver().backend().extensions();
         match self {
-            Contest::Lock | Contest::Held | Contest::Queue | Contest::All | Contest::Any => true,
+            Contest::Lock | Contest::Held | Contest::Fresh | Contest::Queue | Contest::All | Contest::Any => true,
             Contest::Value => extensions.values.is_some(),
             Contest::ReadWrite => locker.capabilities().shared,
             Contest::Semaphore => locker.capabilities().permits,
@@ -58,14 +62,19 @@ impl Contest {
     /// How long an attempt waits for its lock. Only attempts that do not wait can measure an outage.
     pub(super) fn wait(self) -> Duration {
         match self {
-            Contest::Lock | Contest::Value | Contest::Held => Duration::ZERO,
+            Contest::Lock | Contest::Value | Contest::Held | Contest::Fresh => Duration::ZERO,
             _ => Duration::from_secs(5),
         }
     }
 
     /// The pause after each attempt. It bounds the load on a store that is in use, and the cost of one that bills each request.
     pub(super) fn pause(self) -> Duration {
-        Duration::from_millis(if self == Contest::Held { 250 } else { 50 })
+        Duration::from_millis(if self.has_lanes() { 250 } else { 50 })
+    }
+
+    /// Whether the contest has many keys, with two clients on each.
+    pub(super) fn has_lanes(self) -> bool {
+        matches!(self, Contest::Held | Contest::Fresh)
     }
 }
 
@@ -82,6 +91,7 @@ impl fmt::Display for Contest {
             Contest::All => "all",
             Contest::Any => "any",
             Contest::Pool => "pool",
+            Contest::Fresh => "fresh",
         })
     }
 }

@@ -37,6 +37,6 @@ mod seat;
 pub use self::{
     contest::Contest,
     latency::Latency,
-    report::{Loss, Outage, Report, Score, Verdict, Violation, ViolationKind},
+    report::{Loss, Outage, Report, Score, Stall, Verdict, Violation, ViolationKind},
     running::Race,
 };

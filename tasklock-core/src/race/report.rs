@@ -25,6 +25,8 @@ pub struct Report {
     pub loss_count: u64,
     /// The longest outage, if there was one.
     pub longest_outage: Option<Outage>,
+    /// The longest wait for an answer, even if it was too short for an outage. It shows whether the race has met a fault.
+    pub slowest_moment: Option<Stall>,
     /// Why the race shows too little for [`Verdict::NoViolation`]. Empty if it shows enough.
     pub gaps: Vec<String>,
 }
@@ -122,4 +124,14 @@ pub struct Outage {
     pub length: Duration,
     /// Whether the store has answered again.
     pub is_over: bool,
+}
+
+/// A time in which one client got no answer to its attempts on one key. Waiting for another holder does not count.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Stall {
+    /// When the first of these attempts began, by the clock of this machine.
+    pub at: SystemTime,
+    /// The time until the store answered, or until the report.
+    pub length: Duration,
 }

@@ -26,12 +26,14 @@ use super::{
 use crate::{
     clock::{Clock, wall_micros},
     error::{InvalidOption, LockError},
-    locker::locker::Locker,
+    locker::{guard::Guard, locker::Locker},
     mutex::lock,
 };
 
 /// How long a turn holds its lock, so that a second holder would overlap with it.
 const HOLD: Duration = Duration::from_millis(20);
+/// How long a turn of [`Contest::Fresh`] holds its lock, until it lets the store confirm the lease.
+const FRESH_HOLD: Duration = Duration::from_millis(500);
 /// How long the calls in flight may take at the end. An attempt waits for up to 5 s, and SeaweedFS takes 8 s for contended writes.
 const GRACE: Duration = Duration::from_secs(15);
 
@@ -78,7 +80,7 @@ impl Race {
         };
         for contest in contests {
             let seated = |seat: Seat| Client::new(seat, lockers[seat.client].clone(), race.scoreboard.clone());
-            let clients = Seat::all_of(contest, lockers.len()).into_iter().map(seated).collect();
+            let clients = Seat::all_of(contest, lockers.len(), first).into_iter().map(seated).collect();
             race.tasks.spawn_on(compete(contest, clients, race.stop.clone()), first.driver().runtime());
         }
         Ok(race)
@@ -174,11 +176,17 @@ async fn take_turns(client: &Client, stop: &CancellationToken) {
         let guards = client.acquire(turn).await;
         match guards.first() {
             Some(guard) if contest == Contest::Held => _ = stop.run_until_cancelled(guard.lost()).await,
+            Some(guard) if contest == Contest::Fresh => _ = stop.run_until_cancelled(hold_fresh(client, guard)).await,
             Some(_) => sleep(HOLD).await,
             None => {}
         }
         client.release(guards).await;
-        stop.run_until_cancelled(sleep(contest.pause())).await;
+        stop.run_until_cancelled(sleep(client.seat.vary(contest.pause()))).await;
         turn += 1;
     }
+}
+
+async fn hold_fresh(client: &Client, guard: &Guard) {
+    sleep(client.seat.vary(FRESH_HOLD)).await;
+    client.confirm(guard).await;
 }

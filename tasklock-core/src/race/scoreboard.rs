@@ -11,7 +11,7 @@ use super::{
     contest::Contest,
     latency::Histogram,
     referee::{Referee, name_of},
-    report::{Loss, Outage, Report, Score, Violation, ViolationKind},
+    report::{Loss, Outage, Report, Score, Stall, Violation, ViolationKind},
     seat::Seat,
 };
 use crate::{backend::capabilities::Fencing, ending::LossReason, error::LockError, locker::lease::Lease};
@@ -53,6 +53,7 @@ struct Tally {
     latencies: Histogram,
     unanswered: BTreeMap<Seat, Unanswered>,
     longest_outage: Option<Outage>,
+    longest_stall: Option<Stall>,
 }
 
 /// The attempts of one seat since the last answer that it got.
@@ -92,8 +93,9 @@ impl Scoreboard {
         tally.won += u64::from(has_won);
         tally.rejected += u64::from(!has_won);
         tally.latencies.add(latency);
-        let outage = tally.unanswered.remove(&seat).and_then(|unanswered| unanswered.outage(seat));
-        let outage = outage.map(|outage| Outage { is_over: true, ..outage });
+        let Some(unanswered) = tally.unanswered.remove(&seat) else { return };
+        tally.longest_stall = slowest(tally.longest_stall.into_iter().chain([unanswered.stall()]));
+        let outage = unanswered.outage(seat).map(|outage| Outage { is_over: true, ..outage });
         tally.longest_outage = longest(tally.longest_outage.into_iter().chain(outage));
     }
 
@@ -144,7 +146,8 @@ impl Scoreboard {
             violation_count: self.violation_count,
             losses: self.losses.clone(),
             loss_count: self.loss_count,
-            longest_outage: longest(without_waits.flat_map(|(_, tally)| tally.outages())),
+            longest_outage: longest(without_waits.clone().flat_map(|(_, tally)| tally.outages())),
+            slowest_moment: slowest(without_waits.flat_map(|(_, tally)| tally.stalls())),
             gaps: self.gaps(),
         }
     }
@@ -199,14 +202,25 @@ impl Tally {
     }
 
     fn outages(&self) -> impl Iterator<Item = Outage> {
-        // A missing permission is no outage.
+        self.present_outages().filter(|_| !self.is_forbidden()).chain(self.longest_outage)
+    }
+
+    fn stalls(&self) -> impl Iterator<Item = Stall> {
+        self.unanswered.values().map(Unanswered::stall).filter(|_| !self.is_forbidden()).chain(self.longest_stall)
+    }
+
+    /// A missing permission is no outage.
+    fn is_forbidden(&self) -> bool {
         let has_never_worked = self.won + self.rejected == 0;
-        let is_forbidden = has_never_worked && self.last_error.as_ref().is_some_and(|error| !error.is_retryable());
-        self.present_outages().filter(move |_| !is_forbidden).chain(self.longest_outage)
+        has_never_worked && self.last_error.as_ref().is_some_and(|error| !error.is_retryable())
     }
 }
 
 impl Unanswered {
+    fn stall(&self) -> Stall {
+        Stall { at: self.at, length: self.since.elapsed() }
+    }
+
     fn outage(&self, seat: Seat) -> Option<Outage> {
         let length = self.since.elapsed();
         let is_overdue = length > seat.contest.wait() + UNRESPONSIVE;
@@ -216,4 +230,8 @@ impl Unanswered {
 
 fn longest(outages: impl Iterator<Item = Outage>) -> Option<Outage> {
     outages.max_by_key(|outage| outage.length)
+}
+
+fn slowest(stalls: impl Iterator<Item = Stall>) -> Option<Stall> {
+    stalls.max_by_key(|stall| stall.length)
 }

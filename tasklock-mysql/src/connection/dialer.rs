@@ -54,7 +54,11 @@ impl Dialer {
         let was_connected = self.has_connected.fetch_or(dialed.is_ok(), Relaxed);
         dialed.map_err(|failure| {
             self.is_plain.store(false, Relaxed);
-            let kind = if failure.is_permanent() && !was_connected { Kind::Fatal } else { Kind::Transient };
+            let kind = match failure.kind {
+                Kind::Throttled => Kind::Throttled,
+                _ if failure.is_permanent() && !was_connected => Kind::Fatal,
+                _ => Kind::Transient,
+            };
             Failure::new(kind, format!("cannot connect: {}", failure.text))
         })
     }

@@ -10,7 +10,7 @@ use std::{
 
 use mysql_async::Conn;
 use tasklock_core::__private::{
-    connect::{CallContext, Turns, when_overdue},
+    connect::{CallContext, Turns, pool_size, when_overdue},
     lock,
 };
 
@@ -43,7 +43,7 @@ pub(crate) struct Outcome {
 
 impl Pool {
     pub(crate) fn new(config: &MySqlConfig) -> Self {
-        let connections = config.connections;
+        let connections = pool_size(config.connections);
         Pool { dialer: Dialer::new(config), connections, turns: Turns::new(connections), idle: Mutex::default() }
     }
 

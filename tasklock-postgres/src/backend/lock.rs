@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use tasklock_core::{
-    __private::connect::CallContext,
+    __private::connect::{CallContext, pool_size},
     Fencing, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
@@ -85,13 +85,14 @@ impl PostgresConfig {
     pub async fn connect(self) -> Result<PostgresLock, LockError> {
         let dialer = Dialer::new(&self)?;
         let direct = self.direct().as_ref().map(Dialer::new).transpose()?;
-        let own = Arc::new(Connections::new(dialer.clone(), self.connections));
+        let connections = pool_size(self.connections);
+        let own = Arc::new(Connections::new(dialer.clone(), connections));
         let pool = self.pool.clone().unwrap_or_else(|| own.clone());
         if self.migrate {
             schema::migrate(&*pool).await?;
         }
         let default_level = requirements::check(&*pool).await?;
-        let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &default_level)), self.connections));
+        let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &default_level)), connections));
         let revision = schema::installed(&*pool).await?.unwrap_or_default();
         if !self.migrate {
             schema::warn_of(revision, None);
@@ -106,7 +107,7 @@ impl PostgresConfig {
         let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
         Ok(PostgresLock {
             pool,
-            max_in_flight: self.connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
+            max_in_flight: connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
             batches,
             inbox,
             listener,

@@ -123,13 +123,15 @@ impl Dialer {
 
     fn error(&self, mut refusal: Refusal) -> BackendError {
         let Target { shown, ignored, doubtful_user, .. } = &self.target;
+        let is_throttled = refusal.is_for_too_many_connections();
         if let Some(user) = doubtful_user.as_ref().filter(|user| refusal.text.contains(&format!("\"{user}\""))) {
             (refusal.text, refusal.source) = (refusal.text.replace(&format!("\"{user}\""), "\"…\""), None);
         }
         let ignored = ignored.as_ref().map(|ignored| format!("; {ignored}")).unwrap_or_default();
         let text = format!("postgres: cannot connect to {shown}: {}{ignored}", shown.quote(&refusal.text));
         let is_fatal = refusal.is_permanent && !self.has_connected.load(Relaxed);
-        let error = if is_fatal { BackendError::fatal(text) } else { BackendError::transient(text) };
+        let error =
+            if is_fatal { BackendError::fatal(text) } else { BackendError::transient(text).throttled_if(is_throttled) };
         match refusal.source.filter(|_| !shown.is_hidden()) {
             Some(source) => error.with_source(source),
             None => error,

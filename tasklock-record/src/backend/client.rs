@@ -93,7 +93,7 @@ pub(super) async fn limited<T>(request: impl Future<Output = StepResult<T>>) -> 
 /// For requests that change no lock, whether or not they arrive. Core then need not withdraw anything.
 pub(super) fn without_effect(error: BackendError) -> BackendError {
     match error.applied() {
-        Applied::Unknown => BackendError::transient(error.to_string()),
+        Applied::Unknown => error.to_transient(),
         Applied::No => error,
     }
 }

@@ -94,7 +94,9 @@ impl<S: RecordStore> Writer<S> {
                 Some(base) => Some(base),
                 None => {
                     is_fresh = true;
-                    let in_doubt = |error: BackendError| BackendError::unknown(error.to_string());
+                    let in_doubt = |error: BackendError| {
+                        BackendError::unknown(error.to_string()).throttled_if(error.is_throttled())
+                    };
                     self.read(slot).await.map_err(|error| if doubtful.is_empty() { error } else { in_doubt(error) })?
                 }
             };

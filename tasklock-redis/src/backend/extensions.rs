@@ -11,9 +11,9 @@ use tasklock_core::{
 
 use crate::{
     backend::lock::{RedisLock, first_ttl, millis},
-    connection::calls::MOST,
+    connection::{calls::MOST, cluster::Cluster},
     error,
-    layout::OwnerKey,
+    layout::{OwnerKey, slot_of},
     protocol::{
         rights,
         step::{Action, Answer, Attempt, Condition},
@@ -121,10 +121,12 @@ impl Checkup for RedisLock {
 
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async {
-            let mut findings = self.nodes.findings().await?;
-            findings.advice.extend(self.format.advice(|marker| self.nodes.read_marker(marker)).await?);
+            let on_markers = self.format.advice(|marker| self.nodes.read_marker(marker)).await?;
+            let marker = self.format.readable_marker();
+            let mut findings = self.nodes.findings(marker.as_ref()).await?;
+            findings.advice.extend(on_markers);
             let subject = "the ACL rules of this user";
-            let Some(marker) = self.format.readable_marker() else {
+            let Some(marker) = marker else {
                 findings.skip(subject, "the right to read the keys of the prefix");
                 return Ok(findings);
             };
@@ -134,6 +136,14 @@ impl Checkup for RedisLock {
             }
             Ok(findings)
         })
+    }
+
+    fn server_count(&self) -> usize {
+        self.nodes.cluster().map_or(1, Cluster::master_count)
+    }
+
+    fn server_of(&self, key: &Key) -> usize {
+        self.nodes.cluster().map_or(0, |cluster| cluster.number_of_master(slot_of(key)))
     }
 }
 

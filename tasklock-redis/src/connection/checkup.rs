@@ -8,7 +8,7 @@ use tasklock_core::{
 
 use crate::{
     config::replicas::Replicas,
-    connection::{link::Link, server::Role},
+    connection::{link::Link, server::Role, subscription::Deafness},
     error,
     layout::Marker,
     protocol::{format::DEFAULT_PREFIX, reply::text},
@@ -49,11 +49,23 @@ pub(crate) async fn findings(link: &Link, persist: Option<&str>) -> StepResult<F
     Ok(findings)
 }
 
-/// As [`findings`], for a server that decides alone, and not in a quorum.
-pub(crate) async fn of_master(link: &Link) -> StepResult<Findings> {
+/// As [`findings`], for a server that decides alone, and not in a quorum. `inbox` begins the name of a channel on this server.
+pub(crate) async fn of_master(link: &Link, inbox: &str) -> StepResult<Findings> {
     let mut findings = findings(link, Some(FORGETS)).await?;
+    if !link.is_deaf() {
+        let command = if link.server.role == Role::Node { "SPUBLISH" } else { "PUBLISH" };
+        // No client listens to this channel.
+        let refusal = link.command(redis::cmd(command).arg(format!("{inbox}probe")).arg("")).await.err();
+        findings
+            .advice
+            .extend(refusal.and_then(|error| Deafness::of(command, &error)).map(|deafness| deafness.advice()));
+    }
     // If `INFO` fails, the findings already say so.
-    findings.remarks.extend(Info::read(link).await.unwrap_or_default().on_failover(link.server.replicas));
+    let info = Info::read(link).await.unwrap_or_default();
+    findings.remarks.extend(info.on_failover(link.server.replicas));
+    if info.is_replica() {
+        findings.advise("the server is a replica", "let the address lead to its master: a replica grants no lock");
+    }
     if link.server.replicas.is_some()
         && let Some(refusal) = refusal_of_wait(link).await?
     {
@@ -78,7 +90,7 @@ async fn refusal_of_wait(link: &Link) -> StepResult<Option<String>> {
         return Err(BackendError::transient(format!("{error} (after the command WAIT, which `replicas` needs)")));
     };
     // A replica refuses `WAIT` with the general code `ERR`. It may be a master that a failover has just demoted.
-    let is_replica = async || Info::read(link).await.is_ok_and(|info| info.field("role") == Some("slave"));
+    let is_replica = async || Info::read(link).await.is_ok_and(|info| info.is_replica());
     let is_temporary = error.is_retryable() || !error::is_rejection(reply) && is_replica().await;
     Ok((!is_temporary).then(|| error::of_wait(reply)))
 }
@@ -136,17 +148,25 @@ pub(crate) fn with_address(mut findings: Findings, link: &Link) -> Findings {
 
 /// An answer to `INFO`.
 #[derive(Default, Debug)]
-struct Info(String);
+pub(super) struct Info(String);
 
 impl Info {
-    async fn read(link: &Link) -> StepResult<Self> {
-        Ok(Info(match link.command(&redis::cmd("INFO")).await? {
-            Value::VerbatimString { text, .. } => text,
-            other => text(&other).unwrap_or_default(),
-        }))
+    pub(super) async fn read(link: &Link) -> StepResult<Self> {
+        Ok(Self::of(&link.command(&redis::cmd("INFO")).await?))
     }
 
-    fn field(&self, name: &str) -> Option<&str> {
+    pub(super) fn of(answer: &Value) -> Self {
+        Info(match answer {
+            Value::VerbatimString { text, .. } => text.clone(),
+            other => text(other).unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn is_replica(&self) -> bool {
+        self.field("role") == Some("slave")
+    }
+
+    pub(super) fn field(&self, name: &str) -> Option<&str> {
         self.0.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
     }
 

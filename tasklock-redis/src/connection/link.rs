@@ -207,8 +207,7 @@ impl Link {
                             tracing::warn!(target: "tasklock", backend = "redis", "not connected: {error}");
                         }
                         // Every error may be temporary: an operator changes the password, or the server starts.
-                        let why = BackendError::transient(error.to_string());
-                        if !self.replace(State::Broken(why)) {
+                        if !self.replace(State::Broken(error.to_transient())) {
                             return;
                         }
                         pauses.wait().await;
@@ -253,9 +252,9 @@ impl Link {
         match answer {
             Ok(value) => {
                 if let Value::Array(answers) = &value {
-                    let ends = |v| reply::failure(v).is_some_and(|text| error::ends_connection_within(&text));
-                    if answers.iter().any(ends) {
-                        session.broken.notify_one();
+                    let mut failures = answers.iter().filter_map(reply::failure);
+                    if let Some(failure) = failures.find(|text| error::ends_connection_within(text)) {
+                        session.break_after(failure);
                     }
                 }
                 Ok(value)
@@ -266,7 +265,7 @@ impl Link {
 
     fn failed(session: &Session, e: RedisError) -> BackendError {
         if error::ends_connection(&e) {
-            session.broken.notify_one();
+            session.break_after(e.to_string());
         }
         error::failed(e)
     }

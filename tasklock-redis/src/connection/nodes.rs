@@ -6,9 +6,9 @@ use redis::{Cmd, Value};
 use tasklock_core::backend::{BackendError, Findings, Keys, StepResult};
 
 use crate::{
-    connection::{checkup, cluster::Cluster, confirmation::confirmed, node::Node},
+    connection::{balancer, checkup, cluster::Cluster, confirmation::confirmed, node::Node},
     error::rights,
-    layout::{Marker, slot::Slot},
+    layout::{INBOX, Marker, slot::Slot},
     protocol::{
         call::Call,
         format::Reading,
@@ -30,6 +30,13 @@ impl Nodes {
         match self {
             Nodes::One(_) => None,
             Nodes::Cluster(_) => Some(of()),
+        }
+    }
+
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        match self {
+            Nodes::One(_) => None,
+            Nodes::Cluster(cluster) => Some(cluster),
         }
     }
 
@@ -99,12 +106,20 @@ impl Nodes {
         }
     }
 
-    /// Returns which settings of the servers endanger locks.
-    pub(crate) async fn findings(&self) -> StepResult<Findings> {
-        match self {
-            Nodes::One(node) => checkup::of_master(&node.link).await,
-            Nodes::Cluster(cluster) => cluster.findings().await,
+    /// Returns which settings of the servers endanger locks. `marker` has a prefix that the user may write to.
+    pub(crate) async fn findings(&self, marker: Option<&Marker>) -> StepResult<Findings> {
+        let link = match self {
+            Nodes::One(node) => &node.link,
+            Nodes::Cluster(cluster) => return cluster.findings().await,
+        };
+        let mut findings = checkup::of_master(link, INBOX).await?;
+        match balancer::advice(link, marker).await {
+            Ok(advice) => findings.advice.extend(advice),
+            Err(error) => {
+                findings.skip("whether the address leads to one server", format!("one more connection ({error})"))
+            }
         }
+        Ok(findings)
     }
 
     /// Fails if a master refuses `WAIT` for good.

@@ -116,6 +116,14 @@ impl Server {
         }
     }
 
+    /// Returns the address, unless sentinels or the other nodes of a cluster have named the server.
+    pub(crate) fn single_endpoint(&self) -> Option<&Endpoint> {
+        match &self.place {
+            Place::Fixed(endpoint) if self.role == Role::Single => Some(endpoint),
+            _ => None,
+        }
+    }
+
     /// Opens both connections, and subscribes to the channels.
     pub(crate) async fn connect(&self, commands: Option<MultiplexedConnection>) -> StepResult<Session> {
         let (login, timeout) = match &self.place {
@@ -175,6 +183,7 @@ impl Server {
             commands,
             confirmer,
             broken,
+            failure: OnceLock::new(),
             inbox,
             deafness: OnceLock::new(),
             login: (endpoint.login.clone(), credentials),

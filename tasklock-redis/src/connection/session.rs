@@ -48,6 +48,8 @@ pub(crate) struct Session {
     /// The source of the password, and what it returned for these connections.
     pub(crate) login: (Login, Credentials),
     pub(crate) broken: Arc<Notify>,
+    /// The error of the call that has broken the session, if a call has.
+    pub(crate) failure: OnceLock<String>,
     pub(crate) bound: Arc<Bound>,
     /// Whether the session was replaced. Its notifications no longer count, even if a hanging call keeps it open.
     pub(crate) left: Arc<AtomicBool>,
@@ -99,10 +101,19 @@ impl Session {
         answers.pop().unwrap_or(Ok(Value::Nil))
     }
 
+    /// Lets the link replace this session.
+    pub(crate) fn break_after(&self, failure: String) {
+        _ = self.failure.set(failure);
+        self.broken.notify_one();
+    }
+
     /// Returns the reason when a call fails or the server no longer answers.
     pub(crate) async fn watch(&self) -> String {
         tokio::select! {
-            () = self.broken.notified() => "a call or the subscription failed, or the server is a replica".to_owned(),
+            () = self.broken.notified() => {
+                let cause = self.failure.get().map(|failure| format!(": {failure}"));
+                format!("a call or the subscription failed{}", cause.unwrap_or_default())
+            }
             why = heartbeat(Some(&self.commands)) => why,
             why = heartbeat(self.inbox.as_ref()) => why,
             why = self.renew_logins() => why,

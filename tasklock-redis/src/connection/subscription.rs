@@ -26,7 +26,7 @@ impl Deafness {
         Deafness { cause: "the server refuses `HELLO 3`".to_owned(), repair }
     }
 
-    /// Reads the answer to `SUBSCRIBE` or `SSUBSCRIBE`. Returns `None` if another attempt may succeed.
+    /// Reads the answer to a command that subscribes or publishes. Returns `None` if another attempt may succeed.
     pub(crate) fn of(command: &str, error: &BackendError) -> Option<Self> {
         let is_final = !error.is_retryable() && error::redirect(error).is_none();
         let repair = match error::source(error)?.code().filter(|_| is_final)? {
@@ -83,7 +83,7 @@ pub(crate) async fn subscribe(wire: &Wire, channels: &[String]) -> StepResult<Op
             Ok(Value::Push { .. }) => {}
             // A proxy has confirmed RESP3, but does not use it.
             Ok(_) => return Ok(Some(Deafness::without_resp3())),
-            Err(error) if error.is_retryable() => return Err(BackendError::transient(error.to_string())),
+            Err(error) if error.is_retryable() => return Err(error.to_transient()),
             Err(error) => return Deafness::of("SUBSCRIBE", &error).map(Some).ok_or(error),
         }
     }

@@ -43,7 +43,7 @@ impl Reading {
             Ok(_) => Ok(Reading::Present),
             Err(error) if error::is_refused(&error) => Ok(Reading::Forbidden(error)),
             // No step was sent, so the outcome of the caller's step is known.
-            Err(error) if error.is_retryable() => Err(BackendError::transient(error.to_string()).with_source(error)),
+            Err(error) if error.is_retryable() => Err(error.to_transient().with_source(error)),
             Err(error) => Err(error),
         }
     }

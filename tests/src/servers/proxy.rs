@@ -43,6 +43,43 @@ impl Proxy {
         .await
     }
 
+    /// Starts a load balancer, which leads its connections to these two servers in turn.
+    pub async fn balancing(first: u16, second: u16) -> Self {
+        let connections = AtomicUsize::new(0);
+        let forward = move |mut client, mut server| {
+            let goes_to_second = connections.fetch_add(1, Ordering::Relaxed) % 2 == 1;
+            async move {
+                if goes_to_second {
+                    server = TcpStream::connect(("127.0.0.1", second)).await.expect("the second server");
+                }
+                let _ = copy_bidirectional(&mut client, &mut server).await;
+            }
+        };
+        Self::with(first, forward).await
+    }
+
+    /// Starts a proxy that closes a connection when a packet of its client contains one of these texts.
+    pub async fn closing_at(server: u16, texts: &'static [&'static str]) -> Self {
+        Self::with(server, move |mut client, mut server| async move {
+            let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
+            let pass_requests = async {
+                let mut packet = vec![0; 1 << 16];
+                while let Ok(length @ 1..) = requests.read(&mut packet).await {
+                    let request = String::from_utf8_lossy(&packet[..length]);
+                    let is_unwanted = texts.iter().any(|text| request.contains(text));
+                    if is_unwanted || to_server.write_all(&packet[..length]).await.is_err() {
+                        return;
+                    }
+                }
+            };
+            tokio::select! {
+                () = pass_requests => {}
+                _ = copy(&mut replies, &mut to_client) => {}
+            }
+        })
+        .await
+    }
+
     /// Starts a proxy that stops each packet of a client that contains `text`. The receiver gets a value for it, and the packet goes
     /// on when that value is dropped.
     pub async fn stopping_at(server: u16, text: &'static [u8]) -> (Self, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {

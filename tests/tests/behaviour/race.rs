@@ -48,7 +48,7 @@ async fn a_sound_store_passes_and_keeps_no_lock() {
     let store = MemoryLock::new();
     let short = after(SECOND, Race::start(clients_of(&store)).unwrap()).await;
     let long = after(SECOND, Race::start_stress(clients_of(&store)).unwrap()).await;
-    assert_eq!((short.scores.len(), long.scores.len()), (2, 9));
+    assert_eq!((short.scores.len(), long.scores.len()), (2, 10));
     for report in [&short, &long] {
         assert_eq!(report.verdict(), Verdict::NoViolation, "{report:#?}");
         assert!(report.longest_outage.is_none() && report.losses.is_empty(), "{report:#?}");
@@ -67,7 +67,7 @@ async fn a_split_brain_shows_in_every_contest() {
     let early = race.report();
     assert_eq!(early.verdict(), Verdict::Unsafe);
     assert_eq!(contests_with(&early, ViolationKind::SecondWriter), [Contest::Value].into());
-    assert_eq!(contests_with(&early, ViolationKind::SecondHolder).len(), 8, "{early:#?}");
+    assert_eq!(contests_with(&early, ViolationKind::SecondHolder).len(), 9, "{early:#?}");
 
     let late = after(2 * SECOND, race).await;
     assert!(late.violations.len() == 100 && late.violation_count > 100, "{}", late.violation_count);
@@ -82,6 +82,48 @@ async fn a_lease_that_the_store_forgets_is_a_violation() {
     let report = after(SECOND, race).await;
     assert_eq!(contests_with(&report, ViolationKind::ForgottenLease), [Contest::Held].into(), "{report:#?}");
     assert!(matches!(&report.losses[..], [loss] if loss.reason == LossReason::Revoked), "{report:#?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn young_locks_are_held_at_any_moment_and_through_an_outage() {
+    let store = MemoryLock::new();
+    let (clients, faults): (Vec<_>, Vec<_>) = (0..3).map(|_| Faulty::new(store.clone())).unzip();
+    let race = Race::start_stress(clients.into_iter().map(|backend| Locker::new(backend).unwrap())).unwrap();
+    let observer = other(&store);
+    let fresh_leases = async || {
+        let keys = (0..16).map(|lane| format!("doctor-race-fresh-{lane}"));
+        let states = observer.inspect_all(keys).await.unwrap();
+        BTreeSet::from_iter(
+            states.iter().filter_map(|(key, state)| Some((key.to_string(), state.holder.as_ref()?.token))),
+        )
+    };
+    sleep(2 * SECOND).await;
+    let mut earlier = fresh_leases().await;
+    for _ in 0..12 {
+        sleep(Duration::from_millis(250)).await;
+        let present = fresh_leases().await;
+        assert!(!present.is_subset(&earlier), "no lock is younger than 250 ms");
+        earlier = present;
+    }
+
+    // Only renewals fail, so a holder could release its lock.
+    faults.iter().for_each(|faults| faults.always(Op::Renew, Fault::Refuse));
+    sleep(SECOND).await;
+    let held = fresh_leases().await;
+    sleep(2 * SECOND).await;
+    assert!(held.len() == 16 && fresh_leases().await == held, "{held:?}");
+    assert!(race.finish().await.violations.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_slowest_moment_shows_a_fault_that_is_too_short_for_an_outage() {
+    let (clients, faults) = faulty_clients();
+    let race = Race::start_stress(clients).unwrap();
+    sleep(SECOND).await;
+    assert_eq!(race.report().slowest_moment.unwrap().length, Duration::ZERO);
+    faults[0].next(Op::Inspect, Fault::DelayReply(SECOND));
+    let report = after(2 * SECOND, race).await;
+    assert!(report.longest_outage.is_none() && report.slowest_moment.unwrap().length >= SECOND, "{report:#?}");
 }
 
 #[tokio::test(start_paused = true)]

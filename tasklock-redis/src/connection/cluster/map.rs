@@ -44,6 +44,11 @@ impl Map {
         self.masters.get(usize::from(self.slots[slot.number()]).checked_sub(1)?)
     }
 
+    /// Returns the same number for all slots of one master.
+    pub(crate) fn number_of_master(&self, slot: Slot) -> usize {
+        self.slots[slot.number()].into()
+    }
+
     /// Notes the new master of a slot.
     pub(crate) fn moved(&mut self, slot: Slot, to: &str) {
         let place = self.place(to);

@@ -36,6 +36,14 @@ impl Cluster {
         Ok(page)
     }
 
+    pub(crate) fn master_count(&self) -> usize {
+        self.table().map.masters().len()
+    }
+
+    pub(crate) fn number_of_master(&self, slot: Slot) -> usize {
+        self.table().map.number_of_master(slot)
+    }
+
     /// Checks each master.
     pub(crate) async fn findings(&self) -> StepResult<Findings> {
         self.read_map().await?;
@@ -43,8 +51,9 @@ impl Cluster {
         for (_, slot) in masters {
             let ask = |node: Arc<Node>, _| async move {
                 // A node shows only at a subscription that it refuses the channels.
-                node.link.bind(slot, &self.client.inbox_of(slot)).await?;
-                let found = checkup::of_master(&node.link).await?;
+                let inbox = self.client.inbox_of(slot);
+                node.link.bind(slot, &inbox).await?;
+                let found = checkup::of_master(&node.link, &inbox).await?;
                 Ok(checkup::with_address(found, &node.link))
             };
             findings.append(self.follow(slot, ask).await?);

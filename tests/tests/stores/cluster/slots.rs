@@ -316,3 +316,22 @@ async fn some_configured_nodes_may_be_down() {
     lock.shutdown().await;
     assert!(lock.ping().await.is_err());
 }
+
+#[tokio::test]
+async fn a_drill_holds_locks_on_a_master_that_its_first_keys_miss() {
+    let cluster = RedisCluster::with(&["--cluster-node-timeout", "60000"]).await;
+    let last = RedisCluster::MASTERS - 1;
+    for lane in 0..16 {
+        let slot = cluster.slot_of(&format!("doctor-race-held-{lane}")).await;
+        if cluster.master_of(slot).await == last {
+            cluster.move_slot(slot, last, 0).await;
+        }
+    }
+    let clients = [cluster.locker().await, cluster.locker().await, cluster.locker().await];
+    let _race = tasklock::race::Race::start_stress(clients).unwrap();
+    for contest in ["held", "fresh"] {
+        let pattern = format!("*doctor-race-{contest}-*:owner");
+        let has_locks = async || cluster.nodes()[last].ask::<Vec<String>>(&["KEYS", &pattern]).await.len() >= 4;
+        eventually("the last master has locks of the drill", has_locks).await;
+    }
+}

@@ -10,7 +10,6 @@ use tasklock_tests::{
     soon,
     wait_queue::{got, waiting},
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 
 const POLLS: &str = "waiters poll";
 
@@ -106,23 +105,7 @@ async fn all_kinds_of_locks_work_without_channels() {
 #[tokio::test]
 async fn waiters_poll_behind_a_proxy_that_closes_the_connection_at_hello() {
     let server = RedisServer::start();
-    let proxy = Proxy::with(server.port(), |mut client, mut server| async move {
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
-        let requests = async {
-            let mut bytes = vec![0; 1 << 16];
-            while let Ok(read @ 1..) = from_client.read(&mut bytes).await {
-                let is_hello = bytes[..read].windows(7).any(|part| part == b"\nHELLO\r");
-                if is_hello || to_server.write_all(&bytes[..read]).await.is_err() {
-                    return;
-                }
-            }
-        };
-        tokio::select! {
-            () = requests => {}
-            _ = copy(&mut from_server, &mut to_client) => {}
-        }
-    })
-    .await;
+    let proxy = Proxy::closing_at(server.port(), &["\nHELLO\r"]).await;
     let here = connect(format!("redis://127.0.0.1:{}", proxy.port())).await.unwrap();
     waiters_get_the_lock(&here, &connect(server.url()).await.unwrap()).await;
 }
