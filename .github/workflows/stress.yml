@@ -22,6 +22,7 @@ jobs:
           - long
           - load
           - random
+          - partitions
           - bugs
           - upgrade
           - versions
@@ -40,6 +41,10 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: stress-${{ matrix.part }}
-      - run: cargo xtask stress ${{ matrix.part }}
+      # Network namespaces need root.
+      - if: matrix.part == 'partitions'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask stress partitions
+      - if: matrix.part != 'partitions'
+        run: cargo xtask stress ${{ matrix.part }}
         env:
           TASKLOCK_SCALE: ${{ matrix.part == 'random' && 10 || 1 }}

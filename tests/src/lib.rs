@@ -8,6 +8,7 @@ pub mod load;
 pub mod local;
 #[cfg(doctest)]
 mod pages;
+pub mod partitions;
 pub mod pools;
 pub mod processes;
 pub mod saved;

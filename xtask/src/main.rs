@@ -33,11 +33,11 @@ usage: cargo xtask <task>
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
                  further arguments go to each test program, and --no-run only builds
   stress         runs the long scenarios, traffic spikes, random tests with fresh
-                 seeds, the seeded bugs, the clients of all releases and the
-                 newest servers
-  stress PART    runs one of these: long, load, random, bugs, upgrade, versions or
-                 actix; a further argument selects tests, bugs or servers by a part
-                 of their names
+                 seeds, clusters that split, the seeded bugs, the clients of all
+                 releases and the newest servers
+  stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
+                 versions or actix; a further argument selects tests, bugs or
+                 servers by a part of their names
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every

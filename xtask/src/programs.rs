@@ -13,7 +13,7 @@ use std::{
 
 use self::{
     Source::{CondaForge, Debian, DebianUnpacked},
-    search::{CONDA_FOLDER, DEBIAN_FOLDER},
+    search::{CONDA_FOLDER, DEBIAN_FOLDER, GALERA},
 };
 use crate::{Failure, cargo, target};
 
@@ -35,6 +35,15 @@ const NEEDED: &[Program] = &[
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),
     Program::new("systemd-analyze", Debian, "systemd"),
+];
+
+/// What only `cargo xtask stress partitions` needs.
+const FOR_PARTITIONS: &[Program] = &[
+    Program::new("ip", Debian, "iproute2"),
+    Program::new(GALERA, Debian, "galera-4"),
+    Program::new("nft", Debian, "nftables"),
+    Program::new("rsync", Debian, "rsync"),
+    Program::new("wsrep_sst_rsync", DebianUnpacked, "mariadb-server"),
 ];
 
 const APT: &str = "/usr/bin/apt-get";
@@ -70,9 +79,13 @@ impl Program {
     }
 }
 
-/// The names of all programs.
+/// The names of all programs of `cargo xtask test`.
 pub(crate) fn all() -> Vec<&'static str> {
     NEEDED.iter().map(|program| program.name).collect()
+}
+
+pub(crate) fn for_partitions() -> Vec<&'static str> {
+    FOR_PARTITIONS.iter().map(|program| program.name).collect()
 }
 
 /// The value of `TASKLOCK_TEST_PROGRAMS` for tests in another target folder, so that they find the programs in this one.
@@ -88,7 +101,8 @@ pub(crate) fn out_of_reach() -> Vec<&'static str> {
 
 /// Installs those of these programs that are missing. Fails if one is still missing after that.
 pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
-    let missing = || NEEDED.iter().filter(|program| names.contains(&program.name) && !is_there(program.name));
+    let known = || NEEDED.iter().chain(FOR_PARTITIONS);
+    let missing = || known().filter(|program| names.contains(&program.name) && !is_there(program.name));
     let [installed, unpacked, from_conda] = [Debian, DebianUnpacked, CondaForge].map(|source| {
         missing().filter(|program| program.source == source).map(|program| program.package).collect::<Vec<_>>()
     });
@@ -110,7 +124,7 @@ fn is_there(name: &str) -> bool {
     search::find(name).is_some()
 }
 
-fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout.trim_ascii() == b"0")
 }
 

@@ -1,4 +1,4 @@
-//! `cargo xtask stress`: load, long random runs with fresh seeds, the seeded bugs, and all releases.
+//! `cargo xtask stress`: load, long random runs with fresh seeds, clusters that split, the seeded bugs, and all releases.
 
 mod random;
 
@@ -9,10 +9,13 @@ use crate::{Failure, bugs, cargo, programs, target, test, upgrade, versions, wor
 /// A part takes the filters for the names of its tests.
 type Part = fn(&[String]) -> Result<(), Failure>;
 
-const PARTS: [(&str, Part); 7] = [
+const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
+
+const PARTS: [(&str, Part); 8] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
+    ("partitions", partitions),
     ("bugs", seeded_bugs),
     ("upgrade", upgrade::run),
     ("versions", versions::run),
@@ -46,16 +49,27 @@ fn find(name: &str) -> Result<(&'static str, Part), Failure> {
 
 /// The modules `long`: the long scenarios on every store, very many keys, the tutorial and the dashboard.
 fn long(filters: &[String]) -> Result<(), Failure> {
-    run_modules("long", "dev", filters, None)
+    run_modules("long", "dev", filters, &[])
 }
 
 /// The modules `load`: traffic spikes. Each of these tests needs the whole machine, and optimized code.
 fn load(filters: &[String]) -> Result<(), Failure> {
-    run_modules("load", "stress", filters, Some("1"))
+    run_modules("load", "stress", filters, &[ONE_AT_A_TIME])
 }
 
-/// Without `threads`, as many tests run at once as in `cargo xtask test`.
-fn run_modules(module: &str, profile: &str, filters: &[String], threads: Option<&str>) -> Result<(), Failure> {
+/// The modules `partitions`: real clusters in network namespaces. Each test prints how long its faults have stalled the clients.
+fn partitions(filters: &[String]) -> Result<(), Failure> {
+    if !programs::is_root() {
+        return Err("this part creates network namespaces, so it needs root".into());
+    }
+    programs::ensure(&programs::for_partitions())?;
+    let seed = random::first_seed()?.to_string();
+    let variables = [ONE_AT_A_TIME, ("RUST_TEST_NOCAPTURE", "1"), ("TASKLOCK_SEED", &seed)];
+    run_modules("partitions", "dev", filters, &variables)
+        .map_err(|failure| format!("{failure}, with TASKLOCK_SEED={seed}").into())
+}
+
+fn run_modules(module: &str, profile: &str, filters: &[String], variables: &[(&str, &str)]) -> Result<(), Failure> {
     programs::ensure(&programs::all())?;
     // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
     let mut build = cargo::command("build");
@@ -68,7 +82,7 @@ fn run_modules(module: &str, profile: &str, filters: &[String], threads: Option<
         names.retain(|name| name.contains(&format!("::{module}::")));
         if !names.is_empty() {
             let mut tests = test::command(program);
-            tests.arg("--exact").args(names).envs(threads.map(|threads| ("RUST_TEST_THREADS", threads)));
+            tests.arg("--exact").args(names).envs(variables.iter().copied());
             jobs.push(tests);
         }
     }
@@ -120,6 +134,9 @@ mod tests {
     #[test]
     fn a_misspelt_part_names_the_others() {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
-        assert_eq!(failure, "there is no part laod: choose one of long, load, random, bugs, upgrade, versions, actix");
+        assert_eq!(
+            failure,
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, versions, actix"
+        );
     }
 }

@@ -17,9 +17,10 @@ use crate::{
 
 /// The test program with the servers. It takes longer than all others together.
 const STORES: &str = "stores";
-/// The test programs whose modules `long`, `load` and `versions` belong to `cargo xtask stress`.
+/// The test programs whose modules `long`, `load`, `partitions` and `versions` belong to `cargo xtask stress`.
 pub(crate) const WITH_STRESS: [&str; 5] = [STORES, "behaviour", "command", "axum", "groups"];
-pub(crate) const SKIP_STRESS: [&str; 3] = ["--skip=::long::", "--skip=::load::", "--skip=::versions::"];
+pub(crate) const SKIP_STRESS: [&str; 4] =
+    ["--skip=::long::", "--skip=::load::", "--skip=::partitions::", "--skip=::versions::"];
 
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let (name, arguments) = match arguments {

@@ -1,4 +1,7 @@
 //! A file in which processes record when they enter and leave a critical section.
+//!
+//! A line is `enter` or `leave`, the process ID, the fencing token or the tick, and the moment on the machine's monotonic clock. The
+//! moments give the order of the lines. Lines without a moment keep the order of the file.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -8,11 +11,30 @@ use std::{
     process,
 };
 
-use tasklock::FencingToken;
+use tasklock::{
+    FencingToken,
+    backend::{Clock, Mono},
+};
 
 /// The record of a critical section. A process that was killed inside leaves no exit.
 #[derive(Clone, Debug)]
 pub struct Journal(PathBuf);
+
+/// One line of a journal.
+#[derive(Clone, Copy, Debug)]
+pub struct Line {
+    /// Whether the process has entered. Otherwise, it has left.
+    pub is_entry: bool,
+    /// The process.
+    pub pid: u32,
+    /// The fencing token, or the tick of a job.
+    pub number: u64,
+    /// The moment.
+    pub at: Mono,
+}
+
+/// An entry that should have been impossible, and the reason.
+pub type Violation = (Line, String);
 
 impl Journal {
     /// Uses this file, which may not exist yet.
@@ -27,10 +49,16 @@ impl Journal {
         &self.0
     }
 
+    /// All entries, in their order.
+    #[must_use]
+    pub fn entries(&self) -> Vec<Line> {
+        self.lines().into_iter().filter(|line| line.is_entry).collect()
+    }
+
     /// Whether this process has ever entered.
     #[must_use]
     pub fn has_entered(&self, pid: u32) -> bool {
-        fs::read_to_string(&self.0).is_ok_and(|text| text.contains(&format!(" {pid} ")))
+        self.entries().iter().any(|line| line.pid == pid)
     }
 
     /// Checks that fencing tokens rose, and that only one process was inside at a time. Killed processes do not count.
@@ -41,59 +69,100 @@ impl Journal {
     /// If two processes were inside at the same time, or if a token did not rise.
     #[must_use]
     pub fn check(&self, killed: &HashSet<u32>) -> usize {
-        let text = fs::read_to_string(&self.0).expect("a journal");
-        let (mut inside, mut last, mut entries) = (None, 0, 0);
-        for line in text.lines() {
-            let words: Vec<&str> = line.split(' ').collect();
-            let [what, pid, token] = words[..] else { panic!("{line}") };
-            let (pid, token): (u32, u64) = (pid.parse().expect("a number"), token.parse().expect("a number"));
-            if what == "enter" {
-                assert!(
-                    inside.is_none_or(|other| killed.contains(&other)),
-                    "{line}: process {inside:?} already holds the lock"
-                );
-                assert!(token > last, "{line}: the last fencing token was {last}");
-                (inside, last, entries) = (Some(pid), token, entries + 1);
-            } else {
-                assert_eq!(inside.take(), Some(pid), "{line}: another process holds the lock");
+        let violations = self.violations(1, killed);
+        assert!(violations.is_empty(), "{violations:#?}");
+        self.entries().len()
+    }
+
+    /// The entries that found `places` others inside. With one place, also the entries whose token did not rise.
+    #[must_use]
+    pub fn violations(&self, places: usize, killed: &HashSet<u32>) -> Vec<Violation> {
+        let mut violations = Vec::new();
+        let mut inside = Vec::<(u32, u64)>::new();
+        let mut last_token = 0;
+        for line in self.lines() {
+            let holder = (line.pid, line.number);
+            if !line.is_entry {
+                inside.retain(|other| *other != holder);
+                continue;
             }
+            if inside.len() >= places {
+                inside.retain(|(pid, _)| !killed.contains(pid));
+            }
+            if inside.len() >= places {
+                violations.push((line, format!("{TWO_HOLDERS}: these processes and tokens are inside: {inside:?}")));
+            } else if places == 1 && line.number <= last_token {
+                violations.push((line, format!("the last fencing token was {last_token}")));
+            }
+            inside.push(holder);
+            last_token = line.number;
         }
-        entries
+        violations
+    }
+
+    /// The entries into a tick that had begun before.
+    #[must_use]
+    pub fn repeated_ticks(&self) -> Vec<Violation> {
+        let mut begun = HashSet::new();
+        let repeated = self.entries().into_iter().filter(|line| !begun.insert(line.number));
+        repeated.map(|line| (line, "the tick begins twice".to_owned())).collect()
     }
 
     /// The process that entered last, if it has not left.
     #[must_use]
     pub fn inside(&self) -> Option<u32> {
-        let text = fs::read_to_string(&self.0).ok()?;
-        text.lines().last()?.strip_prefix("enter ")?.split(' ').next()?.parse().ok()
+        self.lines().pop().filter(|line| line.is_entry).map(|line| line.pid)
     }
 
     /// How often each tick was started, and how often it was finished.
-    ///
-    /// # Panics
-    ///
-    /// If the file does not exist.
     #[must_use]
     pub fn ticks(&self) -> BTreeMap<u64, (u32, u32)> {
         let mut ticks = BTreeMap::<_, (u32, u32)>::new();
-        for line in fs::read_to_string(&self.0).expect("a journal").lines() {
-            let tick = line.rsplit(' ').next().and_then(|tick| tick.parse().ok()).expect("a tick");
-            let (begun, ended) = ticks.entry(tick).or_default();
-            *if line.starts_with("enter") { begun } else { ended } += 1;
+        for line in self.lines() {
+            let (begun, ended) = ticks.entry(line.number).or_default();
+            *if line.is_entry { begun } else { ended } += 1;
         }
         ticks
     }
 
     pub(super) fn enter(&self, token: FencingToken) -> io::Result<()> {
-        self.note("enter", token)
+        self.note("enter", token, now())
     }
 
     pub(super) fn leave(&self, token: FencingToken) -> io::Result<()> {
-        self.note("leave", token)
+        self.note("leave", token, now())
     }
 
-    fn note(&self, what: &str, token: FencingToken) -> io::Result<()> {
-        let line = format!("{what} {} {token}\n", process::id());
+    pub(super) fn note(&self, what: &str, token: FencingToken, at: Mono) -> io::Result<()> {
+        let line = format!("{what} {} {token} {}\n", process::id(), at.as_nanos());
         OpenOptions::new().append(true).create(true).open(&self.0)?.write_all(line.as_bytes())
     }
+
+    fn lines(&self) -> Vec<Line> {
+        let text = fs::read_to_string(&self.0).unwrap_or_default();
+        // A process may be writing the last line.
+        let whole_lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        let mut lines: Vec<_> = whole_lines.map(|line| parse(line).unwrap_or_else(|| panic!("{line}"))).collect();
+        lines.sort_by_key(|line| line.at);
+        lines
+    }
+}
+
+/// How the reason of a violation begins if too many processes were inside.
+pub const TWO_HOLDERS: &str = "two holders";
+
+/// The present moment, on the clock that all processes of the machine share.
+#[must_use]
+pub fn now() -> Mono {
+    Clock::current().now()
+}
+
+fn parse(line: &str) -> Option<Line> {
+    let mut words = line.split(' ');
+    Some(Line {
+        is_entry: words.next()? == "enter",
+        pid: words.next()?.parse().ok()?,
+        number: words.next()?.parse().ok()?,
+        at: Mono::from_nanos(words.next().unwrap_or("0").parse().ok()?),
+    })
 }

@@ -1,6 +1,7 @@
 //! Processes that tests stop and kill by real signals. A [`Worker`] is a process that runs [`program`] and carries out commands.
 
 mod account;
+pub mod contender;
 mod jobs;
 mod journal;
 pub(crate) mod nesting;
@@ -9,7 +10,7 @@ mod store;
 mod worker;
 
 pub use self::{
-    journal::Journal,
+    journal::{Journal, Line, TWO_HOLDERS, Violation, now},
     store::{Store, Totals},
     worker::{Stray, Worker, signal},
 };

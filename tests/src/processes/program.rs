@@ -21,6 +21,7 @@
 //! | `once KEY JOURNAL END TICK…` | runs a job for each tick; `END` is `finish` or `hang` | `done` |
 //! | `at_most_once …` | like `once`, but never repeats a run that was started | `done` |
 //! | `lead STORE KEY` | adds to the database at `STORE` while it is the leader, until the input ends | `candidate` |
+//! | `contend FOLDER` | uses many kinds of locks until the input ends, with a journal for each key in `FOLDER` | the keys |
 //! | `nest HELD WANTED` | runs a body under `HELD`, which acquires `WANTED` once that is held | `nested`; before that, `deadlock CYCLE` for each report |
 //! | `spawn` | starts another program, which sleeps | `spawned PID` |
 //! | `fork KEY drop` | forks a child that drops its copy of the guard, and sleeps | `forked PID` |
@@ -51,6 +52,7 @@ use tokio::{
 use super::{
     Journal,
     account::{Account, add},
+    contender::Activity,
     jobs::{Job, lead},
     nesting::{Deadlocks, nest},
 };
@@ -201,6 +203,22 @@ impl Process {
                 let (key, store) = ((*key).to_owned(), (*store).to_owned());
                 self.adding.spawn(lead(self.lock.clone(), key, store, self.end.subscribe()));
                 "candidate".to_owned()
+            }
+            ["contend", folder] => {
+                let mut keys = Vec::new();
+                for activity in Activity::all_of(&self.lock).await {
+                    keys.push(activity.key.clone());
+                    let journal = Journal::at(format!("{folder}/{}", activity.key));
+                    let running = activity.run(self.lock.clone(), journal);
+                    let mut ending = self.end.subscribe();
+                    self.adding.spawn(async move {
+                        tokio::select! {
+                            failed = running => failed,
+                            _ = ending.changed() => Ok(()),
+                        }
+                    });
+                }
+                keys.join(" ")
             }
             ["nest", held, wanted] => match nest(&self.lock, held, wanted).await {
                 Ok(()) => "nested".to_owned(),

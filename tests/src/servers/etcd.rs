@@ -46,6 +46,30 @@ impl Etcd {
         etcd
     }
 
+    /// Starts a member of a cluster on its own host, with the usual ports. `members` is the value of `--initial-cluster`.
+    #[must_use]
+    pub fn on_host(address: &str, members: &str) -> Self {
+        let port = 2379;
+        let mut command = member(address, port, 2380, 2380);
+        // The last flag of a name counts.
+        command.args(["--listen-client-urls=http://0.0.0.0:2379", "--listen-peer-urls=http://0.0.0.0:2380"]);
+        command.arg(format!("--initial-advertise-peer-urls=http://{address}:2380"));
+        command.arg(format!("--initial-cluster={members}"));
+        Etcd { process: Process::start(Folder::new(), command, move || accepts(port)), port }
+    }
+
+    /// Whether the member has a leader, and can read.
+    #[must_use]
+    pub fn is_healthy(&self) -> bool {
+        http_status(self.port, "/health") == Some(200)
+    }
+
+    /// Whether the member leads its cluster.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.status().is_some_and(|status| status["leader"] == status["header"]["member_id"])
+    }
+
     /// Runs `etcdctl` with words that spaces separate, and returns its output.
     pub fn ctl(&self, words: &str) -> String {
         run(&mut self.etcdctl(words))
@@ -171,11 +195,10 @@ impl Cluster {
 
     /// Waits until all members work, and returns the index of their leader.
     pub fn leader(&self) -> usize {
-        let is_leader = |status: Value| status["leader"] == status["header"]["member_id"];
         let mut leader = None;
         until("all members have a leader", || {
-            if self.members.iter().all(|member| http_status(member.port, "/health") == Some(200)) {
-                leader = self.members.iter().position(|member| member.status().is_some_and(is_leader));
+            if self.members.iter().all(Etcd::is_healthy) {
+                leader = self.members.iter().position(Etcd::is_leader);
             }
             leader.is_some()
         });

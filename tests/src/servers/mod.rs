@@ -12,6 +12,7 @@ mod folder;
 pub mod kubernetes;
 #[cfg(feature = "mysql")]
 pub mod mysql;
+mod network;
 mod ports;
 #[cfg(feature = "postgres")]
 pub mod postgres;
@@ -38,6 +39,7 @@ mod server;
 pub use self::{
     certificates::{make_certificates, make_own_authority, make_signed},
     folder::Folder,
+    network::{HOSTS, Network},
     ports::{accepts, first_line, free_port, http_status},
     process::{Process, is_alive},
     programs::{built, program, run},

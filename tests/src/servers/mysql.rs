@@ -1,6 +1,8 @@
 //! A server for the tests of MySQL.
 
-use std::{env, path::Path, process::Command};
+mod galera;
+
+use std::{env, ops::Deref, path::Path, process::Command};
 
 use crate::servers::{Folder, free_port, make_certificates};
 use tasklock::mysql::{MySqlConfig, MySqlLock, MySqlStore};
@@ -27,22 +29,27 @@ impl MySql {
     /// If the server does not start.
     #[must_use]
     pub fn with(folder: Folder, options: &[&str]) -> Self {
+        let mut command = program(install(&folder));
+        command.args(OPTIONS).args(options);
+        let server = Self::spawn(folder, command);
+        server.create_schema();
+        server
+    }
+
+    fn spawn(folder: Folder, mut command: Command) -> Self {
         let (port, socket) = (free_port(), folder.file("socket"));
-        // A server removes the temporary tables of others from a shared folder.
-        let places = [("datadir", folder.file("data")), ("tmpdir", folder.path().to_owned())];
-        let places = places.map(|(name, path)| format!("--{name}={}", path.display()));
-        let mut command = program(install(&places));
-        command.args(OPTIONS).args(places).args(["--bind-address=127.0.0.1", "--max-connections=1000"]).args(options);
+        command.args(places(&folder)).args(["--bind-address=127.0.0.1", "--max-connections=1000"]);
         command.arg(format!("--port={port}")).arg(format!("--socket={}", socket.display()));
         let is_ready = move || client(&socket, "DO 1").output().is_ok_and(|output| output.status.success());
-        let server = MySql { process: Process::start(folder, command, is_ready), port };
-        let schema =
-            MySqlConfig::from_url(&server.url()).expect("an address").schema().replace("\n-- GRANT", "\nGRANT");
+        MySql { process: Process::start(folder, command, is_ready), port }
+    }
+
+    fn create_schema(&self) {
+        let schema = MySqlConfig::from_url(&self.url()).expect("an address").schema().replace("\n-- GRANT", "\nGRANT");
         let (grant, table) = schema.split_once('\n').and_then(|(_, sql)| sql.split_once('\n')).expect("two statements");
-        server.admin(&format!(
+        self.admin(&format!(
             "SET sql_log_bin = 0; CREATE DATABASE shop; USE shop; CREATE USER service IDENTIFIED BY 'secret'; {table} {grant}"
         ));
-        server
     }
 
     /// Executes statements as root, and returns their rows, with tabs between the values.
@@ -55,10 +62,13 @@ impl MySql {
         self.admin(&format!("CREATE USER {name} IDENTIFIED BY 'secret'; GRANT {rights} TO {name}"));
         self.url().replacen("service", name, 1)
     }
+}
 
-    /// The folder with the socket and the certificates.
-    pub fn folder(&self) -> &Folder {
-        self.process.folder()
+impl Deref for MySql {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.process
     }
 }
 
@@ -114,7 +124,8 @@ impl Records for MySql {
 }
 
 /// Fills the data folder, and returns the name of the server's program. The variable `TASKLOCK_TEST_MYSQL` selects MySQL.
-fn install(places: &[String]) -> &'static str {
+fn install(folder: &Folder) -> &'static str {
+    let places = &places(folder);
     if env::var_os("TASKLOCK_TEST_MYSQL").is_some() {
         run(program("mysqld").args(OPTIONS).args(places).arg("--initialize-insecure"));
         return "mysqld";
@@ -123,6 +134,12 @@ fn install(places: &[String]) -> &'static str {
     install.args(OPTIONS.iter().filter(|option| !option.starts_with("--user"))).args(places);
     run(install.args(["--skip-test-db", "--auth-root-authentication-method=normal"]));
     "mariadbd"
+}
+
+/// A server removes the temporary tables of others from a shared folder, so it has its own.
+fn places(folder: &Folder) -> [String; 2] {
+    let places = [("datadir", folder.file("data")), ("tmpdir", folder.path().to_owned())];
+    places.map(|(name, path)| format!("--{name}={}", path.display()))
 }
 
 fn client(socket: &Path, sql: &str) -> Command {

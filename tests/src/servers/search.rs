@@ -9,6 +9,9 @@ use std::{
 /// The folders in the target folder for packages of conda-forge, and for unpacked packages of Debian.
 pub(crate) const CONDA_FOLDER: &str = "servers";
 pub(crate) const DEBIAN_FOLDER: &str = "debian";
+/// The library of Galera. As for any absolute path, the search finds only this file.
+#[allow(dead_code)] // without the feature `mysql`
+pub(crate) const GALERA: &str = "/usr/lib/galera/libgalera_smm.so";
 
 /// The file of a program.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {

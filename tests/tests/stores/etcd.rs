@@ -2,6 +2,7 @@
 
 mod cluster;
 mod members;
+mod partitions;
 mod security;
 
 use std::{

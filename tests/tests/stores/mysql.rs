@@ -2,6 +2,7 @@
 
 mod faults;
 mod logins;
+mod partitions;
 
 use tasklock::{
     LockError,

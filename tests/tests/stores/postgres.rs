@@ -13,6 +13,7 @@ mod keeping;
 mod late_writes;
 mod migration;
 mod notifications;
+mod partitions;
 mod passwords;
 mod pools;
 mod processes;

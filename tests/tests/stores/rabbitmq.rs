@@ -3,6 +3,7 @@
 mod connecting;
 mod format;
 mod input;
+mod partitions;
 mod processes;
 mod session;
 mod token;

@@ -14,6 +14,7 @@ mod logins;
 mod long;
 mod modes;
 mod outage;
+mod partitions;
 mod pools;
 mod releases;
 mod replicas;

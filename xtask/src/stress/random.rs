@@ -45,7 +45,7 @@ const PROGRAMS: [Program; 4] = [
 ];
 
 pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
-    let seed = number("TASKLOCK_SEED", 0..=u64::MAX / 2)?.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() * 1_000_000);
+    let seed = first_seed()?;
     let factor = number("TASKLOCK_SCALE", 1..=1_000_000)?.unwrap_or(1);
     let replay = format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={factor} cargo xtask stress random");
     println!("{replay}");
@@ -77,6 +77,11 @@ pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
         return Err(format!("no random test matches {filters:?}").into());
     }
     runner::run(jobs).map_err(|failure| format!("{failure}. To replay one test: {replay} NAME").into())
+}
+
+/// The seed of the variable `TASKLOCK_SEED`, or a fresh one.
+pub(super) fn first_seed() -> Result<u64, Failure> {
+    Ok(number("TASKLOCK_SEED", 0..=u64::MAX / 2)?.unwrap_or(UNIX_EPOCH.elapsed()?.as_secs() * 1_000_000))
 }
 
 /// Outside its range, a number would look like a failure of each test.

@@ -31,6 +31,8 @@ pub struct Settings {
     pub tls: bool,
     /// Further lines of `postgresql.conf`.
     pub configuration: Vec<String>,
+    /// The port, in place of a free one.
+    pub port: Option<u16>,
 }
 
 /// A server with its own port and folder. The server ends when dropped, or with the test process.
@@ -63,7 +65,7 @@ impl Postgres {
     }
 
     fn in_folder(folder: Folder, settings: &Settings) -> Self {
-        let (port, status) = (free_port(), folder.file("data/postmaster.pid"));
+        let (port, status) = (settings.port.unwrap_or_else(free_port), folder.file("data/postmaster.pid"));
         configure(&folder, port, settings);
         hand_over(&folder);
         let mut postgres = command(&folder, "postgres");
@@ -80,11 +82,17 @@ impl Postgres {
     /// If the replica does not start.
     #[must_use]
     pub fn replica(&self) -> Self {
+        Self::replica_of(&self.admin_url(), &Settings::default())
+    }
+
+    /// Starts a replica of the server with this address.
+    #[must_use]
+    pub fn replica_of(admin_url: &str, settings: &Settings) -> Self {
         let folder = Folder::new();
         hand_over(&folder);
         let options = ["-D", "data", "--write-recovery-conf", "--checkpoint=fast", "--no-sync", "-d"];
-        run(command(&folder, "pg_basebackup").args(options).arg(self.admin_url()));
-        Self::in_folder(folder, &Settings::default())
+        run(command(&folder, "pg_basebackup").args(options).arg(admin_url));
+        Self::in_folder(folder, settings)
     }
 
     /// Starts a replica, and waits until commits wait for it.

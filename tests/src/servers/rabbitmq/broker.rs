@@ -8,7 +8,7 @@ use crate::servers::{
 
 const COOKIE: &str = "TASKLOCKTESTS";
 /// Without `+sbwt none`, idle threads of Erlang spin, and take processors from other tests.
-const ERLANG: &str = "-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none";
+const ERLANG: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
 
 /// The broker accepts OAuth 2 tokens that are signed with this key.
 const TOKEN_KEY: &str = "tasklocktasklocktasklocktasklock";
@@ -25,6 +25,8 @@ pub struct Settings {
     /// Whether the broker also accepts TLS, with a certificate for `localhost`. It then accepts two more logins: the certificate
     /// `client.pem` of the user `client`, and the tokens of [`Broker::token`].
     pub tls: bool,
+    /// The IP address of a host that the broker has for itself. It then uses the usual ports, and other nodes can reach it.
+    pub host: Option<String>,
 }
 
 /// A broker with its own node, ports, folder and name server. The broker ends when dropped, or with the test process.
@@ -32,6 +34,7 @@ pub struct Settings {
 pub struct Broker {
     process: Process,
     _names: Process,
+    node: String,
     port: u16,
     tls_port: u16,
     environment: Vec<(&'static str, String)>,
@@ -69,7 +72,12 @@ impl Broker {
     pub fn start(settings: Settings) -> Self {
         let home = Folder::new();
         let file = |name: &str| home.file(name).display().to_string();
-        let [port, tls_port, names, cluster] = [(); 4].map(|()| free_port());
+        let [port, tls_port, names, cluster] =
+            if settings.host.is_some() { [5672, 5671, 4369, 25672] } else { [(); 4].map(|()| free_port()) };
+        let address = settings.host.as_deref().unwrap_or("127.0.0.1");
+        // By default, nodes notice only after a minute that another one is silent.
+        let kernel = if settings.host.is_some() { "net_ticktime 4" } else { "inet_dist_use_interface {127,0,0,1}" };
+        let node = format!("tasklock{port}@{}", settings.host.as_deref().unwrap_or("localhost"));
         let write = |name: &str, text: &str| fs::write(home.file(name), text).expect("a file");
         write(".erlang.cookie", COOKIE);
         fs::set_permissions(home.file(".erlang.cookie"), fs::Permissions::from_mode(0o400)).expect("a mode");
@@ -84,12 +92,13 @@ impl Broker {
             ("PATH", path.to_string_lossy().into_owned()),
             ("HOME", home.path().display().to_string()),
             ("ERL_EPMD_PORT", names.to_string()),
-            ("ERL_EPMD_ADDRESS", "127.0.0.1".to_owned()),
-            ("RABBITMQ_NODENAME", format!("tasklock{port}@localhost")),
-            ("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1".to_owned()),
+            ("ERL_EPMD_ADDRESS", address.to_owned()),
+            ("RABBITMQ_NODENAME", node.clone()),
+            ("RABBITMQ_USE_LONGNAME", settings.host.is_some().to_string()),
+            ("RABBITMQ_NODE_IP_ADDRESS", if settings.host.is_some() { "0.0.0.0" } else { address }.to_owned()),
             ("RABBITMQ_NODE_PORT", port.to_string()),
             ("RABBITMQ_DIST_PORT", cluster.to_string()),
-            ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", ERLANG.to_owned()),
+            ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", format!("-kernel {kernel} {ERLANG}")),
             ("RABBITMQ_MNESIA_BASE", file("data")),
             ("RABBITMQ_LOG_BASE", file("logs")),
             ("RABBITMQ_CONF_ENV_FILE", file("none")),
@@ -99,12 +108,12 @@ impl Broker {
         ];
         // The broker would start a name server that outlives it.
         let (mut epmd, mut server) = (program("epmd"), program("setsid"));
-        epmd.args(["-address", "127.0.0.1", "-port", &names.to_string()]);
+        epmd.args(["-address", address, "-port", &names.to_string()]);
         let _names = Process::start(Folder::new(), epmd, move || accepts(names));
         // Linux shares the processors among sessions. Among the threads of the tests, Erlang would need minutes to start.
         server.arg(program("rabbitmq-server").get_program()).envs(environment.iter().cloned());
         let is_ready = move || accepts(port) && (!settings.tls || accepts(tls_port));
-        Broker { process: Process::start(home, server, is_ready), _names, port, tls_port, environment }
+        Broker { process: Process::start(home, server, is_ready), _names, node, port, tls_port, environment }
     }
 
     /// The address of the broker.
@@ -140,7 +149,7 @@ impl Broker {
     /// The log of the broker.
     #[must_use]
     pub fn log(&self) -> String {
-        fs::read_to_string(self.folder().file(&format!("logs/{}.log", self.node()))).unwrap_or_default()
+        fs::read_to_string(self.folder().file(&format!("logs/{}.log", self.node))).unwrap_or_default()
     }
 
     /// An OAuth 2 token with all permissions that expires after this time.
@@ -191,10 +200,6 @@ impl Broker {
     pub async fn memory(&self) -> u64 {
         let bytes = self.control(&["eval", "erlang:memory(total)."]).await;
         bytes.trim().parse::<u64>().expect("a number") >> 20
-    }
-
-    fn node(&self) -> String {
-        format!("tasklock{}@localhost", self.port)
     }
 }
 
