@@ -10,7 +10,9 @@
 //! | `inbox` | passes notifications to their waiters |
 //! | `listener` | keeps the connection that receives notifications |
 //! | `checkup` | finds settings that would break a promise |
+//! | `balancer` | finds an address that leads to several servers |
 
+pub(crate) mod balancer;
 mod cancel;
 pub(crate) mod checkup;
 pub(crate) mod dialer;

@@ -8,7 +8,7 @@ use crate::{exit::Failure, output};
 /// Further lines of a finding begin below its result.
 const INDENT: &str = "              ";
 const TEMPORARY: &str =
-    "run `tasklock doctor` again. If this error stays, check the address, the server, and any proxy before it";
+    "this error may pass. If it stays, correct what the message names, or read the log of the server and of any proxy";
 const PERMANENT: &str = "correct what this message names: a retry does not help";
 
 #[derive(Default)]

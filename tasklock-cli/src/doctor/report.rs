@@ -32,7 +32,7 @@ pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
             let was_shut_out = report.scores.iter().any(|score| score.won == 0 && score.rejected > 0);
             let needs = match error {
                 Some(error) => format!("a store that serves all clients until the end. One error was: {error}"),
-                None if was_shut_out => "a time when no other doctor runs".to_owned(),
+                None if was_shut_out => "a pause of one ttl after any other run of doctor".to_owned(),
                 None => "more time: run `tasklock doctor --stress 1m`".to_owned(),
             };
             // An operator causes the failures of a drill on purpose.

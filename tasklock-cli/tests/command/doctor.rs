@@ -108,8 +108,8 @@ async fn each_client_keeps_one_connection_to_postgres() {
     let sessions = async || server.count("SELECT FROM pg_stat_activity WHERE usename = 'service'").await;
     eventually("the four clients have four connections", async || sessions().await == 4).await;
     interrupt(doctor).await;
-    // Each of five clients needs a second connection while it connects, and one connection reads the revision.
-    assert_eq!(proxy.accepted(), 11);
+    // Each of five clients needs a second connection while it connects. One reads the revision, and six compare their servers.
+    assert_eq!(proxy.accepted(), 17);
 }
 
 mod long {

@@ -77,6 +77,17 @@ impl Findings {
         self.unchecked.push(Unchecked { subject: subject.into(), needs: needs.into() });
     }
 
+    /// Adds the outcome of the check for an address that leads to several servers.
+    #[doc(hidden)]
+    pub fn add_check_of_the_address(&mut self, outcome: StepResult<Option<Advice>>) {
+        match outcome {
+            Ok(advice) => self.advice.extend(advice),
+            Err(error) => {
+                self.skip("whether the address leads to one server", format!("one more connection ({error})"))
+            }
+        }
+    }
+
     /// Adds the findings of further checks.
     pub fn append(&mut self, other: Findings) {
         self.advice.extend(other.advice);

@@ -174,7 +174,7 @@ impl Scoreboard {
         } else if answers < FEWEST_ANSWERS * self.clients as u64 {
             Some("the store answered too few attempts in this time")
         } else if tally.won == 0 {
-            Some("no client got the key: another doctor holds it, or a killed one whose lease has not expired")
+            Some("no client got the key, because a lease from outside this race held it")
         } else {
             None
         }

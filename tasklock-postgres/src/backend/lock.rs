@@ -25,7 +25,7 @@ use tokio::{
 use crate::{
     backend::batches::{Batches, Outcome},
     config::settings::PostgresConfig,
-    connection::{checkup, dialer::Dialer, inbox::Inbox, listener::Listener, pool::Connections},
+    connection::{balancer, checkup, dialer::Dialer, inbox::Inbox, listener::Listener, pool::Connections},
     layout::{requirements, schema},
     protocol::{
         isolation::ReadCommitted,
@@ -60,6 +60,7 @@ const SWEPT: u64 = 500;
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
     pool: Arc<dyn Pool>,
+    dialer: Arc<Dialer>,
     batches: Option<Arc<Batches>>,
     max_in_flight: usize,
     inbox: Arc<Inbox>,
@@ -100,13 +101,15 @@ impl PostgresConfig {
         let (clock, (to, events)) = (Clock::current(), unbounded_channel());
         let (runtime, inbox) = (dialer.runtime().clone(), Arc::new(Inbox::new(clock, to)));
         let borrower = (self.pool.is_none() && direct.is_none() && revision >= SHARES_THE_LISTENER).then_some(own);
-        let listener = Arc::new(Listener::new(direct.unwrap_or(dialer), pool.clone(), borrower, inbox.clone()));
+        let listener =
+            Arc::new(Listener::new(direct.unwrap_or_else(|| dialer.clone()), pool.clone(), borrower, inbox.clone()));
         let (mut background, listening) = (JoinSet::new(), listener.start().await?);
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
         let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
         Ok(PostgresLock {
             pool,
+            dialer,
             max_in_flight: connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
             batches,
             inbox,
@@ -380,7 +383,11 @@ impl Checkup for PostgresLock {
     }
 
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
-        Box::pin(checkup::findings(&*self.pool, self.listener.advice()))
+        Box::pin(async {
+            let mut findings = checkup::findings(&*self.pool, self.listener.advice()).await?;
+            findings.add_check_of_the_address(balancer::advice(&self.dialer).await);
+            Ok(findings)
+        })
     }
 }
 

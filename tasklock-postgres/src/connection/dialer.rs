@@ -69,19 +69,24 @@ impl Dialer {
     /// Returns a connection, and the number of its host. No error is fatal after the first success, because the server may get a
     /// new password or certificate before this client does.
     pub(super) async fn dial(&self) -> StepResult<(usize, Link)> {
-        match self.any_host().await {
-            Ok((host, link)) => {
-                self.first.store(host, Relaxed);
-                self.has_connected.store(true, Relaxed);
-                Ok((host, link))
-            }
-            Err(refusal) => Err(self.error(refusal)),
-        }
+        let (host, link) = self.dial_from(self.first.load(Relaxed)).await?;
+        self.first.store(host, Relaxed);
+        self.has_connected.store(true, Relaxed);
+        Ok((host, link))
     }
 
-    async fn any_host(&self) -> Result<(usize, Link), Refusal> {
+    /// Tries the hosts from this one on. Later connections still begin with the host that worked before.
+    pub(super) async fn dial_from(&self, first: usize) -> StepResult<(usize, Link)> {
+        self.any_host(first).await.map_err(|refusal| self.error(refusal))
+    }
+
+    pub(super) fn host_count(&self) -> usize {
+        self.target.endpoints.len()
+    }
+
+    async fn any_host(&self, first: usize) -> Result<(usize, Link), Refusal> {
         let credentials = &self.target.login.credentials().await.map_err(Refusal::of_credentials)?;
-        let (hosts, first) = (&self.target.endpoints, self.first.load(Relaxed));
+        let hosts = &self.target.endpoints;
         let attempt = |host: usize| async move {
             let link = self.at(&hosts[host], credentials).await;
             link.map(|link| (host, link))

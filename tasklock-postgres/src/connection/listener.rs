@@ -34,11 +34,13 @@ const DISCARDED: Duration = Duration::from_millis(250);
 /// The process of the server behind a connection. It changes behind a pooler.
 const BACKEND: &str = "SELECT pg_backend_pid()";
 /// Two databases have different answers. A number, because the text of a time depends on the settings of the connection.
-const DATABASE: &str =
+pub(super) const DATABASE: &str =
     "SELECT concat_ws(' ', (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint, current_database())";
 /// The limit is that of `tasklock.can_notify`.
 const QUEUE_IS_FULL: &str = "pg_notification_queue_usage() >= 0.9";
 const FULL_QUEUE: &str = "the server's queue of notifications is full";
+const OTHER_DATABASE: &str = "postgres: two connections have reached different databases: the address leads to several servers, or \
+                              `direct` leads to another database than the address";
 const POOLER: &str =
     "the address belongs to a connection pooler, so waiters poll: add `direct=` with the address of the server";
 
@@ -98,10 +100,17 @@ impl Listener {
                 "add `direct=` with the address of the server, or of a pooler in session mode: a waiter can get a free lock \
                  0.9 s late",
             ),
-            Obstacle::Failed(error) => Advice::new(
-                format!("waiters poll: {error}"),
-                "allow one more connection for each process, with `LISTEN` and `NOTIFY`: a waiter can get a free lock 0.9 s late",
-            ),
+            Obstacle::Failed(error) => {
+                let change = if error.is_throttled() {
+                    "allow one more connection for each process"
+                } else {
+                    "correct what this message names"
+                };
+                Advice::new(
+                    format!("waiters poll: {error}"),
+                    format!("{change}: a waiter can get a free lock 0.9 s late"),
+                )
+            }
         })
     }
 
@@ -158,9 +167,7 @@ impl Listener {
         match self.probe(&session, notified).await {
             Ok(Probe::Server(backend)) => Ok(Ok((Arc::new(session), backend))),
             Ok(Probe::Pooler) => Ok(Err(Obstacle::Pooler)),
-            Ok(Probe::OtherDatabase) => {
-                Err(BackendError::fatal("postgres: `direct` leads to another database than the address"))
-            }
+            Ok(Probe::OtherDatabase) => Err(BackendError::fatal(OTHER_DATABASE)),
             Err(error) => Ok(Err(Obstacle::Failed(error))),
         }
     }

@@ -57,7 +57,18 @@ struct Counts {
 impl Session {
     /// Connects to the primary server. `notified` receives the text of each notification, and lives as long as the connection.
     pub(super) async fn open(dialer: &Arc<Dialer>, notified: impl Fn(&str) + Send + 'static) -> StepResult<Self> {
-        let (host, Link { client, mut messages, cancel }) = dialer.dial().await?;
+        let (host, link) = dialer.dial().await?;
+        Ok(Self::drive(dialer, host, link, notified))
+    }
+
+    /// Connects to the first primary from this host on.
+    pub(super) async fn open_from(dialer: &Arc<Dialer>, first: usize) -> StepResult<Self> {
+        let (host, link) = dialer.dial_from(first).await?;
+        Ok(Self::drive(dialer, host, link, |_| {}))
+    }
+
+    fn drive(dialer: &Arc<Dialer>, host: usize, link: Link, notified: impl Fn(&str) + Send + 'static) -> Self {
+        let Link { client, mut messages, cancel } = link;
         let (counts, (in_use, unused), (end, ended)) =
             (Arc::<Counts>::default(), oneshot::channel(), watch::channel(None));
         let session = Session { client, dialer: dialer.clone(), host, counts: counts.clone(), ended, _in_use: in_use };
@@ -95,7 +106,7 @@ impl Session {
                 () = cancel_the_rest => {}
             }
         });
-        Ok(session)
+        session
     }
 
     /// Executes statements, within the time limit of the address.

@@ -113,12 +113,7 @@ impl Nodes {
             Nodes::Cluster(cluster) => return cluster.findings().await,
         };
         let mut findings = checkup::of_master(link, INBOX).await?;
-        match balancer::advice(link, marker).await {
-            Ok(advice) => findings.advice.extend(advice),
-            Err(error) => {
-                findings.skip("whether the address leads to one server", format!("one more connection ({error})"))
-            }
-        }
+        findings.add_check_of_the_address(balancer::advice(link, marker).await);
         Ok(findings)
     }
 

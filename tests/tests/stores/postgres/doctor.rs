@@ -2,7 +2,10 @@
 
 use tasklock_tests::{
     eventually,
-    servers::postgres::{Bouncer, Postgres, SECOND_REVISION, Settings, locker, own_server, shared},
+    servers::{
+        Proxy,
+        postgres::{Bouncer, Postgres, SECOND_REVISION, Settings, locker, own_server, shared, url_at},
+    },
 };
 
 async fn advice(url: &str) -> Vec<String> {
@@ -78,4 +81,21 @@ async fn polling_behind_a_pooler_is_found() {
     let pooler = Bouncer::start(server);
     the_advice(&pooler.url(), "add `direct=`").await;
     assert_eq!(advice(&format!("{}?direct={}", pooler.url(), server.url())).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_that_leads_to_several_servers_is_found() {
+    let (first, second) = (own_server().await, own_server().await);
+    let of_hosts = |one: u16, other: u16| format!("postgres://service@127.0.0.1:{one},127.0.0.1:{other}/postgres");
+    the_advice(&of_hosts(first.port(), second.port()), "leads to 2 servers").await;
+    let replica = first.replica();
+    let names_servers = |advice: Vec<String>| advice.iter().any(|advice| advice.contains("leads to 2 servers"));
+    assert!(!names_servers(advice(&of_hosts(replica.port(), first.port())).await));
+
+    let with_replica = Proxy::balancing(first.port(), replica.port()).await;
+    let found = advice(&url_at(with_replica.port())).await;
+    assert!(!found.concat().contains("one more connection") && names_servers(found));
+    let with_primary = Proxy::balancing(first.port(), second.port()).await;
+    let error = tasklock::connect(url_at(with_primary.port())).await.unwrap_err();
+    assert!(error.to_string().contains("the address leads to several servers"), "{error}");
 }
