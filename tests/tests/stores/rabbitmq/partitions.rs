@@ -43,16 +43,16 @@ impl Cluster for Nodes {
         if network.on_each_host(|host| accepts(self.0[host].port())).contains(&false) {
             return None;
         }
-        let running = self.0[0].control(&["eval", "length(rabbit_nodes:all_running())."]).await;
-        // `list_queues` would wait a minute for the other nodes, which cannot resolve the name of this machine.
-        let leaders = format!(
-            r#"[Leader || Queue <- rabbit_amqqueue:list(), {{Name, Leader}} <- [amqqueue:get_pid(Queue)],
-                lists:suffix("{}", atom_to_list(Name))]."#,
+        // `list_queues` would wait a minute for the other nodes. The expression fails while this node restarts.
+        let state = format!(
+            r#"catch {{length(rabbit_nodes:all_running()), rabbit_node_monitor:partitions(),
+                [Leader || Queue <- rabbit_amqqueue:list(), {{Name, Leader}} <- [amqqueue:get_pid(Queue)],
+                    lists:suffix("{}", atom_to_list(Name))]}}."#,
             LONG_KEYS[0]
         );
-        let leaders = self.0[0].control(&["eval", &leaders]).await;
+        let state = self.0[0].control(&["eval", &state]).await;
+        let leaders = state.strip_prefix("{3,[],")?;
         // Before the clients start, there is no queue.
-        let leader = HOSTS.into_iter().find(|host| leaders.contains(&Network::address(*host))).unwrap_or(0);
-        (running.trim() == "3").then_some(leader)
+        Some(HOSTS.into_iter().find(|host| leaders.contains(&Network::address(*host))).unwrap_or(0))
     }
 }
