@@ -1,8 +1,10 @@
 //! What the running bodies hold. [`current`] returns the lease of the innermost one.
 
 use std::{
+    cell::RefCell,
     future::Future,
     iter::successors,
+    mem::ManuallyDrop,
     slice,
     sync::{
         Arc,
@@ -21,8 +23,13 @@ use crate::{
     options::{OnLost, Options},
 };
 
+thread_local! {
+    /// The innermost running body. It is empty outside of [`Frame::enter`], so it needs no destructor. Without one, it outlives all
+    /// other values of its thread, among them a runtime that still has bodies to drop. tokio's `task_local!` would panic there.
+    static RUNNING: ManuallyDrop<RefCell<Option<Arc<Frame>>>> = const { ManuallyDrop::new(RefCell::new(None)) };
+}
+
 tokio::task_local! {
-    static RUNNING: Arc<Frame>;
     /// Only in the task of a detached body.
     static CALLER: Arc<Caller>;
 }
@@ -81,7 +88,7 @@ impl Frame {
             task: try_id(),
             is_cancellable: AtomicBool::new(on_lost == OnLost::Cancel),
             lends: AtomicBool::new(false),
-            around: RUNNING.try_with(Arc::clone).ok(),
+            around: running(Arc::clone),
             caller: CALLER.try_with(Arc::clone).ok(),
         };
         if frame.caller.is_some() {
@@ -92,7 +99,16 @@ impl Frame {
 
     /// Makes this the running body during `code`.
     pub(super) fn enter<R>(self: &Arc<Self>, code: impl FnOnce() -> R) -> R {
-        RUNNING.sync_scope(self.clone(), code)
+        /// Restores the body around this one, also after a panic.
+        struct Restore(Option<Arc<Frame>>);
+        impl Drop for Restore {
+            fn drop(&mut self) {
+                drop(RUNNING.with(|running| running.replace(self.0.take())));
+            }
+        }
+
+        let _restore = Restore(RUNNING.with(|running| running.replace(Some(self.clone()))));
+        code()
     }
 
     pub(super) fn leases(&self) -> &[Lease] {
@@ -135,12 +151,12 @@ impl Frame {
 impl Bodies {
     /// Returns the bodies that wait for the calling code, or `None` outside a body.
     pub(super) fn here() -> Option<Self> {
-        RUNNING.try_with(|frame| Bodies { innermost: frame.clone(), task: try_id() }).ok()
+        running(|frame| Bodies { innermost: frame.clone(), task: try_id() })
     }
 
     /// Whether the calling code still runs in these bodies. A future can move to another task while it waits.
     pub(super) fn are_here(&self) -> bool {
-        self.task == try_id() && RUNNING.try_with(|frame| Arc::ptr_eq(frame, &self.innermost)).unwrap_or(false)
+        self.task == try_id() && running(|frame| Arc::ptr_eq(frame, &self.innermost)).unwrap_or(false)
     }
 
     pub(super) fn keep_a_lock(&self) -> bool {
@@ -216,6 +232,11 @@ impl Drop for Awaiting {
     }
 }
 
+/// Calls `read` with the innermost running body. Returns `None` outside a body.
+fn running<R>(read: impl FnOnce(&Arc<Frame>) -> R) -> Option<R> {
+    RUNNING.with(|running| running.borrow().as_ref().map(read))
+}
+
 /// Returns the lease of the running `synchronized` body. If bodies are nested, this is the lease of the innermost one. Returns
 /// `None` outside a body, and in tasks that the body has spawned.
 ///
@@ -233,18 +254,18 @@ impl Drop for Awaiting {
 /// ```
 #[must_use]
 pub fn current() -> Option<Lease> {
-    RUNNING.try_with(|frame| frame.lease.clone()).ok()
+    running(|frame| frame.lease.clone())
 }
 
 /// Returns whether the calling code runs under a lock of this locker that is still held.
 pub(crate) fn is_under_lock(driver: &Arc<Driver>) -> bool {
     let is_own = |frame: &Frame| frame.locker == driver.id() && frame.lease.is_held();
-    RUNNING.try_with(|frame| frame.blocked(try_id()).any(is_own)).unwrap_or(false)
+    running(|frame| frame.blocked(try_id()).any(is_own)).unwrap_or(false)
 }
 
 /// Runs the synchronous code of the running body, which nothing can cancel.
 pub(crate) fn blocking<R>(body: impl FnOnce() -> R) -> R {
-    let _ = RUNNING.try_with(|frame| frame.is_cancellable.store(false, Ordering::Relaxed));
+    running(|frame| frame.is_cancellable.store(false, Ordering::Relaxed));
     body()
 }
 
@@ -267,14 +288,14 @@ pub(crate) fn would_wait_for_itself(driver: &Arc<Driver>, key: &Key, options: &O
             }
         })
     };
-    RUNNING.try_with(search).unwrap_or(false)
+    running(search).unwrap_or(false)
 }
 
 /// Lets the running body acquire its leases again, for one caller at a time.
 ///
 /// `#[synchronized]` wraps a future that its function returns. That future may come from a function with the same key.
 pub fn lend(leases: &[Lease]) {
-    let _ = RUNNING.try_with(|frame| frame.lends.fetch_or(!leases.is_empty(), Ordering::Relaxed));
+    running(|frame| frame.lends.fetch_or(!leases.is_empty(), Ordering::Relaxed));
 }
 
 /// Returns the lease of `key` that the calling body [lends](lend), and the number of bodies around the caller that have it.
@@ -286,7 +307,7 @@ pub(crate) fn lender(driver: &Arc<Driver>, key: &Key, mode: Mode) -> Option<(Lea
         let bodies = holders.filter(|(_, other)| Arc::ptr_eq(&other.0, hold)).count() as u32;
         (lends && (hold.mode() == Mode::Exclusive || hold.mode() == mode)).then(|| (lease.clone(), bodies))
     };
-    RUNNING.try_with(search).ok().flatten()
+    running(search).flatten()
 }
 
 /// Returns the lease under which the calling body reads `key` already.
@@ -294,5 +315,5 @@ pub(crate) fn reading(driver: &Arc<Driver>, key: &Key) -> Option<Lease> {
     let search = |frame: &Arc<Frame>| {
         frame.holders(driver, key).map(|(_, lease)| lease).find(|lease| lease.0.mode() == Mode::Shared).cloned()
     };
-    RUNNING.try_with(search).ok().flatten()
+    running(search).flatten()
 }

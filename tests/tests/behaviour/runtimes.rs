@@ -12,7 +12,7 @@ use std::{
 };
 
 use tasklock::{
-    Guard, Locker, MemoryLock,
+    Guard, Lease, Locker, MemoryLock,
     backend::{
         AcquireReply, AsyncLock, BackendError, Capabilities, Claim, ReleaseReply, RenewReply, Request, StepResult,
     },
@@ -157,6 +157,44 @@ fn acquired_in_a_thread_local_destructor() {
     .join()
     .unwrap();
     assert!(receiver.recv().unwrap(), "panicked");
+}
+
+thread_local! {
+    static RUNTIME: RefCell<Option<Runtime>> = const { RefCell::new(None) };
+}
+
+/// Reports whether its lock is still held when it is dropped.
+struct Witness(Lease, mpsc::Sender<bool>);
+
+impl Drop for Witness {
+    fn drop(&mut self) {
+        _ = self.1.send(self.0.is_held() && tasklock::current().is_some());
+    }
+}
+
+/// A thread destroys its values in reverse order, so the runtime outlives those that the body has used.
+#[test]
+fn a_body_ends_with_a_runtime_in_a_thread_local() {
+    let main = Runtime::new().unwrap();
+    let (lock, _, store) = main.block_on(async { faulty() });
+    let (sender, was_held) = mpsc::channel();
+    let of_thread = lock.clone();
+    let thread = std::thread::spawn(move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let (started, has_started) = tokio::sync::oneshot::channel();
+        let body = async move |lease| {
+            let _witness = Witness(lease, sender);
+            started.send(()).unwrap();
+            std::future::pending::<()>().await;
+        };
+        runtime.spawn(async move { of_thread.key("job").synchronized_with(body).await });
+        RUNTIME.set(Some(runtime));
+        RUNTIME.with_borrow(|runtime| runtime.as_ref().unwrap().block_on(has_started)).unwrap();
+    });
+    thread.join().unwrap();
+    assert_eq!(was_held.try_recv(), Ok(true));
+    main.block_on(until_quiet(&lock));
+    assert!(store.is_empty());
 }
 
 /// A call is under way when the runtime ends. The backend has not panicked.
