@@ -25,6 +25,7 @@ jobs:
           - partitions
           - bugs
           - upgrade
+          - macros
           - versions
           - actix
     steps:

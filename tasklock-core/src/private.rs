@@ -177,8 +177,8 @@ early! {
     }
 }
 
-/// The type of a parameter that a detached body may take along. `(&&Probe::of(&value)).carry(value)` selects the first of the two
-/// traits below that fits the type. `Names` are the types in `T` that may be generic parameters, and so may not be `'static`.
+/// The type of a parameter that a detached body may take along. If the bounds of its own method `carry` do not hold, a call finds that
+/// of [`Unsendable`]. `Names` are the parts of the type that may be generic parameters.
 #[derive(Debug)]
 pub struct Probe<T, Names>(PhantomData<fn(T, Names)>);
 
@@ -189,25 +189,31 @@ impl<T, Names> Probe<T, Names> {
     }
 }
 
-/// The parameter can enter another task.
-pub trait CarryWhole {
+impl<T: Send, Names: Unpin> Probe<T, Names> {
     /// Returns a box, because a closure that uses any field of a box captures all of it.
-    fn carry<V>(&self, value: V) -> Box<V> {
+    pub fn carry<V>(&self, value: V) -> Box<V> {
         Box::new(value)
     }
 }
 
-impl<T: Send, Names: Unpin> CarryWhole for &Probe<T, Names> {}
+impl<T, Names> Deref for Probe<T, Names> {
+    type Target = Unsendable;
 
-/// The parameter stays with the caller, except for the fields that the body uses.
-pub trait CarryFields {
-    /// Returns the value itself.
-    fn carry<V>(&self, value: V) -> V {
-        value
+    fn deref(&self) -> &Unsendable {
+        &Unsendable
     }
 }
 
-impl<T, Names> CarryFields for Probe<T, Names> {}
+/// A parameter that stays with the caller, except for the fields that the body uses.
+#[derive(Debug)]
+pub struct Unsendable;
+
+impl Unsendable {
+    /// Returns the value itself.
+    pub fn carry<V>(&self, value: V) -> V {
+        value
+    }
+}
 
 /// Makes the compiler warn of a `return` that comes before a variable of the options.
 #[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \

@@ -11,20 +11,44 @@
 //! No such test exists for `'static`. So a parameter stays with the caller if its type shows a lifetime, or may contain a generic
 //! parameter. A macro does not see those of its `impl`. But nearly all concrete types are `Unpin`, and a generic parameter is only if
 //! a bound says so. So the probe also requires `Unpin` of each plain name in the type.
+//!
+//! **Every function that compiles without this module must compile with it.** So in doubt, a parameter is left alone: if an unknown
+//! attribute would see its new name, or if a closure, an async block or a macro could capture the `Box` in place of a field. The
+//! generated code has no `#[allow]`, because a crate may forbid that lint. `cargo xtask stress macros` searches for further cases.
 
-use proc_macro2::{Delimiter, Ident, TokenStream, TokenTree};
+use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
 use syn::ext::IdentExt;
+use syn::token::Mut;
 use syn::visit::{self, Visit};
 use syn::{
-    Arm, Block, Expr, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg, GenericArgument, Macro, Pat, Signature,
-    Stmt, Type, TypePath,
+    Arm, Attribute, Block, Expr, ExprAsync, ExprClosure, ExprField, ExprForLoop, ExprPath, FnArg, GenericArgument,
+    Macro, Pat, Signature, Stmt, Type, TypePath,
 };
 
 use crate::attr::Args;
 use crate::function::{Function, Kind};
 use crate::moved::{is_shadowed, is_taken_whole, mentions};
 use crate::names::{Names, hidden};
+
+/// The attributes that do not mind a new name for a parameter `_`: those of the compiler and its tools, and two common macros.
+const HARMLESS_ATTRIBUTES: [&str; 15] = [
+    "allow",
+    "cfg",
+    "clippy",
+    "cold",
+    "debug_handler",
+    "deny",
+    "deprecated",
+    "doc",
+    "expect",
+    "forbid",
+    "inline",
+    "instrument",
+    "must_use",
+    "rustfmt",
+    "warn",
+];
 
 /// Generated statements.
 #[derive(Default)]
@@ -58,6 +82,7 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
     let private = quote!(#krate::__private);
     let mut carried = Carried::default();
     let mut earlier = Names::default();
+    let may_rename = function.attrs.iter().all(is_harmless);
 
     for (index, input) in function.sig.inputs.iter_mut().enumerate() {
         let FnArg::Typed(parameter) = input else { continue };
@@ -67,11 +92,11 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
             continue;
         };
         let probe = quote!(#private::Probe::<_, (#(::core::marker::PhantomData<#leaves>,)*)>);
-        if let (Pat::Wild(_), None) = (&*parameter.pat, rebound) {
+        if matches!(*parameter.pat, Pat::Wild(_)) && rebound.is_none() && may_rename {
             // In parentheses, or `#[tracing::instrument]` would record the parameter, and so require `Debug`.
             let name = hidden(&format!("unnamed_{index}"));
             *parameter.pat = Pat::Verbatim(quote!((#name)));
-            carried.add(&private, &name, quote!(#probe::of(&#name)), Usage::Nowhere, named_before);
+            carried.add(&name, None, &probe, Usage::Nowhere, named_before);
             continue;
         }
         // Under `#[async_trait]`, a parameter `_` has the name `__arg0`, and only a `let` brings a parameter into the future.
@@ -82,35 +107,31 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
         let is_in_option = args.terms().chain(args.on_error_call()).any(|option| mentions(option, name));
         let is_left_behind = (is_unnamed || is_shadowed(name, &body)) && !is_taken_whole(name, &names, &body);
         if is_left_behind && !is_in_option {
-            // The compiler must not call the user's `mut` needless.
-            let mutability = binding.mutability;
             let position = names.params.iter().rposition(|other| other == name).unwrap_or(named_before);
-            carried.add(&private, name, quote!(#probe::of(&#mutability #name)), usage(name, &body), position);
+            carried.add(name, binding.mutability, &probe, usage(name, &body), position);
         }
     }
     carried
 }
 
 impl Carried {
-    fn add(&mut self, private: &TokenStream, name: &Ident, probe: TokenStream, usage: Usage, position: usize) {
-        let (variable, value) = match usage {
+    fn add(&mut self, name: &Ident, mutability: Option<Mut>, probe: &TokenStream, usage: Usage, position: usize) {
+        // With `&mut`, the compiler does not call a `mut` needless.
+        let probe = quote!(#probe::of(&#mutability #name));
+        self.before_the_call.extend(match usage {
             Usage::Whole => return,
-            Usage::Fields => (name.clone(), quote!(#name)),
+            Usage::Fields => quote!(let mut #name = #probe.carry(#name); let _ = &mut #name;),
             Usage::Nowhere => {
                 let variable = hidden(&format!("with_{}", name.unraw()));
                 self.captures.push((position, quote!(let _ = &#variable.1;)));
-                (variable, quote!((#name, ())))
+                quote!(let #variable = #probe.carry((#name, ()));)
             }
-        };
-        self.before_the_call.extend(quote! {
-            #[allow(unused_mut, unused_variables)]
-            let mut #variable = {
-                #[allow(unused_imports)]
-                use #private::{CarryFields as _, CarryWhole as _};
-                (&&#probe).carry(#value)
-            };
         });
     }
+}
+
+fn is_harmless(attribute: &Attribute) -> bool {
+    attribute.path().segments.iter().any(|segment| HARMLESS_ATTRIBUTES.iter().any(|name| segment.ident == name))
 }
 
 /// Returns the plain variable of a parameter. If `rebound` is given, that variable must come from a statement `let name = name;`.
@@ -197,31 +218,14 @@ impl Search<'_> {
         bound.params.contains(self.name)
     }
 
-    fn search_tokens(&mut self, tokens: TokenStream) {
-        let tokens: Vec<_> = tokens.into_iter().collect();
-        for (index, token) in tokens.iter().enumerate() {
-            match token {
-                TokenTree::Group(group) => self.search_tokens(group.stream()),
-                TokenTree::Ident(name) if name == self.name && is_field(&tokens[index + 1..]) => {
-                    self.note(Usage::Fields)
-                }
-                token if mentions(token, self.name) => self.note(Usage::Whole),
-                _ => {}
-            }
+    /// Searches code that captures what it uses. It would take a whole `Box`, where it takes only a field of the plain value.
+    fn search_capturing(&mut self, search: impl FnOnce(&mut Self)) {
+        let mut inner = Search { name: self.name, usage: Usage::Nowhere };
+        search(&mut inner);
+        if inner.usage != Usage::Nowhere {
+            self.note(Usage::Whole);
         }
     }
-}
-
-/// Whether these tokens, which follow a variable, select a field of it.
-fn is_field(tokens: &[TokenTree]) -> bool {
-    let [TokenTree::Punct(dot), field, rest @ ..] = tokens else { return false };
-    let is_call = match rest.first() {
-        Some(TokenTree::Group(arguments)) => arguments.delimiter() == Delimiter::Parenthesis,
-        Some(TokenTree::Punct(turbofish)) => turbofish.as_char() == ':',
-        _ => false,
-    };
-    let is_name = matches!(field, TokenTree::Ident(_) | TokenTree::Literal(_)) && field.to_string() != "await";
-    dot.as_char() == '.' && is_name && !is_call
 }
 
 impl<'ast> Visit<'ast> for Search<'_> {
@@ -237,8 +241,12 @@ impl<'ast> Visit<'ast> for Search<'_> {
 
     fn visit_expr_closure(&mut self, closure: &'ast ExprClosure) {
         if !closure.inputs.iter().any(|input| self.is_bound_by(input)) {
-            visit::visit_expr_closure(self, closure);
+            self.search_capturing(|inner| visit::visit_expr_closure(inner, closure));
         }
+    }
+
+    fn visit_expr_async(&mut self, future: &'ast ExprAsync) {
+        self.search_capturing(|inner| visit::visit_expr_async(inner, future));
     }
 
     fn visit_arm(&mut self, arm: &'ast Arm) {
@@ -268,7 +276,9 @@ impl<'ast> Visit<'ast> for Search<'_> {
     }
 
     fn visit_macro(&mut self, call: &'ast Macro) {
-        self.search_tokens(call.tokens.clone());
+        if mentions(&call.tokens, self.name) {
+            self.note(Usage::Whole);
+        }
     }
 }
 
@@ -289,8 +299,7 @@ mod tests {
         {
             assert_eq!(usage_in(body), Usage::Nowhere, "{body}");
         }
-        for body in ["let job = job.id; job", "warn!(\"{}\", job.0); let job = 1; job", "{ let job = 1; } job.id += 1"]
-        {
+        for body in ["let job = job.id; job", "{ let job = 1; } job.id += 1"] {
             assert_eq!(usage_in(body), Usage::Fields, "{body}");
         }
     }
@@ -298,8 +307,8 @@ mod tests {
     #[test]
     fn any_other_use_needs_the_whole_parameter() {
         let uses = ["let job = job.id();", "let Job { id } = job;", "Run { job }", "for job in job {}"];
-        let in_macros = ["warn!(\"{job}\")", "m!(job.id())", "m!(job.parse::<u8>())", "m!(job.await)", "m!(job..9)"];
-        for body in uses.into_iter().chain(in_macros).chain(["#[cfg(any())] let job = 1; job"]) {
+        let captures = ["warn!(\"{job}\")", "m!(job.id)", "spawn(async move { job.id })", "|| drop(job.id)"];
+        for body in uses.into_iter().chain(captures).chain(["#[cfg(any())] let job = 1; job"]) {
             assert_eq!(usage_in(body), Usage::Whole, "{body}");
         }
     }

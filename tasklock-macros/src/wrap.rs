@@ -80,10 +80,9 @@ impl Expansion {
                 let Expr::Async(future) = expr else { return visit_mut::visit_expr_mut(self, expr) };
                 let (name, cell) = (self.name, hidden("cell"));
                 if mentions(future, name) {
-                    future
-                        .block
-                        .stmts
-                        .insert(0, syn::parse_quote!(#[allow(unused_variables)] let #name = #cell.get().await;));
+                    // The block may only shadow the name. No `#[allow]`, because a crate may forbid that lint.
+                    let declaration: Vec<Stmt> = syn::parse_quote!(let #name = #cell.get().await; let _ = &#name;);
+                    future.block.stmts.splice(0..0, declaration);
                     *expr = Expr::Verbatim(quote!({ let #cell = ::core::clone::Clone::clone(&#cell); #future }));
                     self.is_found = true;
                 }

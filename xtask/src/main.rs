@@ -36,8 +36,8 @@ usage: cargo xtask <task>
                  seeds, clusters that split, the seeded bugs, the clients of all
                  releases and the newest servers
   stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
-                 versions or actix; a further argument selects tests, bugs or
-                 servers by a part of their names
+                 macros, versions or actix; a further argument selects tests, bugs
+                 or servers by a part of their names
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every

@@ -1,6 +1,6 @@
 //! The released commits in `releases.txt`, and their files in the git history.
 
-use std::{fs, process::Command};
+use std::{fs, path::Path, process::Command};
 
 use crate::{Failure, cargo, workspace};
 
@@ -38,6 +38,14 @@ impl Release {
     /// The beginning of the hash, for messages and names.
     pub(crate) fn name(&self) -> &str {
         &self.commit[..7]
+    }
+
+    /// Writes all files into a folder. They get the time of the commit, so cargo does not build them again in the next run.
+    pub(crate) fn unpack(&self, folder: &Path) -> Result<(), Failure> {
+        fs::create_dir_all(folder)?;
+        let archive = folder.with_extension("tar");
+        cargo::run(git().args(["archive", &self.commit, "--output"]).arg(&archive))?;
+        cargo::run(Command::new("tar").arg("-xf").arg(archive).current_dir(folder))
     }
 
     /// Returns a file of this release. If the release is older than the file, returns the first version of the file.

@@ -1,5 +1,6 @@
 //! `cargo xtask stress`: load, long random runs with fresh seeds, clusters that split, the seeded bugs, and all releases.
 
+mod macros;
 mod random;
 
 use std::time::Instant;
@@ -11,13 +12,14 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
-const PARTS: [(&str, Part); 8] = [
+const PARTS: [(&str, Part); 9] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
     ("partitions", partitions),
     ("bugs", seeded_bugs),
     ("upgrade", upgrade::run),
+    ("macros", macros::run),
     ("versions", versions::run),
     ("actix", actix),
 ];
@@ -136,7 +138,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, versions, actix"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, actix"
         );
     }
 }

@@ -28,8 +28,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let mut mixed = cargo::command("test");
     for (number, release) in (1..).zip(&releases) {
         let shadow = Shadow::create(release)?;
-        println!("release {}: its examples with the present crates", release.name());
-        shadow.check_examples()?;
+        println!("release {}: its examples and its tests of the macros with the present crates", release.name());
+        shadow.check_programs()?;
         if number >= oldest_peer {
             println!("release {}: a client with its crates", release.name());
             mixed.env(format!("TASKLOCK_RELEASE_{number}"), shadow.build_peer()?);

@@ -174,3 +174,14 @@ fn an_owner_is_borrowed() {
     assert!(code.contains("__private::reentrant(::tasklock::__private::key_lock("), "{code}");
     assert!(code.contains(".ttl(t),&(o.name))"), "{code}");
 }
+
+/// `#[utoipa::path]` rejects a pattern in parentheses, and would document a parameter that has a name.
+#[test]
+fn an_unknown_attribute_sees_an_unnamed_parameter_as_it_was_written() {
+    let has_wildcard = |attribute: &str| {
+        expand(r#"key = "job", detach"#, &format!("{attribute} async fn f(_: HeaderMap) {{}}"))
+            .contains("f(_:HeaderMap)")
+    };
+    assert!(has_wildcard(r#"#[utoipa::path(post, path = "/")]"#));
+    assert!(!has_wildcard("/// Text.\n#[allow(unused)] #[tracing::instrument] #[axum::debug_handler]"));
+}

@@ -8,6 +8,7 @@
 //! | `release-HASH/` | all files of the release; not a member | |
 //! | `peer-HASH/` | a member for the program `tests/upgrade/peer`, and for the command | the release |
 //! | `examples-HASH/` | the examples of the release, as members | the present code |
+//! | `macros-HASH/` | a member for the programs that the release's tests of the macros compile | the present code |
 //!
 //! Cargo identifies a package by its name, version and path within the workspace. The crates of a release therefore get
 //! a path and a version of their own.
@@ -25,6 +26,8 @@ use crate::{
 };
 
 const PEER: &str = "tests/upgrade";
+/// The programs in `tests/macros/tests` that must compile. Each release has one of the last two.
+const MACRO_TESTS: [&str; 3] = ["suite/main.rs", "ui/valid.rs", "ui/pass/everywhere.rs"];
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -43,15 +46,18 @@ impl Shadow {
         shadow.link_present()?;
         shadow.add_release(release)?;
         let mut members = shadow.add_examples(release)?;
+        members.push(shadow.add_macro_tests()?);
         members.push(shadow.add_peer()?);
         let added = format!("\nexclude = [\"{}\"]\nmembers = [\"{}\",", shadow.name("release"), members.join("\", \""));
         edit(&shadow.root.join("Cargo.toml"), "\nmembers = [", &added)?;
         Ok(shadow)
     }
 
-    pub(super) fn check_examples(&self) -> Result<(), Failure> {
-        let broken = |failure| format!("an example of the release {} no longer builds: {failure}", self.hash).into();
-        cargo::run(self.cargo("check")?.args(["--examples", "--exclude", &self.name("peer")])).map_err(broken)
+    /// Compiles the examples, and the tests of the macros.
+    pub(super) fn check_programs(&self) -> Result<(), Failure> {
+        let broken = |failure| format!("a program of the release {} no longer builds: {failure}", self.hash).into();
+        let programs = ["--examples", "--test", "released_*", "--exclude", &self.name("peer")];
+        cargo::run(self.cargo("check")?.args(programs)).map_err(broken)
     }
 
     /// Returns the path of the program. The command of a release after the first one lies beside it, as `command`.
@@ -88,11 +94,7 @@ impl Shadow {
 
     fn add_release(&self, release: &Release) -> Result<(), Failure> {
         let folder = self.root.join(self.name("release"));
-        let archive = folder.with_extension("tar");
-        // The files get the time of the commit, so cargo does not build them again in the next run.
-        cargo::run(git().args(["archive", &release.commit, "--output"]).arg(&archive))?;
-        fs::create_dir(&folder)?;
-        cargo::run(Command::new("tar").arg("-xf").arg(archive).current_dir(&folder))?;
+        release.unpack(&folder)?;
         let manifest = folder.join("Cargo.toml");
         fs::write(
             &manifest,
@@ -117,15 +119,32 @@ impl Shadow {
         if members.is_empty() { Err(format!("the release {} has no examples", self.hash).into()) } else { Ok(members) }
     }
 
+    /// The sources stay in the release. Returns the folder of the package.
+    fn add_macro_tests(&self) -> Result<String, Failure> {
+        let name = self.name("macros");
+        let released = format!("{}/tests/macros", self.name("release"));
+        let of_release = fs::read_to_string(self.root.join(&released).join("Cargo.toml"))?;
+        let dependencies = section(&of_release, "dev-dependencies").unwrap_or_default();
+        let mut manifest =
+            format!("[package]\nname = \"{name}\"\nedition.workspace = true\n\n[dev-dependencies]\n{dependencies}\n");
+        for (number, program) in MACRO_TESTS.iter().enumerate() {
+            let path = format!("{released}/tests/{program}");
+            if self.root.join(&path).exists() {
+                manifest += &format!("[[test]]\nname = \"released_{number}\"\npath = \"../{path}\"\n");
+            }
+        }
+        fs::create_dir(self.root.join(&name))?;
+        fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
+        Ok(name)
+    }
+
     /// Returns the folder of the package.
     fn add_peer(&self) -> Result<String, Failure> {
         let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
-        let section =
-            |name| present.split_once(&format!("\n[{name}]\n")).and_then(|(_, rest)| rest.split("\n[").next());
-        let features = section("features").filter(|_| !self.is_first_release()).unwrap_or_default();
+        let features = section(&present, "features").filter(|_| !self.is_first_release()).unwrap_or_default();
         let released = format!("tasklock = {{ path = \"../{}/tasklock\"", self.name("release"));
         let dependencies =
-            replace(section("dependencies").unwrap_or_default(), "tasklock = { workspace = true", &released)?;
+            replace(section(&present, "dependencies").unwrap_or_default(), "tasklock = { workspace = true", &released)?;
         let name = self.name("peer");
         let mut manifest = format!(
             "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[lints.rust]\nunexpected_cfgs = \"allow\"\n\n\
@@ -168,8 +187,7 @@ fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
 
 /// Adds the command of a release to the manifest of its peer, with the dependencies that only the command has.
 fn with_command(peer: &str, command: &str, release: &str) -> Result<String, Failure> {
-    let own =
-        command.split_once("\n[dependencies]\n").and_then(|(_, rest)| rest.split("\n[").next()).unwrap_or_default();
+    let own = section(command, "dependencies").unwrap_or_default();
     let own: String = own
         .split_inclusive('\n')
         .filter(|line| !line.starts_with("tasklock ") && !line.starts_with("tokio "))
@@ -193,6 +211,10 @@ fn with_version(manifest: &str, version: &str) -> String {
         _ => format!("{line}\n"),
     };
     manifest.lines().map(line).collect()
+}
+
+fn section<'a>(manifest: &'a str, name: &str) -> Option<&'a str> {
+    manifest.split_once(&format!("\n[{name}]\n"))?.1.split("\n[").next()
 }
 
 fn edit(file: &Path, old: &str, new: &str) -> Result<(), Failure> {

@@ -252,3 +252,29 @@ async fn parameters_are_dropped_in_the_order_of_a_plain_function() {
     scope(Locker::new(MemoryLock::new()).unwrap(), run(a, b, c, d)).await.unwrap();
     assert_eq!(*dropped.0.lock().unwrap(), ["d", "c", "b", "a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn taking_parameters_along_breaks_no_function() {
+    struct Order {
+        id: u8,
+        email: String,
+    }
+    #[synchronized(key = "job", detach)]
+    async fn splits(order: Order, ended: Ended) -> Done {
+        tokio::spawn(async move { drop(order.email) });
+        let order = order.id;
+        assert_eq!(order, 7);
+        work(ended).await
+    }
+    #[forbid(unused_imports, unused_mut, unused_variables)]
+    #[synchronized(key = "job", detach)]
+    async fn needs_no_allowed_lint(_: String, order: Order, mut other: Order, ended: Ended) -> Done {
+        other.id += order.id;
+        let (order, other) = (order.email, other.id);
+        assert_eq!((order.len(), other), (0, 14));
+        work(ended).await
+    }
+    let order = || Order { id: 7, email: String::new() };
+    assert_finishes("job", |_, ended| splits(order(), ended)).await;
+    assert_finishes("job", |_, ended| needs_no_allowed_lint(String::new(), order(), order(), ended)).await;
+}

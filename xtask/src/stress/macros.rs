@@ -1,0 +1,136 @@
+//! `cargo xtask stress macros`: the present macro compiles each random function that the macro of any release compiles.
+//!
+//! All functions form one crate, with a file for each. An error of one phase of the compiler can hide those of later phases. So the
+//! check removes the functions with errors, and compiles again until no error is left.
+
+mod functions;
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::Value;
+
+use self::functions::{Choices, KNOWN, PRELUDE};
+use super::random;
+use crate::{
+    Failure, cargo,
+    releases::{self, Release},
+    target, workspace,
+};
+
+const FUNCTIONS: usize = 500;
+/// The other macros that the functions use.
+const DEPENDENCIES: &str = r#"
+async-recursion = "1"
+async-trait = "0.1"
+axum = { version = "0.8", default-features = false }
+tokio = { version = "1", features = ["rt"] }
+tracing = "0.1"
+utoipa = { version = "5", features = ["axum_extras"] }
+"#;
+
+pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
+    let seed = random::first_seed()?;
+    let mut choices = Choices(seed);
+    let random = (0..FUNCTIONS).map(|_| choices.function());
+    let functions: Vec<_> = KNOWN.map(str::to_owned).into_iter().chain(random).collect();
+
+    let present = Crate::create("present", &workspace(), &functions)?;
+    let compiled = present.compiling(functions.len())?;
+    println!("the present macro compiles {} of {} functions", compiled.len(), functions.len());
+    let mut released = BTreeSet::new();
+    for release in releases::all()? {
+        let of_release = Crate::of(&release, &functions)?.compiling(functions.len())?;
+        let broken = released.difference(&of_release).count();
+        println!("release {} compiles {}, and breaks {broken} of earlier releases", release.name(), of_release.len());
+        released.extend(of_release);
+    }
+    if released.len() < FUNCTIONS / 4 || !(0..KNOWN.len()).all(|known| released.contains(&known)) {
+        return Err("the releases compile too few of the functions: the check is broken".into());
+    }
+
+    let broken: BTreeSet<_> = released.difference(&compiled).copied().collect();
+    if broken.is_empty() {
+        return Ok(());
+    }
+    present.select(&broken)?;
+    _ = cargo::run(&mut present.check()?);
+    Err(format!(
+        "the present macro breaks {} functions. To replay: TASKLOCK_SEED={seed} cargo xtask stress macros",
+        broken.len()
+    )
+    .into())
+}
+
+/// The folder of a crate with all functions, outside the workspace.
+struct Crate(PathBuf);
+
+impl Crate {
+    fn of(release: &Release, functions: &[String]) -> Result<Self, Failure> {
+        let sources = target()?.join("macros").join(format!("release-{}", release.name()));
+        release.unpack(&sources)?;
+        Self::create(release.name(), &sources, functions)
+    }
+
+    /// `sources` is the workspace with the macro.
+    fn create(name: &str, sources: &Path, functions: &[String]) -> Result<Self, Failure> {
+        let folder = target()?.join("macros").join(name);
+        fs::create_dir_all(folder.join("src"))?;
+        let tasklock = format!("tasklock = {{ path = {:?} }}", sources.join("tasklock"));
+        let package = format!("[package]\nname = \"functions-{name}\"\nedition = \"2024\"\n\n[workspace]\n");
+        fs::write(folder.join("Cargo.toml"), format!("{package}\n[dependencies]\n{tasklock}{DEPENDENCIES}"))?;
+        // With equal versions, all crates share the builds of their dependencies.
+        fs::copy(workspace().join("Cargo.lock"), folder.join("Cargo.lock"))?;
+        for (number, function) in functions.iter().enumerate() {
+            fs::write(folder.join(format!("src/f{number}.rs")), format!("use crate::*;\n{function}\n"))?;
+        }
+        Ok(Crate(folder))
+    }
+
+    /// Returns the numbers of the functions that compile.
+    fn compiling(&self, count: usize) -> Result<BTreeSet<usize>, Failure> {
+        let mut left = BTreeSet::from_iter(0..count);
+        loop {
+            self.select(&left)?;
+            let output = self.check()?.args(["--quiet", "--message-format=json"]).output()?;
+            if output.status.success() {
+                return Ok(left);
+            }
+            let before = left.len();
+            for number in String::from_utf8_lossy(&output.stdout).lines().filter_map(function_with_error) {
+                left.remove(&number);
+            }
+            if left.len() == before {
+                cargo::run(&mut self.check()?)?;
+                return Err("an error belongs to no function".into());
+            }
+        }
+    }
+
+    fn select(&self, numbers: &BTreeSet<usize>) -> Result<(), Failure> {
+        let modules: String = numbers.iter().map(|number| format!("pub mod f{number};\n")).collect();
+        Ok(fs::write(self.0.join("src/lib.rs"), format!("#![allow(warnings)]{PRELUDE}{modules}"))?)
+    }
+
+    fn check(&self) -> Result<Command, Failure> {
+        let mut check = cargo::command("check");
+        check
+            .current_dir(&self.0)
+            .env("CARGO_INCREMENTAL", "0")
+            .arg("--target-dir")
+            .arg(target()?.join("macros/target"));
+        Ok(check)
+    }
+}
+
+/// Reads a message of cargo. An error in another macro's file names the function's file further on.
+fn function_with_error(line: &str) -> Option<usize> {
+    let message: Value = serde_json::from_str(line).ok()?;
+    let message = Some(&message["message"]).filter(|message| message["level"] == "error")?;
+    let spans = message["spans"].to_string();
+    spans.split("\"src/f").skip(1).find_map(|rest| rest.split_once(".rs\"")?.0.parse().ok())
+}
