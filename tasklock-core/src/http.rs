@@ -22,13 +22,13 @@ use crate::error::LockError;
 #[cfg(feature = "axum")]
 impl axum_core::response::IntoResponse for LockError {
     fn into_response(self) -> axum_core::response::Response {
-        response(&self).map(axum_core::body::Body::from)
+        let (status, text) = status_and_text(&self);
+        response(status, text).map(axum_core::body::Body::from)
     }
 }
 
 /// Returns the response for an HTTP client.
-pub(crate) fn response(error: &LockError) -> Response<String> {
-    let (status, text) = status_and_text(error);
+pub(crate) fn response(status: StatusCode, text: &str) -> Response<String> {
     let mut response = Response::new(text.to_owned());
     *response.status_mut() = status;
     let headers = response.headers_mut();
@@ -41,17 +41,18 @@ pub(crate) fn response(error: &LockError) -> Response<String> {
 
 /// Returns the response for a gRPC client. It has its status in the headers and no body: gRPC calls this form "Trailers-Only".
 #[cfg(feature = "tower")]
-pub(crate) fn grpc_response(error: &LockError) -> Response<String> {
+pub(crate) fn grpc_response(status: StatusCode, text: &'static str) -> Response<String> {
     const INVALID_ARGUMENT: u16 = 3;
     const NOT_FOUND: u16 = 5;
+    const RESOURCE_EXHAUSTED: u16 = 8;
     const ABORTED: u16 = 10;
     const INTERNAL: u16 = 13;
     const UNAVAILABLE: u16 = 14;
 
-    let (status, text) = status_and_text(error);
     let code = match status {
         StatusCode::BAD_REQUEST => INVALID_ARGUMENT,
         StatusCode::NOT_FOUND => NOT_FOUND,
+        StatusCode::PAYLOAD_TOO_LARGE => RESOURCE_EXHAUSTED,
         StatusCode::CONFLICT => ABORTED,
         StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
         _ => INTERNAL,
@@ -65,7 +66,7 @@ pub(crate) fn grpc_response(error: &LockError) -> Response<String> {
 }
 
 /// Returns what a client learns about `error`. Logs an error of the code or the settings, because the client cannot report it.
-fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
+pub(crate) fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
     match error {
         LockError::Held { .. } => (StatusCode::CONFLICT, "locked"),
         LockError::InvalidKey(_) => (StatusCode::BAD_REQUEST, "not a name for a lock"),
@@ -92,7 +93,8 @@ mod tests {
     };
 
     fn answer(error: LockError) -> (u16, Option<String>) {
-        let response = response(&error);
+        let (status, text) = status_and_text(&error);
+        let response = response(status, text);
         let retry = response.headers().get(RETRY_AFTER).map(|v| v.to_str().unwrap().to_owned());
         (response.status().as_u16(), retry)
     }

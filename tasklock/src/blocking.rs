@@ -21,7 +21,7 @@ pub use tasklock_core::blocking::*;
 /// ```
 /// # fn main() -> Result<(), tasklock::LockError> {
 /// let lock = tasklock::blocking::connect("memory:")?;
-/// let n = lock.synchronized("team:acme", || 1 + 1)?;
+/// let n = lock.synchronized("team=acme", || 1 + 1)?;
 /// assert_eq!(n, 2);
 /// # Ok(()) }
 /// ```

@@ -35,9 +35,9 @@
 //!
 //! rebuild_index("acme").await?; // 1. the macro
 //!
-//! let sum = lock.synchronized("team:acme", async { 1 + 1 }).await?; // 2. an async block under a lock
+//! let sum = lock.synchronized("team=acme", async { 1 + 1 }).await?; // 2. an async block under a lock
 //!
-//! let guard = lock.acquire("team:acme").await?; // 3. a guard: holds the lock until you release or drop it
+//! let guard = lock.acquire("team=acme").await?; // 3. a guard: holds the lock until you release or drop it
 //! guard.release().await?;
 //! # assert_eq!(sum, 2);
 //! # Ok(()) }

@@ -48,7 +48,7 @@ async fn keep_up(metrics: PrometheusHandle) {
 /// The other tasks together hold the lock for longer than this task waits, so some waits time out.
 async fn contend(lock: Locker, hold: Duration) {
     loop {
-        _ = lock.key("teamspace:acme").wait(5 * STEP).synchronized(async { sleep(hold).await }).await;
+        _ = lock.key("teamspace=acme").wait(5 * STEP).synchronized(async { sleep(hold).await }).await;
     }
 }
 

@@ -4,7 +4,7 @@
 #[doc = include_str!("../../../docs/operations.md")]
 pub mod operations {}
 
-#[cfg(all(doctest, unix))]
+#[cfg(all(doctest, unix, feature = "tower-tests"))]
 #[doc = include_str!("../../../docs/production.md")]
 pub mod production {}
 

@@ -115,6 +115,20 @@ fn the_manual_links_each_file_for_operators_and_shows_the_short_ones_unchanged()
     }
 }
 
+/// People copy examples from several pages into one service. `#[synchronized("team")]` locks `team=…`.
+#[test]
+fn all_examples_spell_the_key_of_one_thing_alike() {
+    let examples = ["examples/examples/quickstart.rs", "examples/service/examples/axum.rs", "tasklock/src/lib.rs"];
+    // The upgrade steps quote old keys.
+    let files = pages().filter(|page| page != "docs/upgrading.md").chain(examples.map(str::to_owned));
+    let text: String = files.map(|file| read(&file)).collect();
+    for thing in ["account", "invoice", "job", "team", "teamspace", "tenant", "user"] {
+        let has_colon = text.contains(&format!("\"{thing}:"));
+        let has_sign = text.contains(&format!("\"{thing}=")) || text.contains(&format!("synchronized(\"{thing}\""));
+        assert!(!(has_colon && has_sign), "examples lock both `{thing}:…` and `{thing}=…`");
+    }
+}
+
 /// rustdoc silently skips a block with `ignore`, and a block with a language that it does not know, such as `rs`.
 #[test]
 fn no_block_of_rust_escapes_the_compiler() {

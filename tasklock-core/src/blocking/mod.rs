@@ -40,7 +40,7 @@ use crate::{error::LockError, key::name::IntoKey};
 ///
 /// # fn main() -> Result<(), LockError> {
 /// let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
-/// let n = lock.synchronized("team:acme", || 1 + 1)?;
+/// let n = lock.synchronized("team=acme", || 1 + 1)?;
 /// assert_eq!(n, 2);
 /// # Ok(()) }
 /// ```

@@ -36,12 +36,12 @@ const MOST_KEYS: usize = 100_000;
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// let lock = Locker::new(MemoryLock::new())?;
 ///
-/// let n = lock.synchronized("team:acme", async { 1 + 1 }).await?;
+/// let n = lock.synchronized("team=acme", async { 1 + 1 }).await?;
 /// assert_eq!(n, 2);
 ///
-/// let guard = lock.acquire("team:acme").await?;
+/// let guard = lock.acquire("team=acme").await?;
 /// assert!(guard.is_held());
-/// assert!(lock.try_acquire("team:acme").await?.is_none());
+/// assert!(lock.try_acquire("team=acme").await?.is_none());
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```

@@ -30,8 +30,8 @@ impl Lease {
     /// # use tasklock_core as tasklock;
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = tasklock::Locker::new(tasklock::MemoryLock::new())?;
-    /// let guard = lock.acquire("team:acme").await?;
-    /// assert!(guard.check_statement().starts_with("SELECT tasklock.check('tasklock:team:acme', "));
+    /// let guard = lock.acquire("team=acme").await?;
+    /// assert!(guard.check_statement().starts_with("SELECT tasklock.check('tasklock:team=acme', "));
     /// assert!(matches!(guard.check_error("TL001"), Some(tasklock::LockError::Lost { .. })));
     /// assert!(guard.check_error("42501").is_none());
     /// # Ok(()) }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use http::{
-    HeaderMap, Response,
+    HeaderMap, Response, StatusCode,
     header::{CONTENT_LENGTH, CONTENT_TYPE},
 };
 use http_body::Frame;
@@ -12,7 +12,7 @@ use http_body::Frame;
 use super::body::{BoxError, LockBody};
 use crate::{
     error::LockError,
-    http::{grpc_response, response},
+    http::{grpc_response, response, status_and_text},
 };
 
 /// The function of [`LockLayer::on_error`](super::LockLayer::on_error).
@@ -37,11 +37,11 @@ impl Errors {
     }
 
     pub(super) fn response(&self, error: LockError) -> Response<LockBody> {
-        match (&self.on_error, self.protocol) {
-            (Some(on_error), _) => on_error(error),
-            (None, Protocol::Http) => response(&error).map(LockBody::new),
-            (None, Protocol::Grpc) => grpc_response(&error).map(LockBody::new),
+        if let Some(on_error) = &self.on_error {
+            return on_error(error);
         }
+        let (status, text) = status_and_text(&error);
+        self.protocol.response(status, text)
     }
 
     /// Returns the end of a response whose status line has been sent. gRPC still has its trailers for a status. In plain HTTP,
@@ -63,7 +63,19 @@ impl Errors {
     }
 }
 
+/// Returns the response to a request that is rejected before its lock.
+pub(super) fn rejection(request_headers: &HeaderMap, status: StatusCode, text: &'static str) -> Response<LockBody> {
+    Protocol::of(request_headers).response(status, text)
+}
+
 impl Protocol {
+    fn response(self, status: StatusCode, text: &'static str) -> Response<LockBody> {
+        match self {
+            Protocol::Http => response(status, text).map(LockBody::new),
+            Protocol::Grpc => grpc_response(status, text).map(LockBody::new),
+        }
+    }
+
     /// gRPC-Web counts as HTTP, because it has no HTTP trailers.
     fn of(request_headers: &HeaderMap) -> Self {
         let content_type = request_headers.get(CONTENT_TYPE);

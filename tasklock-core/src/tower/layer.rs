@@ -28,6 +28,9 @@ use crate::{
 /// By default, the layer has the options of its locker, and releases the lock when the handler has returned.
 /// [`LockService`] explains readiness and backpressure.
 ///
+/// **End with [`buffer_request`](LockLayer::buffer_request)**, unless the client streams its request. Otherwise the handler reads the
+/// request's body under the lock, and a slow client holds that lock for as long as it likes.
+///
 /// # Errors
 ///
 /// A [`LockError`] becomes a response, unless you choose your own with [`on_error`](LockLayer::on_error). A request with the content
@@ -49,13 +52,15 @@ use crate::{
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = tasklock::Locker::new(tasklock::MemoryLock::new())?;
-/// // One write at a time for each path. Reads take no lock.
+/// // One write at a time. Reads take no lock.
 /// let layer = LockLayer::new(lock, |request| {
 ///     let is_write = !request.method.is_safe();
-///     is_write.then(|| format!("path:{}", request.uri.path()))
+///     is_write.then_some("catalogue")
 /// })
 /// .wait(Duration::from_secs(5))
-/// .detach();
+/// .detach()
+/// .max_hold(Duration::from_secs(60))
+/// .buffer_request(1 << 20);
 /// # drop(layer);
 /// # Ok(()) }
 /// ```

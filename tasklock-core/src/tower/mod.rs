@@ -3,10 +3,16 @@
 //! Start with [`LockLayer`]. `docs/tower.md` has examples for axum and tonic.
 
 mod body;
+mod buffered;
 mod errors;
 mod layer;
 mod request_lock;
 mod service;
 mod streaming;
 
-pub use self::{body::LockBody, layer::LockLayer, service::LockService};
+pub use self::{
+    body::LockBody,
+    buffered::{BufferedLockLayer, BufferedLockService},
+    layer::LockLayer,
+    service::LockService,
+};

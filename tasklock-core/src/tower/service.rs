@@ -74,6 +74,25 @@ impl<S> LockService<S> {
     pub(super) fn new(inner: S, settings: Arc<Settings>) -> Self {
         LockService { inner, settings }
     }
+
+    /// Each request has its own clone of the inner service.
+    pub(super) fn prepare<B, ResponseBody>(&self) -> RequestCall<B, S::Error>
+    where
+        S: Service<Request<B>, Response = Response<ResponseBody>, Future: Send, Error: Send> + Clone + Send + 'static,
+        B: Send + 'static,
+        ResponseBody: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let mut inner = self.inner.clone();
+        let handler = move |request| {
+            async move {
+                poll_fn(|cx| inner.poll_ready(cx)).await?;
+                let response = inner.call(request).await?;
+                Ok(response.map(LockBody::new))
+            }
+            .boxed()
+        };
+        RequestCall { settings: self.settings.clone(), handler: Box::new(handler) }
+    }
 }
 
 impl<S, B, ResponseBody> Service<Request<B>> for LockService<S>
@@ -94,48 +113,53 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let mut inner = self.inner.clone();
-        let handler = move |request| {
-            // Boxed, because each future around the handler would hold another copy of it.
-            async move {
-                poll_fn(|cx| inner.poll_ready(cx)).await?;
-                let response = inner.call(request).await?;
-                Ok(response.map(LockBody::new))
-            }
-            .boxed()
-        };
-        serve(self.settings.clone(), request, handler).boxed()
+        let call = self.prepare();
+        let (mut head, body) = request.into_parts();
+        async move {
+            let selection = call.select(&mut head).await;
+            call.serve(selection, Request::from_parts(head, body)).await
+        }
+        .boxed()
     }
 }
 
-async fn serve<B: Send + 'static, E: Send + 'static>(
-    settings: Arc<Settings>,
-    request: Request<B>,
-    handler: impl FnOnce(Request<B>) -> BoxFuture<'static, Result<Response<LockBody>, E>> + Send + 'static,
-) -> Result<Response<LockBody>, E> {
-    let (mut head, body) = request.into_parts();
-    let selection = (settings.select)(&settings.locker, &mut head).await;
-    let mut request = Request::from_parts(head, body);
-    let lock = match selection {
-        Selection::Locked(lock) => settings.apply_to(lock),
-        Selection::Unlocked => return handler(request).await,
-        #[cfg(feature = "axum")]
-        Selection::Rejected(response) => return Ok(response),
-    };
+/// Calls the inner service. Boxed, because each future around the handler would hold another copy of it.
+type Handler<B, E> = Box<dyn FnOnce(Request<B>) -> BoxFuture<'static, Result<Response<LockBody>, E>> + Send>;
 
-    let errors = Errors::new(request.headers(), settings.on_error.clone());
-    // A response to HEAD ends with its headers, whatever body the handler has returned.
-    let holds_stream = settings.hold_until == HoldUntil::ResponseEnds && request.method() != Method::HEAD;
-    let handler_with_lease = move |lease: Lease| {
-        request.extensions_mut().insert(lease);
-        handler(request)
-    };
-    let outcome = if holds_stream {
-        streaming::respond(lock, errors.clone(), handler_with_lease).await
-    } else {
-        lock.synchronized(handler_with_lease).await
-    };
-    outcome.unwrap_or_else(|error| Ok(errors.response(error)))
+/// What the service needs for one request.
+pub(super) struct RequestCall<B, E> {
+    settings: Arc<Settings>,
+    handler: Handler<B, E>,
+}
+
+impl<B: Send + 'static, E: Send + 'static> RequestCall<B, E> {
+    pub(super) fn select<'a>(&'a self, head: &'a mut Parts) -> BoxFuture<'a, Selection> {
+        (self.settings.select)(&self.settings.locker, head)
+    }
+
+    pub(super) async fn serve(self, selection: Selection, mut request: Request<B>) -> Result<Response<LockBody>, E> {
+        let RequestCall { settings, handler } = self;
+        let lock = match selection {
+            Selection::Locked(lock) => settings.apply_to(lock),
+            Selection::Unlocked => return handler(request).await,
+            #[cfg(feature = "axum")]
+            Selection::Rejected(response) => return Ok(response),
+        };
+
+        let errors = Errors::new(request.headers(), settings.on_error.clone());
+        // A response to HEAD ends with its headers, whatever body the handler has returned.
+        let holds_stream = settings.hold_until == HoldUntil::ResponseEnds && request.method() != Method::HEAD;
+        let handler_with_lease = move |lease: Lease| {
+            request.extensions_mut().insert(lease);
+            handler(request)
+        };
+        let outcome = if holds_stream {
+            streaming::respond(lock, errors.clone(), handler_with_lease).await
+        } else {
+            lock.synchronized(handler_with_lease).await
+        };
+        outcome.unwrap_or_else(|error| Ok(errors.response(error)))
+    }
 }
 
 impl Settings {

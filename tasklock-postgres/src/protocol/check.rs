@@ -16,7 +16,7 @@ use crate::error::failed;
 /// use tasklock::postgres::{CheckIn, tokio_postgres::Client};
 ///
 /// # async fn pay(lock: tasklock::Locker, database: &mut Client) -> Result<(), Box<dyn std::error::Error>> {
-/// let guard = lock.acquire("team:acme").await?;
+/// let guard = lock.acquire("team=acme").await?;
 /// let transaction = database.transaction().await?;
 /// guard.check_in(&transaction).await?;
 /// transaction.execute("UPDATE account SET balance = balance - 10 WHERE id = 7", &[]).await?;

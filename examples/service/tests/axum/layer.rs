@@ -1,9 +1,11 @@
 //! The tower layer, in servers on loopback and with real clients. The test itself plays the handler: see [`Visit`].
 
 mod grpc;
+pub(crate) mod manual;
 mod readiness;
 mod requests;
 mod streams;
+mod uploads;
 mod web;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    error::Error,
     task::{Context, Poll},
     time::Duration,
 };
@@ -41,7 +42,10 @@ impl server::NamedService for Documents {
     const NAME: &'static str = "test.Documents";
 }
 
-impl Service<http::Request<Body>> for Documents {
+impl<B> Service<http::Request<B>> for Documents
+where
+    B: http_body::Body<Error: Into<Box<dyn Error + Send + Sync>> + Send> + Send + 'static,
+{
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
@@ -50,7 +54,7 @@ impl Service<http::Request<Body>> for Documents {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+    fn call(&mut self, request: http::Request<B>) -> Self::Future {
         let visits = self.0.clone();
         let visit = move |request: Request<String>| Visit::handle(visits.clone(), request.extensions().get().cloned());
         let mut grpc = server::Grpc::new(Codec::default());
@@ -83,6 +87,9 @@ fn exhausted(_: LockError) -> http::Response<Body> {
 enum Around {
     Server,
     Service,
+    /// As the two above, with `buffer_request` and this limit.
+    BufferedServer(usize),
+    BufferedService(usize),
 }
 
 /// A server and its client. The server ends with the runtime of the test.
@@ -104,6 +111,14 @@ impl Grpc {
             }
             Around::Service => {
                 let server = Server::builder().add_service(layer.named_layer(service));
+                tokio::spawn(server.serve_with_incoming(incoming));
+            }
+            Around::BufferedServer(limit) => {
+                let server = Server::builder().layer(layer.buffer_request(limit)).add_service(service);
+                tokio::spawn(server.serve_with_incoming(incoming));
+            }
+            Around::BufferedService(limit) => {
+                let server = Server::builder().add_service(layer.buffer_request(limit).named_layer(service));
                 tokio::spawn(server.serve_with_incoming(incoming));
             }
         }
@@ -172,6 +187,26 @@ async fn a_method_runs_under_its_lock() {
             assert_eq!(second.await.unwrap().unwrap_err().code(), Code::NotFound);
             assert!(!lockers.is_held().await);
         }
+    }
+}
+
+/// An empty message has five bytes.
+#[tokio::test]
+async fn a_buffered_message_must_fit_its_limit() {
+    for around in [Around::BufferedServer, Around::BufferedService] {
+        let lockers = Lockers::new();
+        let mut grpc = Grpc::start(by_tenant(&lockers.server), around(5)).await;
+        let call = grpc.publish("acme");
+        let visit = grpc.visit().await;
+        assert_eq!(visit.key(), Some(KEY));
+        visit.reply(only(Ok("done".to_owned())));
+        assert_eq!(call.await.expect("no panic").expect("a reply"), "done");
+
+        let strict = Grpc::start(by_tenant(&lockers.server), around(4)).await;
+        assert_eq!(
+            strict.publish("acme").await.expect("no panic").expect_err("a status").code(),
+            Code::ResourceExhausted
+        );
     }
 }
 

@@ -15,6 +15,7 @@ use hyper::{body::Incoming, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use tasklock::{Lease, Locker, tower::LockLayer};
 use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
     sync::mpsc,
     task::JoinHandle,
@@ -29,9 +30,9 @@ pub(super) fn by_tenant(lock: &Locker) -> LockLayer {
 
 /// The server ends with the runtime of the test.
 pub(super) struct Web {
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     visits: mpsc::UnboundedReceiver<Visit<Response<Body>>>,
-    /// Has one weak reference for each request that the server has not answered or dropped.
+    /// See [`counting`].
     requests: Arc<()>,
 }
 
@@ -43,16 +44,7 @@ impl Web {
     pub(super) async fn with(add_layers: impl FnOnce(Router) -> Router) -> Self {
         let (sender, visits) = mpsc::unbounded_channel();
         let handler = move |lease: Option<Extension<Lease>>| Visit::handle(sender, lease.map(|lease| lease.0));
-        let requests = Arc::new(());
-        let counted = requests.clone();
-        let count = move |request: Request, next: Next| {
-            let in_flight = Arc::downgrade(&counted);
-            async move {
-                let _in_flight = in_flight;
-                next.run(request).await
-            }
-        };
-        let router = add_layers(Router::new().route("/{tenant}", any(handler))).layer(from_fn(count));
+        let (router, requests) = counting(add_layers(Router::new().route("/{tenant}", any(handler))));
 
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
@@ -86,6 +78,50 @@ impl Web {
     pub(super) async fn disconnect(&self, client: Client) {
         client.connection.abort();
         until(async || Arc::weak_count(&self.requests) == 0).await;
+    }
+}
+
+/// Also returns a value with one weak reference for each request that the server has not answered or dropped.
+pub(super) fn counting(router: Router) -> (Router, Arc<()>) {
+    let requests = Arc::new(());
+    let counted = requests.clone();
+    let count = move |request: Request, next: Next| {
+        let in_flight = Arc::downgrade(&counted);
+        async move {
+            let _in_flight = in_flight;
+            next.run(request).await
+        }
+    };
+    (router.layer(from_fn(count)), requests)
+}
+
+/// A POST whose body the test sends by itself. Dropping it disconnects.
+pub(super) struct Upload(BufReader<TcpStream>);
+
+impl Upload {
+    /// Sends the head, and waits until the server wants the body.
+    pub(super) async fn begin(server: SocketAddr, path: &str, length: usize) -> Self {
+        let mut upload = Upload(BufReader::new(TcpStream::connect(server).await.expect("the server listens")));
+        let head =
+            format!("POST {path} HTTP/1.1\r\nHost: test\r\nContent-Length: {length}\r\nExpect: 100-continue\r\n\r\n");
+        upload.0.write_all(head.as_bytes()).await.expect("a connection");
+        assert_eq!(upload.status().await, 100);
+        upload
+    }
+
+    pub(super) async fn send(&mut self, length: usize) {
+        self.0.write_all(&vec![b'x'; length]).await.expect("a connection");
+    }
+
+    /// Waits for the next response.
+    pub(super) async fn status(&mut self) -> u16 {
+        let mut lines = (&mut self.0).lines();
+        loop {
+            let line = in_time(lines.next_line()).await.expect("a connection").expect("a response");
+            if let Some(status) = line.strip_prefix("HTTP/1.1 ") {
+                return status[..3].parse().expect("a status");
+            }
+        }
     }
 }
 

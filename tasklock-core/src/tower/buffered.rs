@@ -1,0 +1,123 @@
+//! [`BufferedLockLayer`]: reads the body of a request before it locks, so that a slow client holds no lock.
+//!
+//! This also lets the server notice a client that leaves while it waits. Over HTTP/1, it sees the end of a connection only after it
+//! has read all earlier bytes.
+
+use std::{
+    error::Error,
+    future::ready,
+    iter::successors,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use http::{Request, Response, StatusCode};
+use http_body::Body;
+use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
+use tower_layer::Layer;
+use tower_service::Service;
+
+use super::{
+    body::{BoxError, LockBody},
+    errors::rejection,
+    layer::LockLayer,
+    service::{LockService, Selection},
+};
+
+const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "the body of the request is too large");
+const UNREADABLE: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "the body of the request cannot be read");
+
+impl LockLayer {
+    /// Reads the whole body of a request, up to `limit` bytes, before it waits for the lock. A slow client then holds no lock, and a
+    /// client that leaves while it waits cancels its request. Call this method last, because it returns another type of layer.
+    ///
+    /// | body | HTTP | gRPC |
+    /// |---|---|---|
+    /// | larger than `limit` | 413 | `RESOURCE_EXHAUSTED` |
+    /// | fails, as after a disconnect | 400 | `INVALID_ARGUMENT` |
+    ///
+    /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is neither buffered nor
+    /// limited. An upload has no time limit, so put a timeout outside this layer. Each waiting request keeps its body in memory.
+    pub fn buffer_request(self, limit: usize) -> BufferedLockLayer {
+        BufferedLockLayer { locking: self, limit }
+    }
+}
+
+/// A [`LockLayer`] that first reads the whole body of the request. Made by [`LockLayer::buffer_request`].
+#[derive(Clone, Debug)]
+#[must_use = "nothing is locked until the layer wraps a service"]
+pub struct BufferedLockLayer {
+    locking: LockLayer,
+    limit: usize,
+}
+
+impl<S> Layer<S> for BufferedLockLayer {
+    type Service = BufferedLockService<S>;
+
+    fn layer(&self, inner: S) -> BufferedLockService<S> {
+        BufferedLockService { locking: self.locking.layer(inner), limit: self.limit }
+    }
+}
+
+/// A [`LockService`] that first reads the whole body of the request. The inner service `S` receives that body as a [`LockBody`].
+#[derive(Clone, Debug)]
+pub struct BufferedLockService<S> {
+    locking: LockService<S>,
+    limit: usize,
+}
+
+impl<S, B, ResponseBody> Service<Request<B>> for BufferedLockService<S>
+where
+    S: Service<Request<LockBody>, Response = Response<ResponseBody>> + Clone + Send + 'static,
+    S::Future: Send,
+    S::Error: Send,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<BoxError>,
+    ResponseBody: Body<Data = Bytes> + Send + 'static,
+    ResponseBody::Error: Into<BoxError>,
+{
+    type Response = Response<LockBody>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<LockBody>, S::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let call = self.locking.prepare();
+        let limit = self.limit;
+        let (mut head, body) = request.map(LockBody::new).into_parts();
+        async move {
+            let selection = call.select(&mut head).await;
+            let body = if matches!(selection, Selection::Locked(_)) { read(body, limit).await } else { Ok(body) };
+            match body {
+                Ok(body) => call.serve(selection, Request::from_parts(head, body)).await,
+                Err((status, text)) => Ok(rejection(&head.headers, status, text)),
+            }
+        }
+        .boxed()
+    }
+}
+
+/// Returns a body with the same data and trailers, and an exact size. The error is the status and the text for the client.
+async fn read(body: LockBody, limit: usize) -> Result<LockBody, (StatusCode, &'static str)> {
+    // A client that has announced too much need not send it.
+    if body.size_hint().lower() > limit as u64 {
+        return Err(TOO_LARGE);
+    }
+    let collected = Limited::new(body, limit).collect().await;
+    let collected = collected.map_err(|error| if exceeds_a_limit(&*error) { TOO_LARGE } else { UNREADABLE })?;
+    let trailers = collected.trailers().cloned();
+    let data = Full::new(collected.to_bytes());
+    Ok(match trailers {
+        Some(trailers) => LockBody::new(data.with_trailers(ready(Some(Ok(trailers))))),
+        None => LockBody::new(data),
+    })
+}
+
+/// The limit may also be that of an outer layer, whose error is wrapped.
+fn exceeds_a_limit(error: &(dyn Error + 'static)) -> bool {
+    successors(Some(error), |error| (*error).source()).any(|error| error.is::<LengthLimitError>())
+}
