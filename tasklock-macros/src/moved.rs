@@ -78,7 +78,7 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
 /// `others` are further such statements, each with the number of named parameters before its own.
 pub(crate) fn whole(names: &Names, body: &Group, others: &[(usize, TokenStream)]) -> TokenStream {
     let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
-    let capture = |name: &Ident| is_taken_whole(name, names, &body).then(|| quote!(let _ = &#name;));
+    let capture = |name: &Ident| is_taken_whole(name, names, &body).then(|| capture_of(name, names));
     let mut captures = others.to_vec();
     captures.extend(names.params.iter().enumerate().filter_map(|(index, name)| Some((index, capture(name)?))));
     captures.sort_by_key(|(position, _)| *position);
@@ -86,6 +86,12 @@ pub(crate) fn whole(names: &Names, body: &Group, others: &[(usize, TokenStream)]
     let parameters = captures.into_iter().rev().map(|(_, statement)| statement);
     let receiver = names.receiver.and_then(|span| capture(&Ident::new("self", span)));
     parameters.chain(receiver).collect()
+}
+
+fn capture_of(name: &Ident, names: &Names) -> TokenStream {
+    let of_name = names.conditions.iter().filter(|(other, _)| other == name);
+    let conditional: TokenStream = of_name.map(|(_, condition)| quote!(#condition let _ = &#name;)).collect();
+    if conditional.is_empty() { quote!(let _ = &#name;) } else { conditional }
 }
 
 /// Whether a detached body uses this parameter, or its name shows that it is a guard, such as `_permit`.

@@ -1,6 +1,6 @@
 //! The names that a key may start with, and their declared types. Also the names of generated variables.
 
-use proc_macro2::{Ident, Span};
+use proc_macro2::{Ident, Span, TokenStream};
 use quote::ToTokens;
 use syn::ext::IdentExt;
 use syn::visit::{self, Visit};
@@ -13,6 +13,8 @@ pub(crate) struct Names {
     pub(crate) receiver: Option<Span>,
     /// Types of the parameters that are a plain name, not a pattern.
     pub(crate) declared: Vec<(Ident, Declared)>,
+    /// The `#[cfg]` attributes of the parameters that have some. A macro also sees a parameter that they turn off.
+    pub(crate) conditions: Vec<(Ident, TokenStream)>,
 }
 
 /// The declared type of a parameter.
@@ -36,7 +38,15 @@ impl Names {
             match input {
                 FnArg::Receiver(receiver) => names.receiver = Some(receiver.self_token.span),
                 FnArg::Typed(argument) => {
+                    let first = names.params.len();
                     names.collect(&argument.pat);
+                    let cfgs = argument.attrs.iter().filter(|attribute| attribute.path().is_ident("cfg"));
+                    let condition: TokenStream = cfgs.map(ToTokens::to_token_stream).collect();
+                    if !condition.is_empty() {
+                        names
+                            .conditions
+                            .extend(names.params[first..].iter().map(|name| (name.clone(), condition.clone())));
+                    }
                     if let Pat::Ident(PatIdent { by_ref: None, ident, .. }) = &*argument.pat {
                         names.declared.push((ident.clone(), Declared::of(&argument.ty, sig)));
                     }

@@ -183,6 +183,10 @@ async fn unnamed_and_shadowed_parameters_stay_with_the_body() {
         let permit = Ended::default();
         work(permit).await
     }
+    #[synchronized(key = "job", detach)]
+    async fn conditional(#[cfg(not(test))] _absent: String, #[cfg(test)] _permit: Permit) -> Done {
+        work(Ended::default()).await
+    }
     struct Service;
     #[async_trait]
     trait Api {
@@ -206,6 +210,7 @@ async fn unnamed_and_shadowed_parameters_stay_with_the_body() {
     assert_keeps_the_permit(instrumented).await;
     assert_keeps_the_permit(shadowed).await;
     assert_keeps_the_permit(only_in_the_key).await;
+    assert_keeps_the_permit(conditional).await;
     assert_keeps_the_permit(Service::unnamed).await;
     assert_keeps_the_permit(Service::shadowed).await;
 }

@@ -81,6 +81,7 @@ const OTHERS: &[&str] = &[
     "Path(_): Path<String>",
     "ref _name: String",
     "#[allow(unused)] note: String",
+    "#[cfg(all())] _enabled: String",
 ];
 const STATEMENTS: &[&str] = &[
     "pause().await;",
