@@ -145,11 +145,7 @@ fn clock(token: FencingToken, acquiring: Range<SystemTime>) -> Finding {
     let ahead = store.duration_since(acquiring.end).unwrap_or_default();
     let apart = behind.max(ahead);
     let advice = (apart > CLOCK_DIFFERENCE).then(|| "synchronize the clocks with NTP".to_owned());
-    let result = match apart {
-        Duration::ZERO => "agrees with this machine".to_owned(),
-        _ => format!("{apart:.1?} apart from this machine"),
-    };
-    Finding { advice, ..Finding::good("clock", result) }
+    Finding { advice, ..Finding::good("clock", format!("{apart:.1?} apart from this machine")) }
 }
 
 #[cfg(feature = "postgres")]
