@@ -23,7 +23,7 @@ pub const PERMITS: u32 = 2;
 pub const JOB: &str = "job";
 /// The key that changes hands many times in a second.
 pub const SHORT_KEY: &str = "short";
-/// The keys that a holder keeps for up to [`LONG`]. In a Redis Cluster, each one has a master of its own.
+/// The keys that a holder keeps for up to one and a half ttls. In a Redis Cluster, each one has a master of its own.
 pub const LONG_KEYS: [&str; 3] = ["long-a", "long-b", "long-c"];
 
 const SHORT: Duration = Duration::from_millis(20);
