@@ -58,6 +58,11 @@ pub(crate) mod of_the_user {
         Visit::handle(SAVES.get().expect("a test that receives").clone(), None).await;
     }
 
+    /// For the `main` of the recipe, which the tests do not run.
+    pub(crate) fn app() -> axum::Router {
+        axum::Router::new()
+    }
+
     pub(crate) async fn authenticate(request: Request, next: Next) -> Response {
         next.run(request).await
     }
