@@ -134,6 +134,7 @@ mod long {
     }
 
     /// The replicas miss the last second of their master. Returns the exit status and the finding, after the store has recovered.
+    #[allow(clippy::future_not_send)] // a test runs on one thread
     async fn drill_with_a_lagging_failover(replicas: u32) -> (i32, Value) {
         let all = RedisSentinels::start().await;
         let url = format!("{}?service={}&replicas={replicas}", all.url(), all.service());

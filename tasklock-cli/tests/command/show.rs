@@ -104,7 +104,8 @@ async fn a_check_without_a_result_is_named_and_is_no_fault() {
 #[tokio::test]
 async fn a_failed_check_comes_with_advice() {
     let server = RedisServer::durable();
-    for (right, check) in [("publish", "waiters"), ("scan", "list"), ("subscribe", "settings"), ("evalsha", "lock")] {
+    let cases = [("publish", "settings waiters"), ("scan", "list"), ("subscribe", "settings"), ("evalsha", "lock")];
+    for (right, checks) in cases {
         let user = ["ACL", "SETUSER", right, "on", ">secret", "~*", "&*", "+@all", &format!("-{right}")];
         let _: String = server.ask(&user).await;
         let shell = Shell::new(server.url().replace("//", &format!("//{right}:secret@")));
@@ -113,7 +114,7 @@ async fn a_failed_check_comes_with_advice() {
         let report = text(&sick.stdout);
         let lines = report.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
         let wrong: Vec<_> = lines.filter(|line| !line["advice"].is_null()).map(|line| line["check"].clone()).collect();
-        assert_eq!(wrong, [check], "{report}");
+        assert_eq!(wrong, Vec::from_iter(checks.split(' ')), "{report}");
     }
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     let full = text(&Shell::new(server.url()).show("doctor").await.stdout);

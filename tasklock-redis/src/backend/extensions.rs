@@ -132,7 +132,8 @@ impl Checkup for RedisLock {
             };
             match self.nodes.command(&marker, &rights::question(&marker)).await {
                 Ok(answer) => findings.advice.extend(rights::advice(&answer)),
-                Err(_) => findings.skip(subject, "Redis 7.0 or later, and the ACL rule `+eval`"),
+                // The message names a missing permission.
+                Err(error) => findings.skip(subject, format!("Redis 7.0 or later, and an answer to `EVAL` ({error})")),
             }
             Ok(findings)
         })
