@@ -1,5 +1,9 @@
 //! [`Checkup`], the extension that finds bad settings of the store.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
+
 use super::request::{BoxFuture, StepResult};
 use crate::key::name::Key;
 
@@ -77,15 +81,19 @@ impl Findings {
         self.unchecked.push(Unchecked { subject: subject.into(), needs: needs.into() });
     }
 
-    /// Adds the outcome of the check for an address that leads to several servers.
+    /// Runs the check for an address that leads to several servers. It never fails, and silent hosts cannot use up the time limit of
+    /// all checks. Run it concurrently with the others.
     #[doc(hidden)]
-    pub fn add_check_of_the_address(&mut self, outcome: StepResult<Option<Advice>>) {
-        match outcome {
-            Ok(advice) => self.advice.extend(advice),
-            Err(error) => {
-                self.skip("whether the address leads to one server", format!("one more connection ({error})"))
-            }
+    pub async fn of_the_address(check: impl Future<Output = StepResult<Option<Advice>>>) -> Self {
+        const SUBJECT: &str = "whether the address leads to one server";
+        const LIMIT: Duration = Duration::from_secs(5);
+        let mut findings = Findings::default();
+        match timeout(LIMIT, check).await {
+            Ok(Ok(advice)) => findings.advice.extend(advice),
+            Ok(Err(error)) => findings.skip(SUBJECT, format!("one more connection ({error})")),
+            Err(_) => findings.skip(SUBJECT, format!("servers that accept its connections within {LIMIT:?}")),
         }
+        findings
     }
 
     /// Adds the findings of further checks.

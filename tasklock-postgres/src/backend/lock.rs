@@ -384,8 +384,11 @@ impl Checkup for PostgresLock {
 
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async {
-            let mut findings = checkup::findings(&*self.pool, self.listener.advice()).await?;
-            findings.add_check_of_the_address(balancer::advice(&self.dialer).await);
+            let of_server = checkup::findings(&*self.pool, self.listener.advice());
+            let of_address = Findings::of_the_address(balancer::advice(&self.dialer));
+            let (of_server, of_address) = tokio::join!(of_server, of_address);
+            let mut findings = of_server?;
+            findings.append(of_address);
             Ok(findings)
         })
     }

@@ -112,8 +112,10 @@ impl Nodes {
             Nodes::One(node) => &node.link,
             Nodes::Cluster(cluster) => return cluster.findings().await,
         };
-        let mut findings = checkup::of_master(link, INBOX).await?;
-        findings.add_check_of_the_address(balancer::advice(link, marker).await);
+        let of_address = Findings::of_the_address(balancer::advice(link, marker));
+        let (of_server, of_address) = tokio::join!(checkup::of_master(link, INBOX), of_address);
+        let mut findings = of_server?;
+        findings.append(of_address);
         Ok(findings)
     }
 

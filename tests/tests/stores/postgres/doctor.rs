@@ -99,3 +99,17 @@ async fn an_address_that_leads_to_several_servers_is_found() {
     let error = tasklock::connect(url_at(with_primary.port())).await.unwrap_err();
     assert!(error.to_string().contains("the address leads to several servers"), "{error}");
 }
+
+mod long {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn silent_hosts_leave_only_the_check_of_the_address_open() {
+        let silent = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let others = silent.each_ref().map(|host| host.local_addr().unwrap().to_string()).join(",");
+        let url = format!("postgres://service@127.0.0.1:{},{others}/postgres", shared().await.port());
+        assert_eq!(unchecked(&url).await, ["whether the address leads to one server"]);
+    }
+}
