@@ -21,7 +21,7 @@ use rustix::process::{WaitOptions, WaitStatus, wait};
 
 use super::{
     kills::Kills,
-    processes::{Process, Tree},
+    processes::{Process, Tree, refuses_signals},
     protocol::{Group, Launch},
     role::{self, KEEPER, WATCHER},
 };
@@ -36,6 +36,14 @@ pub(super) struct Descendants {
     session: nix::Result<Pid>,
     is_subreaper: bool,
     has_children: bool,
+}
+
+/// The processes that the log names after a signal for all.
+pub(super) struct Signalled {
+    /// They belong to another user, and have not received the signal.
+    pub(super) refused: Vec<Process>,
+    /// Orphans and other sessions, whose end the user may not expect.
+    pub(super) in_background: Vec<Process>,
 }
 
 impl Descendants {
@@ -89,26 +97,37 @@ impl Descendants {
         self.is_subreaper
     }
 
-    /// Returns the command if this user may not send it signals.
-    pub(super) fn unreachable_command(&self) -> Option<Process> {
-        self.command.filter(|command| kill(*command, None) == Err(Errno::EPERM)).map(Process::of)
+    /// Returns the processes that remain if no signal can end them, because they belong to another user.
+    ///
+    /// The children decide. Below them may be zombies, or new processes, that accept KILL for ever.
+    pub(super) fn out_of_reach(&self) -> Option<Vec<Process>> {
+        let tree = Tree::now();
+        let mut children = tree.children(getpid());
+        children.retain(|id| Process::of(*id).name != KEEPER);
+        let is_out_of_reach = if children.is_empty() {
+            self.group.is_some_and(|group| killpg(group, None) == Err(Errno::EPERM))
+        } else {
+            children.into_iter().all(refuses_signals)
+        };
+        let remaining = tree.below(getpid(), &[KEEPER]).into_iter();
+        is_out_of_reach.then(|| remaining.filter(|process| refuses_signals(process.id)).collect())
     }
 
     pub(super) fn signal_command(&self, signal: Signal) {
         _ = self.command.map(|command| kill(command, signal));
     }
 
-    /// Sends TERM to all processes. Returns those in the background, whose end the user may not expect.
-    pub(super) fn terminate(&self) -> Vec<Process> {
+    /// Sends TERM to all processes.
+    pub(super) fn terminate(&self) -> Signalled {
         self.signal(Signal::SIGTERM, &[KEEPER])
     }
 
     /// As `terminate`, for a signal that `tasklock` has received. A nested `tasklock` decides itself when its command receives it.
-    pub(super) fn pass_on(&self, signal: Signal) -> Vec<Process> {
+    pub(super) fn pass_on(&self, signal: Signal) -> Signalled {
         self.signal(signal, &[KEEPER, WATCHER])
     }
 
-    fn signal(&self, signal: Signal, except: &[&str]) -> Vec<Process> {
+    fn signal(&self, signal: Signal, except: &[&str]) -> Signalled {
         // The list comes first, so that a process which a handler starts to clean up receives no signal. A scan is too slow for that.
         let listed = Tree::without_scan().map(|tree| self.list(&tree, except));
         let send = |target| {
@@ -121,25 +140,29 @@ impl Descendants {
             (None, Some(command)) => send(command),
             (None, None) => {}
         }
-        let (others, in_background) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
+        let (others, signalled) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
         others.into_iter().for_each(send);
-        in_background
+        signalled
     }
 
-    /// Returns the processes that need a signal of their own, and those in the background: orphans, and other sessions.
-    fn list(&self, tree: &Tree, except: &[&str]) -> (Vec<Pid>, Vec<Process>) {
+    /// Returns the processes that need a signal of their own, and those that the log names.
+    fn list(&self, tree: &Tree, except: &[&str]) -> (Vec<Pid>, Signalled) {
         let mut processes = tree.below(getpid(), except);
         let is_reached = |id: Pid| match self.group {
             Some(group) => getpgid(Some(id)) == Ok(group),
             None => Some(id) == self.command,
         };
         let others = processes.iter().map(|process| process.id).filter(|id| !is_reached(*id)).collect();
-        let children = tree.children(getpid());
-        let is_in_background =
-            |id: Pid| children.contains(&id) || getsid(Some(id)).is_ok_and(|it| Ok(it) != self.session);
+
+        // The command is known even where no process can be listed.
         processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
-        processes.retain(|process| is_in_background(process.id));
-        (others, processes)
+        let all = self.command.map(Process::of).into_iter().chain(processes);
+        let (refused, mut in_background): (Vec<_>, Vec<_>) = all.partition(|process| refuses_signals(process.id));
+        let children = tree.children(getpid());
+        let has_own_session = |id: Pid| getsid(Some(id)).is_ok_and(|session| Ok(session) != self.session);
+        in_background.retain(|process| Some(process.id) != self.command);
+        in_background.retain(|process| children.contains(&process.id) || has_own_session(process.id));
+        (others, Signalled { refused, in_background })
     }
 
     /// Sends KILL to all processes that can be listed. Repeat this until they [have ended](Self::have_ended).

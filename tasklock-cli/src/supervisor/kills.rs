@@ -30,6 +30,8 @@ pub(super) struct Kills {
     killed: Vec<Process>,
     survivors: Vec<(Process, nix::Result<()>)>,
     named_survivors: HashSet<Pid>,
+    /// The processes of another user that continue without the lock. Some systems cannot list them.
+    abandoned: Option<Vec<Process>>,
 }
 
 impl Kills {
@@ -67,6 +69,12 @@ impl Kills {
         (elapsed / 4).clamp(Duration::from_millis(2), KILLED / 4)
     }
 
+    /// Ends the last round: nobody waits for these processes any more.
+    pub(super) fn give_up(&mut self, processes: Vec<Process>) {
+        self.survivors.clear();
+        self.abandoned = Some(processes);
+    }
+
     /// Names each process once.
     pub(super) fn log(&mut self, cause: &str) {
         for processes in lines(&take(&mut self.killed)) {
@@ -75,6 +83,11 @@ impl Kills {
         for (process, sent) in take(&mut self.survivors) {
             let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
             say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
+        }
+        let Some(abandoned) = self.abandoned.take() else { return };
+        for processes in lines(&abandoned).chain(abandoned.is_empty().then(|| "processes".to_owned())) {
+            let cause = "only root can end the processes of another user";
+            say!("leaves {processes} of {:?} running without the lock, because {cause}", self.key);
         }
     }
 }

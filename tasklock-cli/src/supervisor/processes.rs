@@ -7,7 +7,7 @@ use std::{
     process,
 };
 
-use nix::unistd::Pid;
+use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
 
 /// The variable with a random mark for each command that has started a process, separated by spaces.
 pub(super) const MARKS: &str = "TASKLOCK_MARKS";
@@ -88,6 +88,11 @@ pub(super) fn living() -> impl Iterator<Item = (Pid, Pid)> {
     let entries = has_our_ids().then(|| fs::read_dir("/proc").ok()).flatten().into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw);
     ids.filter_map(|id| Some((id, parent_of_living(id)?)))
+}
+
+/// Whether the process lives, and this user may not send it signals.
+pub(super) fn refuses_signals(id: Pid) -> bool {
+    kill(id, None) == Err(Errno::EPERM)
 }
 
 pub(super) fn has_mark(id: Pid, mark: &str) -> bool {

@@ -93,6 +93,7 @@ impl Program {
             group: if terminal.is_some() { Group::Shared } else { Group::Own },
             descriptors: guarded.descriptors,
             deadline,
+            grace: limits.grace,
         };
         Ok(Program {
             watcher: Watcher::start(&launch, variables(guarded, &lease, tick))?,
@@ -248,7 +249,8 @@ impl Program {
                 self.cause.get_or_insert(Limit::Lease);
             }
             let group = self.command.filter(|_| self.terminal.is_none()).map(|(id, _)| id);
-            self.substitute = Some(spawn_blocking(self.watcher.substitute(key, self.running(), group)));
+            let substitute = self.watcher.substitute(key, self.running(), group, self.limits.grace);
+            self.substitute = Some(spawn_blocking(substitute));
         }
         if let Some(substitute) = &mut self.substitute {
             _ = substitute.await;

@@ -1,6 +1,6 @@
 //! The messages between `tasklock` and its watcher.
 
-use std::ffi::OsString;
+use std::{ffi::OsString, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use tasklock::backend::Mono;
@@ -15,6 +15,8 @@ pub(super) struct Launch {
     /// The soft limit of descriptors before `tasklock` raised it.
     pub(super) descriptors: Option<u64>,
     pub(super) deadline: Times,
+    /// After the end of the command, the watcher waits this long for processes that refuse its signals.
+    pub(super) grace: Duration,
 }
 
 /// The process group of a command.

@@ -2,6 +2,9 @@
 //!
 //! The watcher needs no store and no terminal. So it keeps its times while `tasklock` is stopped or blocked. If its socket closes,
 //! `tasklock` has died, and the watcher kills all processes.
+//!
+//! The watcher waits for the command without a limit. Other processes that refuse its signals get the grace period after the end of
+//! the command, and then continue without the lock.
 
 use std::{io, time::Duration};
 
@@ -18,10 +21,9 @@ use tokio::{
 
 use super::{
     channel::Channel,
-    descendants::Descendants,
+    descendants::{Descendants, Signalled},
     kills::{Kills, lines},
     limits::POLL,
-    processes::Process,
     protocol::{Group, Launch, Order, Report, Times},
     role::{self, WATCHER},
     signals::{Deferred, HEARD, Signals},
@@ -41,6 +43,9 @@ struct Watch {
     /// The times of a clean stop.
     end: Times,
     has_sent_term: bool,
+    grace: Duration,
+    /// From this time on, the watcher no longer waits for processes that refuse its signals.
+    gives_up: Mono,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -110,6 +115,8 @@ impl Watch {
             deadline: launch.deadline,
             end: Times::NEVER,
             has_sent_term: false,
+            grace: launch.grace,
+            gives_up: Mono::NEVER,
         }))
     }
 
@@ -132,6 +139,7 @@ impl Watch {
         }
         if let Some(status) = self.descendants.reap(&mut self.kills) {
             self.channel.send(&Report::Exited(status.as_raw()));
+            self.gives_up = now.after(self.grace);
         }
         if self.channel.is_closed() {
             self.obey(Order::End(Times { kill: now, ..Times::NEVER }));
@@ -145,7 +153,7 @@ impl Watch {
         if self.state == State::Watching {
             return Some(self.deadline.first().since(now).min(LONGEST_SLEEP));
         }
-        (!self.descendants.have_ended()).then(|| self.end_processes(now))
+        if self.descendants.have_ended() { None } else { self.end_processes(now) }
     }
 
     fn obey(&mut self, order: Order) {
@@ -167,20 +175,26 @@ impl Watch {
         }
     }
 
-    /// Sends the signal that is due, and returns the pause until the next one.
-    fn end_processes(&mut self, now: Mono) -> Duration {
+    /// Sends the signal that is due, and returns the pause until the next one. Returns `None` if no signal can help any more.
+    fn end_processes(&mut self, now: Mono) -> Option<Duration> {
         let times = self.deadline.earliest(self.end);
         if now >= times.kill {
             self.descendants.kill(&mut self.kills);
-            return self.kills.end_round(self.cause());
+            if now >= self.gives_up
+                && let Some(processes) = self.descendants.out_of_reach()
+            {
+                self.kills.give_up(processes);
+                return None;
+            }
+            return Some(self.kills.end_round(self.cause()));
         }
         if now >= times.term && !self.has_sent_term {
             self.has_sent_term = true;
             self.log_signal(Signal::SIGTERM, &self.descendants.terminate());
-            return Duration::ZERO; // that has taken some time
+            return Some(Duration::ZERO); // that has taken some time
         }
         let next = if self.has_sent_term { times.kill } else { times.first() };
-        next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL })
+        Some(next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL }))
     }
 
     fn cause(&self) -> &'static str {
@@ -193,12 +207,12 @@ impl Watch {
         }
     }
 
-    fn log_signal(&self, signal: Signal, in_background: &[Process]) {
+    fn log_signal(&self, signal: Signal, signalled: &Signalled) {
         let (name, key) = (signal.as_str().trim_start_matches("SIG"), &self.key);
-        if let Some(process) = self.descendants.unreachable_command() {
+        for process in &signalled.refused {
             say!("cannot send {name} to process {process} of {key:?}, which belongs to another user");
         }
-        for processes in lines(in_background) {
+        for processes in lines(&signalled.in_background) {
             say!("sent {name} to the background {processes} of {key:?}; `tasklock spare` starts a daemon that stays");
         }
     }

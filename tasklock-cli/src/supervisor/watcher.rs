@@ -1,6 +1,12 @@
 //! [`Watcher`]: the process that runs [`watch`](super::watch), as `tasklock` sees it.
 
-use std::{io, os::unix::process::ExitStatusExt as _, process::ExitStatus, thread::sleep};
+use std::{
+    io,
+    os::unix::process::ExitStatusExt as _,
+    process::ExitStatus,
+    thread::sleep,
+    time::{Duration, Instant},
+};
 
 use nix::{
     sys::signal::{Signal, kill, killpg},
@@ -15,7 +21,7 @@ use tokio::{
 use super::{
     channel::Channel,
     kills::Kills,
-    processes::{MARKS, Process, Tree, has_mark, living},
+    processes::{MARKS, Process, Tree, has_mark, living, refuses_signals},
     protocol::{Group, Launch, Order, Report},
     role::{self, KEEPER, WATCHER},
 };
@@ -74,33 +80,47 @@ impl Watcher {
         }
     }
 
-    /// Returns what does the work of a watcher that has died. It blocks until all processes that it can find have ended.
-    pub(super) fn substitute(&self, key: &str, command: Option<Pid>, group: Option<Pid>) -> impl FnOnce() + use<> {
+    /// Returns what does the work of a watcher that has died. It blocks until all processes that it can find have ended, or have
+    /// refused its signals for the time `grace` after the end of the command.
+    pub(super) fn substitute(
+        &self,
+        key: &str,
+        command: Option<Pid>,
+        group: Option<Pid>,
+        grace: Duration,
+    ) -> impl FnOnce() + use<> {
         const CAUSE: &str = "the watcher has died";
         let (mark, mut kills) = (self.mark.clone(), Kills::new(key.to_owned()));
         move || {
             let is_in_group = |id| group.is_some_and(|group| getpgid(Some(id)) == Ok(group));
-            let belongs = |id| Some(id) == command || is_in_group(id) || has_mark(id, &mark);
+            let belongs = |id: &Pid| Some(*id) == command || is_in_group(*id) || has_mark(*id, &mark);
             // Stopped processes do no harm during the search, and keep their children.
             _ = group.map(|group| killpg(group, Signal::SIGSTOP));
             // Linux has usually killed the command already, so the search would not name it.
             command.into_iter().for_each(|command| kills.kill(Process::of(command)));
+            let mut command_seen = Instant::now();
             loop {
-                let found = search(belongs);
+                let roots: Vec<_> = living().map(|(id, _)| id).filter(belongs).collect();
+                let found = with_descendants(&roots);
                 _ = group.map(|group| killpg(group, Signal::SIGKILL));
                 if found.is_empty() {
-                    return kills.log(CAUSE);
+                    break;
                 }
                 found.into_iter().for_each(|process| kills.kill(process));
+                if command.is_some_and(|command| roots.contains(&command)) {
+                    command_seen = Instant::now();
+                } else if command_seen.elapsed() >= grace && roots.iter().copied().all(refuses_signals) {
+                    kills.give_up(roots.into_iter().map(Process::of).collect());
+                    break;
+                }
                 sleep(kills.end_round(CAUSE));
             }
+            kills.log(CAUSE);
         }
     }
 }
 
-/// Returns the living processes of this machine that belong to a command, and their descendants.
-fn search(belongs: impl Fn(Pid) -> bool) -> Vec<Process> {
+fn with_descendants(roots: &[Pid]) -> Vec<Process> {
     let tree = Tree::now();
-    let roots = living().map(|(id, _)| id).filter(|id| belongs(*id));
-    roots.flat_map(|root| [Process::of(root)].into_iter().chain(tree.below(root, &[KEEPER]))).collect()
+    roots.iter().flat_map(|root| [Process::of(*root)].into_iter().chain(tree.below(*root, &[KEEPER]))).collect()
 }

@@ -13,6 +13,7 @@ mod holders;
 mod input;
 mod jobs;
 mod loss;
+mod other_users;
 mod outage;
 #[cfg(feature = "postgres")]
 mod schema;
