@@ -13,7 +13,7 @@
 //! | `store` | finds the store, and connects to it |
 //! | `supervisor` | hears signals, and starts and ends commands |
 //! | `descriptors` | raises the limit of open files |
-//! | `terminal` | the settings of the terminal |
+//! | `terminal` | the size of the terminal |
 //! | `show` | shows and breaks locks: `ls`, `who` and `break` |
 //! | `fleet` | shows the owners of shards: `fleet` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |

@@ -12,6 +12,7 @@
 //! | `descendants` | how the watcher reaches all processes that the command has started |
 //! | `processes`, `kills` | lists processes, and names the killed ones in the log |
 //! | `spare` | starts a daemon that the watcher leaves alone |
+//! | `terminal` | whether the keyboard reaches a command, and the settings that a killed one leaves |
 //! | `role` | starts this program as one of these processes |
 //! | `first_process` | reaps orphans in a container |
 
@@ -27,6 +28,7 @@ mod protocol;
 mod role;
 mod signals;
 mod spare;
+mod terminal;
 mod watch;
 mod watcher;
 

@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::{role, signals::Signals};
-use crate::terminal::Terminal;
+use crate::supervisor::terminal::Terminal;
 
 /// Passes signals on, and reaps processes. Returns the exit status of `tasklock`.
 pub(crate) async fn serve(mut signals: Signals) -> io::Result<u8> {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use nix::{
-    sys::signal::Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGTERM, SIGWINCH},
+    sys::signal::{
+        SigSet,
+        Signal::{self, SIGCONT, SIGHUP, SIGINT, SIGKILL, SIGPIPE, SIGQUIT, SIGTERM, SIGWINCH},
+    },
     unistd::Pid,
 };
 use tasklock::{
@@ -28,12 +31,12 @@ use super::{
     phase::{Event, Leftovers, Limit},
     protocol::{Group, Launch, Order, Report, Times},
     signals::forward,
+    terminal::Terminal,
     watcher::Watcher,
 };
 use crate::{
     args::{Guarded, OnLost},
     nesting::{TOKENS, with_word},
-    terminal::Terminal,
     tick::utc,
 };
 
@@ -74,6 +77,8 @@ pub(super) struct Program {
     cause: Option<Limit>,
     /// The latest signal for the command that may end it, and when it came.
     heard: Option<(Signal, Mono)>,
+    /// The signals that `tasklock` or its watcher may have sent to the command.
+    sent: SigSet,
     status: Option<ExitStatus>,
 }
 
@@ -109,6 +114,7 @@ impl Program {
             reached: Vec::new(),
             cause: None,
             heard: None,
+            sent: SigSet::empty(),
             status: None,
         })
     }
@@ -166,10 +172,12 @@ impl Program {
         if signal == SIGTERM {
             self.heard = Some((SIGTERM, self.clock.now()));
         }
+        self.sent.add(signal);
         self.watcher.send(Order::SignalAll(signal as i32));
     }
 
     pub(super) fn signal_command(&mut self, signal: Signal) {
+        self.sent.add(signal);
         self.watcher.send(Order::SignalCommand(signal as i32));
     }
 
@@ -225,11 +233,21 @@ impl Program {
 
     fn exited(&mut self, status: ExitStatus) -> Event {
         self.status = Some(status);
+        self.report_crash(status);
         let was_signalled = self.heard.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
         let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
         // The restart of a shard would run concurrently with what the failed command has left.
         let has_failed_shard = self.is_shard && !status.success();
         Event::CommandEnded(if by_signal || has_failed_shard { Leftovers::End } else { Leftovers::Stay })
+    }
+
+    /// Cron sends mail only for output. As in a shell, INT and PIPE are no news.
+    fn report_crash(&self, status: ExitStatus) {
+        let Some(number) = status.signal() else { return };
+        let is_expected = |signal| matches!(signal, SIGINT | SIGPIPE) || self.sent.contains(signal);
+        if !Signal::try_from(number).is_ok_and(is_expected) {
+            say!("the command of {:?} was killed by {status}", self.lease.key().name());
+        }
     }
 
     /// Returns when no process needs the lock any more.
@@ -301,6 +319,7 @@ impl Program {
             (Some(_), _) => return,
         }
         self.cause = Some(limit);
+        self.sent.extend([SIGTERM, SIGKILL]);
     }
 
     fn max_hold(&self) -> Mono {

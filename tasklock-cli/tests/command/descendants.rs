@@ -155,6 +155,30 @@ async fn all_children_die_with_tasklock_and_no_other_process() {
 }
 
 #[tokio::test]
+async fn a_fatal_signal_is_named_unless_it_is_expected() {
+    let shell = Shell::of_files();
+    for (flags, script, code, named) in [
+        ("", "kill -SEGV $$", 139, Some("SEGV")),
+        ("", "kill -KILL $$", 137, Some("KILL")),
+        ("", "kill -TERM $$", 143, Some("TERM")),
+        ("", "kill -40 $$", 168, Some("40")),
+        ("", "trap 'kill -ABRT $$' TERM; kill -TERM $PPID; while :; do :; done", 134, Some("ABRT")),
+        ("", "kill -PIPE $$", 141, None),
+        ("", "exit 139", 139, None),
+        ("", "kill -TERM $PPID; exec sleep 1000", 143, None),
+        ("", "kill -USR1 $PPID; exec sleep 1000", 138, None),
+        (" --max-hold 0.1", "exec sleep 1000", 124, None),
+    ] {
+        let ended = shell.run(&format!("run job{flags}"), &format!("ulimit -c 0; {script}")).await;
+        let said = text(&ended.stderr);
+        let line = said.lines().find(|line| line.contains("the command of \"job\" was killed by signal"));
+        assert_eq!((status(&ended), line.is_some()), (code, named.is_some()), "{script}: {said}");
+        assert!(line.zip(named).is_none_or(|(line, name)| line.contains(name)), "{said}");
+    }
+    assert_eq!(text(&shell.run("run job", "kill -INT $$").await.stderr), "");
+}
+
+#[tokio::test]
 async fn term_ends_a_stopped_command() {
     let shell = Shell::of_files();
     let command = shell.start("run job", "trap 'exit 3' TERM; echo $$ > in; kill -STOP $$; sleep 1000");

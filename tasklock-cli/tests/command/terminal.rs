@@ -158,6 +158,31 @@ async fn a_killed_command_leaves_the_terminal_as_it_was() {
     assert!(shell.read("after").contains(" echo "), "{}", shell.read("after"));
 }
 
+/// The usual way to call a password prompt has a pipe, but is no pipeline.
+#[tokio::test]
+async fn the_terminal_is_restored_after_a_command_substitution() {
+    let shell = Shell::of_files();
+    let script = format!("word=$({TASKLOCK} run job -- sh -c 'stty -echo; kill -KILL $$'); stty -a > after");
+    std::fs::write(shell.folder.file("script"), script).unwrap();
+    assert_eq!(typed_to(&shell, "sh script", &[]).await, 0);
+    assert!(shell.read("after").contains(" echo "), "{}", shell.read("after"));
+}
+
+/// The pager turns the echo off before the command starts, and on again before the command dies.
+#[tokio::test]
+async fn the_settings_of_a_pager_are_not_restored() {
+    let pager = "{ stty -echo; echo > raw; read line <&3; stty echo; echo > cooked; } 3<&0 < /dev/tty";
+    for signal in ["PIPE", "KILL"] {
+        let shell = Shell::of_files();
+        let wait_for = |file| format!("until test -e {file}; do sleep 0.01; done");
+        let command = format!("{TASKLOCK} run job -- sh -c 'echo; {}; kill -{signal} $$'", wait_for("cooked"));
+        let script = format!("{{ {}; {command}; }} | {pager}; stty -a > after", wait_for("raw"));
+        std::fs::write(shell.folder.file("script"), script).unwrap();
+        assert_eq!(typed_to(&shell, "sh script", &[]).await, 0);
+        assert!(shell.read("after").contains(" echo "), "{signal}: {}", shell.read("after"));
+    }
+}
+
 #[tokio::test]
 async fn a_watched_list_fits_on_the_terminal_and_survives_an_outage() {
     let server = RedisServer::start();
