@@ -2,6 +2,9 @@
 //!
 //! A file is rewound. A pipe cannot be, so a retry needs to know that no byte was taken from it. `tasklock` never reads the pipe
 //! itself, because the bytes that the command leaves belong to the next program of the script.
+//!
+//! A read event, or fewer unread bytes, always forbid a retry. Without a writer, that count is final. With a writer, the command may
+//! have taken bytes as they arrived, so a retry needs further [`Evidence`].
 
 use std::{io::stdin, os::fd::OwnedFd};
 
@@ -12,11 +15,16 @@ use rustix::{
 };
 
 const WAS_READ: &str =
-    "the command has read from a pipe, so it would get only the rest of its input; give it a file with `<`";
+    "the command has read from a pipe or socket, so it would get only the rest of its input; give it a file with `<`";
 const MAY_BE_READ: &str =
-    "tasklock cannot see whether the command has read from its pipe; give it a file, or `< /dev/null`";
+    "tasklock cannot see whether the command has read from its pipe or socket; give it a file, or `< /dev/null`";
 /// Cron closes its end of the pipe just after the start of the job, which takes a moment on a busy machine.
 const WRITER_ENDS: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// The writer of a socket can close only its own direction, as sshd does.
+#[cfg(target_os = "linux")]
+const CLOSED: PollFlags = PollFlags::HUP.union(PollFlags::RDHUP);
+#[cfg(not(target_os = "linux"))]
+const CLOSED: PollFlags = PollFlags::HUP;
 
 /// The standard input as it was before the first attempt.
 pub(crate) enum Input {
@@ -26,11 +34,30 @@ pub(crate) enum Input {
     /// Also a socket.
     Pipe {
         before: Pipe,
-        /// Has an event after any read. Only Linux has this, and only for a pipe that this user owns.
+        /// Has an event after a read. Only Linux has this, and not for another user's pipe.
         reads: Option<OwnedFd>,
+        evidence: Evidence,
     },
     /// A terminal or a device.
     Other,
+}
+
+/// The command of `tasklock` that runs the job.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Once,
+    Schedule,
+}
+
+/// What shows that the command has read nothing, although its input has a writer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Evidence {
+    /// Each read from this pipe has an event.
+    NoEvent,
+    /// The input is empty and open, before and after. That is no proof, but sshd and supervisord provide such an input. A socket
+    /// has no event for `recv`.
+    Idle,
+    Nothing,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,14 +67,19 @@ pub(crate) struct Pipe {
 }
 
 impl Input {
-    pub(crate) fn now() -> Self {
+    pub(crate) fn now(caller: Caller) -> Self {
         match fstat(stdin()).map(|status| FileType::from_raw_mode(status.st_mode)) {
-            Ok(FileType::Fifo | FileType::Socket) => {
+            Ok(kind @ (FileType::Fifo | FileType::Socket)) => {
                 let reads = Pipe::now().has_writer.then(watch_reads).flatten();
-                if reads.is_none() {
+                let evidence = match (kind, &reads, caller) {
+                    (FileType::Fifo, Some(_), _) => Evidence::NoEvent,
+                    (FileType::Fifo, None, Caller::Once) => Evidence::Nothing,
+                    _ => Evidence::Idle,
+                };
+                if !matches!(evidence, Evidence::NoEvent) {
                     _ = poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&WRITER_ENDS));
                 }
-                Input::Pipe { before: Pipe::now(), reads }
+                Input::Pipe { before: Pipe::now(), reads, evidence }
             }
             Ok(FileType::RegularFile | FileType::BlockDevice) => {
                 seek(stdin(), SeekFrom::Current(0)).map_or(Input::Other, |position| Input::File { position })
@@ -58,9 +90,9 @@ impl Input {
 
     /// Returns why another attempt would not get the same input.
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
-        let Input::Pipe { before, reads } = self else { return None };
-        let has_event = reads.as_ref().map(|events| ioctl_fionread(events) != Ok(0));
-        obstacle(*before, Pipe::now(), has_event)
+        let Input::Pipe { before, reads, evidence } = self else { return None };
+        let has_event = reads.as_ref().is_some_and(|events| ioctl_fionread(events) != Ok(0));
+        if has_event { Some(WAS_READ) } else { obstacle(*before, Pipe::now(), *evidence) }
     }
 
     /// Prepares another attempt, or returns why there must be none.
@@ -75,22 +107,29 @@ impl Input {
 }
 
 impl Pipe {
+    const IDLE: Pipe = Pipe { unread: 0, has_writer: true };
+
     fn now() -> Self {
         let pipe = stdin();
         // In this order, the count of a pipe without a writer is final.
-        let mut polled = [PollFd::new(&pipe, PollFlags::IN)];
-        let is_closed =
-            poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().contains(PollFlags::HUP);
+        let mut polled = [PollFd::new(&pipe, PollFlags::IN | CLOSED)];
+        let is_closed = poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().intersects(CLOSED);
         Pipe { has_writer: !is_closed, unread: ioctl_fionread(&pipe).unwrap_or(0) }
     }
 }
 
-fn obstacle(before: Pipe, after: Pipe, has_event: Option<bool>) -> Option<&'static str> {
-    if after.unread < before.unread || has_event == Some(true) {
+/// Applies if no event has shown a read.
+fn obstacle(before: Pipe, after: Pipe, evidence: Evidence) -> Option<&'static str> {
+    if after.unread < before.unread {
         return Some(WAS_READ);
     }
-    // Without events, an idle writer looks like one whose bytes the command has taken at once.
-    (before.has_writer && has_event.is_none()).then_some(MAY_BE_READ)
+    let is_unread = match evidence {
+        _ if !before.has_writer => true,
+        Evidence::NoEvent => true,
+        Evidence::Idle => before == Pipe::IDLE && after == Pipe::IDLE,
+        Evidence::Nothing => false,
+    };
+    (!is_unread).then_some(MAY_BE_READ)
 }
 
 #[cfg(target_os = "linux")]
@@ -121,9 +160,12 @@ mod tests {
             (open(5), open(0), Some(WAS_READ)),
             (open(0), open(0), Some(MAY_BE_READ)),
             (open(0), closed(0), Some(MAY_BE_READ)),
+            (open(0), open(5), Some(MAY_BE_READ)),
             (open(5), open(5), Some(MAY_BE_READ)),
         ] {
-            assert_eq!(obstacle(before, after, None), expected, "{before:?} {after:?}");
+            assert_eq!(obstacle(before, after, Evidence::Nothing), expected, "{before:?} {after:?}");
+            let if_idle_counts = expected.filter(|_| [before, after] != [open(0); 2]);
+            assert_eq!(obstacle(before, after, Evidence::Idle), if_idle_counts, "{before:?} {after:?}");
         }
     }
 }

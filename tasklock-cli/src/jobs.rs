@@ -17,7 +17,7 @@ use tasklock::{
 use crate::{
     args::{self, Guarded},
     exit::{Failure, LOST, TOO_LONG},
-    input::Input,
+    input::{Caller, Input},
     nesting::check_parents,
     store::announce,
     supervisor::{Limits, Link, Outcome},
@@ -52,7 +52,7 @@ pub(crate) async fn once(
     if once.job.at_most_once {
         job = job.at_most_once();
     }
-    let runner = Runner::new(&once.guarded, &once.job, link);
+    let runner = Runner::new(Caller::Once, &once.guarded, &once.job, link);
     let command = || async {
         let attempted = runner.attempt(tick).await;
         if attempted.as_ref().is_err_and(|failed| failed.cause == FailureCause::Interrupted) {
@@ -121,7 +121,7 @@ pub(crate) async fn schedule(
     }
     check_parents(lock, &wanted.key, Wait::Forever).await?;
     announce_delay(&wanted.key, &wanted.job, verbose);
-    let runner = Runner::new(&wanted.guarded, &wanted.job, link);
+    let runner = Runner::new(Caller::Schedule, &wanted.guarded, &wanted.job, link);
     run_schedule(schedule.until(link.stop.cancelled()), |tick| runner.attempt_until_lost(tick)).await?;
     if link.stop.is_cancelled() { Err(link.stopped()) } else { Ok(0) }
 }
@@ -134,6 +134,7 @@ fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
 
 /// Runs the command of a job, under the lock of the current task.
 struct Runner<'a> {
+    caller: Caller,
     guarded: &'a Guarded,
     job: &'a args::Job,
     link: &'a Link,
@@ -142,8 +143,8 @@ struct Runner<'a> {
 }
 
 impl<'a> Runner<'a> {
-    fn new(guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
-        Runner { guarded, job, link, first_attempt: Mutex::default() }
+    fn new(caller: Caller, guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
+        Runner { caller, guarded, job, link, first_attempt: Mutex::default() }
     }
 
     /// Repeats a command that was ended for a lease which is then renewed after all. After a loss, the schedule acquires the lock again.
@@ -203,7 +204,7 @@ impl<'a> Runner<'a> {
         match &mut *__private::lock(&self.first_attempt) {
             Some((latest, input)) if *latest == tick => input.rewind(),
             first_attempt => {
-                *first_attempt = Some((tick, Input::now()));
+                *first_attempt = Some((tick, Input::now(self.caller)));
                 Ok(())
             }
         }

@@ -2,15 +2,22 @@
 
 use std::{
     fs,
-    io::{Read as _, Seek as _, SeekFrom, Write as _, pipe},
+    io::{PipeReader, Read as _, Seek as _, SeekFrom, Write as _, pipe},
+    net::Shutdown,
+    os::{fd::OwnedFd, unix::net::UnixStream},
     process::{Output, Stdio},
 };
 
 use rustix::{
     fs::{Mode, fchmod},
+    net::{RecvFlags, recv},
     process::geteuid,
 };
 use tasklock_tests::{servers::RedisServer, soon};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Child,
+};
 
 use super::{Shell, TASKLOCK, ended, json, status, text};
 
@@ -82,22 +89,70 @@ async fn a_pipe_that_nobody_has_read_allows_a_retry() {
 }
 
 /// Only the owner of a pipe may observe its reads. Without capabilities, and with the mode 0, that is nobody.
+fn start_unobserved(shell: &Shell, words: &str, script: &str, input: PipeReader) -> Child {
+    fchmod(&input, Mode::empty()).unwrap();
+    let mut job = shell.program("setpriv");
+    job.args(geteuid().is_root().then_some(["--bounding-set=-all", "--inh-caps=-all"]).into_iter().flatten());
+    job.arg(TASKLOCK).args(words.split(' ')).args(["sh", "-c", script]);
+    job.stdin(input).stderr(Stdio::piped()).spawn().unwrap()
+}
+
 #[tokio::test]
 async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
     for (stays_open, code) in [(false, 0), (true, 3)] {
         let (shell, (reader, writer)) = (Shell::of_files(), pipe().unwrap());
         let _writer = stays_open.then_some(writer);
-        fchmod(&reader, Mode::empty()).unwrap();
-        let mut job = shell.program("setpriv");
-        job.args(geteuid().is_root().then_some(["--bounding-set=-all", "--inh-caps=-all"]).into_iter().flatten());
-        job.arg(TASKLOCK).args(ONCE.split(' ')).args(["sh", "-c", FAILS_ONCE]).stdin(reader);
-        let ended = soon("the job ends", job.output()).await.unwrap();
+        let ended = ended(start_unobserved(&shell, ONCE, FAILS_ONCE, reader)).await;
         assert_eq!(
             (status(&ended), text(&ended.stderr).contains("cannot see whether")),
             (code, stays_open),
             "{ended:?}"
         );
     }
+}
+
+/// supervisord gives each program an idle pipe of root.
+#[tokio::test]
+async fn a_schedule_also_retries_if_that_pipe_stays_empty() {
+    for (bytes, expected) in [("", "retry 1 of 1 follows"), ("rest", "cannot see whether")] {
+        let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        writer.write_all(bytes.as_bytes()).unwrap();
+        let mut job = start_unobserved(&shell, SCHEDULE, "echo >> runs; exit 3", reader);
+        let mut log = BufReader::new(job.stderr.take().unwrap()).lines();
+        let said = soon("a warning", log.next_line()).await.unwrap().unwrap();
+        assert!(said.contains(expected), "{said}");
+        shell.lines("runs", if bytes.is_empty() { 2 } else { 1 }).await;
+    }
+}
+
+/// Linux has an event for `read` from a socket, but none for `recv`. The bytes arrive during the first attempt.
+#[tokio::test]
+async fn a_socket_allows_a_retry_if_it_is_idle_or_closed() {
+    let attempts = async |closes: bool, bytes: &str, takes: &str| {
+        let (shell, (mut writer, reader)) = (Shell::of_files(), UnixStream::pair().unwrap());
+        if closes {
+            writer.write_all(b"rest").unwrap();
+            writer.shutdown(Shutdown::Write).unwrap();
+        }
+        let script = format!("echo >> runs; until test -e go; do sleep 0.01; done; {takes}; {FAILS_ONCE}");
+        let job = shell.guarding(ONCE, &script).stdin(OwnedFd::from(reader.try_clone().unwrap())).spawn().unwrap();
+        shell.written("runs").await;
+        if !bytes.is_empty() {
+            writer.write_all(bytes.as_bytes()).unwrap();
+        }
+        if bytes == "half" {
+            recv(&reader, &mut [0; 2], RecvFlags::empty()).unwrap();
+        }
+        fs::write(shell.folder.file("go"), "").unwrap();
+        (status(&ended(job).await), shell.read("runs").len())
+    };
+    let outcomes = tokio::join!(
+        attempts(false, "", ":"),
+        attempts(true, "", ":"),
+        attempts(false, "half", ":"),
+        attempts(false, "dump", "test -e failed || head -c 4"),
+    );
+    assert_eq!(outcomes, ((0, 2), (0, 2), (3, 1), (3, 1)));
 }
 
 #[tokio::test]
