@@ -118,3 +118,4 @@ jobs:
       - run: rustup toolchain install stable --profile minimal && rustup default stable
       - run: rustup target add x86_64-pc-windows-gnu x86_64-apple-darwin
       - run: cargo check --locked -p tasklock --features local --target x86_64-pc-windows-gnu --target x86_64-apple-darwin
+      - run: cargo check --locked -p tasklock-cli --no-default-features --target x86_64-apple-darwin

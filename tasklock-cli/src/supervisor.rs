@@ -120,7 +120,7 @@ pub(crate) fn play_role() -> Option<u8> {
         }
         role::EXECUTE => role::execute(arguments),
         role::KEEP => spare::keep(arguments),
-        role::INTERRUPTED => role::interrupt(),
+        role::INTERRUPTED => role::interrupt(arguments),
         _ => return None,
     })
 }

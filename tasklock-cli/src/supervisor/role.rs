@@ -10,7 +10,7 @@ use std::{
 };
 
 use nix::{
-    sys::signal::{Signal, raise},
+    sys::signal::{SigSet, Signal, raise},
     unistd::{Pid, getppid},
 };
 
@@ -22,8 +22,10 @@ pub(super) const EXECUTE: &str = "__execute";
 pub(super) const WATCH: &str = "__watch";
 /// Starts a daemon that watchers spare. The arguments are the command.
 pub(super) const KEEP: &str = "__keep";
-/// Ends by SIGINT.
+/// Ends by the signal that its argument names, or by SIGINT.
 pub(super) const INTERRUPTED: &str = "__interrupted";
+/// The exit status of that role if the signal is ignored.
+const SURVIVED: u8 = 1;
 
 /// The names under which `ps` shows a watcher and a keeper, and by which other watchers recognize them.
 pub(super) const WATCHER: &str = "lock-watcher";
@@ -35,9 +37,17 @@ pub(super) fn end_by_interrupt() {
     _ = this_program().map(|this| Command::new(this).arg(INTERRUPTED).exec());
 }
 
-pub(super) fn interrupt() -> u8 {
-    _ = raise(Signal::SIGINT);
-    1 // the signal is ignored
+/// Whether this process ignores a signal for which it has no handler. A child inherits that, and can try it.
+pub(super) fn is_ignored(signal: Signal) -> bool {
+    let child = this_program().and_then(|this| Command::new(this).args([INTERRUPTED, signal.as_str()]).status());
+    child.is_ok_and(|status| status.code() == Some(SURVIVED.into()))
+}
+
+pub(super) fn interrupt(arguments: &[OsString]) -> u8 {
+    let signal = arguments.first().and_then(|name| name.to_str()?.parse().ok()).unwrap_or(Signal::SIGINT);
+    _ = SigSet::from(signal).thread_unblock();
+    _ = raise(signal);
+    SURVIVED
 }
 
 /// An update may have replaced the file of this program.

@@ -20,6 +20,8 @@ use tokio::{
     sync::broadcast,
 };
 
+use super::role;
+
 /// The signals that would end this process, and those about the terminal.
 pub(super) const HEARD: &[Signal] = &[
     Signal::SIGHUP,
@@ -91,7 +93,7 @@ impl Signals {
         // If the parent of this process ignores SIGCHLD, the system would forget each exit status.
         _ = unix::signal(SignalKind::child())?;
         let ignored = ignored();
-        let heard = HEARD.iter().copied().filter(|signal| ignored >> (*signal as u32 - 1) & 1 == 0);
+        let heard = HEARD.iter().copied().filter(|signal| !ignored.contains(*signal));
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
         let streams = heard.map(listen).collect::<io::Result<_>>()?;
         Ok(Signals::Heard(Listener { streams, forwarded: FORWARDED.subscribe(), last: HashMap::new() }))
@@ -141,9 +143,13 @@ async fn next_of<T: Clone>(receiver: &mut broadcast::Receiver<T>) -> T {
     }
 }
 
-/// Only Linux says which signals are ignored.
-fn ignored() -> u64 {
+/// Only Linux says which signals are ignored. Elsewhere, each answer costs a process, so only two signals are tried: that of `nohup`,
+/// and the one that the background jobs of a script ignore.
+fn ignored() -> SigSet {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
+    match mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
+        Some(mask) => HEARD.iter().copied().filter(|signal| mask >> (*signal as u32 - 1) & 1 == 1).collect(),
+        None => [Signal::SIGHUP, Signal::SIGINT].into_iter().filter(|signal| role::is_ignored(*signal)).collect(),
+    }
 }

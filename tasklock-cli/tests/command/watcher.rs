@@ -89,6 +89,20 @@ async fn the_command_inherits_the_signal_settings_of_tasklock() {
     assert_eq!((standard(&direct).len(), standard(&direct)), (2, standard(&guarded)), "{direct}{guarded}");
 }
 
+/// Other systems than Linux have no file with the ignored signals.
+#[tokio::test]
+async fn nohup_is_noticed_without_that_file() {
+    let shell = Shell::of_files();
+    for (prefix, code) in [("nohup", 0), ("", 129)] {
+        let script =
+            format!("mount --bind /dev/null /proc/$$/status; exec {prefix} {TASKLOCK} run job -- sh -c \"$0\"");
+        let mut unshare = shell.program("env");
+        unshare.args(["--default-signal", "unshare", "--map-root-user", "--mount", "sh", "-ec", &script]);
+        let ended = unshare.arg("kill -HUP $$").output().await.unwrap();
+        assert_eq!(status(&ended), code, "{ended:?}");
+    }
+}
+
 /// The arguments travel through the watcher's socket, which holds about 200 kB.
 #[tokio::test]
 async fn long_arguments_with_any_bytes_arrive_whole() {
