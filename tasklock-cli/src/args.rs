@@ -12,11 +12,8 @@ use humantime::DurationError;
 use jiff::Timestamp;
 use tasklock::Ttl;
 
-/// Ends the long help and the first manual page.
+/// Ends the long help and the manual page of each command that runs a program.
 const REFERENCE: &str = "\
-Example:
-  TASKLOCK_URL=redis://host tasklock run backup -- /usr/local/bin/backup.sh
-
 The child process finds its key in TASKLOCK_KEY and its fencing token in TASKLOCK_TOKEN.
 
 The exit status is that of the child process, or one of these:
@@ -28,13 +25,17 @@ The exit status is that of the child process, or one of these:
   126  the program is not executable
   127  the program does not exist";
 
+fn with_reference(example: &str) -> String {
+    format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
+}
+
 /// Run programs under a distributed lock, like flock across machines.
 ///
 /// All machines must use the same store, such as a Redis or PostgreSQL server. Without a store, locks are files on this
 /// machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
-#[command(after_long_help = REFERENCE)]
+#[command(after_long_help = with_reference("run backup -- /usr/local/bin/backup.sh"))]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST, else files on this machine. Every user can read this flag in the process list, so put passwords
@@ -51,14 +52,19 @@ pub(crate) struct Cli {
 #[derive(Subcommand, Debug)]
 pub(crate) enum Task {
     /// Run a program under a lock
+    #[command(after_long_help = with_reference("run backup -- /usr/local/bin/backup.sh"))]
     Run(Run),
     /// Run a job on one machine when cron starts it on several
+    #[command(after_long_help = with_reference("once report --every 1d -- ./report.sh"))]
     Once(Once),
     /// Replace cron: keep running, and run each tick of a cron expression on one machine
+    #[command(after_long_help = with_reference("schedule report --cron @daily -- ./report.sh"))]
     Schedule(Schedule),
     /// Run a program on one machine, and fail over to another when it exits or the machine dies
+    #[command(after_long_help = with_reference("leader scheduler -- ./scheduler"))]
     Leader(Leader),
     /// Run one child process per shard, and spread the shards over all machines
+    #[command(after_long_help = with_reference("shards outbox --count 16 -- ./drain"))]
     Shards(Shards),
     /// In a locked script, start a daemon that keeps running when tasklock ends the script
     Spare {

@@ -85,15 +85,16 @@ pub(super) fn execute(arguments: &[OsString]) -> u8 {
     if *watcher != *getppid().to_string() {
         return LOST;
     }
-    cannot_run(program, &Command::new(program).args(arguments).exec())
+    let error = Command::new(program).args(arguments).exec();
+    cannot_run(program, &error, "-c 'CODE' instead of -- CMD")
 }
 
-/// Says why a program has not started, and returns the status that a shell has for it.
-pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> u8 {
+/// Says why a program has not started, and returns the status that a shell has for it. `for_shell_code` is what to write
+/// if the program looks like a line of a script.
+pub(super) fn cannot_run(program: &OsStr, error: &io::Error, for_shell_code: &str) -> u8 {
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let is_script = program.to_string_lossy().contains([' ', '\n', '=', '|', ';', '&', '<', '>', '$']);
-    let advice =
-        if is_missing && is_script { "; to run a line of shell code, write -c 'CODE' instead of -- CMD" } else { "" };
-    say!("cannot run {}: {error}{advice}", program.display());
+    let advice = (is_missing && is_script).then(|| format!("; to run a line of shell code, write {for_shell_code}"));
+    say!("cannot run {}: {error}{}", program.display(), advice.unwrap_or_default());
     if is_missing { 127 } else { 126 }
 }

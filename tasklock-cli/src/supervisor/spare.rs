@@ -49,7 +49,7 @@ pub(super) fn keep(command: &[OsString]) -> u8 {
     let command = match Command::new(program).args(arguments).stdin(Stdio::null()).spawn() {
         Ok(command) => Pid::from_child(&command),
         Err(error) => {
-            let status = role::cannot_run(program, &error);
+            let status = role::cannot_run(program, &error, "`tasklock spare sh -c 'CODE'`");
             messages::flush();
             report(status);
             return status;

@@ -26,6 +26,8 @@ async fn shell_code_as_a_command_gets_advice() {
         let failed = shell.command("run job --").args(command).output().await.unwrap();
         assert_eq!((status(&failed), text(&failed.stderr).contains("write -c")), (127, advises), "{failed:?}");
     }
+    let failed = shell.show("spare FOO=1 true").await;
+    assert!(status(&failed) == 127 && text(&failed.stderr).contains("write `tasklock spare sh -c"), "{failed:?}");
 }
 
 #[tokio::test]
@@ -70,6 +72,15 @@ async fn each_command_has_a_manual_page() {
     assert_eq!(status(&shell.show("manpages man/man1").await), 0);
     assert!(shell.read("man/man1/tasklock.1").contains("tasklock\\-once(1)"));
     assert!(shell.read("man/man1/tasklock-once.1").contains("\\-\\-retries"));
+    for command in ["run", "once", "schedule", "leader", "shards"] {
+        let page = shell.read(&format!("man/man1/tasklock-{command}.1"));
+        let synopsis = page.split(".SH ").find(|section| section.starts_with("SYNOPSIS")).unwrap();
+        assert!(synopsis.contains("[OPTIONS]") && !synopsis.contains("ttl"), "{synopsis}");
+        assert!(
+            page.contains(&format!("//host tasklock {command} ")) && page.contains("79  the lock was lost"),
+            "{page}"
+        );
+    }
     fs::write(shell.folder.file("file"), "").unwrap();
     let failed = shell.show("manpages file").await;
     assert!(status(&failed) == 1 && text(&failed.stderr).contains("manual pages to file"), "{failed:?}");
