@@ -1,8 +1,11 @@
 //! [`Trust`]: which instances have shown that they live.
 //!
 //! A shard that goes to an instance shortly before its crash has no worker for a ttl. So an instance is *proven* only after its
-//! second renewal. A restart loop may have a longer period. It shows when an instance ends that has started after the end of
+//! second renewal. A restart loop may have a longer period. It shows when an instance crashes that has started after the crash of
 //! another one. From then on, a newcomer counts only after it has outlived that instance.
+//!
+//! A clean stop releases its entry, whereas the entry of a crash is silent for half a ttl before it expires. Where locks end with
+//! their process, every end looks like a stop, and costs no more than one.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -17,7 +20,7 @@ use crate::token::FencingToken;
 
 /// An instance that lives for this many ttls is worth its share, even if it crashes then.
 const LONG_LIFE: u32 = 10;
-/// The end of an instance is remembered for this many ttls.
+/// A crash is remembered for this many ttls.
 const MEMORY: u32 = 20;
 
 pub(super) struct Trust<'a> {
@@ -26,7 +29,7 @@ pub(super) struct Trust<'a> {
     /// The entry with which this instance has seen `lives`.
     own: Option<FencingToken>,
     lives: BTreeMap<FencingToken, Life>,
-    ends: Vec<End>,
+    crashes: Vec<Crash>,
     has_seen_a_crash: bool,
 }
 
@@ -37,18 +40,20 @@ struct Life {
     age_when_first_seen: Duration,
     /// The age at the last renewal.
     lived: Duration,
+    /// Whether the entry had missed its renewal in the last round.
+    is_silent: bool,
 }
 
-struct End {
+struct Crash {
     life: Life,
     noticed: Instant,
-    /// For how long a newcomer must live because of this end.
+    /// For how long a newcomer must live because of this crash.
     probation: Duration,
 }
 
 impl<'a> Trust<'a> {
     pub(super) fn new(settings: &'a Settings, ttl: Duration) -> Self {
-        Trust { settings, ttl, own: None, lives: BTreeMap::new(), ends: Vec::new(), has_seen_a_crash: false }
+        Trust { settings, ttl, own: None, lives: BTreeMap::new(), crashes: Vec::new(), has_seen_a_crash: false }
     }
 
     /// Returns the instances that get a share, the oldest first.
@@ -87,8 +92,9 @@ impl<'a> Trust<'a> {
         let mut earlier = mem::take(&mut self.lives);
         for entry in entries {
             let age_when_first_seen = entry.holder.held.unwrap_or_default();
-            let new = Life { first_seen: now, age_when_first_seen, lived: Duration::ZERO };
+            let new = Life { first_seen: now, age_when_first_seen, lived: Duration::ZERO, is_silent: false };
             let mut life = earlier.remove(&entry.token).unwrap_or(new);
+            life.is_silent = !entry.is_living();
             if entry.is_living() {
                 // An entry that exists was renewed within its ttl.
                 life.lived = life.lived.max(life.age(now).saturating_sub(entry.silence.unwrap_or(entry.ttl)));
@@ -98,17 +104,17 @@ impl<'a> Trust<'a> {
             self.lives.insert(entry.token, life);
         }
 
-        self.ends.retain(|end| now - end.noticed < self.ttl * MEMORY);
+        self.crashes.retain(|crash| now - crash.noticed < self.ttl * MEMORY);
         // If this instance has lost its own entry, then an outage or an operator has probably ended the others, too.
         if self.own.replace(own) == Some(own) {
-            for life in earlier.into_values() {
-                self.note_end(life, now);
+            for life in earlier.into_values().filter(|life| life.is_silent) {
+                self.note_crash(life, now);
             }
         }
     }
 
-    fn note_end(&mut self, life: Life, now: Instant) {
-        let was_restarted = self.ends.iter().any(|end| life.age(now) <= end.life.since_last_renewal(now));
+    fn note_crash(&mut self, life: Life, now: Instant) {
+        let was_restarted = self.crashes.iter().any(|crash| life.age(now) <= crash.life.since_last_renewal(now));
         let is_loop = was_restarted && life.lived < self.ttl * LONG_LIFE;
         // The instance has lived for up to a third of the ttl after its last renewal.
         let probation = if is_loop { life.lived + self.ttl / 2 } else { Duration::ZERO };
@@ -117,11 +123,11 @@ impl<'a> Trust<'a> {
                 "an instance seems to restart in a loop, so new instances get shards only after they have run for {probation:.0?}"
             ));
         }
-        self.ends.push(End { life, noticed: now, probation });
+        self.crashes.push(Crash { life, noticed: now, probation });
     }
 
     fn probation(&self) -> Duration {
-        self.ends.iter().map(|end| end.probation).max().unwrap_or_default()
+        self.crashes.iter().map(|crash| crash.probation).max().unwrap_or_default()
     }
 }
 

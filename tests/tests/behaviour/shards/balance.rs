@@ -1,7 +1,7 @@
 //! Instances join, stop and crash: how long shards have a worker, and how often they move.
 
 use tasklock::testing::{Fault, Op};
-use tasklock_tests::other;
+use tasklock_tests::{logged, other};
 use tokio::time::{Instant, sleep};
 
 use super::{
@@ -78,6 +78,22 @@ async fn an_instance_that_lives_longer_before_each_crash_soon_gets_no_shard() {
         let measure = fleet.measure(fleet.restart_loop(S(life), S(pause), 5)).await;
         assert!(measure.lowest_uptime() > 0.99 && measure.all_moves() <= 1, "{life} s, {pause} s: {measure:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn clean_stops_are_no_restart_loop() {
+    let (log, _gathering) = logged();
+    let fleet = Fleet::new(12, S(30));
+    let [_first] = fleet.settled().await;
+    for _ in 0..4 {
+        let added = fleet.start();
+        sleep(fleet.ttl + fleet.round() * 3).await;
+        assert_eq!(added.share(), 6);
+        sleep(S(195)).await;
+        added.stop.cancel();
+        sleep(S(20)).await;
+    }
+    assert_eq!(log.count("loop"), 0);
 }
 
 /// Each new process runs at the moment at which the shards of its predecessor become free.

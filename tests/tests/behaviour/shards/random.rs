@@ -18,6 +18,10 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// The limits in `docs/shards.md`, from the last event.
 const ALL_WORK: Duration = Duration::from_secs(30 + 3 + 3 * 5);
 const EQUAL_SHARES: Duration = Duration::from_secs(12 * 30);
+/// The ttl, two rounds, twice the grace period, and half a round for each of six batches.
+const JOIN: Duration = Duration::from_secs(30 + 2 * 5 + 2 * 3 + 15);
+/// After this time, the fleet has forgotten the crashes of the last event.
+const FORGETS: Duration = Duration::from_secs(6 * 30);
 
 #[derive(Clone, Copy, Debug)]
 enum Event {
@@ -26,6 +30,10 @@ enum Event {
     RestartLoop,
     RestartOfAll,
     RollingDeploy,
+    /// Instances are added, and stopped again, several times.
+    Autoscaling,
+    /// A deploy that is undone soon after its start, or after its end.
+    Rollback,
     FrozenInstance,
     WorkThatEnds,
     BrokenMachine,
@@ -73,6 +81,35 @@ impl World {
             Event::RollingDeploy => {
                 self.deploy(Work::Endless).await;
                 (0.7, 3 * count)
+            }
+            Event::Autoscaling => {
+                sleep(FORGETS).await;
+                for _ in 0..4 {
+                    let added = 1 + self.random.next(2) as usize;
+                    (0..added).for_each(|_| self.living.push(self.start(Work::Endless)));
+                    self.check_shares_after_joins().await;
+                    sleep(self.up_to(TTL * 6)).await;
+                    (0..added).for_each(|_| self.stop_newest());
+                    sleep(GRACE + self.up_to(TTL * 2)).await;
+                }
+                (0.85, 12 * count)
+            }
+            Event::Rollback => {
+                sleep(FORGETS).await;
+                for _ in 0..3 {
+                    if self.random.next(2) == 0 {
+                        self.deploy(Work::Endless).await;
+                    } else {
+                        self.living.push(self.start(Work::Endless));
+                        sleep(self.up_to(TTL * 3)).await;
+                        self.stop_newest();
+                    }
+                    sleep(self.up_to(TTL * 3)).await;
+                }
+                self.living.push(self.start(Work::Endless));
+                self.check_shares_after_joins().await;
+                self.stop_newest();
+                (0.8, 10 * count)
             }
             Event::FrozenInstance => {
                 let frozen = self.start(Work::Endless);
@@ -127,6 +164,19 @@ impl World {
             }
             _ => self.living.push(self.start(Work::Endless)),
         }
+    }
+
+    fn stop_newest(&mut self) {
+        let newest = self.living.pop().unwrap();
+        newest.stop.cancel();
+        self.gone.push(newest);
+    }
+
+    /// Earlier clean stops must not delay a newcomer's share.
+    async fn check_shares_after_joins(&self) {
+        sleep(JOIN).await;
+        let shares = shares(&self.living);
+        assert!(shares.iter().all(|share| *share >= self.fleet.count as usize / shares.len()), "{shares:?}");
     }
 
     /// Replaces one instance after the other. Each new one starts before the old one stops.
@@ -199,14 +249,29 @@ fn shards_seldom_move_during_deploys() {
     check(1, &[Event::RollingDeploy, Event::WorkThatEnds]);
 }
 
+#[test]
+fn shards_follow_autoscaling_and_rollbacks() {
+    check(1, &[Event::Autoscaling, Event::Rollback]);
+}
+
 #[cfg(feature = "stress")]
 mod long {
     use super::Event::*;
 
     #[test]
     fn shards_keep_working_through_all_events() {
-        let events =
-            [Mixture, Mixture, RestartLoop, RestartOfAll, RollingDeploy, FrozenInstance, WorkThatEnds, BrokenMachine];
+        let events = [
+            Mixture,
+            Mixture,
+            RestartLoop,
+            RestartOfAll,
+            RollingDeploy,
+            Autoscaling,
+            Rollback,
+            FrozenInstance,
+            WorkThatEnds,
+            BrokenMachine,
+        ];
         super::check(4, &events);
     }
 }
