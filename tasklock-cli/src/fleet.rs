@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tasklock::{
-    __private::jobs::{Listed, Overview},
+    __private::jobs::{Listed, Notice, Overview},
     Locker,
     inspect::Holder,
 };
@@ -38,11 +38,15 @@ pub(crate) async fn show(lock: &Locker, wanted: &Fleet) -> Result<u8, Failure> {
     {
         say!("warning: --count is {assumed}, but the instances of {:?} have the count {stated}", wanted.key);
     }
+    if !wanted.check {
+        warn_of_equal_instances(&fleet);
+    }
     let problem = problem(&wanted.key, &fleet, &unowned);
+    let waiting = waiting(&fleet).map(|waiting| format!("; {waiting}")).unwrap_or_default();
     let text = match (wanted.output.json, wanted.check, &problem) {
         (true, ..) => format!("{}\n", object(&wanted.key, &fleet, &unowned)),
-        (false, true, Some(problem)) => format!("FAILED: {problem}\n"),
-        (false, true, None) => format!("OK: all {} shards have an owner\n", fleet.shards.len()),
+        (false, true, Some(problem)) => format!("FAILED: {problem}{waiting}\n"),
+        (false, true, None) => format!("OK: all {} shards have an owner{waiting}\n", fleet.shards.len()),
         (false, false, _) => tables(&fleet, problem.as_deref()),
     };
     let printed = print(&text);
@@ -53,13 +57,28 @@ fn unowned_shards(fleet: &Overview) -> Vec<usize> {
     (0..fleet.shards.len()).filter(|shard| fleet.shards[*shard].is_none()).collect()
 }
 
-fn shards_of(instance: &Listed, fleet: &Overview) -> Vec<usize> {
-    let is_owner = |shard: &usize| fleet.shards[*shard].as_ref().is_some_and(|it| it.owner == instance.holder.owner);
-    (0..fleet.shards.len()).filter(is_owner).collect()
+fn warn_of_equal_instances(fleet: &Overview) {
+    let living = || fleet.instances.iter().filter(|instance| instance.is_living).map(|instance| &instance.holder.owner);
+    if let Some(owner) = living().find(|owner| living().filter(|other| other == owner).count() > 1) {
+        say!(
+            "warning: several instances are {owner}, with one host and process ID, so the shards of each are an estimate: give them \
+             different names, as with --name"
+        );
+    }
+}
+
+/// Names the instances that wait with another count.
+fn waiting(fleet: &Overview) -> Option<String> {
+    let describe = |notice: &Notice| format!("{} (count {})", notice.holder.owner, notice.count);
+    let names: Vec<_> = fleet.waiting.iter().map(describe).collect();
+    (!names.is_empty()).then(|| format!("waiting with another count: {}", names.join(", ")))
 }
 
 fn problem(key: &str, fleet: &Overview, unowned: &[usize]) -> Option<String> {
-    if fleet.instances.is_empty() && unowned.len() == fleet.shards.len() {
+    let is_idle = fleet.instances.is_empty() && unowned.len() == fleet.shards.len();
+    if is_idle && !fleet.waiting.is_empty() {
+        Some(format!("the count of {key:?} is changing, and no shard has an owner yet"))
+    } else if is_idle {
         Some(format!("no instance runs the shards of {key:?}"))
     } else if fleet.shards.is_empty() {
         Some(format!("the instances of {key:?} are too old to state their count: add --count"))
@@ -76,19 +95,21 @@ fn object(key: &str, fleet: &Overview, unowned: &[usize]) -> Value {
         json!({
             "holder": holder_object(&instance.holder),
             "living": instance.is_living,
-            "shards": shards_of(instance, fleet),
+            "shards": instance.shards,
             "share": instance.share,
             "limit": instance.limit,
         })
     };
     let shard =
         |(shard, holder): (usize, Option<&Holder>)| json!({ "shard": shard, "holder": holder.map(holder_object) });
+    let waiting = |notice: &Notice| json!({ "holder": holder_object(&notice.holder), "count": notice.count });
     json!({
         "key": key,
         "count": (!fleet.shards.is_empty()).then_some(fleet.shards.len()),
         "instances": fleet.instances.iter().map(instance).collect::<Value>(),
         "shards": fleet.shards.iter().map(Option::as_deref).enumerate().map(shard).collect::<Value>(),
         "unowned": unowned,
+        "waiting": fleet.waiting.iter().map(waiting).collect::<Value>(),
     })
 }
 
@@ -105,14 +126,20 @@ fn tables(fleet: &Overview, problem: Option<&str>) -> String {
         let cells = [
             instance.holder.owner.name().to_owned(),
             time(instance.holder.held),
-            if_count_is_known(shards_of(instance, fleet).len()),
+            if_count_is_known(instance.shards.len()),
             if_count_is_known(instance.share),
             instance.limit.map_or_else(|| "-".to_owned(), |limit| limit.to_string()),
             if instance.is_living { "living" } else { "silent" }.to_owned(),
         ];
         instances.add(cells, []);
     }
-    parts.extend((!fleet.instances.is_empty()).then(|| instances.to_string()));
+    for Notice { holder, count } in &fleet.waiting {
+        let state = format!("waiting with count {count}");
+        let cells = [holder.owner.name(), &time(holder.held), "0", "0", "-", &state];
+        instances.add(cells.map(str::to_owned), []);
+    }
+    let has_instances = !fleet.instances.is_empty() || !fleet.waiting.is_empty();
+    parts.extend(has_instances.then(|| instances.to_string()));
 
     let mut shards = Table::new([("SHARD", Number), ("HELD", Number), ("OWNER", Name)]);
     for (shard, holder) in fleet.shards.iter().enumerate() {

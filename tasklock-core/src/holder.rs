@@ -85,6 +85,11 @@ impl Owner {
         &self.details().application
     }
 
+    /// Returns the same process with another name.
+    pub(crate) fn renamed(&self, name: impl Into<String>) -> Self {
+        Owner(Some(Arc::new(Details { name: name.into(), ..self.details().clone() })))
+    }
+
     fn details(&self) -> &Details {
         self.0.as_deref().unwrap_or_else(|| &PROCESS)
     }

@@ -34,7 +34,10 @@ pub mod jobs {
         leader::run_leader,
         once::run_once,
         retry_rule::RetryRule,
-        shards::overview::{Listed, Overview},
+        shards::{
+            entry::Notice,
+            overview::{Listed, Overview},
+        },
         status::Times,
         tick::{delay_of, period_from},
     };

@@ -1,9 +1,12 @@
 //! `tasklock fleet`.
 
-use serde_json::json;
-use tasklock_tests::{Shell, status, text};
+use std::future::pending;
 
-use crate::json;
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use tasklock_tests::{Shell, eventually, processes::signal, status, text};
+
+use crate::{ended, json};
 
 const WORK: &str = "echo >> started; exec sleep 1000";
 
@@ -51,6 +54,45 @@ async fn the_tables_and_json_show_owners_and_shares() {
     assert_eq!([&fleet["count"], &fleet["unowned"]], [&json!(3), &json!([2])]);
     assert_eq!([&instance["shards"], &instance["share"], &instance["limit"]], [&json!([0, 1]), &json!(2), &json!(2)]);
     assert_eq!([&fleet["shards"][1]["holder"]["owner"], &fleet["shards"][2]["holder"]], [&json!("web"), &json!(null)]);
+}
+
+#[tokio::test]
+async fn instances_with_another_count_are_shown() {
+    let shell = Shell::of_files();
+    let old = shell.start("shards outbox --count 2 --name old", WORK);
+    shell.lines("started", 2).await;
+    let new = shell.start("shards outbox --count 3 --name new", WORK);
+    eventually("it waits", async || json(&shell, "fleet outbox --json").await["waiting"] != json!([])).await;
+    let fleet = json(&shell, "fleet outbox --json").await;
+    assert_eq!([&fleet["waiting"][0]["holder"]["owner"], &fleet["waiting"][0]["count"]], [&json!("new"), &json!(3)]);
+    assert_eq!((&fleet["count"], fleet["instances"].as_array().unwrap().len()), (&json!(2), 1));
+    let shown = text(&shell.show("fleet outbox").await.stdout);
+    assert!(shown.lines().any(|line| line.starts_with("new ") && line.ends_with("waiting with count 3")), "{shown}");
+    let waiting = "; waiting with another count: new (count 3)\n";
+    assert_eq!(check(&shell, "").await, (0, format!("OK: all 2 shards have an owner{waiting}")));
+
+    signal(new.id().unwrap(), Signal::STOP);
+    signal(old.id().unwrap(), Signal::TERM);
+    ended(old).await;
+    let changing = "FAILED: the count of \"outbox\" is changing, and no shard has an owner yet";
+    assert_eq!(check(&shell, "").await, (1, format!("{changing}{waiting}")));
+    signal(new.id().unwrap(), Signal::KILL);
+    ended(new).await;
+    assert_eq!(check(&shell, "").await, (1, "FAILED: no instance runs the shards of \"outbox\"\n".to_owned()));
+}
+
+/// Two containers on one host have equal process IDs.
+#[tokio::test]
+async fn each_shard_counts_once_among_equal_instances() {
+    let shell = Shell::of_files();
+    let lock = tasklock::connect(&shell.url).await.unwrap();
+    let instance = || lock.shards("outbox", 4).max_shards(2).until(pending::<()>()).run(async |_| pending().await);
+    let _instances = [tokio::spawn(instance()), tokio::spawn(instance())];
+    eventually("all work", async || check(&shell, "").await.0 == 0).await;
+    let shown = shell.show("fleet outbox --json").await;
+    let fleet: Value = serde_json::from_slice(&shown.stdout).unwrap();
+    assert_eq!([0, 1].map(|instance| fleet["instances"][instance]["shards"].as_array().unwrap().len()), [2, 2]);
+    assert!(text(&shown.stderr).contains("an estimate"), "{shown:?}");
 }
 
 #[tokio::test]

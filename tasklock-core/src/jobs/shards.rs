@@ -15,7 +15,7 @@
 //! | `instance` | the rounds that connect all of this |
 //! | `overview` | the fleet, as `tasklock fleet` shows it |
 
-mod entry;
+pub(crate) mod entry;
 mod failures;
 mod instance;
 pub(crate) mod overview;

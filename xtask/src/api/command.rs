@@ -85,8 +85,11 @@ fn json(program: &Path, words: &[&str]) -> Result<Vec<String>, Failure> {
     let locks = target()?.join("api-locks");
     let mut command = Command::new("/bin/sh");
     let runs = if words == ["fleet"] {
-        // The status 127 ends `shards`.
-        r#"exec "$0" shards outbox --count 1 -- /bin/sh -c '"$@"; exit 127' sh "$@""#
+        // A second instance waits with another count. The status 127 ends `shards`.
+        r#"exec "$0" shards outbox --count 1 -- /bin/sh -c '
+               "$1" shards outbox --count 2 true 2> /dev/null &
+               until "$1" fleet outbox | grep -q waiting; do sleep 0.1; done
+               "$@"; kill $!; wait; exit 127' sh "$@""#
     } else {
         r#"for status in 1 0; do "$0" once job --every 1w -- /bin/sh -c "exit $status"; done
            exec "$0" once job --cron '* * * * * *' -- "$@""#

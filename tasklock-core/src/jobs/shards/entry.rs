@@ -6,15 +6,16 @@
 //! |---|---|---|
 //! | `key:workers` | that of the instance | that of the shards |
 //! | `key:fleet` | a statement, such as `count=16 ttl_ms=30000 entry=7 limit=4` | one and a half times as long |
+//! | `key:fleet` | a [`Notice`], such as `count=pending wanted=8 ttl_ms=30000 name=web-1` | that of the shards |
 //!
-//! The third release has only the first lock.
+//! The third release has only the first lock. The fourth release ignores a notice, because its count is no number.
 
 use std::{fmt, sync::Arc, time::Duration};
 
 use super::settings::MOST_SHARDS;
 use crate::{
     backend::Expiry,
-    holder::{Holder, LockState},
+    holder::{Holder, LockState, Owner},
     token::FencingToken,
 };
 
@@ -22,6 +23,9 @@ pub(super) const ENTRIES: &str = "workers";
 pub(super) const STATEMENTS: &str = "fleet";
 /// Every store allows more readers, so dead instances leave room for their successors.
 pub(super) const MOST_INSTANCES: usize = 64;
+/// So many instances have a notice, because DynamoDB allows only 100 readers.
+pub(super) const MOST_NOTICES: usize = 32;
+const NOTICE: &str = "count=pending ";
 
 /// The settings of an instance that the others must know.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,13 +57,45 @@ pub(super) struct Entry {
     pub(super) silence: Option<Duration>,
 }
 
-impl Statement {
-    /// Ignores unknown words, so that later versions can add some.
-    fn parse(text: &str) -> Option<Self> {
-        let number = |name: &str| {
-            let value = text.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
-            value.parse::<u64>().ok()
+/// Shows operators an instance that waits with another count. No decision depends on it.
+#[derive(Debug)]
+pub struct Notice {
+    /// Has the name of the instance.
+    pub holder: Holder,
+    /// The count of the instance.
+    pub count: u64,
+}
+
+/// Ignores unknown words, so that later versions can add some.
+fn number_in(text: &str, name: &str) -> Option<u64> {
+    text.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?.parse().ok()
+}
+
+impl Notice {
+    /// Returns the owner of the notice of `instance`. The name comes last, because it may contain any word.
+    pub(super) fn owner(instance: &Owner, count: u32, ttl: Duration) -> Owner {
+        instance.renamed(format!("{NOTICE}wanted={count} ttl_ms={} name={}", ttl.as_millis(), instance.name()))
+    }
+
+    /// Returns the notices of living instances in the lock `key:fleet`, the oldest first.
+    pub(super) fn all(state: &LockState, expiry: Expiry) -> Vec<Notice> {
+        let read = |holder: &Arc<Holder>| {
+            let (words, name) = holder.owner.name().strip_prefix(NOTICE)?.split_once(" name=")?;
+            let ttl = Duration::from_millis(number_in(words, "ttl_ms")?);
+            let count = number_in(words, "wanted")?;
+            let is_living = Entry::new(holder, None, ttl, expiry)?.is_living();
+            is_living
+                .then(|| Notice { holder: Holder { owner: holder.owner.renamed(name), ..(**holder).clone() }, count })
         };
+        let mut all: Vec<_> = state.holders().filter_map(read).collect();
+        all.sort_unstable_by_key(|notice| notice.holder.token);
+        all
+    }
+}
+
+impl Statement {
+    fn parse(text: &str) -> Option<Self> {
+        let number = |name: &str| number_in(text, name);
         let count = u32::try_from(number("count")?).ok().filter(|count| (1..=MOST_SHARDS).contains(count))?;
         let ttl = Duration::from_millis(number("ttl_ms")?);
         let limit = number("limit").and_then(|limit| usize::try_from(limit).ok());
@@ -95,6 +131,15 @@ impl Stated {
 }
 
 impl Entry {
+    fn new(holder: &Arc<Holder>, stated: Option<Stated>, ttl: Duration, expiry: Expiry) -> Option<Self> {
+        let silence = match expiry {
+            Expiry::Server => holder.remaining.map(|remaining| ttl.saturating_sub(remaining)),
+            // The entry would have gone with its process.
+            Expiry::Process => Some(Duration::ZERO),
+        };
+        Some(Entry { token: holder.token?, holder: holder.clone(), stated, ttl, silence })
+    }
+
     /// Returns the entries in the lock `key:workers`, the oldest first. `assumed_ttl` applies to an entry without a statement.
     pub(super) fn all(state: &LockState, statements: &[Stated], assumed_ttl: Duration, expiry: Expiry) -> Vec<Entry> {
         let read = |holder: &Arc<Holder>| {
@@ -102,12 +147,7 @@ impl Entry {
             // An instance has two statements while it replaces one.
             let stated = statements.iter().rfind(|stated| stated.statement.entry == Some(token.get()));
             let ttl = stated.map_or(assumed_ttl, |stated| stated.statement.ttl);
-            let silence = match expiry {
-                Expiry::Server => holder.remaining.map(|remaining| ttl.saturating_sub(remaining)),
-                // The entry would have gone with its process.
-                Expiry::Process => Some(Duration::ZERO),
-            };
-            Some(Entry { token, holder: holder.clone(), stated: stated.cloned(), ttl, silence })
+            Entry::new(holder, stated.cloned(), ttl, expiry)
         };
         let mut all: Vec<_> = state.holders().filter_map(read).collect();
         all.sort_unstable_by_key(|entry| entry.token);
@@ -136,5 +176,12 @@ mod tests {
         for other in ["backup@host:17", "count=16", "count=0 ttl_ms=1", "count=257 ttl_ms=1", "count=x ttl_ms=1"] {
             assert_eq!(Statement::parse(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn the_text_of_a_notice_is_stable_and_no_statement() {
+        let owner = Notice::owner(&Owner::named("web count=4"), 8, Duration::from_secs(30));
+        assert_eq!(owner.name(), "count=pending wanted=8 ttl_ms=30000 name=web count=4");
+        assert_eq!(Statement::parse(owner.name()), None);
     }
 }

@@ -91,7 +91,7 @@ where
         stop.cancel();
         // The other instances take each shard as soon as its work has ended.
         tokio::join!(self.roster.leave_list(), self.owned.all_ended());
-        self.roster.withdraw_statement().await;
+        self.roster.withdraw().await;
         match ended {
             Err(LockError::ShutDown) => Ok(()),
             ended => ended,
@@ -125,7 +125,9 @@ where
     }
 
     async fn round(&mut self) -> Result<(), LockError> {
-        let Some(peers) = self.read_peers().await? else { return Ok(()) };
+        let peers = self.read_peers().await?;
+        self.roster.update_notice().await;
+        let Some(peers) = peers else { return Ok(()) };
         let mut view = self.view(peers).await?;
         self.fleet_size = Some(view.peers.len());
         let lack = view.lack();

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use super::{
-    entry::{ENTRIES, Entry, MOST_INSTANCES, STATEMENTS, Stated},
+    entry::{ENTRIES, Entry, MOST_INSTANCES, Notice, STATEMENTS, Stated},
     plan::deal,
     settings::{Settings, round_of},
 };
@@ -22,6 +22,8 @@ pub struct Overview {
     pub shards: Vec<Option<Arc<Holder>>>,
     /// The oldest comes first.
     pub instances: Vec<Listed>,
+    /// The instances that wait with another count. The oldest comes first.
+    pub waiting: Vec<Notice>,
     /// A shard that moves is free for up to this time.
     pub round: Duration,
 }
@@ -33,6 +35,8 @@ pub struct Listed {
     pub holder: Arc<Holder>,
     /// Whether it renews its entry in time.
     pub is_living: bool,
+    /// The shards that it owns.
+    pub shards: Vec<usize>,
     /// The number of shards that it should own.
     pub share: usize,
     /// The most shards that it wants: by `max_shards`, or because its work fails.
@@ -47,10 +51,10 @@ impl Overview {
     /// As [`Locker::inspect`](crate::Locker::inspect).
     pub async fn read(lock: KeyLock, assumed_count: Option<u32>) -> Result<Self, LockError> {
         let settings = Settings::checked(lock, assumed_count.unwrap_or(1));
-        let locker = settings.lock.locker()?;
+        let expiry = settings.lock.locker()?.capabilities().expiry;
         let lists = settings.inspect([STATEMENTS, ENTRIES]).await?;
         let statements = Stated::all(&lists[0]);
-        let entries = Entry::all(&lists[1], &statements, settings.ttl()?, locker.capabilities().expiry);
+        let entries = Entry::all(&lists[1], &statements, settings.ttl()?, expiry);
 
         let stated_count = statements.first().map(|stated| stated.statement.count);
         let count = stated_count.or(assumed_count).unwrap_or(0);
@@ -65,10 +69,23 @@ impl Overview {
         let listed = |entry: &Entry| {
             let is_living = is_living(entry);
             let share = if is_living { shares.next().unwrap_or(0) } else { 0 };
-            Listed { holder: entry.holder.clone(), is_living, share, limit: entry.limit() }
+            Listed { holder: entry.holder.clone(), is_living, shards: Vec::new(), share, limit: entry.limit() }
         };
-        let instances = entries.iter().map(listed).collect();
+        let mut instances: Vec<_> = entries.iter().map(listed).collect();
+        attribute(&shards, &mut instances);
         let round = round_of(entries.iter().map(|entry| entry.ttl).max().unwrap_or_default());
-        Ok(Overview { stated_count, shards, instances, round })
+        Ok(Overview { stated_count, shards, instances, waiting: Notice::all(&lists[0], expiry), round })
+    }
+}
+
+/// Lists each shard at one instance. The store cannot tell instances with equal owners apart, so their shares are filled in turn.
+fn attribute(shards: &[Option<Arc<Holder>>], instances: &mut [Listed]) {
+    for (shard, holder) in shards.iter().enumerate() {
+        let Some(holder) = holder else { continue };
+        let candidates = instances.iter_mut().filter(|instance| instance.holder.owner == holder.owner);
+        let chosen = candidates.min_by_key(|instance| (instance.shards.len() >= instance.share, !instance.is_living));
+        if let Some(instance) = chosen {
+            instance.shards.push(shard);
+        }
     }
 }

@@ -10,10 +10,11 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{
-    entry::{ENTRIES, Entry, MOST_INSTANCES, STATEMENTS, Stated, Statement},
+    entry::{ENTRIES, Entry, MOST_INSTANCES, MOST_NOTICES, Notice, STATEMENTS, Stated, Statement},
     settings::{Settings, round_of},
 };
 use crate::{
+    backend::Expiry,
     error::{InvalidOption, LockError},
     holder::{LockState, Owner},
     locker::guard::Guard,
@@ -30,6 +31,9 @@ pub(super) struct Roster<'a> {
     statement: Reader,
     /// What `statement` says, or `None` if it is to be replaced.
     stated: Option<Statement>,
+    notice: Reader,
+    /// The number of notices that were older than that of this instance in the last round.
+    older_notices: usize,
     /// The instances that this one has waited for, until their shards were free.
     predecessors: Option<Predecessors>,
     room: Room,
@@ -78,12 +82,15 @@ impl<'a> Roster<'a> {
     pub(super) fn new(settings: &'a Settings) -> Result<Self, LockError> {
         let ttl = settings.ttl()?;
         let longest = settings.lock.locker()?.capabilities().max_ttl.map_or(TTL.1, |longest| longest.min(TTL.1));
+        let owner = Notice::owner(&settings.lock.wanted()?.1.owner, settings.count, ttl);
         Ok(Roster {
             settings,
             ttl,
             entry: Reader::new(settings.part(ENTRIES)?, ttl),
             statement: Reader::new(settings.part(STATEMENTS)?, (ttl * 3 / 2).min(longest)),
             stated: None,
+            notice: Reader::new(settings.part(STATEMENTS)?.set(|options| options.owner = owner.clone()), ttl),
+            older_notices: 0,
             predecessors: None,
             room: Room::Unknown,
         })
@@ -118,19 +125,41 @@ impl<'a> Roster<'a> {
         self.entry.release().await;
     }
 
-    pub(super) async fn withdraw_statement(&mut self) {
-        self.statement.release().await;
+    /// Call this last, after the work has ended.
+    pub(super) async fn withdraw(&mut self) {
+        tokio::join!(self.statement.release(), self.notice.release());
+    }
+
+    /// Keeps a notice at the store while this instance waits for another count. After an error, the next round tries again.
+    pub(super) async fn update_notice(&mut self) {
+        if self.predecessors.is_none() || self.older_notices >= MOST_NOTICES {
+            self.notice.release().await;
+        } else if self.notice.token().is_none() {
+            _ = self.notice.replace(self.notice.lock.clone()).await;
+        }
+    }
+
+    async fn read_statements(&mut self) -> Result<Vec<Stated>, LockError> {
+        let state = self.statement.read().await?;
+        self.notice.release_unless_in(&state).await;
+        let notices = Notice::all(&state, self.expiry()?);
+        self.older_notices = notices.iter().take_while(|notice| notice.holder.token != self.notice.token()).count();
+        Ok(Stated::all(&state))
+    }
+
+    fn expiry(&self) -> Result<Expiry, LockError> {
+        Ok(self.settings.lock.locker()?.capabilities().expiry)
     }
 
     async fn join_and_read(&mut self, limit: Option<usize>) -> Result<Membership, LockError> {
         let wanted = Statement { count: self.settings.count, ttl: self.ttl, entry: None, limit };
-        let mut statements = Stated::all(&self.statement.read().await?);
+        let mut statements = self.read_statements().await?;
         if let Some(obstacle) = self.find_obstacle(&statements).await? {
             return Ok(obstacle);
         }
         if self.statement.token().is_none() {
             self.state(wanted).await?;
-            statements = Stated::all(&self.statement.read().await?);
+            statements = self.read_statements().await?;
             if let Some(obstacle) = self.find_obstacle(&statements).await? {
                 return Ok(obstacle);
             }
@@ -150,7 +179,7 @@ impl<'a> Roster<'a> {
             _ = self.state(wanted).await;
         }
 
-        let entries = Entry::all(&list, &statements, self.ttl, self.settings.lock.locker()?.capabilities().expiry);
+        let entries = Entry::all(&list, &statements, self.ttl, self.expiry()?);
         self.check_room(&entries, own)?;
         Ok(Membership::Listed { entries, own })
     }
@@ -162,7 +191,7 @@ impl<'a> Roster<'a> {
             if first.statement.count != count {
                 self.predecessors = Some(Predecessors { count: first.statement.count, may_return_until: None });
                 self.leave_list().await;
-                self.withdraw_statement().await;
+                self.statement.release().await;
                 return Ok(Some(Membership::OtherCount(first.clone())));
             }
             if first.statement.entry.is_some() {
@@ -228,14 +257,18 @@ impl Reader {
         self.guard.as_ref().map(|guard| guard.fencing_token())
     }
 
-    /// Inspects the lock. Gives up a lease that is lost, or that is missing there because an operator has broken the lock.
     async fn read(&mut self) -> Result<LockState, LockError> {
         let state = self.lock.locker()?.inspect(self.lock.wanted()?.0).await?;
+        self.release_unless_in(&state).await;
+        Ok(state)
+    }
+
+    /// Gives up a lease that is lost, or that is missing at the store because an operator has broken the lock.
+    async fn release_unless_in(&mut self, state: &LockState) {
         let is_held = self.guard.as_ref().is_some_and(|guard| guard.is_held());
         if !is_held || !state.holders().any(|holder| holder.token == self.token()) {
             self.release().await;
         }
-        Ok(state)
     }
 
     /// Acquires the new lease before it releases the old one, so that other instances always see one.

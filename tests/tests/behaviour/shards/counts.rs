@@ -1,12 +1,15 @@
 //! Instances with different counts, and with limits.
 
-use tasklock::testing::{Fault, Op};
+use tasklock::{
+    __private::jobs::Overview,
+    testing::{Fault, Op},
+};
 use tasklock_tests::{logged, other};
 use tokio::time::sleep;
 
 use super::{
     MS, S,
-    fleet::{ALL_CALLS, Fleet, Work, shares},
+    fleet::{ALL_CALLS, Fleet, Instance, Work, shares},
 };
 
 /// Two fleets on one store and one key.
@@ -39,6 +42,26 @@ async fn a_newcomer_with_another_count_waits_outside_the_list_and_says_why() {
     assert_eq!(eight.running(), 8);
     sleep(S(60)).await;
     assert_eq!(shares(&new), [4, 4]);
+}
+
+/// Notices must leave room for statements, and end with the wait.
+#[tokio::test(start_paused = true)]
+async fn at_most_32_waiting_instances_are_shown() {
+    let (four, eight) = four_and_eight();
+    let operator = other(&four.store);
+    let waiting = async || Overview::read(operator.key("outbox"), None).await.unwrap().waiting.len();
+    let [old] = four.settled().await;
+    let new: Vec<_> = (0..34).map(|_| eight.start()).collect();
+    sleep(S(11)).await;
+    assert_eq!(waiting().await, 32);
+    operator.break_lock("outbox:fleet").await.unwrap();
+    sleep(S(11)).await;
+    new[2..].iter().for_each(Instance::kill);
+    sleep(S(21)).await;
+    assert_eq!(waiting().await, 2);
+    old.stop.cancel();
+    sleep(S(16)).await;
+    assert_eq!((waiting().await, eight.running()), (0, 8));
 }
 
 #[tokio::test(start_paused = true)]
