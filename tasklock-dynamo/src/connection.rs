@@ -20,6 +20,7 @@ use aws_sdk_dynamodb::{
     operation::update_item::UpdateItemError,
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
 };
+use tasklock_aws::sdk::MissingProvider;
 use tasklock_core::{
     __private::connect::reply_within,
     backend::{BackendError, Keys},
@@ -56,6 +57,7 @@ pub(crate) enum Written {
 
 impl Connection {
     pub(crate) fn new(client: Client, table: String) -> Self {
+        let client = Client::from_conf(client.config().to_builder().interceptor(MissingProvider).build());
         let repeats = client.config().retry_config().is_none_or(|retry| retry.max_attempts() > 1);
         let writer = match client.config().timeout_config().filter(|_| !repeats) {
             Some(limits) => {

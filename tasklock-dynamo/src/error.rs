@@ -142,6 +142,9 @@ impl DynamoError {
     where
         E: Error + ProvideErrorMetadata + 'static,
     {
+        if let Some(cause) = error_and_causes(error).find_map(|cause| cause.downcast_ref::<CredentialsError>()) {
+            return Self::from_credentials(action, cause);
+        }
         match error {
             SdkError::ServiceError(service) => {
                 let (code, message) = (service.err().code(), service.err().message());
@@ -151,21 +154,25 @@ impl DynamoError {
             SdkError::DispatchFailure(failure) if failure.is_user() => {
                 Self::NotSent { action, message: with_causes(error), passing: false }
             }
-            SdkError::DispatchFailure(_) if tls_failure(error).is_some() && !is_failed_refresh(error) => {
+            SdkError::DispatchFailure(_) if tls_failure(error).is_some() => {
                 let why = tls_failure(error).unwrap_or_default();
                 let message = format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE");
                 Self::NotSent { action, message, passing: false }
-            }
-            SdkError::DispatchFailure(_) if is_failed_refresh(error) => {
-                Self::NotSent { action, message: with_causes(error), passing: true }
-            }
-            SdkError::DispatchFailure(failure) if failure.is_other() && mentions_credentials(error) => {
-                Self::Credentials { message: with_causes(error) }
             }
             SdkError::DispatchFailure(_) if is_connection_refused(error) => {
                 Self::NotSent { action, message: with_causes(error), passing: true }
             }
             _ => Self::Unanswered { action, message: with_causes(error) },
+        }
+    }
+
+    /// A source of credentials may recover, unless it is missing or invalid.
+    fn from_credentials(action: &'static str, error: &CredentialsError) -> Self {
+        match error {
+            CredentialsError::CredentialsNotLoaded(_) | CredentialsError::InvalidConfiguration(_) => {
+                Self::Credentials { message: with_causes(error.source().unwrap_or(error)) }
+            }
+            _ => Self::NotSent { action, message: with_causes(error), passing: true },
         }
     }
 
@@ -179,9 +186,9 @@ impl DynamoError {
         match name.as_str() {
             "ResourceNotFoundException" => Self::NoTable { table },
             "AccessDeniedException" => Self::Denied { action: permission_for(action), table, code: name },
-            "InvalidSignatureException" | "RequestExpired" | "RequestTimeTooSkewed" if is_about_time(message) => {
-                Self::Clock { message: message.to_owned() }
-            }
+            "RequestExpired" | "RequestTimeTooSkewed" => Self::Clock { message: message.to_owned() },
+            // DynamoDB has one code for a wrong key and for a wrong clock.
+            "InvalidSignatureException" if is_about_time(message) => Self::Clock { message: message.to_owned() },
             "UnrecognizedClientException"
             | "InvalidSignatureException"
             | "IncompleteSignatureException"
@@ -212,8 +219,8 @@ impl DynamoError {
         match self {
             Self::Throttled { .. } | Self::Conflict { .. } | Self::Unanswered { .. } => true,
             Self::NotSent { passing, .. } => *passing,
-            // The SDK fetches new credentials for the retry.
-            Self::Credentials { message } => message.contains("ExpiredToken"),
+            // `from_reply` begins the message with the code. The SDK fetches new credentials for the retry.
+            Self::Credentials { message } => message.starts_with("ExpiredTokenException: "),
             _ => false,
         }
     }
@@ -257,16 +264,6 @@ fn error_and_causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item 
 fn is_connection_refused(error: &(dyn Error + 'static)) -> bool {
     let is_refusal = |e: &io::Error| e.kind() == io::ErrorKind::ConnectionRefused;
     error_and_causes(error).any(|e| e.downcast_ref::<io::Error>().is_some_and(is_refusal))
-}
-
-/// Returns whether the source of the credentials has failed. The opposite is a source that is missing or set up wrongly.
-fn is_failed_refresh(error: &(dyn Error + 'static)) -> bool {
-    let cause = error_and_causes(error).find_map(|e| e.downcast_ref::<CredentialsError>());
-    matches!(cause, Some(CredentialsError::ProviderError(_) | CredentialsError::ProviderTimedOut(_)))
-}
-
-fn mentions_credentials(error: &(dyn Error + 'static)) -> bool {
-    error_and_causes(error).any(|e| e.to_string().contains("credential"))
 }
 
 /// Returns the permission that an operation needs. A transaction needs the permission of its writes.

@@ -4,7 +4,8 @@ use std::{error::Error, iter};
 
 use http::StatusCode;
 use serde::Deserialize;
-use tasklock_core::{__private::connect::aws::TEMPORARY_CODES, backend::BackendError};
+use tasklock_aws::is_refusal;
+use tasklock_core::backend::BackendError;
 use tasklock_record::StoreTime;
 
 /// S3 has one code for a missing right and for a policy that demands encryption.
@@ -86,12 +87,7 @@ impl Failure {
     /// Returns whether the same request may succeed later.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
-            Failure::Refused(refusal) => match refusal.status.as_u16() {
-                501 => false,
-                // MinIO sends 499 for a request that it has cancelled.
-                408 | 429 | 499.. => true,
-                _ => refusal.code == "RequestTimeout" || TEMPORARY_CODES.contains(&refusal.code.as_str()),
-            },
+            Failure::Refused(refusal) => !is_refusal(refusal.status.as_u16(), &refusal.code),
             Failure::Unreachable(_) | Failure::Broken(_) => true,
             Failure::Tls(_) => false,
             Failure::Explained(error) => error.is_retryable(),

@@ -49,7 +49,7 @@ struct Mock {
     /// The keys that the store accepts.
     key: String,
     secret: String,
-    /// The next replies of STS, before it works again.
+    /// The next replies of STS or of the path `/guarded`, before they work again. The status 0 closes the connection instead.
     faults: Mutex<VecDeque<(u16, String)>>,
     /// The path `/once` issues keys that need a refresh at once, and fails from then on.
     has_issued: AtomicBool,
@@ -136,7 +136,7 @@ impl Machine {
         assert!(run.status != 0 && run.keys.is_empty() && has_words, "{variables}: {run:?}");
     }
 
-    /// Lets STS answer its next requests with this error. An empty code gives the page of a proxy.
+    /// Lets STS, or the path `/guarded`, answer its next requests with this error. An empty code gives the page of a proxy.
     pub fn fail_sts(&self, requests: usize, status: u16, code: &str) {
         let body = match code {
             "" => "<html>Oops</html>".to_owned(),
@@ -154,6 +154,9 @@ impl Mock {
             let mut client = BufReader::new(client);
             let Some(request) = read_request(&mut client).await else { continue };
             let (status, body) = self.answer(&request);
+            if status == 0 {
+                continue;
+            }
             let head = format!("HTTP/1.1 {status} Mock\r\nconnection: close\r\ncontent-length: {}", body.len());
             let _ = client.write_all(format!("{head}\r\n\r\n{body}").as_bytes()).await;
         }
@@ -170,7 +173,7 @@ impl Mock {
             ("/container", _) => return (200, json(CONTAINER_KEY)),
             ("/once", _) if self.has_issued.swap(true, Ordering::Relaxed) => return (503, String::new()),
             ("/once", _) => return (200, json(key).replace(EXPIRY, "2020-01-01T00:00:00Z")),
-            ("/guarded", true) => return (200, json(key)),
+            ("/guarded", true) => return self.faults.lock().unwrap().pop_front().unwrap_or_else(|| (200, json(key))),
             (_, true) => "AssumeRoleWithWebIdentity",
             _ if words.contains(&"AssumeRole") => "AssumeRole",
             _ => return (403, String::new()),
@@ -250,4 +253,26 @@ pub async fn an_outage_of_sts_is_retried(machine: &Machine, requests: usize) {
 
     machine.fail_sts(requests, 403, "AccessDenied");
     machine.fails("AWS_PROFILE=work", &["AccessDenied"]).await;
+}
+
+/// The endpoint fails for this number of requests, which must outlast the immediate retries of the backend.
+pub async fn an_outage_of_a_container_is_retried(machine: &Machine, requests: usize, status: u16) {
+    let container =
+        format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN={TOKEN}");
+    machine.fail_sts(requests, status, "");
+    machine.logs_in(&container).await;
+}
+
+/// The errors have the words of an outage. A retry would succeed, or take the whole `--wait`.
+pub async fn a_refusal_or_a_broken_profile_is_not_retried(machine: &Machine) {
+    let container =
+        format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN={TOKEN}");
+    machine.fail_sts(8, 403, "ServiceUnavailable");
+    machine.fails(&container, &["403"]).await;
+
+    let program = "echo >> calls; test $(wc -l < calls) -gt 8 && touch retried; echo Throttling timed out >&2; exit 1";
+    machine.save("login", program);
+    machine.save(".aws/config", "[profile work]\ncredential_process = /bin/sh login\n");
+    machine.fails("AWS_PROFILE=work PATH=/bin:/usr/bin", &["timed out"]).await;
+    assert!(!machine.shell.folder.file("retried").exists());
 }

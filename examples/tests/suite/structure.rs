@@ -13,7 +13,8 @@ const CORE: &str = "workers mutex ending key token replay clock stripes lease_id
                     part time_limits report backend engine driver memory locker locks jobs race tower blocking testing private";
 
 /// Every other published crate is the backend of a store.
-const WITHOUT_STORE: [&str; 5] = ["tasklock", "tasklock-cli", "tasklock-core", "tasklock-macros", "tasklock-record"];
+const WITHOUT_STORE: [&str; 6] =
+    ["tasklock", "tasklock-aws", "tasklock-cli", "tasklock-core", "tasklock-macros", "tasklock-record"];
 
 /// The files or modules that each file or module imports from.
 type Imports = BTreeMap<String, BTreeSet<String>>;

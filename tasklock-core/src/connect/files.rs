@@ -90,7 +90,7 @@ pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Reads an optional file as the AWS SDK does: whole, and waiting for the writer of a named pipe.
-pub(super) fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
+pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
     match fs::read(path) {
         Ok(content) => Ok(Some(content)),
         // A process may also lack the permission for the folder, for example for the home folder of root.
@@ -108,7 +108,8 @@ pub fn certificate_and_key<T>(certificate: Option<T>, key: Option<T>, names: &st
 }
 
 /// Returns the name of a file for a message. Users sometimes put a key itself where its path belongs.
-pub(super) fn named(path: &Path) -> String {
+#[must_use]
+pub fn named(path: &Path) -> String {
     let text = path.to_string_lossy();
     if text.contains("-----") {
         "a file whose path is a text in PEM format".to_owned()

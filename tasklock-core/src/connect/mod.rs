@@ -9,7 +9,6 @@
 //! | get user and password for a connection | [`Login`] |
 //! | encrypt a connection | [`Tls`]; with the feature `tls`, its `client_config`, and `tls_failure` for the errors |
 //! | read a file that a person has saved | [`read_text`], [`read_token`]; for certificates `Tls`, or `certificates_as_pem` |
-//! | log in at AWS | [`aws`] |
 //! | share a few connections, so that renewals go first | [`Turns`], with the priority of the [`CallContext`] |
 //! | limit the time for a reply, without giving up a slow store | [`reply_within`], [`when_overdue`] |
 //! | pause between attempts to connect | [`Pauses`] |
@@ -17,7 +16,6 @@
 
 mod address;
 mod ambiguity;
-pub mod aws;
 mod call;
 #[cfg(feature = "tls")]
 mod certificates;
@@ -52,8 +50,8 @@ pub use self::{
     call::{CallContext, Priority, reply_within, when_overdue},
     encoding::{as_text, decoded},
     files::{
-        CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, read_file, read_text, read_token, token_in,
-        warn_of_other_encoding,
+        CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, named, read_file, read_if_present, read_text,
+        read_token, token_in, warn_of_other_encoding,
     },
     frugality::{pool_size, with_one_connection},
     hint::EXAMPLES,
@@ -62,7 +60,7 @@ pub use self::{
     patience::{patience, with_patience},
     pauses::Pauses,
     schemes::Scheme,
-    shown::Shown,
+    shown::{Shown, printable},
     stores::{Description, Store},
     tls::{Tls, Verify},
     turns::{Turn, Turns},

@@ -77,7 +77,8 @@ impl Shown {
 }
 
 /// Escapes control characters, because messages reach terminals and logs.
-pub(super) fn printable(text: &str) -> String {
+#[must_use]
+pub fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { c.escape_default().to_string() } else { c.to_string() }).collect()
 }
 

@@ -132,9 +132,13 @@ impl DynamoLock {
         Ok(())
     }
 
+    async fn expires_items(&self) -> Result<bool, DynamoError> {
+        Ok(self.connection().expiry_attribute().await?.as_deref() == Some(layout::PURGE_AT))
+    }
+
     async fn enable_time_to_live(&self) -> Result<(), DynamoError> {
         let (client, table) = (self.client(), self.table());
-        if self.connection().expiry_attribute().await?.as_deref() == Some(layout::PURGE_AT) {
+        if self.expires_items().await? {
             return Ok(());
         }
         let ttl = TimeToLiveSpecification::builder().attribute_name(layout::PURGE_AT).enabled(true).build();
@@ -145,8 +149,8 @@ impl DynamoLock {
         })?;
         let enable = client.update_time_to_live().table_name(table).time_to_live_specification(ttl);
         match self.connection().send_repeatedly("UpdateTimeToLive", || enable.clone().send()).await {
-            // Another client has enabled it since.
-            Err(DynamoError::Refused { message, .. }) if message.contains("already enabled") => Ok(()),
+            // Another client may have enabled it since.
+            Err(DynamoError::Refused { .. }) if self.expires_items().await? => Ok(()),
             enabled => enabled.map(drop),
         }
     }

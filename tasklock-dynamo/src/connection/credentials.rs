@@ -1,44 +1,35 @@
-//! Loads credentials in the background, so that a slow or failed refresh ends no lock.
+//! Gives the SDK its credentials through a [`Loader`].
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use aws_credential_types::{
     Credentials,
-    provider::{self, ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
+    provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
-use tasklock_core::__private::connect::aws::{TokenFile, is_outage, warn_if_slow};
-use tokio::{sync::Mutex, task::JoinHandle, time::timeout};
+use tasklock_aws::{Loader, TokenFile, sdk};
+use tasklock_core::{
+    __private::connect::tls_failure,
+    backend::{BackendError, StepResult},
+};
+use tokio::time::timeout;
 
 use super::repeat::repeat_if;
 
 /// After this time, a load counts as failed, and the next request starts another one.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The SDK loads credentials within a request, and drops the load when that request times out. So a source that is slower than
-/// one request would never deliver. Here the next request continues to wait for the same load.
 #[derive(Debug)]
 pub(super) struct BackgroundCredentials {
-    source: Arc<Source>,
-    loading: Mutex<Option<JoinHandle<provider::Result>>>,
-}
-
-#[derive(Debug)]
-struct Source {
     provider: SharedCredentialsProvider,
-    token_file: Option<TokenFile>,
-    has_delivered: AtomicBool,
+    loader: Loader<Credentials>,
 }
 
 impl BackgroundCredentials {
     pub(super) fn new(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> Self {
-        let source = Arc::new(Source { provider, token_file, has_delivered: AtomicBool::new(false) });
-        BackgroundCredentials { source, loading: Mutex::default() }
+        let source = provider.clone();
+        // The SDK caches credentials until their last seconds, so the previous ones cannot bridge a refresh.
+        let loader = Loader::new("the AWS SDK", Duration::ZERO, move || load(source.clone(), token_file.clone()));
+        BackgroundCredentials { provider, loader }
     }
 }
 
@@ -47,44 +38,25 @@ impl ProvideCredentials for BackgroundCredentials {
     where
         Self: 'a,
     {
-        future::ProvideCredentials::new(async {
-            let mut loading = self.loading.lock().await;
-            let loaded = loading.get_or_insert_with(|| tokio::spawn(self.source.clone().load())).await;
-            *loading = None;
-            loaded.map_err(CredentialsError::provider_error)?
-        })
+        let for_sdk = |error: BackendError| match error.is_retryable() {
+            true => CredentialsError::provider_error(error.to_string()),
+            false => CredentialsError::invalid_configuration(error.to_string()),
+        };
+        future::ProvideCredentials::new(async move { self.loader.credentials().await.map_err(for_sdk) })
     }
 
     fn fallback_on_interrupt(&self) -> Option<Credentials> {
-        self.source.provider.fallback_on_interrupt()
+        self.provider.fallback_on_interrupt()
     }
 }
 
-impl Source {
-    /// Returns a `ProviderError` or `ProviderTimedOut` if a later load may succeed.
-    async fn load(self: Arc<Self>) -> provider::Result {
-        let has_failed = |error: &CredentialsError| matches!(error, CredentialsError::ProviderError(_));
-        let load = warn_if_slow("the AWS SDK", repeat_if(has_failed, || self.load_once()));
-        let loaded = timeout(LOAD_TIMEOUT, load).await;
-        match loaded.map_err(|_| CredentialsError::provider_timed_out(LOAD_TIMEOUT))? {
-            Ok(credentials) => {
-                self.has_delivered.store(true, Ordering::Relaxed);
-                Ok(credentials)
-            }
-            // The SDK reports some failures of a source, such as a silent metadata service, as "no credentials".
-            Err(error) if self.has_delivered.load(Ordering::Relaxed) => Err(CredentialsError::provider_error(error)),
-            Err(error) if has_failed(&error) && !is_outage(&error) => {
-                Err(CredentialsError::invalid_configuration(error))
-            }
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn load_once(&self) -> provider::Result {
-        if let Some(file) = &self.token_file {
-            // The file may be half-written, so this failure is retried like any other of the source.
-            file.check().map_err(CredentialsError::provider_error)?;
-        }
-        self.provider.provide_credentials().await
-    }
+async fn load(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> StepResult<Credentials> {
+    let load_once = || async {
+        token_file.iter().try_for_each(TokenFile::check).map_err(BackendError::fatal)?;
+        sdk::load(&provider).await
+    };
+    // A file may only be half-written, so even a permanent error gets a few attempts. The SDK has retried a failed handshake.
+    let loaded = timeout(LOAD_TIMEOUT, repeat_if(|error: &BackendError| tls_failure(error).is_none(), load_once)).await;
+    let loaded = loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))?;
+    loaded?.ok_or_else(|| BackendError::fatal("no variable, AWS file or role supplies credentials"))
 }

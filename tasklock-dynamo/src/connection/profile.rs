@@ -4,11 +4,8 @@ use std::env;
 
 use aws_config::{ConfigLoader, SdkConfig, environment::EnvironmentVariableCredentialsProvider};
 use aws_credential_types::provider::ProvideCredentials as _;
-use aws_runtime::env_config::file::{EnvConfigFileKind as Kind, EnvConfigFiles};
-use tasklock_core::__private::connect::{
-    aws::{Files, Texts, TokenFile},
-    warn,
-};
+use tasklock_aws::{Files, Texts, TokenFile, sdk};
+use tasklock_core::__private::connect::warn;
 
 use crate::error::DynamoError;
 
@@ -45,8 +42,7 @@ async fn load_as_before(loader: impl Fn() -> ConfigLoader + Send + Sync, files: 
 }
 
 async fn load_with(loader: ConfigLoader, texts: Texts) -> SdkConfig {
-    let files = EnvConfigFiles::builder().with_contents(Kind::Config, texts.config);
-    loader.profile_files(files.with_contents(Kind::Credentials, texts.credentials).build()).load().await
+    loader.profile_files(sdk::files(texts)).load().await
 }
 
 /// In both cases the SDK may turn to the role of the container or the instance, unlike the AWS CLI.

@@ -46,7 +46,7 @@ pub(super) const PARTS: &[Part] = &[
     Part {
         modules: Some(&["dynamodb"]),
         targets: "--lib --test stores --test groups",
-        ..Part::store("dynamodb", "-p tasklock-dynamo -F dynamodb", &[])
+        ..Part::store("dynamodb", "-p tasklock-aws -p tasklock-dynamo -F dynamodb", &[])
     },
     Part {
         modules: Some(&["rabbitmq"]),

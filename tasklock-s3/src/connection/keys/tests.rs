@@ -13,6 +13,9 @@ use tokio::time::sleep;
 use super::*;
 use crate::error::Refusal;
 
+/// After this time, the loader starts the next load.
+const FRESH: Duration = Duration::from_secs(5);
+
 /// Issues the keys `key-0`, `key-1` and so on, each after two seconds.
 #[derive(Clone, Debug, Default)]
 struct Issuer {

@@ -1,5 +1,13 @@
 //! The identity of a client, with profiles, roles and files as people save them.
 
+use aws_smithy_http_client::Builder;
+use tasklock::dynamodb::{
+    DynamoLock,
+    aws_sdk_dynamodb::{
+        Client, Config,
+        config::{BehaviorVersion, Region},
+    },
+};
 use tasklock_tests::{
     aws::{self, CONTAINER_KEY, Machine, TOKEN},
     saved,
@@ -33,6 +41,30 @@ async fn files_that_the_sdk_rejects_are_read() {
 async fn an_outage_of_sts_is_retried() {
     let (_emulator, machine) = start().await;
     aws::an_outage_of_sts_is_retried(&machine, 8).await;
+}
+
+#[tokio::test]
+async fn a_throttled_container_or_sts_is_retried() {
+    let (_emulator, machine) = start().await;
+    aws::an_outage_of_a_container_is_retried(&machine, 4, 429).await;
+    machine.save("token", TOKEN);
+    machine.fail_sts(4, 400, "IDPCommunicationError");
+    machine.logs_in("AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn").await;
+}
+
+#[tokio::test]
+async fn a_refusal_or_a_broken_profile_is_not_retried() {
+    let (_emulator, machine) = start().await;
+    aws::a_refusal_or_a_broken_profile_is_not_retried(&machine).await;
+    machine.fails("", &["no variable, AWS file or role"]).await;
+}
+
+#[tokio::test]
+async fn a_client_without_a_provider_fails_at_once() {
+    let config = Config::builder().behavior_version(BehaviorVersion::latest()).region(Region::new(REGION));
+    let config = config.endpoint_url("http://127.0.0.1:1").http_client(Builder::new().build_http());
+    let error = DynamoLock::new(Client::from_conf(config.build()), TABLE).unwrap().check().await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("no provider of credentials"), "{error}");
 }
 
 #[tokio::test]
@@ -82,6 +114,15 @@ async fn a_token_file_that_the_sdk_cannot_use_is_named() {
 
 mod long {
     use super::*;
+
+    /// The SDK pauses between its own retries of these failures.
+    #[tokio::test]
+    async fn a_container_that_is_down_is_retried() {
+        let (_emulator, machine) = start().await;
+        for status in [503, 0] {
+            aws::an_outage_of_a_container_is_retried(&machine, 12, status).await;
+        }
+    }
 
     /// The SDK retries this status until the request to DynamoDB times out.
     #[tokio::test]

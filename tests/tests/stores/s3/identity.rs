@@ -34,6 +34,16 @@ async fn a_throttled_web_identity_is_retried() {
 }
 
 #[tokio::test]
+async fn a_container_that_is_down_is_retried() {
+    aws::an_outage_of_a_container_is_retried(&machine().await, 1, 0).await;
+}
+
+#[tokio::test]
+async fn a_refusal_or_a_broken_profile_is_not_retried() {
+    aws::a_refusal_or_a_broken_profile_is_not_retried(&machine().await).await;
+}
+
+#[tokio::test]
 async fn only_the_profile_of_the_address_comes_before_a_container() {
     let machine = machine().await;
     machine.fails("AWS_PROFILE=prod", &["`prod`: no AWS file has credentials"]).await;

@@ -1,6 +1,6 @@
 //! Finds the settings that decide the identity of a profile, in the order of the AWS SDK.
 
-use super::syntax::{Document, Section};
+use crate::syntax::{Document, Section};
 
 const KEYS: &[&str] = &["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
 /// The last two settings select the STS that issues the credentials.
@@ -13,7 +13,7 @@ const ROLE: &[&str] = &[
     "endpoint_url",
     "services",
 ];
-pub(super) const TOKEN_FILE: &str = "web_identity_token_file";
+pub(crate) const TOKEN_FILE: &str = "web_identity_token_file";
 /// The sources that need no other profile. The SDK uses the first one that has any setting.
 const SOURCES: [&[&str]; 6] = [
     &["credential_source"],
@@ -26,14 +26,14 @@ const SOURCES: [&[&str]; 6] = [
 
 /// The profiles of both files.
 #[derive(Clone, Copy)]
-pub(super) struct Profiles<'a> {
-    pub(super) config: &'a Document,
-    pub(super) credentials: &'a Document,
+pub(crate) struct Profiles<'a> {
+    pub(crate) config: &'a Document,
+    pub(crate) credentials: &'a Document,
 }
 
 impl Profiles<'_> {
     /// Returns all settings of a profile, unless no file defines it.
-    pub(super) fn get(self, name: &str) -> Option<Section> {
+    pub(crate) fn get(self, name: &str) -> Option<Section> {
         let of_config = |header: &str| self.config.sections.get(header);
         let config = of_config(&format!("profile {name}")).or_else(|| of_config(name).filter(|_| name == "default"));
         let credentials = self.credentials.sections.get(name);
@@ -44,7 +44,7 @@ impl Profiles<'_> {
 
     /// Returns the settings of each role that the SDK assumes, and then those of the source of the first credentials. The list is
     /// empty if the profile supplies no credentials.
-    pub(super) fn identity(self, name: &str) -> Vec<Section> {
+    pub(crate) fn identity(self, name: &str) -> Vec<Section> {
         let mut steps = Vec::new();
         let mut visited = vec![name.to_owned()];
         let mut profile = self.get(name).unwrap_or_default();

@@ -15,15 +15,12 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{
+use tasklock_core::__private::connect::{named, printable, read_if_present, warn};
+
+use crate::{
     identity::{Profiles, TOKEN_FILE},
     syntax::{Document, tidy},
     token::TokenFile,
-};
-use crate::connect::{
-    files::{named, read_if_present},
-    shown::printable,
-    warning::warn,
 };
 
 /// Both files, and the profile that a client uses. `Debug` shows no content.
@@ -42,7 +39,7 @@ pub struct Texts {
     pub credentials: String,
 }
 
-pub(super) struct File {
+pub(crate) struct File {
     path: PathBuf,
     earlier: Document,
     clean: Document,
@@ -58,7 +55,7 @@ impl Files {
         Files::new(config, credentials, profile)
     }
 
-    pub(super) fn new(config: File, credentials: File, profile: &str) -> Self {
+    pub(crate) fn new(config: File, credentials: File, profile: &str) -> Self {
         Files { config, credentials, profile: profile.to_owned() }
     }
 
@@ -175,7 +172,7 @@ impl File {
         File::new(path, &content.unwrap_or_default())
     }
 
-    pub(super) fn new(path: PathBuf, content: &[u8]) -> Self {
+    pub(crate) fn new(path: PathBuf, content: &[u8]) -> Self {
         let utf8 = std::str::from_utf8(content);
         let earlier = Document::parse(utf8.unwrap_or_default().to_owned());
         let is_utf8 = utf8.is_ok() && !content.contains(&0);

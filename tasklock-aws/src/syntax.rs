@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::connect::encoding::as_text;
+use tasklock_core::__private::connect::as_text;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 const COMMENT: [char; 2] = ['#', ';'];
 
 /// The values of one section, by their names in lower case.
-pub(super) type Section = BTreeMap<String, String>;
+pub(crate) type Section = BTreeMap<String, String>;
 
 /// Returns the text in the syntax of the SDK, with the meaning that it has for the AWS CLI. Each line keeps its number.
-pub(super) fn tidy(content: &[u8]) -> String {
+pub(crate) fn tidy(content: &[u8]) -> String {
     // Zero bytes remain of UTF-32, and of UTF-16 to which a shell has appended UTF-8.
     let text = as_text(content).replace('\0', "").replace("\r\n", "\n");
     let mut lines = Vec::new();
@@ -43,12 +43,12 @@ pub(super) fn tidy(content: &[u8]) -> String {
 
 /// A text, and what the SDK finds in it.
 #[derive(Clone, Default)]
-pub(super) struct Document {
-    pub(super) text: String,
+pub(crate) struct Document {
+    pub(crate) text: String,
     /// By their headers, with one space between the words.
-    pub(super) sections: BTreeMap<String, Section>,
+    pub(crate) sections: BTreeMap<String, Section>,
     /// The number of the first invalid line. For such a line, the SDK rejects both files.
-    pub(super) invalid_line: Option<usize>,
+    pub(crate) invalid_line: Option<usize>,
 }
 
 /// The section and the setting that the next line may continue.
@@ -59,7 +59,7 @@ struct Position {
 }
 
 impl Document {
-    pub(super) fn parse(text: String) -> Self {
+    pub(crate) fn parse(text: String) -> Self {
         let mut document = Document::default();
         let mut position = Position::default();
         for (line, number) in text.lines().zip(1..) {

@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf};
 
-use crate::connect::files::{PASSWORD_LIMIT, named, read_file, token_in};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, named, read_file, token_in};
 
 /// The path of a token.
 #[derive(Clone, Debug)]
@@ -14,13 +14,13 @@ pub enum TokenFile {
 }
 
 impl TokenFile {
-    pub(super) fn of_environment() -> Option<Self> {
+    pub(crate) fn of_environment() -> Option<Self> {
         let web_identity = env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").map(|file| TokenFile::WebIdentity(file.into()));
         web_identity.or_else(TokenFile::of_container)
     }
 
     /// The SDK reads this file even outside a container.
-    pub(super) fn of_container() -> Option<Self> {
+    pub(crate) fn of_container() -> Option<Self> {
         env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| TokenFile::Container(file.into()))
     }
 

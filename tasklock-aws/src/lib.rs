@@ -1,0 +1,30 @@
+//! How the S3 and DynamoDB backends of [tasklock](https://docs.rs/tasklock) log in at AWS. This crate has no public API, and may
+//! change in any version.
+//!
+//! | file | content |
+//! |---|---|
+//! | `files`, `syntax`, `identity` | read `~/.aws`, so that an upgrade never changes a client's identity |
+//! | `token` | checks the token files that the AWS SDK reads |
+//! | `loader` | loads credentials in the background |
+//! | `refusal` | which replies of a service are permanent |
+//! | `sdk` | loads credentials with the AWS SDK, and tells its outages from its permanent errors |
+
+mod files;
+mod identity;
+mod loader;
+mod refusal;
+#[cfg(feature = "sdk")]
+#[doc(hidden)]
+pub mod sdk;
+mod syntax;
+#[cfg(test)]
+mod tests;
+mod token;
+
+#[doc(hidden)]
+pub use self::{
+    files::{Files, Texts},
+    loader::Loader,
+    refusal::is_refusal,
+    token::TokenFile,
+};

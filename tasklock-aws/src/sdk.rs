@@ -1,0 +1,173 @@
+//! Loads credentials with the AWS SDK.
+//!
+//! The SDK has one type of error for a throttled STS, a denied role and a failed program, and often keeps the status only in a text.
+//! So [`load`] judges by the last request that the SDK has sent during the load:
+//!
+//! | last request | error |
+//! |---|---|
+//! | none: a file, a variable or a profile's program has failed | permanent |
+//! | its reply is [a refusal](is_refusal), or TLS has failed | permanent |
+//! | any other, with or without a reply | transient, unless the SDK's type says that the source is missing or invalid |
+
+use std::{cell::Cell, env, error::Error, iter};
+
+use aws_credential_types::{
+    Credentials,
+    provider::{ProvideCredentials, error::CredentialsError},
+};
+use aws_runtime::{
+    auth::sigv4,
+    env_config::file::{EnvConfigFileKind as Kind, EnvConfigFiles},
+};
+use aws_smithy_http_client::{
+    Connector,
+    proxy::ProxyConfig,
+    tls::{Provider, TlsContext, TrustStore, rustls_provider::CryptoMode},
+};
+use aws_smithy_runtime_api::client::{
+    http::{
+        HttpClient as _, HttpConnector, HttpConnectorFuture, SharedHttpClient, SharedHttpConnector, http_client_fn,
+    },
+    interceptors::{Intercept, context::FinalizerInterceptorContextRef},
+    orchestrator::{HttpRequest, HttpResponse},
+    result::ConnectorError,
+    runtime_components::{GetIdentityResolver as _, RuntimeComponents},
+};
+use aws_smithy_types::{byte_stream::ByteStream, config_bag::ConfigBag};
+use tasklock_core::{
+    __private::connect::{authorities_as_pem, skipped_system_authorities, tls_failure, warn},
+    backend::{BackendError, StepResult},
+};
+
+use crate::{files::Texts, refusal::is_refusal};
+
+tokio::task_local! {
+    /// Whether the load of this task has sent a request, and the last one was not refused.
+    static MAY_PASS: Cell<bool>;
+}
+
+/// Notes the outcome of each request in [`MAY_PASS`].
+#[derive(Debug)]
+struct Observer(SharedHttpConnector);
+
+/// Replaces the error of a user's client without a provider of credentials. The SDK's own error has no public type.
+#[derive(Debug)]
+pub struct MissingProvider;
+
+/// Returns `None` if the provider has no source. Its HTTP client must be [`observed`].
+pub async fn load(provider: &impl ProvideCredentials) -> StepResult<Option<Credentials>> {
+    let load = async { (provider.provide_credentials().await, MAY_PASS.with(Cell::get)) };
+    let (loaded, may_pass) = MAY_PASS.scope(Cell::new(false), load).await;
+    match loaded {
+        Ok(credentials) => Ok(Some(credentials)),
+        // Most machines have no metadata service, which the SDK tries last.
+        Err(CredentialsError::CredentialsNotLoaded(_)) => Ok(None),
+        Err(error @ CredentialsError::InvalidConfiguration(_)) => Err(BackendError::fatal(describe(&error))),
+        Err(error) if tls_failure(&error).is_some() => {
+            let advice = "no TLS with the source of credentials: name a private authority in AWS_CA_BUNDLE";
+            Err(BackendError::fatal(format!("{advice} ({})", describe(&error))).with_source(error))
+        }
+        Err(error) if may_pass => Err(BackendError::transient(describe(&error))),
+        Err(error) => Err(BackendError::fatal(describe(&error))),
+    }
+}
+
+/// Joins the causes of the error, whose own text only says that credentials have failed.
+fn describe(error: &CredentialsError) -> String {
+    let causes = iter::successors(error.source().or(Some(error)), |cause| (*cause).source());
+    let mut texts: Vec<_> = causes.map(|cause| cause.to_string().trim_end().to_owned()).collect();
+    texts.dedup();
+    texts.join(": ")
+}
+
+/// Returns the client for the requests of a provider of credentials.
+#[must_use]
+pub fn observed(client: SharedHttpClient) -> SharedHttpClient {
+    http_client_fn(move |settings, components| {
+        SharedHttpConnector::new(Observer(client.http_connector(settings, components)))
+    })
+}
+
+impl HttpConnector for Observer {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        let note = |may_pass| _ = MAY_PASS.try_with(|noted| noted.set(may_pass));
+        // The SDK drops a request that takes too long.
+        note(true);
+        let reply = self.0.call(request);
+        HttpConnectorFuture::new(async move {
+            let mut reply = reply.await.inspect_err(|error| note(!error.is_user()))?;
+            let code = error_code(&mut reply).await?;
+            note(!is_refusal(reply.status().as_u16(), &code));
+            Ok(reply)
+        })
+    }
+}
+
+/// Returns the code in an error document of STS, which throttles with the status 400.
+async fn error_code(reply: &mut HttpResponse) -> Result<String, ConnectorError> {
+    if reply.status().as_u16() != 400 {
+        return Ok(String::new());
+    }
+    let body = ByteStream::new(reply.take_body()).collect().await;
+    let body = body.map_err(|error| ConnectorError::io(error.into()))?.into_bytes();
+    let document = String::from_utf8_lossy(&body);
+    let code = document.split_once("<Code>").and_then(|(_, rest)| rest.split_once("</Code>"));
+    let code = code.map(|(code, _)| code.to_owned()).unwrap_or_default();
+    *reply.body_mut() = body.into();
+    Ok(code)
+}
+
+impl Intercept for MissingProvider {
+    fn name(&self) -> &'static str {
+        "MissingProvider"
+    }
+
+    fn read_after_attempt(
+        &self,
+        context: &FinalizerInterceptorContextRef<'_>,
+        components: &RuntimeComponents,
+        _: &mut ConfigBag,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
+        // A client may sign in another way, or not at all. Its request is then gone.
+        let is_unsent = context.request().is_some();
+        if is_unsent && components.identity_resolver(sigv4::SCHEME_ID).is_none() {
+            return Err(CredentialsError::not_loaded("the client has no provider of credentials").into());
+        }
+        Ok(())
+    }
+}
+
+/// The default client of the SDK, which obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, but with the crate `ring` for TLS.
+#[must_use]
+pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
+    aws_smithy_http_client::Builder::new().build_with_connector_fn(move |settings, components| {
+        let mut connector = Connector::builder().proxy_config(ProxyConfig::from_env());
+        connector.set_connector_settings(settings.cloned());
+        connector.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
+        match tls.clone() {
+            Some(tls) => connector.tls_provider(Provider::rustls(CryptoMode::Ring)).tls_context(tls).build(),
+            None => connector.build_http(),
+        }
+    })
+}
+
+/// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds authorities.
+#[must_use]
+pub fn authorities() -> TlsContext {
+    let mut trusted = TrustStore::default();
+    if let Some(pem) = skipped_system_authorities() {
+        trusted = trusted.with_pem_certificate(pem);
+    }
+    match env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| authorities_as_pem(file.as_ref())) {
+        Some(Ok(pem)) => trusted = trusted.with_pem_certificate(pem),
+        Some(Err(problem)) => warn(format_args!("AWS_CA_BUNDLE is ignored: {problem}")),
+        None => {}
+    }
+    TlsContext::builder().with_trust_store(trusted).build().unwrap_or_default()
+}
+
+/// Returns the files that the SDK reads instead of those in `~/.aws`.
+#[must_use]
+pub fn files(Texts { config, credentials }: Texts) -> EnvConfigFiles {
+    EnvConfigFiles::builder().with_contents(Kind::Config, config).with_contents(Kind::Credentials, credentials).build()
+}
