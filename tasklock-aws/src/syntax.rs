@@ -31,9 +31,9 @@ pub(crate) fn tidy(content: &[u8]) -> String {
         } else if let Some((header, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             indent_of_setting = None;
             lines.push(format!("[{}]", header.replace(['"', '\''], "")));
-        } else if let Some((name, value)) = line.split_once(['=', ':']) {
+        } else if let Some((name, value)) = without_comment(line).split_once(['=', ':']) {
             indent_of_setting = Some(indent);
-            lines.push(format!("{}={}", name.trim_end(), value.trim_start()));
+            lines.push(format!("{}={}", name.trim_end(), value.trim()));
         } else {
             lines.push(line.to_owned());
         }
@@ -103,11 +103,16 @@ impl Document {
     }
 }
 
-/// Splits `name = value # comment`.
-fn setting(line: &str) -> Option<(String, &str)> {
+/// For the SDK, a comment after a value begins only after a space.
+fn without_comment(line: &str) -> &str {
     let mut signs = line.match_indices(COMMENT).map(|(index, _)| index);
     let end = signs.find(|index| line[..*index].ends_with(char::is_whitespace)).unwrap_or(line.len());
-    let (name, value) = line[..end].split_once('=')?;
+    &line[..end]
+}
+
+/// Splits `name = value # comment`.
+fn setting(line: &str) -> Option<(String, &str)> {
+    let (name, value) = without_comment(line).split_once('=')?;
     let name = name.trim_matches(BLANKS);
     // The SDK keeps a no-break space around a value, but such a value selects no other identity than the trimmed one.
     (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))

@@ -84,6 +84,14 @@ fn spaces_and_comments_are_no_part_of_a_value() {
 }
 
 #[test]
+fn a_value_keeps_its_meaning_beside_a_comment() {
+    for value in [" # none", "\t; none", " a # b = c", "#a", " a#b", " a: b ; c"] {
+        let files = files(b"", format!("[work]\n{KEYS}aws_session_token ={value}\n").as_bytes());
+        assert_eq!(files.check(), Ok(()), "{value:?}");
+    }
+}
+
+#[test]
 fn a_circle_of_roles_ends() {
     let circle = "[work]\nrole_arn = a\nsource_profile = base\n[base]\nrole_arn = b\nsource_profile = work\n";
     assert_eq!(files(b"", circle.as_bytes()).check(), Ok(()));

@@ -235,6 +235,9 @@ pub async fn files_that_the_sdk_rejects_are_read(machine: &Machine) {
     machine.save(".aws/credentials", indented);
     assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
 
+    machine.save(".aws/credentials", machine.profile("work") + "aws_session_token = # none\n");
+    assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
+
     machine.save(".aws/credentials", saved::with_bom(OTHER_KEYS));
     machine.save(".aws/config", saved::with_bom(ROLE));
     assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
