@@ -1,38 +1,40 @@
-//! The servers whose conditional writes are known to be unsafe.
+//! Rejects SeaweedFS from before the repair of its conditional writes.
 //!
 //! The check at `connect` sends one request at a time, so it cannot find a server that fails only when writes overlap. A race would
-//! make each short command slow and dear, while the header `Server` costs nothing. List a version only if `tasklock doctor` has
-//! failed on it with that header hidden.
+//! make each short command slow and dear, while the header `Server` costs nothing.
 
 use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::connection::Connection;
 
-struct UnsafeServer {
-    product: &'static str,
-    version: &'static str,
-    /// The oldest later version that has passed the race.
-    repaired_in: &'static str,
-}
-
-const UNSAFE_SERVERS: &[UnsafeServer] = &[UnsafeServer { product: "SeaweedFS", version: "4.09", repaired_in: "4.18" }];
+/// The first version with commit 0adb78bc6 of SeaweedFS, which makes the condition and the write one step.
+const REPAIRED: (u32, u32) = (4, 18);
 
 impl Connection {
     /// Call this after the first reply.
     pub(crate) fn check_server(&self) -> StepResult<()> {
-        let Some(UnsafeServer { product, version, repaired_in }) = self.server().and_then(find) else { return Ok(()) };
+        let Some(version) = self.server().and_then(unsafe_version) else { return Ok(()) };
+        let (major, minor) = REPAIRED;
         Err(BackendError::fatal(format!(
-            "S3 at {} is {product} {version}, which accepts two concurrent writes with one condition, so two processes could hold \
-             one lock: upgrade the server to {repaired_in} or later, or choose another store",
+            "S3 at {} is SeaweedFS {version}, which accepts two concurrent writes with one condition, so two processes could hold \
+             one lock: upgrade the server to {major}.{minor} or later, or choose another store",
             self.subject.host
         )))
     }
 }
 
-/// The header has words such as `SeaweedFS 30GB 4.09`.
-fn find(header: &str) -> Option<&'static UnsafeServer> {
-    let has = |word| header.split([' ', '/']).any(|part| part == word);
-    UNSAFE_SERVERS.iter().find(|server| has(server.product) && has(server.version))
+/// The header has words such as `SeaweedFS 30GB 4.09`. From 2021 to 2024, it was only `SeaweedFS S3`.
+fn unsafe_version(header: &str) -> Option<String> {
+    let rest = header.strip_prefix("SeaweedFS")?;
+    match rest.split([' ', '/', '-']).find_map(version) {
+        Some((major, minor)) => ((major, minor) < REPAIRED).then(|| format!("{major}.{minor:02}")),
+        None => (rest == " S3").then(|| "of 2024 or earlier".to_owned()),
+    }
+}
+
+fn version(word: &str) -> Option<(u32, u32)> {
+    let mut numbers = word.split('.').map(|number| number.parse().ok());
+    Some((numbers.next()??, numbers.next()??))
 }
 
 #[cfg(test)]
@@ -40,14 +42,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_exact_version_is_unsafe() {
-        for header in ["SeaweedFS 30GB 4.09", "SeaweedFS 8000GB 4.09"] {
-            assert!(find(header).is_some(), "{header}");
-        }
-        for header in
-            ["SeaweedFS 30GB 4.18", "SeaweedFS 30GB 4.091", "SeaweedFS 30GB 14.09", "SeaweedFS S3", "nginx/4.09", ""]
+    fn every_version_before_the_repair_is_unsafe() {
+        for rest in
+            ["30GB 3.97", "30GB 4.07", "8000GB 4.09", "30GB 4.16 d4d2e511e", "30GB 4.17-1", "S3 30GB 2.70", "S3"]
         {
-            assert!(find(header).is_none(), "{header}");
+            assert!(unsafe_version(&format!("SeaweedFS {rest}")).is_some(), "{rest}");
         }
+        for rest in ["30GB 4.18", "30GB 4.100", "30GB 5.00", "30GB 14.09", "30GB", ""] {
+            assert_eq!(unsafe_version(&format!("SeaweedFS {rest}")), None, "{rest}");
+        }
+        assert_eq!(unsafe_version("nginx/4.09"), None);
     }
 }

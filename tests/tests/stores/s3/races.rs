@@ -74,7 +74,7 @@ async fn throttling_leaves_the_race_unchecked() {
 async fn only_a_version_that_is_known_to_be_unsafe_is_rejected() {
     let server = Minio::shared().await;
     let mut counts = Vec::new();
-    for name in ["SeaweedFS 30GB 4.09", "SeaweedFS 30GB 4.18"] {
+    for name in ["SeaweedFS 30GB 4.17", "SeaweedFS 30GB 4.18"] {
         let requests = Arc::new(AtomicUsize::new(0));
         let count = requests.clone();
         let gateway = server.gateway(move |request| {
@@ -87,8 +87,8 @@ async fn only_a_version_that_is_known_to_be_unsafe_is_rejected() {
         });
         let gateway = gateway.await;
         let shell = shell_behind(&gateway).await;
-        if name.ends_with("4.09") {
-            assert_refused(&shell.url, "is SeaweedFS 4.09").await;
+        if name.ends_with("4.17") {
+            assert_refused(&shell.url, "is SeaweedFS 4.17").await;
         } else {
             tasklock::connect(&shell.url).await.unwrap();
         }
