@@ -34,6 +34,7 @@ pub(crate) fn refused(sqlstate: Option<&str>, message: &str) -> BackendError {
         ("0A000", _) if message.contains("hot standby") => BackendError::transient(text(": the server is a replica")),
         // The listener notices this within seconds. Its waiters then poll, and steps send no notifications.
         ("54000", _) if message.contains("NOTIFY") => BackendError::transient(text("")),
+        ("55P03", _) => BackendError::transient(text("")).with_repair(TABLE_IS_LOCKED),
         // A pooler has lost its server, or the server ends the session or itself. The commit may have come first.
         ("40003" | "53100" | "57P01" | "57P02", _) | (_, "08" | "58" | "XX") => BackendError::unknown(text("")),
         // Conflicts, resources, and interventions of an operator.
@@ -46,6 +47,8 @@ pub(crate) const MIGRATE: &str = ": the database has no schema `tasklock`, or th
                                   --apply`, call `PostgresConfig::migrate()`, or add `migrate=true` to the address";
 pub(crate) const GRANT: &str = ": a service needs `GRANT USAGE ON SCHEMA tasklock TO …` and `GRANT EXECUTE ON ALL \
                                 FUNCTIONS IN SCHEMA tasklock TO …`";
+pub(crate) const TABLE_IS_LOCKED: &str =
+    "another migration, or a transaction that has locked a table of tasklock, is in the way: try again";
 const CREATE: &str = ": only a role with `CREATE` on the database can create the schema";
 
 /// Why an attempt to connect has failed.

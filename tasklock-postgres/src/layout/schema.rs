@@ -6,7 +6,7 @@ use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::sleep;
 
 use crate::{
-    error::GRANT,
+    error::{GRANT, TABLE_IS_LOCKED},
     layout::requirements::refuse_later_format,
     protocol::{pool::Pool, statement::single},
 };
@@ -113,10 +113,8 @@ fn with_advice(error: BackendError) -> BackendError {
     if let Some(denied) = text.strip_suffix(GRANT) {
         BackendError::fatal(format!("{denied}: log in as the role that owns the schema, or as a superuser"))
             .with_source(error)
-    } else if text.contains("lock timeout") {
-        let advice =
-            "another migration, or a transaction that has locked a table of tasklock, is in the way: try again";
-        BackendError::transient(format!("{text}: {advice}")).with_source(error)
+    } else if error.repair() == Some(TABLE_IS_LOCKED) {
+        BackendError::transient(format!("{text}: {TABLE_IS_LOCKED}")).with_source(error)
     } else {
         error
     }
@@ -129,6 +127,12 @@ mod tests {
     /// The checksum of the script at each revision from 2 on. A released line never changes.
     const CHECKSUMS: &[(u32, u64)] =
         &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96), (4, 0x7fe6_5262_0969_108a)];
+
+    #[test]
+    fn a_lock_timeout_gets_advice_in_any_language() {
+        let error = with_advice(crate::error::refused(Some("55P03"), "storniere Anfrage wegen Zeitüberschreitung"));
+        assert!(error.is_retryable() && error.to_string().contains("another migration"), "{error}");
+    }
 
     /// FNV-1a, without comments and white space.
     fn checksum(script: &str) -> u64 {

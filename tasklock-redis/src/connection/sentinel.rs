@@ -15,7 +15,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use redis::{Cmd, PushInfo, PushKind, Value};
+use redis::{Cmd, PushInfo, PushKind, RedisError, Value};
 use tasklock_core::{
     __private::connect::{Pauses, Shown},
     backend::{BackendError, StepResult},
@@ -217,7 +217,7 @@ fn named_in(answers: StepResult<Vec<Value>>, at: &Shown, service: &str) -> StepR
         says if says.contains("No such master") => {
             BackendError::fatal(format!("redis: sentinel {at} watches no master called `{service}`"))
         }
-        says if says.contains("NOAUTH") || says.contains("WRONGPASS") => {
+        says if matches!(error::source(&error).and_then(RedisError::code), Some("NOAUTH" | "WRONGPASS")) => {
             let says = says.split(" (write").next().unwrap_or_default();
             BackendError::fatal(format!("{says} (this is a sentinel: check `sentinel_user` and `sentinel_pass`)"))
         }
