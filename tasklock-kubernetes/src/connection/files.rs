@@ -52,6 +52,7 @@ fn resolve_paths(kubeconfig: &mut Kubeconfig, folder: &Path) {
 
 /// Returns the settings of the current context, with the CAs of its cluster.
 pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
+    join_wrapped_lines(&mut kubeconfig);
     let file = current_cluster(&mut kubeconfig).map(embed_authorities).transpose()?.flatten();
     let broken =
         |file| setup(format!("`{file}` has no valid certificate in PEM format: check `certificate-authority`"));
@@ -64,6 +65,18 @@ pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
     match &file {
         Some(file) if needs_authority && has_none => Err(broken(file)),
         _ => Ok(config),
+    }
+}
+
+/// The program `base64` wraps its lines. `kubectl` accepts that, but `kube` does not.
+fn join_wrapped_lines(kubeconfig: &mut Kubeconfig) {
+    let joined = |data: &str| data.split_ascii_whitespace().collect::<String>();
+    for cluster in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
+        cluster.certificate_authority_data = cluster.certificate_authority_data.as_deref().map(joined);
+    }
+    for user in kubeconfig.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+        user.client_certificate_data = user.client_certificate_data.as_deref().map(joined);
+        user.client_key_data = user.client_key_data.as_ref().map(|key| joined(key.expose_secret()).into());
     }
 }
 

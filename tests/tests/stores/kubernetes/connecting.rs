@@ -149,6 +149,18 @@ async fn files_work_as_people_save_them() {
 }
 
 #[tokio::test]
+async fn embedded_certificates_may_have_the_lines_of_base64() {
+    let server = Kubernetes::shared().await;
+    let wrapped = |file| text(&std::process::Command::new("base64").arg(server.file(file)).output().unwrap().stdout);
+    let user = json!({ "client-certificate-data": wrapped("admin.pem"), "client-key-data": wrapped("admin.key") });
+    let mut kubeconfig = server.kubeconfig(server.port(), &user);
+    let cluster = kubeconfig["clusters"][0]["cluster"].as_object_mut().unwrap();
+    cluster.remove("certificate-authority");
+    cluster.insert("certificate-authority-data".to_owned(), wrapped("ca.pem").replace('\n', "\r\n").into());
+    tasklock::connect(address("locks", &server.write(&kubeconfig))).await.unwrap();
+}
+
+#[tokio::test]
 async fn the_cluster_is_found_as_kubectl_finds_it() {
     let (server, home) = (Kubernetes::shared().await, Folder::new());
     let (code, error) = run("kubernetes://", &home, &[]).await;
