@@ -40,7 +40,7 @@ pub(super) struct Descendants {
 
 /// The processes that the log names after a signal for all.
 pub(super) struct Signalled {
-    /// They belong to another user, and have not received the signal.
+    /// The command or background processes that belong to another user. `sudo` passes the signal on to its own child.
     pub(super) refused: Vec<Process>,
     /// Orphans and other sessions, whose end the user may not expect.
     pub(super) in_background: Vec<Process>,
@@ -154,14 +154,12 @@ impl Descendants {
         };
         let others = processes.iter().map(|process| process.id).filter(|id| !is_reached(*id)).collect();
 
-        // The command is known even where no process can be listed.
-        processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
-        let all = self.command.map(Process::of).into_iter().chain(processes);
-        let (refused, mut in_background): (Vec<_>, Vec<_>) = all.partition(|process| refuses_signals(process.id));
         let children = tree.children(getpid());
         let has_own_session = |id: Pid| getsid(Some(id)).is_ok_and(|session| Ok(session) != self.session);
-        in_background.retain(|process| Some(process.id) != self.command);
-        in_background.retain(|process| children.contains(&process.id) || has_own_session(process.id));
+        processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
+        processes.retain(|process| children.contains(&process.id) || has_own_session(process.id));
+        let (mut refused, in_background): (Vec<_>, _) = processes.into_iter().partition(|it| refuses_signals(it.id));
+        refused.extend(self.command.filter(|command| refuses_signals(*command)).map(Process::of));
         (others, Signalled { refused, in_background })
     }
 

@@ -23,6 +23,7 @@ const IN_A_LINE: usize = 20;
 #[derive(Default)]
 pub(super) struct Kills {
     key: String,
+    command: Option<Pid>,
     first: Option<Instant>,
     /// When each process had its first KILL.
     known: HashMap<Pid, Instant>,
@@ -35,8 +36,8 @@ pub(super) struct Kills {
 }
 
 impl Kills {
-    pub(super) fn new(key: String) -> Self {
-        Kills { key, ..Kills::default() }
+    pub(super) fn new(key: String, command: Option<Pid>) -> Self {
+        Kills { key, command, ..Kills::default() }
     }
 
     pub(super) fn kill(&mut self, process: Process) {
@@ -81,6 +82,10 @@ impl Kills {
             say!("sent KILL to {processes} of {:?}, because {cause}", self.key);
         }
         for (process, sent) in take(&mut self.survivors) {
+            if sent.is_err() && Some(process.id) != self.command {
+                say!("cannot send KILL to process {process} of {:?}, which belongs to another user", self.key);
+                continue;
+            }
             let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
             say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
         }

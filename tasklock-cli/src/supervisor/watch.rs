@@ -108,7 +108,7 @@ impl Watch {
         }
         Ok(Some(Watch {
             channel,
-            kills: Kills::new(launch.key.clone()),
+            kills: Kills::new(launch.key.clone(), Some(command)),
             key: launch.key,
             descendants,
             state: State::Watching,
