@@ -18,13 +18,22 @@
 --
 -- The result is the answer to a single step, or an array with the answers to several steps. There, a failed step has `{message}`.
 --
--- This file has the short path: the usual steps on an exclusive lock that do not change its queue. The general path can carry out
--- every step, but takes the server twice as long.
+-- The *short path* has the usual steps on an exclusive lock that do not change its queue: the release in this file, the others in
+-- `lock_short.lua`. The *general path* can carry out every step, but takes the server twice as long. An uncontended lock takes
+-- two calls, which run these commands:
+--
+--   acquire   EXISTS owner leases            0: the lock has no holder, no waiter and no withdrawn member
+--             TIME                           the token is this time in µs, unless the fence is ahead; that costs one more SET
+--             SET fence token GET PX month   stores the token, and returns the last one
+--             SET owner record NX PX ttl     grants the lock
+--   release   EXISTS leases                  0: no waiter needs a notification
+--             GET owner                      the record must name this member
+--             DEL owner                      frees the lock
 --
 -- `../scripts.rs` joins the files in this order, and adds the functions around them. A file sees the locals of the files above
 -- it, unless their function has ended.
 --
---   layout.lua, tokens.lua, lock.lua
+--   layout.lua, lock.lua, tokens.lua, lock_short.lua
 --   local function make_general_path()        returns the function that carries out a step
 --     queue.lua, lock_enqueue.lua
 --     return (function()                      the nesting only makes the script start faster
@@ -41,61 +50,16 @@
 --   lock_replicas.lua                         only with the setting `replicas`
 --   lock_run.lua                              calls `make_general_path` if a step needs it
 
-step_count = math.floor(#ARGV / 4)
-
 -- Returns another key of the lock with this key `owner`.
 local function key_beside(owner_key, name) return owner_key:sub(1, -1 - #'owner') .. name end
 
-local function is_acquisition(name) return name == 'wait' or name == 'try' or name == 'poll' end
-
--- Reserves tokens for hand-offs, and answers {token, first reserved token, waiters}. They are above all earlier tokens of this
--- lock, and the record ends with the last one. In a *hand-off*, a process passes its lease to its next local waiter without a
--- call to the server. That waiter gets a reserved token.
---
--- The fence rises to the last reserved token, not by the number of tokens. Otherwise many busy locks would drive the fence far
--- ahead of the clock, and tokens would fall after a loss of data.
-local function reserve_tokens(step, record, count)
-  save_fence()
-  if not now_us then read_clock() end
-  -- The names are always four fields: pid, host, application and name. The client escapes spaces in them (`names_of`).
-  local without_reserve, last_reserved = record:match('^(%S+ %d+ %d+ %S+ %S* %S* %S* %S*) ?(%d*)$')
-  local token = token_of(record)
-  local first = math.max(now_us, token + 1, (tonumber(last_reserved) or 0) + 1)
-  local last, key = first + count - 1, fence_key_of(step)
-  call('SET', KEYS[step], (without_reserve or record) .. ' ' .. ('%.0f'):format(last), 'KEEPTTL')
-  if last > (tonumber(call('GET', key)) or 0) then
-    fence_key, last_token, is_fence_unsaved = key, last, true
-    save_fence()
-  end
-  return { token, first, call('ZCARD', key_beside(KEYS[step], 'queue')) }
-end
-
--- Returns nothing if the general path has to carry out the step. `is_quiet` says that the lock has no key `leases`, so neither
+-- Returns nothing if the general path has to carry out the release. `is_quiet` says that the lock has no key `leases`, so neither
 -- waiters nor withdrawn members.
-local function run_short_path(step, is_quiet)
-  local owner_key, name, member, ttl = KEYS[step], ARGV[step * 4 - 3], ARGV[step * 4 - 2], ARGV[step * 4 - 1]
-  if name == 'leave' then
-    if not is_quiet and call('EXISTS', key_beside(owner_key, 'leases')) == 1 then return end
-    if is_record_of(call('GET', owner_key), member) then return call('DEL', owner_key) end
-  elseif ttl == '0' then
-    return
-  elseif is_acquisition(name) then
-    if not is_quiet and call('EXISTS', owner_key, key_beside(owner_key, 'leases')) > 0 then return end
-    local token, number = issue_token(step, step_count > 1)
-    local record = new_record(member, token, now_ms, ttl, ARGV[step * 4])
-    if call('SET', owner_key, record, 'NX', 'PX', ttl) then return number end
-  elseif name == 'renew' then
-    local record, tokens_to_reserve = call('GET', owner_key), tonumber(ARGV[step * 4])
-    if not is_record_of(record, member) then return end
-    call('PEXPIRE', owner_key, ttl) -- may shorten the lease; `extend_lease` in `lock_holders.lua` says why that is safe
-    local renewed = with_lease(record, ttl)
-    if renewed ~= record then call('SET', owner_key, renewed, 'KEEPTTL') end
-    return tokens_to_reserve and reserve_tokens(step, renewed, tokens_to_reserve) or token_of(record)
-  end
+local function release_without_waiters(owner_key, member, is_quiet)
+  if not is_quiet and call('EXISTS', key_beside(owner_key, 'leases')) == 1 then return end
+  if is_record_of(call('GET', owner_key), member) then return call('DEL', owner_key) end
 end
 
--- Most calls have a single usual step, and end here. The code below costs them nothing.
-if step_count == 1 then
-  local answer = run_short_path(1)
-  if answer then return answer end
-end
+-- Lua creates each function anew in every call. A single release ends here, before the functions that it does not need.
+local is_single_release = #ARGV < 8 and ARGV[1] == 'leave'
+if is_single_release and release_without_waiters(KEYS[1], ARGV[2]) then return 1 end

@@ -31,7 +31,7 @@ fn counts(counts: &[(&str, u64)]) -> BTreeMap<String, u64> {
     counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect()
 }
 
-/// Two calls, with as few commands as possible.
+/// The header of `lock.lua` lists these commands.
 #[tokio::test]
 async fn an_uncontended_lock_takes_two_calls() {
     let server = RedisServer::start();
