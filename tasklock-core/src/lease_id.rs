@@ -14,6 +14,8 @@ use std::{
 #[repr(Rust, packed(8))] // An alignment of 16 bytes would fill the structs around it with padding.
 pub struct LeaseId(u128);
 
+const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
+
 thread_local! {
     /// Each thread starts at a random number and counts up, because a system call for each lease ID would be slow.
     static NEXT: Cell<u128> = Cell::new(seed());
@@ -61,7 +63,13 @@ pub fn seed_this_thread(seed: u64) {
 
 impl fmt::Display for LeaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:032x}", self.as_u128())
+        // Backends write lease IDs into each request, and `{:032x}` takes several times as long.
+        let mut text = [0; 32];
+        for (digits, byte) in text.chunks_exact_mut(2).zip(self.as_u128().to_be_bytes()) {
+            digits[0] = HEX_DIGITS[usize::from(byte >> 4)];
+            digits[1] = HEX_DIGITS[usize::from(byte & 0xf)];
+        }
+        f.write_str(std::str::from_utf8(&text).map_err(|_| fmt::Error)?)
     }
 }
 
@@ -94,5 +102,6 @@ mod tests {
         let all: std::collections::HashSet<_> = here.into_iter().chain(there).collect();
         assert_eq!(all.len(), 200);
         assert_eq!(LeaseId::from_u128(255).to_string(), "000000000000000000000000000000ff");
+        assert!(all.iter().all(|id| id.to_string() == format!("{:032x}", id.as_u128())));
     }
 }

@@ -3,6 +3,7 @@
 use std::{convert::Infallible, mem::take, pin::pin, sync::Arc};
 
 use futures_util::FutureExt as _;
+use smallvec::{SmallVec, smallvec};
 use tokio::{runtime::Handle, time::timeout};
 
 use super::{
@@ -242,7 +243,7 @@ pub(super) fn spawn(driver: &Arc<Driver>, call: PendingCall) {
 }
 
 fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
-    let mut unanswered = Unanswered { driver: driver.clone(), calls: vec![call] };
+    let mut unanswered = Unanswered { driver: driver.clone(), calls: smallvec![call] };
     Box::pin(async move {
         let Some(call) = unanswered.calls.first_mut() else { return };
         let driver = &unanswered.driver;
@@ -261,7 +262,7 @@ fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
 /// Calls under way. If their task ends with the runtime, the engine still receives an answer to each.
 pub(super) struct Unanswered {
     pub(super) driver: Arc<Driver>,
-    pub(super) calls: Vec<PendingCall>,
+    pub(super) calls: SmallVec<[PendingCall; 1]>,
 }
 
 impl Unanswered {

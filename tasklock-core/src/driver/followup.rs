@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::{
@@ -32,8 +33,9 @@ pub(super) struct Followup {
     pub(super) answered: bool,
     /// How many tasks have lost their locks.
     pub(super) lost: usize,
-    later: Vec<Later>,
-    pub(super) calls: Vec<PendingCall>,
+    // These sizes let the steps of an uncontended lock do without an allocation.
+    later: SmallVec<[Later; 2]>,
+    pub(super) calls: SmallVec<[PendingCall; 1]>,
     pub(super) queued: Vec<QueuedAttempt>,
     /// The admission for the attempt with this ID, until the engine makes the attempt.
     pub(super) admitted: Option<Box<(CallId, Admitted)>>,

@@ -180,7 +180,7 @@ impl Driver {
             let (failures, ..) = first;
             let size = BATCHES[(failures as usize).min(BATCHES.len() - 1)];
             let alike = renewals.iter().rev().take(size).take_while(|call| kind(call) == first).count();
-            let calls = renewals.split_off(renewals.len() - alike);
+            let calls = renewals.split_off(renewals.len() - alike).into();
             self.services.runtime.spawn(renew_together(Unanswered { driver: self.clone(), calls }));
         }
     }

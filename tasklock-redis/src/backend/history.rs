@@ -1,7 +1,8 @@
 //! The keys whose leases this client has ended recently.
 
-use std::{collections::HashMap, mem};
+use std::mem;
 
+use hashbrown::HashMap;
 use tasklock_core::{backend::Mono, keys::Key};
 
 use crate::layout::slot::Slot;

@@ -1,11 +1,11 @@
 //! The lease IDs on which tasks of this client may still rely.
 
 use std::{
-    collections::HashMap,
     sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
+use hashbrown::HashMap;
 use tasklock_core::{
     __private::lock,
     Ttl,

@@ -1,11 +1,11 @@
 //! The waiters of this process, and the notifications for them.
 
 use std::{
-    collections::{HashMap, hash_map},
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
+use hashbrown::{HashMap, hash_map};
 use tasklock_core::{
     __private::lock,
     FencingToken,
@@ -35,7 +35,8 @@ struct Waiter {
     grant: Option<u64>,
     /// When to poll, even without a notification.
     poll_at: Option<Mono>,
-    wake: Arc<Notify>,
+    /// Exists from the first wait on. Most waiters get their lock without one.
+    signal: Option<Arc<Notify>>,
 }
 
 /// A grant or a queue position of a lease ID that does not wait here. This client must release it.
@@ -81,7 +82,7 @@ impl Inbox {
         } else if let Some(waiter) = waiters.get_mut(&lease_id) {
             (waiter.grant, waiter.poll_at) = (None, Some(self.clock.now()));
             waiter.outdated_token = waiter.outdated_token.max(token.saturating_sub(1));
-            waiter.wake.notify_one();
+            waiter.wake();
         }
     }
 
@@ -90,7 +91,7 @@ impl Inbox {
         let now = self.clock.now();
         for waiter in self.waiters().values_mut().filter(|waiter| waiter.slot.is_some_and(&slots)) {
             waiter.poll_at = Some(now);
-            waiter.wake.notify_one();
+            waiter.wake();
         }
     }
 
@@ -111,7 +112,7 @@ impl Inbox {
                 if let Some(waiter) = self.waiters().get_mut(&lease_id) {
                     if token > waiter.outdated_token {
                         waiter.grant = Some(token);
-                        waiter.wake.notify_one();
+                        waiter.wake();
                     }
                     return None;
                 }
@@ -123,7 +124,7 @@ impl Inbox {
                 let owner = OwnerKey::pushed(message.splitn(3, ' ').nth(2)?)?;
                 if let Some(waiter) = self.waiters().get_mut(&lease_id) {
                     waiter.poll_at = Some(self.clock.now());
-                    waiter.wake.notify_one();
+                    waiter.wake();
                     return None;
                 }
                 Some(Unwanted { owner, lease_id })
@@ -137,7 +138,7 @@ impl Inbox {
                     // The waiter has not yet taken the grant. It has lost nothing, and continues to wait.
                     Some(waiter) if waiter.grant.is_some() => {
                         (waiter.grant, waiter.outdated_token, waiter.poll_at) = (None, token, Some(self.clock.now()));
-                        waiter.wake.notify_one();
+                        waiter.wake();
                         return None;
                     }
                     _ => waiters.remove(&lease_id),
@@ -150,7 +151,7 @@ impl Inbox {
                 let poll_in = Duration::from_millis(number()?);
                 if let Some(waiter) = self.waiters().get_mut(&lease_id) {
                     waiter.poll_at = Some(self.clock.now().after(poll_in));
-                    waiter.wake.notify_one();
+                    waiter.wake();
                 }
                 None
             }
@@ -161,16 +162,16 @@ impl Inbox {
     /// Waits for a notification for this request, or until it is time to poll.
     pub(crate) async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
         loop {
-            let (wake, poll_at) = {
+            let (signal, poll_at) = {
                 let mut waiters = self.waiters();
                 let Some(waiter) = waiters.get_mut(&request.lease_id) else { return Ok(WaitReply::Retry) };
                 if let Some(reply) = waiter.take_reply(request, self.clock.now()) {
                     return Ok(reply);
                 }
-                (waiter.wake.clone(), waiter.poll_at.unwrap_or(Mono::NEVER))
+                (waiter.signal.get_or_insert_default().clone(), waiter.poll_at.unwrap_or(Mono::NEVER))
             };
             tokio::select! {
-                () = wake.notified() => {}
+                () = signal.notified() => {}
                 () = self.clock.sleep_until(poll_at) => {}
             }
         }
@@ -186,6 +187,12 @@ impl Inbox {
 }
 
 impl Waiter {
+    fn wake(&self) {
+        if let Some(signal) = &self.signal {
+            signal.notify_one();
+        }
+    }
+
     /// Returns the grant, or `Retry` if the waiter must poll now.
     fn take_reply(&mut self, request: &Request, now: Mono) -> Option<WaitReply> {
         if let Some(token) = self.grant.take() {

@@ -157,7 +157,8 @@ impl AsyncLock for RedisLock {
         let slot = self.nodes.slot(|| slot_of(&request.key));
         let is_new = self.releases.in_use.add(request.lease_id, first_ttl(request.ttl));
         let reply = if request.mode == Mode::Member {
-            self.attempt(request, slot, |kind| self.request_member(kind, request)).await
+            // The boxes keep the future for an ordinary lock small.
+            self.attempt(request, slot, |kind| Box::pin(self.request_member(kind, request))).await
         } else {
             let submit = |kind| async move { self.nodes.submit(self.new_acquire_step(kind, request)?).await };
             self.attempt(request, slot, submit).await
@@ -190,7 +191,7 @@ impl AsyncLock for RedisLock {
         // From now on, a grant to this lease ID is unwanted.
         self.inbox.forget(claim.lease_id);
         if claim.mode == Mode::Member {
-            return self.release_member(claim).await;
+            return Box::pin(self.release_member(claim)).await;
         }
         let member = self.client.member(claim.lease_id);
         let action =

@@ -23,7 +23,7 @@ use crate::{
     },
     error,
     protocol::{
-        call::{Call, ScriptStep},
+        call::{Call, Few, ScriptStep},
         step::Step,
     },
 };
@@ -67,7 +67,7 @@ struct Traffic<S: ScriptStep> {
 /// Steps of one caller that share a call, and get their answers together.
 #[derive(Debug)]
 struct Group<S: ScriptStep> {
-    steps: Vec<S>,
+    steps: Few<S>,
     reply: oneshot::Sender<Answers<S>>,
     since: Instant,
     is_new: bool,
@@ -81,7 +81,7 @@ impl<S: ScriptStep> Group<S> {
 }
 
 /// Each caller awaits the confirmation of its own answers, so that no lane waits for replicas.
-type Answers<S> = Vec<Tentative<<S as ScriptStep>::Answer>>;
+type Answers<S> = Few<Tentative<<S as ScriptStep>::Answer>>;
 
 impl<S: ScriptStep> Calls<S> {
     pub(crate) fn new(link: Arc<Link>, runtime: Handle) -> Self {
@@ -97,7 +97,7 @@ impl<S: ScriptStep> Calls<S> {
                 Ok((Lane { calls: self.0.clone(), used: true }, step))
             } else {
                 // The caller with the first lane may not be polled for a long time. All other lanes are therefore tasks.
-                Err((traffic.wait(vec![step]), self.0.lane(&mut traffic)))
+                Err((traffic.wait(Few::from_buf([step])), self.0.lane(&mut traffic)))
             }
         };
         let answers = match turn {
@@ -161,7 +161,7 @@ impl<S: ScriptStep> Clone for Calls<S> {
 
 impl<S: ScriptStep> Shared<S> {
     async fn send(&self, steps: &[S]) -> Answers<S> {
-        let split = |together: fn(&S, &S) -> bool| -> Vec<_> {
+        let split = |together: fn(&S, &S) -> bool| -> Few<_> {
             steps.chunk_by(together).map(|steps| Call { steps, asking: false }).collect()
         };
         if !self.link.has_slots() {
@@ -189,7 +189,7 @@ impl<S: ScriptStep> Shared<S> {
 }
 
 impl<S: ScriptStep> Traffic<S> {
-    fn wait(&mut self, steps: Vec<S>) -> oneshot::Receiver<Answers<S>> {
+    fn wait(&mut self, steps: Few<S>) -> oneshot::Receiver<Answers<S>> {
         let (reply, answers) = oneshot::channel();
         if let Some(step) = steps.first() {
             let (queue, is_new) =
@@ -220,7 +220,7 @@ impl<S: ScriptStep> Traffic<S> {
 }
 
 /// Splits the steps into groups that can share a call.
-fn groups<S: ScriptStep>(steps: Vec<S>) -> impl Iterator<Item = Vec<S>> {
+fn groups<S: ScriptStep>(steps: Vec<S>) -> impl Iterator<Item = Few<S>> {
     let kind_of = |step: &S| (step.target(), step.is_bulk_renewal());
     let mut steps = steps.into_iter().peekable();
     iter::from_fn(move || {
@@ -268,7 +268,7 @@ impl<S: ScriptStep> Lane<S> {
             }
             // The sort is stable, so steps on one lock keep their order.
             groups.sort_by_key(|group| group.steps.first().and_then(ScriptStep::target));
-            let mut steps = Vec::new();
+            let mut steps = Vec::with_capacity(groups.iter().map(|group| group.steps.len()).sum());
             let join = |group: Group<S>| {
                 let count = group.steps.len();
                 steps.extend(group.steps);
@@ -300,7 +300,7 @@ impl<S: ScriptStep> Drop for Lane<S> {
     }
 }
 
-async fn only_answer<A>(mut answers: Vec<Tentative<A>>) -> StepResult<A> {
+async fn only_answer<A>(mut answers: Few<Tentative<A>>) -> StepResult<A> {
     match answers.pop() {
         Some(answer) => answer.confirmed().await,
         None => unanswered(),
@@ -333,8 +333,8 @@ mod tests {
             Cmd::new()
         }
 
-        fn answers(steps: &[Self], _: Value) -> Vec<StepResult<()>> {
-            steps.iter().map(|_| Ok(())).collect()
+        fn answer(&self, _: Value) -> Option<StepResult<()>> {
+            Some(Ok(()))
         }
     }
 
@@ -349,7 +349,7 @@ mod tests {
     async fn a_release_goes_before_new_acquisitions() {
         let mut traffic = Traffic { in_progress: 0, waiting: VecDeque::new(), renewals: VecDeque::new() };
         for priority in [Priority::New, Priority::Begun, Priority::New, Priority::Held] {
-            CallContext::new(priority).scope(async { drop(traffic.wait(vec![One(false)])) }).await;
+            CallContext::new(priority).scope(async { drop(traffic.wait(Few::from_buf([One(false)]))) }).await;
         }
         assert_eq!(traffic.next().iter().map(|group| group.is_new).collect::<Vec<_>>(), [false, false, true, true]);
     }
@@ -361,7 +361,7 @@ mod tests {
             groups((0..count).map(|_| One(true)).collect()).map(|group| traffic.wait(group)).collect()
         };
         let submit = |traffic: &mut Traffic<One>, count| -> Vec<_> {
-            (0..count).map(|_| traffic.wait(vec![One(false)])).collect()
+            (0..count).map(|_| traffic.wait(Few::from_buf([One(false)]))).collect()
         };
         let renewals = renew(&mut traffic, 96);
         let lone = submit(&mut traffic, 1);

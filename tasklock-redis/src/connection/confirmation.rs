@@ -23,7 +23,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use crate::{config::replicas::Replicas, error};
+use crate::{config::replicas::Replicas, error, protocol::call::Few};
 
 /// The outcome of a `WAIT`, once there is one.
 type Outcome = Option<StepResult<()>>;
@@ -97,7 +97,7 @@ impl<A> Tentative<A> {
 }
 
 /// Returns these answers once the caller may rely on them.
-pub(crate) async fn confirmed<A>(answers: Vec<Tentative<A>>) -> Vec<StepResult<A>> {
+pub(crate) async fn confirmed<A>(answers: Few<Tentative<A>>) -> Vec<StepResult<A>> {
     let mut confirmed = Vec::with_capacity(answers.len());
     for answer in answers {
         confirmed.push(answer.confirmed().await);

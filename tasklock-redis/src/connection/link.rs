@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use redis::{Cmd, ErrorKind, PushKind, RedisError, RedisResult, ServerErrorKind, Value, aio::MultiplexedConnection};
+use redis::{Cmd, PushKind, RedisError, RedisResult, Value, aio::MultiplexedConnection};
 use tasklock_core::{
     __private::{connect::Pauses, lock},
     backend::{BackendError, Keys, StepResult},
@@ -19,7 +19,7 @@ use crate::{
     error,
     layout::slot::Slot,
     protocol::{
-        call::{Call, ScriptStep},
+        call::{Call, Few, ScriptStep},
         reply,
     },
 };
@@ -65,40 +65,25 @@ impl Link {
     }
 
     /// Calls the script, and returns one answer for each step, in order.
-    pub(crate) async fn call<S: ScriptStep>(&self, calls: &[Call<'_, S>]) -> Vec<Tentative<S::Answer>> {
-        let steps = || calls.iter().flat_map(|call| call.steps);
+    pub(crate) async fn call<S: ScriptStep>(&self, calls: &[Call<'_, S>]) -> Few<Tentative<S::Answer>> {
         let session = match self.session() {
             Ok(session) => session,
-            Err(error) => return steps().map(|_| Tentative::new(Err(error.clone()), None)).collect(),
+            Err(error) => {
+                let steps = calls.iter().flat_map(|call| call.steps);
+                return steps.map(|_| Tentative::new(Err(error.clone()), None)).collect();
+            }
         };
-        let replies = Self::run_script(&session, calls).await;
-        let answers = calls.iter().zip(replies).flat_map(|(call, reply)| match self.settle(&session, reply) {
-            Ok(value) => S::answers(call.steps, value),
-            Err(error) => call.steps.iter().map(|_| Err(error.clone())).collect(),
-        });
+        let replies = session.run_script(calls).await;
+        let mut answers = Few::with_capacity(calls.iter().map(|call| call.steps.len()).sum());
         // All answers share one request, which the first of them makes.
         let mut requested = None;
-        let mut tentative = Vec::new();
-        for (step, answer) in steps().zip(answers) {
-            let is_needed = answer.as_ref().is_ok_and(|answer| step.needs_confirmation(answer));
-            let confirmer = session.confirmer.as_ref().filter(|_| is_needed);
-            let confirmation = confirmer.map(|confirmer| requested.get_or_insert_with(|| confirmer.request()).clone());
-            tentative.push(Tentative::new(answer, confirmation));
-        }
-        tentative
-    }
-
-    /// Returns one reply for each call.
-    async fn run_script<S: ScriptStep>(session: &Session, calls: &[Call<'_, S>]) -> Vec<RedisResult<Value>> {
-        let mut answers = session.send(&calls.iter().collect::<Vec<_>>(), false).await;
-        let forgotten = |answer: &RedisResult<Value>| matches!(answer, Err(e) if e.kind() == ErrorKind::Server(ServerErrorKind::NoScript));
-        let again: Vec<usize> = (0..calls.len()).filter(|i| answers.get(*i).is_some_and(forgotten)).collect();
-        if !again.is_empty() {
-            // Sending the whole script takes one round trip. After a separate `SCRIPT LOAD`, the server could lose the script
-            // again.
-            let whole: Vec<_> = again.iter().map(|i| &calls[*i]).collect();
-            for (i, answer) in again.into_iter().zip(session.send(&whole, true).await) {
-                answers[i] = answer;
+        for (call, reply) in calls.iter().zip(replies) {
+            for (step, answer) in call.answers(self.settle(&session, reply)) {
+                let is_needed = answer.as_ref().is_ok_and(|answer| step.needs_confirmation(answer));
+                let confirmer = session.confirmer.as_ref().filter(|_| is_needed);
+                let confirmation =
+                    confirmer.map(|confirmer| requested.get_or_insert_with(|| confirmer.request()).clone());
+                answers.push(Tentative::new(answer, confirmation));
             }
         }
         answers

@@ -45,7 +45,8 @@ impl Nodes {
         let owner = step.owner.clone();
         let answer = match self {
             Nodes::One(node) => node.calls.submit(step).await,
-            Nodes::Cluster(cluster) => cluster.submit(step).await,
+            // The box keeps the future of a step on one server small.
+            Nodes::Cluster(cluster) => Box::pin(cluster.submit(step)).await,
         };
         answer.map_err(|error| rights::explain(error, owner.name()))
     }
@@ -159,7 +160,7 @@ impl Nodes {
     /// Subscribes to the grants in this slot.
     pub(crate) async fn listen(&self, slot: Option<Slot>) -> StepResult<()> {
         match (self, slot) {
-            (Nodes::Cluster(cluster), Some(slot)) => cluster.listen(slot).await,
+            (Nodes::Cluster(cluster), Some(slot)) => Box::pin(cluster.listen(slot)).await,
             _ => Ok(()),
         }
     }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use redis::{Cmd, RedisResult, Value};
+use redis::{Cmd, ErrorKind, RedisResult, ServerErrorKind, Value};
 use tasklock_core::{
     __private::connect::{Login, Pauses, warn},
     auth::Credentials,
@@ -26,7 +26,7 @@ use crate::{
     },
     error,
     layout::slot::Slot,
-    protocol::call::{Call, ScriptForm, ScriptStep},
+    protocol::call::{Call, Few, ScriptForm, ScriptStep},
 };
 
 /// Time between two `PING` commands.
@@ -67,25 +67,38 @@ impl Session {
         self.deafness.get().is_some() || self.bound.has(slot)
     }
 
-    /// Sends these calls together, and returns their answers in order.
-    pub(crate) async fn send<S: ScriptStep>(&self, calls: &[&Call<'_, S>], whole: bool) -> Vec<RedisResult<Value>> {
-        let mut commands = self.commands.handle();
-        let form = ScriptForm { is_whole: whole, awaits_replicas: self.confirmer.is_some() };
-        if let [call] = calls
-            && !call.asking
-        {
-            return vec![S::command(call.steps, form).query_async(&mut commands).await];
+    /// Returns one reply for each call, in order.
+    pub(crate) async fn run_script<S: ScriptStep>(&self, calls: &[Call<'_, S>]) -> Few<RedisResult<Value>> {
+        let by_hash = ScriptForm { is_whole: false, awaits_replicas: self.confirmer.is_some() };
+        let mut replies = self.send(calls.iter().collect(), by_hash).await;
+        let unknown = calls.iter().zip(&replies).filter(|(_, reply)| lacks_script(reply));
+        let again: Few<_> = unknown.map(|(call, _)| call).collect();
+        if !again.is_empty() {
+            // Sending the whole script takes one round trip. After a separate `SCRIPT LOAD`, the server could lose the script
+            // again.
+            let repeated = self.send(again, ScriptForm { is_whole: true, ..by_hash }).await;
+            for (reply, new) in replies.iter_mut().filter(|reply| lacks_script(reply)).zip(repeated) {
+                *reply = new;
+            }
+        }
+        replies
+    }
+
+    /// Sends these calls together, and returns their replies in order.
+    async fn send<S: ScriptStep>(&self, calls: Few<&Call<'_, S>>, form: ScriptForm) -> Few<RedisResult<Value>> {
+        if let [Call { steps, asking: false }] = calls.as_slice() {
+            return Few::from_buf([self.commands.query(&S::command(steps, form)).await]);
         }
         let mut together = redis::pipe();
         together.ignore_errors();
-        for call in calls {
+        for call in &calls {
             if call.asking {
                 together.cmd("ASKING").ignore();
             }
             together.add_command(S::command(call.steps, form));
         }
-        match together.query_async::<Vec<RedisResult<Value>>>(&mut commands).await {
-            Ok(answers) => answers,
+        match together.query_async(&mut self.commands.handle()).await {
+            Ok(replies) => Few::from_vec(replies),
             Err(error) => calls.iter().map(|_| Err(error.clone())).collect(),
         }
     }
@@ -150,6 +163,10 @@ impl Session {
         }
         Ok(())
     }
+}
+
+fn lacks_script(reply: &RedisResult<Value>) -> bool {
+    matches!(reply, Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript))
 }
 
 async fn heartbeat(wire: Option<&Wire>) -> String {

@@ -120,7 +120,7 @@ impl Wire {
     }
 
     pub(crate) async fn query(&self, command: &Cmd) -> RedisResult<Value> {
-        command.query_async(&mut self.handle()).await
+        self.handle().send_packed_command(command).await?.extract_error()
     }
 
     /// Sends these commands one after the other.

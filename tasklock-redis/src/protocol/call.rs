@@ -3,9 +3,10 @@
 use std::{fmt, sync::OnceLock};
 
 use redis::{Cmd, Value};
+use smallvec::SmallVec;
 use tasklock_core::backend::StepResult;
 
-use crate::layout::slot::Slot;
+use crate::{layout::slot::Slot, protocol::reply::odd};
 
 /// A step of a script that can carry out several steps in one call.
 pub(crate) trait ScriptStep: Sized + fmt::Debug + Send + Sync + 'static {
@@ -33,9 +34,17 @@ pub(crate) trait ScriptStep: Sized + fmt::Debug + Send + Sync + 'static {
     /// Returns the command for these steps.
     fn command(steps: &[Self], form: ScriptForm) -> Cmd;
 
-    /// Returns one answer for each step, in order.
-    fn answers(steps: &[Self], value: Value) -> Vec<StepResult<Self::Answer>>;
+    /// Returns whether the reply to these steps is an array of their answers. Otherwise it is the answer to the only step.
+    fn are_answered_by_array(steps: &[Self]) -> bool {
+        steps.len() > 1
+    }
+
+    /// Reads this step's part of the reply. Returns `None` if the script never sends such a value.
+    fn answer(&self, value: Value) -> Option<StepResult<Self::Answer>>;
 }
+
+/// A list that mostly has one item, and then needs no allocation.
+pub(crate) type Few<T> = SmallVec<[T; 1]>;
 
 /// Which script a command runs, and how the command names it.
 #[derive(Clone, Copy, Debug)]
@@ -68,11 +77,26 @@ impl Script {
 }
 
 /// Steps that share a call.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Call<'a, S> {
     pub(crate) steps: &'a [S],
     /// Whether the call goes to a node that is importing the slot.
     pub(crate) asking: bool,
+}
+
+impl<S: ScriptStep> Call<'_, S> {
+    /// Splits the reply, and returns each step with its answer.
+    pub(crate) fn answers(&self, reply: StepResult<Value>) -> impl Iterator<Item = (&S, StepResult<S::Answer>)> {
+        let mut values = reply.map(|reply| match reply {
+            only if !S::are_answered_by_array(self.steps) => Few::from_buf([only]).into_iter(),
+            Value::Array(values) if values.len() == self.steps.len() => Few::from_vec(values).into_iter(),
+            _ => Few::new().into_iter(),
+        });
+        self.steps.iter().map(move |step| match &mut values {
+            Ok(values) => (step, values.next().and_then(|value| step.answer(value)).unwrap_or_else(odd)),
+            Err(error) => (step, Err(error.clone())),
+        })
+    }
 }
 
 /// The keys of a lock that a step needs. While a slot moves, only a node that has all these keys can carry out the step.

@@ -1,7 +1,7 @@
 //! Refuses a store whose locks have a later format. That format has other keys, so both would grant the same lock.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::{Mutex, MutexGuard},
     time::Duration,
@@ -57,7 +57,7 @@ impl Reading {
 pub(crate) struct FormatCheck {
     clock: Clock,
     /// When the marker of each prefix must be read again.
-    due: Mutex<HashMap<String, Mono>>,
+    due: Mutex<BTreeMap<String, Mono>>,
     /// The prefixes whose markers the user may not read.
     forbidden: Mutex<BTreeSet<String>>,
 }
@@ -155,7 +155,7 @@ impl FormatCheck {
         lock(&self.forbidden)
     }
 
-    fn due(&self) -> MutexGuard<'_, HashMap<String, Mono>> {
+    fn due(&self) -> MutexGuard<'_, BTreeMap<String, Mono>> {
         lock(&self.due)
     }
 }

@@ -33,7 +33,7 @@ use crate::{
     layout::{fence_of, members_of, slot::Slot, slot_of_pool, tag_in},
     protocol::{
         call::{Script, ScriptForm, ScriptStep},
-        reply::{odd, text},
+        reply::text,
         scripts,
         step::{Answer, parse_state},
     },
@@ -93,12 +93,13 @@ impl ScriptStep for PoolStep {
         cmd
     }
 
-    fn answers(steps: &[Self], value: Value) -> Vec<StepResult<Value>> {
-        match (steps, value) {
-            ([step], value) if step.name != "renew" => vec![Ok(value)],
-            (_, Value::Array(tokens)) if tokens.len() == steps.len() => tokens.into_iter().map(Ok).collect(),
-            _ => steps.iter().map(|_| odd()).collect(),
-        }
+    /// Only renewals share a call.
+    fn are_answered_by_array(steps: &[Self]) -> bool {
+        !matches!(steps, [step] if step.name != "renew")
+    }
+
+    fn answer(&self, value: Value) -> Option<StepResult<Value>> {
+        Some(Ok(value))
     }
 }
 

@@ -12,7 +12,7 @@ use crate::{
     error, layout,
     protocol::{
         call::{Script, ScriptForm, ScriptStep},
-        reply::{failure, odd, one_each, text},
+        reply::{failure, text},
         scripts,
     },
 };
@@ -198,9 +198,8 @@ impl ScriptStep for Step {
         cmd
     }
 
-    fn answers(steps: &[Self], value: Value) -> Vec<StepResult<Answer>> {
-        let mut answers = one_each(steps.len(), value);
-        steps.iter().map(|_| answers.next().and_then(parse).unwrap_or_else(odd)).collect()
+    fn answer(&self, value: Value) -> Option<StepResult<Answer>> {
+        parse(value)
     }
 }
 

@@ -3,16 +3,6 @@
 use redis::Value;
 use tasklock_core::backend::{BackendError, StepResult};
 
-/// Splits the reply. The reply to one step is its answer. The reply to several steps is an array.
-pub(crate) fn one_each(steps: usize, value: Value) -> impl Iterator<Item = Value> {
-    match value {
-        answer if steps == 1 => vec![answer],
-        Value::Array(answers) => answers,
-        _ => Vec::new(),
-    }
-    .into_iter()
-}
-
 /// Returns the message, if this is an error within the script.
 pub(crate) fn failure(value: &Value) -> Option<String> {
     match value {

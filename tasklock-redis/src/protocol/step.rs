@@ -1,6 +1,6 @@
 //! Steps on locks, the script that carries them out, and its answers.
 
-use std::{borrow::Cow, fmt::Display, num::NonZeroU32, sync::Arc};
+use std::{borrow::Cow, num::NonZeroU32, sync::Arc};
 
 use redis::{Cmd, RedisWrite, Value};
 use tasklock_core::backend::{Mode, StepResult};
@@ -10,7 +10,7 @@ use crate::{
     layout::{Member, OwnerKey, fence_of, slot::Slot},
     protocol::{
         call::{Needs, Script, ScriptForm, ScriptStep},
-        reply::{failure, odd, one_each, text},
+        reply::{failure, text},
         scripts,
     },
 };
@@ -110,28 +110,27 @@ impl Attempt {
 impl Action {
     /// Writes the name of the step and its three arguments.
     fn write(&self, cmd: &mut Cmd) {
-        let mut write = |name: &str, first: &dyn Display, ttl: u64, last: &dyn Display| {
-            cmd.arg(name).write_arg_fmt(first);
-            cmd.arg(ttl).write_arg_fmt(last);
-        };
         match self {
             Action::Acquire { attempt, member, mode, ttl, names } => {
-                write(&with_mode(attempt.name(), *mode), member, *ttl, names);
+                cmd.arg(&*with_mode(attempt.name(), *mode)).arg(member).arg(ttl).arg(&**names)
             }
             Action::Renew { member, mode, ttl, reserve } => {
-                write(&with_mode("renew", *mode), member, *ttl, reserve.as_ref().map_or(&"", |count| count));
+                let reserve = reserve.map(|count| count.to_string()).unwrap_or_default();
+                cmd.arg(&*with_mode("renew", *mode)).arg(member).arg(ttl).arg(reserve)
             }
-            Action::Leave { member, mode } => write(&with_mode("leave", *mode), member, 0, &""),
-            Action::Withdraw { member } => write("withdraw", member, 0, &""),
-            Action::Inspect => write("inspect", &"", 0, &""),
-            Action::Revoke { lease_id } => write("revoke", &lease_id.as_deref().unwrap_or_default(), 0, &""),
-            Action::Value => write("value", &"", 0, &""),
-            Action::Change { when, ttl, value } => write(&format!("change {}", when.name), &when.operand, *ttl, value),
-            Action::Remove { when } => write(&format!("remove {}", when.name), &when.operand, 0, &""),
+            Action::Leave { member, mode } => cmd.arg(&*with_mode("leave", *mode)).arg(member).arg(0).arg(""),
+            Action::Withdraw { member } => cmd.arg("withdraw").arg(member).arg(0).arg(""),
+            Action::Inspect => cmd.arg("inspect").arg("").arg(0).arg(""),
+            Action::Revoke { lease_id } => cmd.arg("revoke").arg(lease_id.as_deref().unwrap_or("")).arg(0).arg(""),
+            Action::Value => cmd.arg("value").arg("").arg(0).arg(""),
+            Action::Change { when, ttl, value } => {
+                cmd.arg(format!("change {}", when.name)).arg(&when.operand).arg(ttl).arg(value)
+            }
+            Action::Remove { when } => cmd.arg(format!("remove {}", when.name)).arg(&when.operand).arg(0).arg(""),
             Action::Update { member, ttl, value_ttl, value } => {
-                write("update", member, *ttl, &format_args!("{value_ttl} {value}"));
+                cmd.arg("update").arg(member).arg(ttl).arg(format!("{value_ttl} {value}"))
             }
-        }
+        };
     }
 }
 
@@ -255,9 +254,8 @@ impl ScriptStep for Step {
         cmd
     }
 
-    fn answers(steps: &[Self], value: Value) -> Vec<StepResult<Answer>> {
-        let mut answers = one_each(steps.len(), value);
-        steps.iter().map(|step| answers.next().and_then(|v| parse(&step.action, v)).unwrap_or_else(odd)).collect()
+    fn answer(&self, value: Value) -> Option<StepResult<Answer>> {
+        parse(&self.action, value)
     }
 }
 
