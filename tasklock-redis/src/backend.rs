@@ -1,13 +1,19 @@
 //! Carries out the requests of core: at one server or a cluster, or at a [`quorum`] of independent servers.
+//!
+//! Start with `lock.rs`, which turns each request into a step. `replies.rs` turns the answer into a reply to core.
 
-pub(crate) mod extensions;
+mod findings;
 mod history;
 pub(crate) mod in_use;
 pub(crate) mod inbox;
+mod list;
 pub(crate) mod lock;
 pub(crate) mod members;
 mod open;
 pub mod quorum;
 pub(crate) mod releases;
 mod replies;
+mod revoke;
+mod several;
 mod sweep;
+mod values;

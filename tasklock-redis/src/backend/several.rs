@@ -1,0 +1,50 @@
+//! Acquires several locks in one call: all of them, or none.
+
+use tasklock_core::backend::{AcquireAll, AcquireAllReply, BackendError, BoxFuture, Request, StepResult};
+
+use crate::{
+    backend::lock::{RedisLock, first_ttl},
+    connection::calls::MOST,
+    error,
+    protocol::step::{Answer, Attempt},
+};
+
+impl AcquireAll for RedisLock {
+    fn most(&self) -> usize {
+        MOST
+    }
+
+    fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>> {
+        Box::pin(async move {
+            if let Some(first) = requests.first() {
+                self.refuse_later_format(&first.key).await?;
+            }
+            let new_step = |request| self.new_acquire_step(Attempt::All, request);
+            let steps = requests.iter().map(new_step).collect::<StepResult<Vec<_>>>()?;
+            let in_use = &self.releases.in_use;
+            let new: Vec<_> = requests.iter().filter(|r| in_use.add(r.lease_id, first_ttl(r.ttl))).collect();
+            let sent = self.clock.now();
+            let (mut grants, mut busy) = (Vec::with_capacity(requests.len()), Vec::new());
+            let answers = self.nodes.submit_together(&steps).await;
+            for ((index, request), answer) in requests.iter().enumerate().zip(answers) {
+                match answer.map_err(|failed| error::rights::explain(failed, request.key.as_str()))? {
+                    Answer::Yes { token } => grants.push(Self::grant(request, sent, token)),
+                    Answer::Withdrawn => {
+                        return Err(BackendError::fatal("redis: this acquisition was withdrawn before"));
+                    }
+                    answer @ Answer::Held { .. } => busy.push((index, self.busy_reply(request, &answer))),
+                    Answer::No
+                    | Answer::Reserved { .. }
+                    | Answer::Member { .. }
+                    | Answer::Value(_)
+                    | Answer::Revoked(_) => {}
+                }
+            }
+            if busy.is_empty() {
+                return Ok(AcquireAllReply::Granted(grants));
+            }
+            new.into_iter().for_each(|request| in_use.remove(request.lease_id));
+            Ok(AcquireAllReply::Busy(busy))
+        })
+    }
+}
