@@ -9,10 +9,12 @@
 //! | renewal | a quarter of the lease's remaining time: 2 ms to 5 s; longer after a slow renewal | the deadline, at most 10 min |
 //! | `extend`, `set_value` | the limit of a renewal | half of the remaining time, at most 1 min |
 //! | release | 5 s, doubled with each failure up to 80 s | no more |
+//! | the caller's wait for a release | 5 s, with the wait for admission; the release then continues in the background | no more |
 //! | value | 10 s | half of the ttl, at most 1 min |
 //! | `inspect` and other questions | 10 s | no more |
+//! | one request of a backend, within any of these calls | its own timeout, such as 3 s on Redis | on Redis and RabbitMQ no more; elsewhere [the limit of the call](#the-limits-of-backends) |
 //!
-//! The limit counts from the sending, so the wait for admission is no part of it. A caller whose `wait` ends earlier fails then, but
+//! A call's limit counts from the sending, so the wait for admission is no part of it. A caller whose `wait` ends earlier fails then, but
 //! the call continues, and its lease is withdrawn. A call that times out has an unknown outcome.
 //!
 //! A renewal that times out is repeated, and its reply still counts within the last column. For all other calls, [`CallTimer`]
@@ -35,9 +37,9 @@
 //!
 //! # The limits of backends
 //!
-//! A backend limits each request, too, such as by `timeout` in its address. Its limit ends the call first, so that the next call
-//! replaces a dead connection. If the store is known to be slow, the core is *patient*, and the backend keeps waiting instead.
-//! [`CallContext`](crate::connect::CallContext) only carries that decision to the backend.
+//! A backend limits each request, too, such as by `timeout` in its address. That limit usually ends the call first, so that the next
+//! call replaces a dead connection. If the store is known to be slow, the core is *patient*, and a backend that uses `reply_within` keeps
+//! waiting instead. [`CallContext`](crate::connect::CallContext) only carries that decision to the backend.
 
 use std::time::Duration;
 
@@ -55,6 +57,8 @@ const ATTEMPT_FOR_SEVERAL_KEYS: Duration = Duration::from_secs(10);
 const SHORTEST_RENEWAL: Duration = Duration::from_millis(2);
 const LONGEST_RENEWAL: Duration = Duration::from_secs(5);
 const FIRST_RELEASE: Duration = Duration::from_secs(5);
+/// How long a caller waits for its release, which then continues in the background.
+pub(crate) const RELEASE_WAIT: Duration = Duration::from_secs(5);
 /// The limit of a question, of its wait for admission, and of a ping.
 pub(crate) const QUESTION: Duration = Duration::from_secs(10);
 /// No ttl makes a write wait longer for a slow store.

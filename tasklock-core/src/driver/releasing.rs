@@ -5,7 +5,6 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
-    time::Duration,
 };
 
 use tokio::sync::oneshot;
@@ -16,10 +15,10 @@ use super::{
     hold::{Hold, Status},
     own_call::OwnCallFuture,
 };
-use crate::{ending::ReleaseOutcome, engine::Input, error::LockError, workers::share_woken_task};
-
-/// How long a caller waits for its release, which then continues in the background.
-const RELEASE_WAIT: Duration = Duration::from_secs(5);
+use crate::{
+    ending::ReleaseOutcome, engine::Input, error::LockError, options::ReleaseMode, time_limits::RELEASE_WAIT,
+    workers::share_woken_task,
+};
 
 /// A release. It continues in the background if this is dropped.
 pub(crate) enum Releasing {
@@ -30,12 +29,13 @@ pub(crate) enum Releasing {
 
 impl Driver {
     /// Releases a lock, on any thread. A lock that was not used has no minimum hold.
-    pub(crate) fn release(self: &Arc<Self>, hold: &Hold, was_used: bool, is_awaited: bool) -> Releasing {
+    pub(crate) fn release(self: &Arc<Self>, hold: &Hold, was_used: bool, mode: ReleaseMode) -> Releasing {
         if !hold.remove_guard() {
             let outcome = if hold.is_held() { ReleaseOutcome::Released } else { ReleaseOutcome::AlreadyLost };
             return Releasing::Ended(Ok(outcome));
         }
         let now = self.now();
+        let is_awaited = mode == ReleaseMode::Await;
         let mut followup = Followup::release_of(is_awaited.then_some(hold.task));
         let mut stripe = self.stripes.at(hold.place.stripe.into());
         let Some(slot) = stripe.slot(hold.place.slot) else { return Releasing::Ended(Ok(ReleaseOutcome::AlreadyLost)) };

@@ -10,7 +10,7 @@ use crate::{
     engine::Change,
     error::{LockError, missing},
     mode::Mode,
-    options::Ttl,
+    options::{ReleaseMode, Ttl},
     report::acquisition::Granted,
     token::FencingToken,
 };
@@ -90,7 +90,7 @@ impl Guard {
 
     pub(super) fn begin_release(mut self) -> Releasing {
         self.is_released = true;
-        self.driver().release(&self.lease.0, self.is_used, true)
+        self.driver().release(&self.lease.0, self.is_used, ReleaseMode::Await)
     }
 
     /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal.
@@ -212,7 +212,7 @@ impl Deref for Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if !self.is_released {
-            self.driver().release(&self.lease.0, self.is_used, false);
+            self.driver().release(&self.lease.0, self.is_used, ReleaseMode::Background);
         }
     }
 }
