@@ -40,7 +40,8 @@ impl InUse {
 
     /// Call this before a request that may grant a lease. Returns whether the lease ID is new.
     pub(crate) fn add(&self, lease_id: LeaseId, ttl: Ttl) -> bool {
-        let (end, mut table) = (self.end_of(ttl), self.table());
+        let end = self.end_of(ttl);
+        let mut table = self.table();
         if table.ends.len() >= SMALL.max(table.kept * 2) {
             let now = self.clock.now();
             table.ends.retain(|_, end| *end > now);

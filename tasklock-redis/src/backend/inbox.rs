@@ -80,9 +80,9 @@ impl Inbox {
         if !may_have_queued {
             waiters.remove(&lease_id);
         } else if let Some(waiter) = waiters.get_mut(&lease_id) {
-            (waiter.grant, waiter.poll_at) = (None, Some(self.clock.now()));
+            waiter.grant = None;
             waiter.outdated_token = waiter.outdated_token.max(token.saturating_sub(1));
-            waiter.wake();
+            waiter.poll(self.clock.now());
         }
     }
 
@@ -90,8 +90,7 @@ impl Inbox {
     pub(crate) fn poll_now(&self, slots: impl Fn(Slot) -> bool) {
         let now = self.clock.now();
         for waiter in self.waiters().values_mut().filter(|waiter| waiter.slot.is_some_and(&slots)) {
-            waiter.poll_at = Some(now);
-            waiter.wake();
+            waiter.poll(now);
         }
     }
 
@@ -101,61 +100,69 @@ impl Inbox {
 
     /// Handles a notification of the store. Returns a grant or queue position that nobody here wants.
     pub(crate) fn deliver(&self, message: &str) -> Option<Unwanted> {
-        let mut parts = message.splitn(6, ' ');
-        let (kind, member) = (parts.next()?, parts.next()?);
+        let (kind, rest) = message.split_once(' ')?;
+        let (member, rest) = rest.split_once(' ')?;
         let lease_id = lease_id_of(member)?;
-        let mut number = || parts.next()?.parse::<u64>().ok();
+        let number = rest.split(' ').next().and_then(|number| number.parse().ok());
+        let unwanted = |owner_key| Some(Unwanted { owner: OwnerKey::pushed(owner_key)?, lease_id });
         match kind {
             "granted" => {
-                // Only clients that start on a provisional grant need its time and its length.
-                let (token, _granted_at, _lasts) = (number()?, number()?, number()?);
-                if let Some(waiter) = self.waiters().get_mut(&lease_id) {
-                    if token > waiter.outdated_token {
-                        waiter.grant = Some(token);
-                        waiter.wake();
-                    }
-                    return None;
-                }
-                let owner = OwnerKey::pushed(parts.next()?)?;
-                Some(Unwanted { owner, lease_id })
+                let is_waiting = self.note_provisional(lease_id, number?);
+                // Between the token and the key stand two times, which only older clients need.
+                if is_waiting { None } else { unwanted(rest.splitn(4, ' ').nth(3)?) }
             }
             // The server pings a waiter that blocks others. The waiter replies by polling.
             "still" => {
-                let owner = OwnerKey::pushed(message.splitn(3, ' ').nth(2)?)?;
-                if let Some(waiter) = self.waiters().get_mut(&lease_id) {
-                    waiter.poll_at = Some(self.clock.now());
-                    waiter.wake();
-                    return None;
-                }
-                Some(Unwanted { owner, lease_id })
-            }
-            "revoked" => {
-                let token = number()?;
-                let mut waiters = self.waiters();
-                match waiters.get_mut(&lease_id) {
-                    // This is a copy. Each node of a cluster forwards the message.
-                    Some(waiter) if token <= waiter.outdated_token => return None,
-                    // The waiter has not yet taken the grant. It has lost nothing, and continues to wait.
-                    Some(waiter) if waiter.grant.is_some() => {
-                        (waiter.grant, waiter.outdated_token, waiter.poll_at) = (None, token, Some(self.clock.now()));
-                        waiter.wake();
-                        return None;
-                    }
-                    _ => waiters.remove(&lease_id),
-                };
-                drop(waiters);
-                self.losses.report(vec![lease_id]);
-                None
+                let is_waiting = self.poll_in(lease_id, Duration::ZERO);
+                if is_waiting { None } else { unwanted(rest) }
             }
             "next" => {
-                let poll_in = Duration::from_millis(number()?);
-                if let Some(waiter) = self.waiters().get_mut(&lease_id) {
-                    waiter.poll_at = Some(self.clock.now().after(poll_in));
-                    waiter.wake();
-                }
+                self.poll_in(lease_id, Duration::from_millis(number?));
+                None
+            }
+            "revoked" => {
+                self.note_revocation(lease_id, number?);
                 None
             }
             _ => None,
+        }
+    }
+
+    /// Returns whether the waiter is here.
+    fn note_provisional(&self, lease_id: LeaseId, token: u64) -> bool {
+        let mut waiters = self.waiters();
+        let Some(waiter) = waiters.get_mut(&lease_id) else { return false };
+        if token > waiter.outdated_token {
+            waiter.grant = Some(token);
+            waiter.wake();
+        }
+        true
+    }
+
+    /// Returns whether the waiter is here.
+    fn poll_in(&self, lease_id: LeaseId, pause: Duration) -> bool {
+        let mut waiters = self.waiters();
+        let Some(waiter) = waiters.get_mut(&lease_id) else { return false };
+        waiter.poll(self.clock.now().after(pause));
+        true
+    }
+
+    fn note_revocation(&self, lease_id: LeaseId, token: u64) {
+        let mut waiters = self.waiters();
+        match waiters.get_mut(&lease_id) {
+            // This is a copy. Each node of a cluster forwards the message.
+            Some(waiter) if token <= waiter.outdated_token => {}
+            // The waiter has not yet taken the grant. It has lost nothing, and continues to wait.
+            Some(waiter) if waiter.grant.is_some() => {
+                waiter.grant = None;
+                waiter.outdated_token = token;
+                waiter.poll(self.clock.now());
+            }
+            _ => {
+                waiters.remove(&lease_id);
+                drop(waiters);
+                self.losses.report(vec![lease_id]);
+            }
         }
     }
 
@@ -187,6 +194,11 @@ impl Inbox {
 }
 
 impl Waiter {
+    fn poll(&mut self, at: Mono) {
+        self.poll_at = Some(at);
+        self.wake();
+    }
+
     fn wake(&self) {
         if let Some(signal) = &self.signal {
             signal.notify_one();

@@ -83,7 +83,8 @@ impl RedisLock {
         if !matches!(request.mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. }) {
             return Err(BackendError::fatal(format!("the redis backend does not know {:?}", request.mode)));
         }
-        let (member, names) = (self.client.member(request.lease_id), self.names_of(&request.owner));
+        let member = self.client.member(request.lease_id);
+        let names = self.names_of(&request.owner);
         let ttl = millis(first_ttl(request.ttl));
         Ok(self.new_step(&request.key, Action::Acquire { attempt, member, mode: request.mode, ttl, names }))
     }
@@ -98,7 +99,8 @@ impl RedisLock {
 
     pub(crate) async fn renew_locks(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let step = |claim: &Claim| {
-            let (member, ttl) = (self.client.member(claim.lease_id), millis(claim.ttl));
+            let member = self.client.member(claim.lease_id);
+            let ttl = millis(claim.ttl);
             self.new_step(&claim.key, Action::Renew { member, mode: claim.mode, ttl, reserve: claim.reserve })
         };
         let sent = self.clock.now();

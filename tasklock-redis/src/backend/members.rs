@@ -29,9 +29,10 @@ const MAX_RENEWALS: usize = 64;
 impl RedisLock {
     /// Sends one request for a member of a pool.
     pub(crate) async fn request_member(&self, attempt: Attempt, request: &Request) -> StepResult<Answer> {
-        let (holder, ttl) =
-            (self.client.member(request.lease_id).to_string(), millis(first_ttl(request.ttl)).to_string());
-        let (choice, names) = (encode_choice(&request.choice)?, self.names_of(&request.owner));
+        let holder = self.client.member(request.lease_id).to_string();
+        let ttl = millis(first_ttl(request.ttl)).to_string();
+        let choice = encode_choice(&request.choice)?;
+        let names = self.names_of(&request.owner);
         let arguments = [holder.as_str(), &ttl, &choice, &names];
         let answer = self.call_pool(&request.key, attempt.name(), &arguments).await?;
         parse_acquisition(&answer).ok_or_else(unexpected_answer)
@@ -44,7 +45,8 @@ impl RedisLock {
         // Both at once, because they may be on different servers.
         let renew_locks = async { if locks.is_empty() { Vec::new() } else { self.renew_locks(&locks).await } };
         let (of_locks, of_members) = tokio::join!(renew_locks, self.renew_members(&members));
-        let (mut of_locks, mut of_members) = (of_locks.into_iter(), of_members.into_iter());
+        let mut of_locks = of_locks.into_iter();
+        let mut of_members = of_members.into_iter();
         let next_reply = |claim: &Claim| {
             let reply = if claim.mode == Mode::Member { of_members.next() } else { of_locks.next() };
             reply.unwrap_or_else(|| Err(unexpected_answer()))

@@ -80,12 +80,16 @@ impl RedisLock {
         let runtime = Handle::try_current().map_err(|_| LockError::NoRuntime)?;
         config.check_certificates()?;
         config.warn_if_insecure();
-        let (client, clock) = (Client::new(), Clock::current());
-        let (inbox, recheck) = (Arc::new(Inbox::new(clock)), Arc::new(Notify::new()));
+        let client = Client::new();
+        let clock = Clock::current();
+        let inbox = Arc::new(Inbox::new(clock));
+        let recheck = Arc::new(Notify::new());
         let nodes = Arc::new(OnceLock::<Weak<Nodes>>::new());
         let releases = Arc::new(Releases::new(nodes.clone(), runtime.clone(), client, clock));
         let on_message = {
-            let (nodes, inbox, runtime) = (nodes.clone(), inbox.clone(), runtime.clone());
+            let nodes = nodes.clone();
+            let inbox = inbox.clone();
+            let runtime = runtime.clone();
             OnMessage(Arc::new(move |notice: Notice<'_>| {
                 // Until the nodes are set, this client has sent no requests, so no message matters.
                 let nodes = nodes.get().and_then(Weak::upgrade);
@@ -109,7 +113,8 @@ impl RedisLock {
         let awaits_replicas = config.awaited_replicas().is_some();
         let opened = if config.is_cluster() {
             let on_link_event = {
-                let (inbox, releases) = (inbox.clone(), releases.clone());
+                let inbox = inbox.clone();
+                let releases = releases.clone();
                 move |event, slots: &dyn Fn(Slot) -> bool| {
                     // The new master may lack the last writes of the former one.
                     if event == LinkEvent::Reopened {
@@ -122,7 +127,8 @@ impl RedisLock {
         } else {
             let commands = config.commands();
             let on_link_event = {
-                let (recheck, releases) = (recheck.clone(), releases.clone());
+                let recheck = recheck.clone();
+                let releases = releases.clone();
                 move |event| {
                     if event == LinkEvent::Reopened {
                         recheck.notify_one();

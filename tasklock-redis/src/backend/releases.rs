@@ -121,7 +121,8 @@ impl Releases {
     pub(crate) fn repeat(self: &Arc<Self>, has_new_master: impl Fn(Option<Slot>) -> bool) {
         let mut state = self.state();
         let State { history, due, must_search, master_changes, .. } = &mut *state;
-        (*master_changes, *must_search) = (*master_changes + 1, true);
+        *master_changes = *master_changes + 1;
+        *must_search = true;
         for (target, _, lease_end) in history.targets().filter(|(_, slot, _)| has_new_master(*slot)) {
             mark(due, target.clone(), lease_end);
         }
@@ -153,7 +154,8 @@ impl Releases {
 
     /// If nothing is due, the task that repeats releases must end.
     fn take_due(&self) -> Option<(Targets, Option<Forgotten>)> {
-        let (mut state, now) = (self.state(), self.clock.now());
+        let mut state = self.state();
+        let now = self.clock.now();
         let due: Vec<_> = mem::take(&mut state.due).into_iter().filter(|(_, lease_end)| *lease_end > now).collect();
         let must_search = mem::take(&mut state.must_search);
         let forgotten = state.history.forgotten(now).filter(|_| must_search);
@@ -166,7 +168,8 @@ impl Releases {
         let mut is_done = true;
         for part in targets.chunks(calls::MOST) {
             let Some(nodes) = self.nodes() else { break };
-            let (sweep, targets) = (Sweep { nodes, client: self.client, in_use: &self.in_use }, part.iter());
+            let sweep = Sweep { nodes, client: self.client, in_use: &self.in_use };
+            let targets = part.iter();
             let failed = sweep.run(targets.map(|(target, _)| target).collect::<Vec<_>>()).await;
             for (target, lease_end) in part.iter().filter(|(target, _)| failed.contains(&target)) {
                 mark(&mut self.state().due, target.clone(), *lease_end);
@@ -178,7 +181,9 @@ impl Releases {
 
     /// Sweeps all held locks and all pools that may be among the forgotten ones.
     async fn search(&self, forgotten: &Forgotten) -> StepResult<bool> {
-        let (pattern, mut from, mut is_done) = (pattern_of_all(&forgotten.begin), None, true);
+        let pattern = pattern_of_all(&forgotten.begin);
+        let mut from = None;
+        let mut is_done = true;
         let target = |key: &String| {
             let lock = OwnerKey::name_in(key).map(|name| Target::Lock(stored_key(&name)));
             Some((lock.or_else(|| Some(Target::Pool(stored_key(&pool_in(key)?))))?, forgotten.last_end))

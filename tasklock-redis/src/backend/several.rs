@@ -24,7 +24,8 @@ impl AcquireAll for RedisLock {
             let in_use = &self.releases.in_use;
             let new: Vec<_> = requests.iter().filter(|r| in_use.add(r.lease_id, first_ttl(r.ttl))).collect();
             let sent = self.clock.now();
-            let (mut grants, mut busy) = (Vec::with_capacity(requests.len()), Vec::new());
+            let mut grants = Vec::with_capacity(requests.len());
+            let mut busy = Vec::new();
             let answers = self.nodes.submit_together(&steps).await;
             for ((index, request), answer) in requests.iter().enumerate().zip(answers) {
                 match answer.map_err(|failed| error::rights::explain(failed, request.key.as_str()))? {

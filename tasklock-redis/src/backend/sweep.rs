@@ -28,7 +28,9 @@ pub(super) struct Sweep<'a> {
 impl Sweep<'_> {
     /// Returns the targets that have failed, and may succeed later.
     pub(super) async fn run<'t>(&self, targets: impl IntoIterator<Item = &'t Target>) -> Vec<&'t Target> {
-        let (mut failed, mut inspections, mut endings) = (Vec::new(), Vec::new(), Vec::new());
+        let mut failed = Vec::new();
+        let mut inspections = Vec::new();
+        let mut endings = Vec::new();
         for target in targets {
             match target {
                 Target::Lock(key) => inspections.push((target, self.step(key, Action::Inspect))),

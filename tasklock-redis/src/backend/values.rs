@@ -37,7 +37,8 @@ impl ValueStore for RedisLock {
 
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, ttl: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
         Box::pin(async move {
-            let (member, value) = (self.client.member(claim.lease_id), value.to_owned());
+            let member = self.client.member(claim.lease_id);
+            let value = value.to_owned();
             let update = Action::Update { member, ttl: millis(claim.ttl), value_ttl: millis(ttl), value };
             let step = self.new_step(&claim.key, update);
             self.releases.in_use.may_last(claim.lease_id, claim.ttl);

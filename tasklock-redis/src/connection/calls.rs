@@ -90,23 +90,9 @@ impl<S: ScriptStep> Calls<S> {
     }
 
     pub(crate) async fn submit(&self, step: S) -> StepResult<S::Answer> {
-        let turn = {
-            let mut traffic = self.0.traffic();
-            if traffic.in_progress == 0 {
-                traffic.in_progress += 1;
-                Ok((Lane { calls: self.0.clone(), used: true }, step))
-            } else {
-                // The caller with the first lane may not be polled for a long time. All other lanes are therefore tasks.
-                Err((traffic.wait(Few::from_buf([step])), self.0.lane(&mut traffic)))
-            }
-        };
-        let answers = match turn {
-            Ok((_lane, step)) => self.0.send(&[step]).await,
-            Err((answer, lane)) => {
-                // The step is in the queue by now, so the lane finds it.
-                drop(lane);
-                answer.await.unwrap_or_default()
-            }
+        let answers = match self.0.first_lane() {
+            Some(_lane) => self.0.send(&[step]).await,
+            None => self.0.enqueue(step).await.unwrap_or_default(),
         };
         only_answer(answers).await
     }
@@ -176,6 +162,23 @@ impl<S: ScriptStep> Shared<S> {
         self.link.call(&split(|_, _| false)).await
     }
 
+    /// Returns a lane for the caller itself, if no call is in progress.
+    fn first_lane(self: &Arc<Self>) -> Option<Lane<S>> {
+        let mut traffic = self.traffic();
+        if traffic.in_progress == 0 { self.lane(&mut traffic) } else { None }
+    }
+
+    /// The caller with the first lane may not be polled for a long time. All other lanes are therefore tasks.
+    fn enqueue(self: &Arc<Self>, step: S) -> oneshot::Receiver<Answers<S>> {
+        let mut traffic = self.traffic();
+        let answers = traffic.wait(Few::from_buf([step]));
+        let lane = self.lane(&mut traffic);
+        drop(traffic);
+        // This starts a task, which finds the step in the queue.
+        drop(lane);
+        answers
+    }
+
     /// Starts a further call, if the limit allows it.
     fn lane(self: &Arc<Self>, traffic: &mut Traffic<S>) -> Option<Lane<S>> {
         let free = traffic.in_progress < LANES;
@@ -192,8 +195,8 @@ impl<S: ScriptStep> Traffic<S> {
     fn wait(&mut self, steps: Few<S>) -> oneshot::Receiver<Answers<S>> {
         let (reply, answers) = oneshot::channel();
         if let Some(step) = steps.first() {
-            let (queue, is_new) =
-                (self.queue(step), S::MAY_OVERTAKE && CallContext::current().priority() == Priority::New);
+            let queue = self.queue(step);
+            let is_new = S::MAY_OVERTAKE && CallContext::current().priority() == Priority::New;
             let overtakes = !is_new && queue.back().is_some_and(|last| last.is_new);
             let position = if overtakes { queue.partition_point(|group| !group.is_new) } else { queue.len() };
             queue.insert(position, Group { steps, reply, since: Instant::now(), is_new });

@@ -99,7 +99,9 @@ async fn refusal_of_wait(link: &Link) -> StepResult<Option<String>> {
 pub(crate) async fn at_connect(link: &Link) -> StepResult<()> {
     let (info, clock) = tokio::join!(Info::read(link), check_clock(link));
     clock?;
-    let (info, address, role) = (info.unwrap_or_default(), link.address(), link.server.role);
+    let info = info.unwrap_or_default();
+    let address = link.address();
+    let role = link.server.role;
     if let Some(policy) = info.evicts().filter(|_| info.field("maxmemory").is_some_and(|limit| limit != "0")) {
         tracing::warn!(
             target: "tasklock", backend = "redis", address, policy,

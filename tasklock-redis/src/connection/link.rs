@@ -106,7 +106,8 @@ impl Link {
     /// After a restart or a failover, the keys have another order, and the cursor is useless. Therefore each new session begins
     /// with the first key again.
     pub(crate) async fn scan(&self, pattern: &str, from: Option<&str>) -> StepResult<Keys> {
-        let (session, mut command) = (self.session()?, redis::cmd("SCAN"));
+        let session = self.session()?;
+        let mut command = redis::cmd("SCAN");
         let number = session.number.to_string();
         let cursor = from.and_then(|from| from.split_once(' ')).filter(|(of, _)| *of == number);
         let cursor = cursor.map_or("0", |(_, cursor)| cursor);
@@ -181,28 +182,34 @@ impl Link {
             if opened.elapsed() < PAUSES.1 {
                 tokio::time::sleep(PAUSES.1 / 4).await;
             }
-            let (mut pauses, mut has_warned) = (Pauses::new(PAUSES.0, PAUSES.1), false);
-            let session = loop {
-                match self.server.connect(None).await {
-                    Ok(session) => break session,
-                    Err(error) => {
-                        if error.is_retryable() || std::mem::replace(&mut has_warned, true) {
-                            tracing::debug!(target: "tasklock", backend = "redis", "not connected: {error}");
-                        } else {
-                            tracing::warn!(target: "tasklock", backend = "redis", "not connected: {error}");
-                        }
-                        // Every error may be temporary: an operator changes the password, or the server starts.
-                        if !self.replace(State::Broken(error.to_transient())) {
-                            return;
-                        }
-                        pauses.wait().await;
-                    }
-                }
-            };
+            let Some(session) = self.reconnect().await else { return };
             if !self.replace(State::Open(Arc::new(session))) {
                 return;
             }
             on_link_event(LinkEvent::Reopened);
+        }
+    }
+
+    /// Connects until that succeeds. Returns `None` if the link is closed meanwhile.
+    async fn reconnect(&self) -> Option<Session> {
+        let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+        let mut has_warned = false;
+        loop {
+            let error = match self.server.connect(None).await {
+                Ok(session) => return Some(session),
+                Err(error) => error,
+            };
+            if error.is_retryable() || has_warned {
+                tracing::debug!(target: "tasklock", backend = "redis", "not connected: {error}");
+            } else {
+                tracing::warn!(target: "tasklock", backend = "redis", "not connected: {error}");
+                has_warned = true;
+            }
+            // Every error may be temporary: an operator changes the password, or the server starts.
+            if !self.replace(State::Broken(error.to_transient())) {
+                return None;
+            }
+            pauses.wait().await;
         }
     }
 

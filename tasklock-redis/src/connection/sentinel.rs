@@ -66,7 +66,8 @@ impl Sentinel {
     pub(crate) fn new(config: &RedisConfig, sentinels: &Sentinels) -> StepResult<Self> {
         let of_sentinels = RedisConfig { login: sentinels.login.clone(), database: 0, ..config.clone() };
         let endpoints = sentinels.hosts.iter().map(|host| of_sentinels.endpoint_at(host)).collect::<StepResult<_>>()?;
-        let (service, config) = (sentinels.service.clone(), config.clone());
+        let service = sentinels.service.clone();
+        let config = config.clone();
         Ok(Sentinel { sentinels: endpoints, service, config, latest: AtomicU64::new(0) })
     }
 
@@ -127,8 +128,10 @@ impl Sentinel {
     async fn listen(&self, sentinel: &Endpoint, master: &Master, switched: &Arc<Notify>) -> StepResult<Infallible> {
         let ended = Arc::new(Notify::new());
         let told = {
-            let (switched, ended) = (switched.clone(), ended.clone());
-            let (service, known) = (format!("{} ", self.service), format!(" {} {}", master.host, master.port));
+            let switched = switched.clone();
+            let ended = ended.clone();
+            let service = format!("{} ", self.service);
+            let known = format!(" {} {}", master.host, master.port);
             move |message: Option<&str>| match message {
                 Some(message) if message.starts_with(&service) && !message.ends_with(&known) => switched.notify_one(),
                 Some(_) => {}
@@ -136,7 +139,8 @@ impl Sentinel {
             }
         };
         let wire = subscribe(sentinel, told).await?;
-        let (questions, at) = (questions(&self.service), &sentinel.address);
+        let questions = questions(&self.service);
+        let at = &sentinel.address;
         loop {
             let named = named_in(wire.answers(&questions).await, at, &self.service)?;
             if self.noted(&named) > master.epoch && (&named.host, &named.port) != (&master.host, &master.port) {
@@ -158,7 +162,8 @@ impl Sentinel {
         match parts.first().and_then(text).as_deref() {
             Some("master") => Ok(()),
             role => {
-                let (service, role) = (&self.service, role.unwrap_or("nothing known"));
+                let service = &self.service;
+                let role = role.unwrap_or("nothing known");
                 Err(BackendError::transient(format!("redis: the server named as the master `{service}` is {role}")))
             }
         }

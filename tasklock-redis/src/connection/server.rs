@@ -164,7 +164,9 @@ impl Server {
             },
             _ => None,
         };
-        let (broken, bound, left) = (Arc::new(Notify::new()), Arc::new(Bound::default()), Arc::default());
+        let broken = Arc::new(Notify::new());
+        let bound = Arc::new(Bound::default());
+        let left = Arc::default();
         let on_push = listener(self.on_message.clone(), broken.clone(), bound.clone(), Arc::clone(&left), node);
         let mut inbox = subscription::open(endpoint, auth.as_ref().filter(|_| commands.is_logged_in), on_push).await?;
         if let Ok(wire) = &inbox {

@@ -135,10 +135,12 @@ impl Session {
 
     /// Logs in again whenever the password changes or expires. Returns the reason if a connection fails.
     async fn renew_logins(&self) -> String {
-        let (login, mut present) = (&self.login.0, self.login.1.clone());
+        let login = &self.login.0;
+        let mut present = self.login.1.clone();
         loop {
             present = login.renewal(&present).await;
-            let (mut pauses, mut has_warned) = (Pauses::new(LOGIN_PAUSES.0, LOGIN_PAUSES.1), false);
+            let mut pauses = Pauses::new(LOGIN_PAUSES.0, LOGIN_PAUSES.1);
+            let mut has_warned = false;
             // The server may learn a new password later than this client. Until then, the former login stays valid.
             while let Err(error) = self.log_in(&present).await {
                 if error::source(&error).is_some_and(error::ends_connection) {

@@ -118,7 +118,9 @@ impl QuorumLock {
 async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
     let needed = majority(lock.nodes.len());
     let mut round = lock.round(Node::first_attempt);
-    let (mut connected, mut unavailable, mut wrong_setting) = (0, None, None);
+    let mut connected = 0;
+    let mut unavailable = None;
+    let mut wrong_setting = None;
     let mut note = |result: StepResult<()>| {
         match result {
             Ok(()) => connected += 1,
@@ -140,7 +142,8 @@ async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
     if connected >= needed {
         return Ok(());
     }
-    let (nodes, why) = (lock.nodes.len(), unavailable.map_or_else(String::new, |error| error.to_string()));
+    let nodes = lock.nodes.len();
+    let why = unavailable.map_or_else(String::new, |error| error.to_string());
     Err(BackendError::transient(format!(
         "redis quorum: {connected} of {nodes} nodes can be reached, and {needed} are needed; {why}"
     )))
@@ -149,7 +152,8 @@ async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
 /// Fails if two addresses lead to the same server, which would have two votes.
 async fn check_nodes_differ(lock: &QuorumLock) -> StepResult<()> {
     let step = lock.step(StepKind::Hello, VoteKey::of_node(), None);
-    let (mut nodes, mut same) = (HashMap::new(), None);
+    let mut nodes = HashMap::new();
+    let mut same = None;
     lock.send(&step)
         .receive(lock.timeout, |node, answer| {
             if let Ok(Answer::Hello { run_id }) = answer {

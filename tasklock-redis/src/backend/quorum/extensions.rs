@@ -32,7 +32,8 @@ impl Revoke for QuorumLock {
 impl LockList for QuorumLock {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
         Box::pin(async move {
-            let (pattern, needed) = (VoteKey::pattern(prefix), majority(self.nodes.len()));
+            let pattern = VoteKey::pattern(prefix);
+            let needed = majority(self.nodes.len());
             // For each node, the start of its next page.
             let mut positions: Vec<String> = match from {
                 Some(from) => from.split(',').map(str::to_owned).collect(),
@@ -42,7 +43,8 @@ impl LockList for QuorumLock {
                 SCANNED => Box::pin(async { Ok(Keys::default()) }),
                 position => node.scan(&pattern, position),
             });
-            let (mut keys, mut answered) = (Vec::new(), 0);
+            let mut keys = Vec::new();
+            let mut answered = 0;
             let mut failed = BackendError::transient("redis quorum: a majority of the servers did not answer in time");
             Round::new(&self.runtime, calls)
                 .receive(self.timeout, |node, page| {
@@ -74,7 +76,8 @@ impl Checkup for QuorumLock {
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async move {
             let advice = self.format.advice(|marker| self.read_marker(marker, Duration::ZERO)).await?;
-            let (mut findings, mut of_nodes) = (Findings::from(advice), vec![None; self.nodes.len()]);
+            let mut findings = Findings::from(advice);
+            let mut of_nodes = vec![None; self.nodes.len()];
             self.round(|node| node.findings(self.rules.durable))
                 .receive(self.timeout, |position, found| {
                     of_nodes[position] = found.ok();

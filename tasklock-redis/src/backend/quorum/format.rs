@@ -10,8 +10,11 @@ use crate::{layout::Marker, protocol::format::Reading};
 impl QuorumLock {
     /// A later format marks a majority, so one node of any majority has the marker. Other nodes get the time `grace` to answer.
     pub(super) async fn read_marker(&self, marker: Marker, grace: Duration) -> StepResult<Reading> {
-        let (nodes, needed) = (self.nodes.len(), majority(self.nodes.len()));
-        let (mut answered, mut reading, mut failure) = (0, Reading::Absent, None);
+        let nodes = self.nodes.len();
+        let needed = majority(self.nodes.len());
+        let mut answered = 0;
+        let mut reading = Reading::Absent;
+        let mut failure = None;
         let mut note = |answer| {
             match Reading::of(answer) {
                 Ok(found) => {

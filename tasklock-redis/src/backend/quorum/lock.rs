@@ -72,7 +72,8 @@ impl QuorumLock {
         // The ttl of a lease is also rounded up.
         let max_ttl = ceil_millis(config.max_ttl);
         let rules = Rules { max_ttl, durable: config.durable };
-        let (timeout, client) = (config.answer_timeout(), Client::new());
+        let timeout = config.answer_timeout();
+        let client = Client::new();
         let nodes = config.into_nodes();
         nodes.iter().try_for_each(RedisConfig::check_certificates)?;
         // One warning is enough for all nodes.
@@ -81,7 +82,8 @@ impl QuorumLock {
         let waiters = Arc::new(Waiters::new(majority(nodes.len())));
         let revocations = Arc::new(Revocations::new(majority(nodes.len())));
         let start = |(node, config): (usize, RedisConfig)| {
-            let (waiters, revocations) = (waiters.clone(), revocations.clone());
+            let waiters = waiters.clone();
+            let revocations = revocations.clone();
             let on_message = OnMessage(Arc::new(move |notice: Notice<'_>| {
                 if let Notice::Message(message) = notice {
                     waiters.deliver(node, message);
@@ -235,7 +237,8 @@ impl AsyncLock for QuorumLock {
             self.waiters.prepare(request.lease_id);
         }
         let mut step = self.step(kind, VoteKey::of(&request.key), Some(request.lease_id));
-        (step.ttl, step.names) = (ttl, attempt.names.clone());
+        step.ttl = ttl;
+        step.names = attempt.names.clone();
         let mut raises = 0;
         loop {
             let ballot = attempt.ballot(&self.ballots)?;

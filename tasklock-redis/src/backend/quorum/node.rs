@@ -122,7 +122,9 @@ impl Node {
 
     /// Returns some of the keys of this node that match `pattern`. `from` is the `next` of the page before.
     pub(super) fn scan(&self, pattern: &str, from: &str) -> BoxFuture<'static, StepResult<Keys>> {
-        let (link, pattern, from) = (open(&self.connection).map(|(link, _)| link), pattern.to_owned(), from.to_owned());
+        let link = open(&self.connection).map(|(link, _)| link);
+        let pattern = pattern.to_owned();
+        let from = from.to_owned();
         Box::pin(async move { link?.scan(&pattern, Some(&from)).await })
     }
 
@@ -130,8 +132,11 @@ impl Node {
     /// time `keep`.
     pub(super) fn release(&self, step: Step, keep: Duration) -> BoxFuture<'static, StepResult<Answer>> {
         let until = Instant::now() + keep;
-        let (connection, unanswered) = (self.connection.clone(), self.unanswered.clone());
-        let (calls, runtime, releasing) = (calls(&connection), self.runtime.clone(), self.releasing.clone());
+        let connection = self.connection.clone();
+        let unanswered = self.unanswered.clone();
+        let calls = calls(&connection);
+        let runtime = self.runtime.clone();
+        let releasing = self.releasing.clone();
         Box::pin(async move {
             let _releasing = releasing;
             let answer = submit(calls, vec![step.clone()]).await.pop().unwrap_or_else(no_step);
@@ -225,7 +230,8 @@ impl Unanswered {
 
     /// Takes some releases whose votes have not expired. If there are none, the task that repeats them ends.
     fn take(&self) -> Option<Vec<(Instant, Step)>> {
-        let (mut releases, now) = (self.releases(), Instant::now());
+        let mut releases = self.releases();
+        let now = Instant::now();
         releases.steps.retain(|(until, _)| *until > now);
         releases.is_repeating = !releases.steps.is_empty();
         let count = releases.steps.len().min(MAX_REPEATED);

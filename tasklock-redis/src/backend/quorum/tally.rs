@@ -58,7 +58,8 @@ impl Tally {
 
     /// Returns whether further answers cannot change the verdict.
     pub(super) fn is_decided(&self) -> bool {
-        let (missing, voting) = (self.missing(), self.voting());
+        let missing = self.missing();
+        let voting = self.voting();
         let cannot_win = self.yes() + missing < self.majority;
         self.has_majority() || cannot_win && (voting >= self.majority || voting + missing < self.majority)
     }
@@ -123,7 +124,9 @@ impl Tally {
 
     /// Returns the outcome of a release. It is `Released` if a majority may have had votes.
     pub(super) fn release(&self) -> StepResult<ReleaseReply> {
-        let (released, free, quarantined) = (self.yes(), self.no(), self.quarantined());
+        let released = self.yes();
+        let free = self.no();
+        let quarantined = self.quarantined();
         if released + free + quarantined < self.majority {
             return Err(self.outage());
         }
@@ -138,7 +141,8 @@ impl Tally {
 
     /// Returns whether further answers cannot change the holder.
     pub(super) fn is_holder_decided(&self) -> bool {
-        let (most, states) = (self.most_votes().len(), self.states().count());
+        let most = self.most_votes().len();
+        let states = self.states().count();
         most >= self.majority || states >= self.majority && most + self.missing() < self.majority
     }
 
@@ -167,7 +171,8 @@ impl Tally {
         let holder = holder(&most, most.len()).map(Arc::new);
         let is_fresh = holder.as_ref().and_then(|holder| holder.held).is_some_and(|held| held < FRESH);
         let reserved = taken.iter().filter(|state| state.record.is_empty()).count();
-        let (largest, unknown) = (most.len().max(reserved), self.answers.len() - self.voting());
+        let largest = most.len().max(reserved);
+        let unknown = self.answers.len() - self.voting();
         // Either no client can have a majority, or the votes of a minority are fresh.
         let is_split = largest + unknown < self.majority || largest < self.majority && is_fresh;
         if is_split {
@@ -196,7 +201,8 @@ impl Tally {
 
     /// Returns the error for an outage: too few nodes vote, so nobody knows who has the lock.
     fn outage(&self) -> BackendError {
-        let (mut failures, mut quarantine) = (Vec::new(), None);
+        let mut failures = Vec::new();
+        let mut quarantine = None;
         for answer in self.answers.iter().flatten() {
             match answer {
                 Err(error) => failures.push(error),
@@ -204,7 +210,9 @@ impl Tally {
                 Ok(_) => {}
             }
         }
-        let (nodes, majority, voting) = (self.answers.len(), self.majority, self.count(|answer| !is_silent(answer)));
+        let nodes = self.answers.len();
+        let majority = self.majority;
+        let voting = self.count(|answer| !is_silent(answer));
         let mut text = format!("redis quorum: {voting} of {nodes} servers vote, and {majority} are needed");
         if let Some(left) = quarantine {
             text.push_str(&format!(

@@ -62,7 +62,8 @@ impl Cluster {
         });
         cluster.read_map().await?;
         // The capabilities of the backend depend on whether it can subscribe.
-        let (masters, mut subscribed) = (cluster.table().map.masters(), Err(no_master()));
+        let masters = cluster.table().map.masters();
+        let mut subscribed = Err(no_master());
         for (_, slot) in masters.into_iter().take(QUERIES) {
             subscribed = cluster.listen(slot).await;
             if !subscribed.as_ref().is_err_and(BackendError::is_retryable) {
@@ -96,7 +97,9 @@ impl Cluster {
         others.sort_unstable();
         others.dedup();
         rotate(&mut others, first);
-        let (mut others, mut queries, mut error) = (others.into_iter(), JoinSet::new(), None);
+        let mut others = others.into_iter();
+        let mut queries = JoinSet::new();
+        let mut error = None;
         loop {
             for address in others.by_ref().take(QUERIES - queries.len()) {
                 let endpoint = self.config.endpoint_at(&address);

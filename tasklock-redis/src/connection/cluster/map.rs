@@ -27,7 +27,8 @@ impl Map {
         for range in ranges {
             let Value::Array(range) = range else { return None };
             let [Value::Int(first), Value::Int(last), master, replicas @ ..] = range.as_slice() else { return None };
-            let (first, last) = (usize::try_from(*first).ok()?, usize::try_from(*last).ok()?);
+            let first = usize::try_from(*first).ok()?;
+            let last = usize::try_from(*last).ok()?;
             if first > last || last >= COUNT {
                 return None;
             }

@@ -133,7 +133,8 @@ impl Cluster {
             return Ok(node.clone());
         }
         let server = self.config.node(address, self.client.inbox(), self.on_message.clone(), self.warnings.clone())?;
-        let (me, at) = (self.me.clone(), address.clone());
+        let me = self.me.clone();
+        let at = address.clone();
         let on_link_event = move |event| {
             if let Some(me) = me.upgrade() {
                 me.on_link_event(&at, event);

@@ -47,7 +47,8 @@ impl Cluster {
     /// Checks each master.
     pub(crate) async fn findings(&self) -> StepResult<Findings> {
         self.read_map().await?;
-        let (mut findings, masters) = (Findings::default(), self.table().map.masters());
+        let mut findings = Findings::default();
+        let masters = self.table().map.masters();
         for (_, slot) in masters {
             let ask = |node: Arc<Node>, _| async move {
                 // A node shows only at a subscription that it refuses the channels.
