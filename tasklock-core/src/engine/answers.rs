@@ -4,8 +4,8 @@ use std::{mem::take, time::Duration};
 
 use super::{
     call::{Answer, Call, Failure, Renewal},
-    effect::{AcquireError, Context},
-    ids::TaskId,
+    effect::{AcquireError, Context, ExtendError},
+    ids::{CallId, TaskId},
     key_state::{FailedAttempts, KeyState},
     lease::{CallUnderWay, FoundHeld, Phase, StoreLease},
     policy::{LONGEST_PAUSE, SHORTEST_PAUSE, SLOW_ATTEMPT, TOO_SLOW, polls_after_miss, step_after_new_holder},
@@ -21,16 +21,79 @@ use crate::{
 };
 
 impl KeyState {
+    /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
+    #[inline(always)] // measured: shortens each lock and unlock in memory
+    pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
+        let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
+        let lease = &mut self.leases[index];
+        let Some(ended) = lease.end_call(id) else { return };
+        lease.note_outcome(ended, answer);
+        match (lease.phase, answer) {
+            (Phase::Requested { .. }, Answer::Granted(grant)) => self.granted(cx, index, ended, grant, to),
+            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder }) => {
+                lease.enqueued |= enqueued;
+                self.busy(cx, index, ended, *retry_in, *holder);
+            }
+            (Phase::Requested { .. }, Answer::NoMember) => {
+                let options = lease.options.clone();
+                self.queue
+                    .fail(cx, |waiter| waiter.options.are_served_with(&options).then_some(AcquireError::NoMember));
+            }
+            (Phase::Requested { .. }, Answer::Retry) => {
+                lease.was_notified = matches!(ended.call, Call::Wait { until, .. } if cx.now < until);
+                lease.retry_after(cx.now, SHORTEST_PAUSE);
+            }
+            (Phase::Requested { .. }, Answer::Failed(_)) if matches!(ended.call, Call::Wait { .. }) => {
+                lease.failures += 1;
+                let pause = cx.effects.pause(&ERROR_PAUSES, lease.failures);
+                lease.retry_after(cx.now, pause);
+            }
+            (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
+            (Phase::Confirming, Answer::Renewed(renewal)) => self.serve(cx, index, ended.sent, renewal.validity, None),
+            (Phase::Confirming, Answer::NotHeld) => {
+                // The store answers, so this is no outage. The waiter gets a new request.
+                self.missed_grant = true;
+                self.outage = None;
+                lease.release(cx, None);
+            }
+            (Phase::Confirming, Answer::Failed(failure)) => {
+                // The next attempt finds the grant, or enters the wait queue again. The waiters' patience begins only now.
+                lease.forget_grant();
+                self.attempt_failed(cx, index, cx.now, *failure);
+            }
+            (_, Answer::Renewed(renewal)) if lease.is_ours() => self.renewed(cx, index, ended, renewal),
+            (_, Answer::NotHeld) if lease.is_ours() => {
+                lease.granted = false;
+                lease.lose(cx, cx.policy.not_held);
+            }
+            (Phase::HandingOff { from }, Answer::Failed(_)) => lease.release(cx, from),
+            (_, Answer::Failed(failure)) if lease.is_ours() => {
+                lease.renewal_failed(cx, ended, *failure);
+                if ended.extends {
+                    lease.end_extension(cx, Err(ExtendError::Store(*failure)));
+                }
+            }
+            (Phase::Leaving { until }, answer) => lease.leaving(cx, until, ended, answer),
+            (Phase::Releasing { .. }, answer) if matches!(ended.call, Call::Release { .. }) => {
+                lease.release_answered(cx, answer);
+                if let (Answer::Failed(failure), true) = (answer, self.queue.has_only_tries()) {
+                    // These tasks wait for the release.
+                    self.store_failed(cx, ended.sent, *failure);
+                }
+            }
+            (Phase::Releasing { .. }, _) => lease.restart_release(cx.now),
+            // The task lost the lock while the call was under way.
+            _ => {}
+        }
+        if cfg!(debug_assertions) {
+            self.leases[index].check_rules_after(ended, answer);
+        }
+    }
+
     /// Takes over a grant. A provisional one is confirmed first, and then goes to the first waiter.
-    pub(super) fn granted(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: usize,
-        ended: CallUnderWay,
-        grant: &Grant,
-        to: Option<TaskId>,
-    ) {
-        let (lease, is_notified) = (&mut self.leases[index], matches!(ended.call, Call::Wait { .. }));
+    fn granted(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, grant: &Grant, to: Option<TaskId>) {
+        let lease = &mut self.leases[index];
+        let is_notified = matches!(ended.call, Call::Wait { .. });
         if is_notified && grant.provisional && self.missed_grant {
             // An attempt confirms the grant, too. If it arrives too late, it takes a free lock, or enters the wait queue again.
             return lease.poll_now(cx.now);
@@ -49,30 +112,26 @@ impl KeyState {
 
     /// The store has granted the whole ttl to a call that was sent at `sent`. The lease goes to the task `to`, or to the first
     /// waiter.
-    pub(super) fn serve(
-        &mut self,
-        cx: &mut Context<'_>,
-        index: usize,
-        sent: Mono,
-        until: Validity,
-        to: Option<TaskId>,
-    ) {
+    fn serve(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, until: Validity, to: Option<TaskId>) {
         let lease = &mut self.leases[index];
         lease.begin(sent, until);
         if lease.deadline <= cx.now {
+            // The answer took longer than the ttl.
             lease.release(cx, None);
             return self.store_failed(cx, sent, Failure::Unknown);
         }
-        let (token, mode) = (lease.token, lease.options.mode);
+        let token = lease.token;
+        let mode = lease.options.mode;
+        // This grant proves that older leases which exclude it have ended.
         if mode == Mode::Exclusive {
             self.unpark_all();
         }
         for other in self.leases.iter_mut().filter(|other| other.token < token && other.excludes(mode)) {
-            // The store no longer has it.
             other.lose(cx, cx.policy.not_held);
         }
         let lease = &mut self.leases[index];
-        (self.outage, self.missed_grant) = (None, false);
+        self.outage = None;
+        self.missed_grant = false;
         let waiter = match to {
             Some(task) => self.queue.remove(task),
             None => self.queue.pop_for(&lease.options),
@@ -92,7 +151,7 @@ impl KeyState {
         }
     }
 
-    pub(super) fn busy(
+    fn busy(
         &mut self,
         cx: &mut Context<'_>,
         index: usize,
@@ -100,13 +159,15 @@ impl KeyState {
         retry_in: Option<Duration>,
         holder: Option<FencingToken>,
     ) {
-        (self.outage, self.turn) = (None, Mono::NEVER);
+        self.outage = None;
+        self.turn = Mono::NEVER;
         let lease = &mut self.leases[index];
         lease.phase = Phase::Requested { busy: true };
         lease.failures = 0;
         let Some(front) = self.queue.front() else { return };
-        let (attempts, step, changes) = match lease.found_held.as_ref().filter(|found| found.first_waiter == front.task)
-        {
+        // The pauses grow while one waiter finds the same holder.
+        let found_before = lease.found_held.as_ref().filter(|found| found.first_waiter == front.task);
+        let (attempts, step, changes) = match found_before {
             Some(found) if found.holder == holder => (found.attempts + 1, found.step + 1, found.changes),
             Some(found) => (found.attempts + 1, step_after_new_holder(found.changes), found.changes + 1),
             None => (1, 1, 0),
@@ -117,19 +178,22 @@ impl KeyState {
             false => cx.effects.pause(&front.options.retry, step).min(retry_in.unwrap_or(Duration::MAX)),
         };
         lease.next_call = ended.sent.after(pause).max(cx.now.after(SHORTEST_PAUSE));
+        // The store notified this waiter, and yet the lock is held: the attempt was too slow for the provisional grant.
         let round_trip = cx.now.since(ended.sent);
         self.missed_grant |= take(&mut lease.was_notified) && round_trip >= SLOW_ATTEMPT;
         lease.only_polls = self.missed_grant && round_trip >= TOO_SLOW;
         if self.missed_grant {
-            lease.next_call = lease.next_call.min(cx.now.after(cx.effects.pause(&polls_after_miss(round_trip), 1)));
+            let pause = cx.effects.pause(&polls_after_miss(round_trip), 1);
+            lease.next_call = lease.next_call.min(cx.now.after(pause));
         }
         if attempts >= front.options.retry.attempts_allowed() && !front.is_try() {
-            let (task, waited) = (front.task, cx.now.since(front.since));
+            let task = front.task;
+            let waited = cx.now.since(front.since);
             self.queue.fail_one(cx, task, AcquireError::Timeout { waited });
         }
     }
 
-    pub(super) fn attempt_failed(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, failure: Failure) {
+    fn attempt_failed(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, failure: Failure) {
         self.store_failed(cx, sent, failure);
         let lease = &mut self.leases[index];
         if failure == Failure::Fatal {
@@ -143,7 +207,7 @@ impl KeyState {
     }
 
     /// Notes a failed attempt, and fails the waiters whose patience is over.
-    pub(super) fn store_failed(&mut self, cx: &mut Context<'_>, sent: Mono, failure: Failure) {
+    fn store_failed(&mut self, cx: &mut Context<'_>, sent: Mono, failure: Failure) {
         let (since, attempts) = self.outage.as_ref().map_or((sent, 1), |outage| (outage.since, outage.attempts + 1));
         let next_attempt = cx.now.after(cx.effects.pause(&ERROR_PAUSES, attempts));
         self.outage = Some(Box::new(FailedAttempts { since, failure, attempts, next_attempt }));
@@ -173,7 +237,7 @@ impl KeyState {
         }
     }
 
-    pub(super) fn renewed(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, renewal: &Renewal) {
+    fn renewed(&mut self, cx: &mut Context<'_>, index: usize, ended: CallUnderWay, renewal: &Renewal) {
         let lease = &mut self.leases[index];
         lease.renewed(cx, ended.sent, renewal.validity);
         if ended.extends {
@@ -191,6 +255,51 @@ impl KeyState {
                 lease.hold(cx, waiter, Some(token));
             }
             None => lease.release(cx, from),
+        }
+    }
+}
+
+impl StoreLease {
+    /// Notes which ttls the store may have after this call, whatever has happened to the lease meanwhile.
+    fn note_outcome(&mut self, ended: CallUnderWay, answer: &Answer) {
+        let is_unknown = matches!(answer, Answer::Failed(Failure::Unknown));
+        match ended.call {
+            Call::TryAcquire { .. } if is_unknown => {
+                self.in_doubt = true;
+                self.ttls.doubt(self.ttl());
+            }
+            Call::Confirm { ttl } if is_unknown => self.ttls.doubt(ttl),
+            Call::Renew { ttl, .. } if is_unknown => {
+                self.ttls.doubt(ttl);
+                if ended.extends {
+                    // The next holder would have the same lease ID, and a late extension would change its lease.
+                    self.hand_offs.stop();
+                }
+            }
+            Call::Renew { ttl, .. } if matches!(answer, Answer::Renewed(_)) => self.ttls.confirm(ttl),
+            _ => {}
+        }
+    }
+
+    /// Checks the [rules](super#rules) that say what a holder may rely on after this answer.
+    fn check_rules_after(&self, ended: CallUnderWay, answer: &Answer) {
+        let keeps_within = |sent: Mono, ttl| !self.is_ours() || self.deadline <= sent.after(ttl);
+        match (ended.call, answer) {
+            (_, Answer::Granted(grant)) if grant.provisional => {
+                debug_assert!(!self.is_ours(), "rule 5: a task has a provisional grant: {self:?}");
+            }
+            // The backend dates a notified grant.
+            (Call::Wait { .. }, _) => {}
+            (_, Answer::Granted(_) | Answer::Renewed(_)) => {
+                debug_assert!(keeps_within(ended.sent, self.ttls.longest()), "rule 2: the deadline is late: {self:?}");
+                debug_assert!(keeps_within(ended.sent, self.ttls.reliable()), "rule 4: a ttl is ignored: {self:?}");
+            }
+            (Call::Renew { ttl, .. }, Answer::Failed(Failure::Unknown)) => {
+                // A driver reads the clock before it locks the key, so an earlier renewal may have the later time.
+                let sent = ended.sent.max(self.renewed_at);
+                debug_assert!(keeps_within(sent, ttl), "rule 4: a ttl is ignored: {self:?}");
+            }
+            _ => {}
         }
     }
 }

@@ -28,10 +28,12 @@ struct Unanswered {
 impl KeyState {
     /// Fails the waiters whose time is over.
     pub(super) fn give_up(&mut self, cx: &mut Context<'_>) {
-        let (now, unanswered) = (cx.now, self.unanswered());
+        let now = cx.now;
+        let unanswered = self.unanswered();
         let sent = unanswered.and_then(|attempt| attempt.sent);
         let is_queued = unanswered.is_some() && sent.is_none();
-        let (outage, slow_until) = (self.outage.as_ref().map(|outage| outage.failure), self.slow_until);
+        let outage = self.outage.as_ref().map(|outage| outage.failure);
+        let slow_until = self.slow_until;
         self.queue.check_due(cx, |waiter| {
             let end = waiter.options.end_of_wait(waiter.since);
             // Time in the queue is no outage for a try that is part of a call that may wait, as in `any`.
@@ -96,7 +98,8 @@ impl KeyState {
         if !self.leases.iter().any(|lease| lease.is_queued) {
             return;
         }
-        let (now, since) = (cx.now, self.outage.as_ref().map_or(since, |outage| outage.since.min(since)));
+        let now = cx.now;
+        let since = self.outage.as_ref().map_or(since, |outage| outage.since.min(since));
         let is_impatient = |waiter: &Waiter| now.since(since.max(waiter.since)) >= waiter.options.patience;
         self.queue.fail(cx, |waiter| is_impatient(waiter).then_some(AcquireError::NotAdmitted));
     }

@@ -3,16 +3,16 @@
 use std::{iter, mem};
 
 use super::{
-    call::{Answer, Call, Failure},
+    call::Failure,
     effect::{AcquireError, Context, Effect, ExtendError},
     ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
     lease::{HeldBy, Phase, StoreLease},
     parked::Parked,
-    policy::{LONGEST_TURN, SHORTEST_PAUSE, TURN_PAUSE},
+    policy::{LONGEST_TURN, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
-use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, retry::ERROR_PAUSES, token::FencingToken};
+use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, token::FencingToken};
 
 /// With more leases than these, a key parks those that it can.
 const FEW_LEASES: usize = 2;
@@ -46,19 +46,17 @@ pub(super) struct FailedAttempts {
 impl KeyState {
     /// A lock without holder or waiter.
     pub fn new() -> Self {
-        // Most locks have one lease at a time.
-        let (queue, leases, wake_at) = (WaitQueue::new(), Vec::with_capacity(1), Mono::NEVER);
-        let (turn, slow_until) = (Mono::NEVER, Mono::from_nanos(0));
         KeyState {
-            queue,
-            leases,
+            queue: WaitQueue::new(),
+            // Most locks have one lease at a time.
+            leases: Vec::with_capacity(1),
             parked: None,
             outage: None,
-            turn,
+            turn: Mono::NEVER,
             missed_grant: false,
-            slow_until,
+            slow_until: Mono::from_nanos(0),
             closed: false,
-            wake_at,
+            wake_at: Mono::NEVER,
         }
     }
 
@@ -77,7 +75,8 @@ impl KeyState {
             Input::Cancelled(_) if has_left => {}
             Input::Acquire(waiter) => self.enqueue(cx, waiter),
             Input::Attempted { waiter, lease: id, sent, answer, in_doubt } => {
-                let (lease, task) = (StoreLease::attempted(id, waiter.options.clone(), sent, in_doubt), waiter.task);
+                let lease = StoreLease::attempted(id, waiter.options.clone(), sent, in_doubt);
+                let task = waiter.task;
                 let call = lease.call_id();
                 self.leases.push(lease);
                 self.enqueue(cx, waiter);
@@ -123,13 +122,8 @@ impl KeyState {
             }
         }
         self.make_calls(cx);
-        self.wake_at = self.leases.iter().map(StoreLease::wake_at).fold(self.queue.gives_up(), Mono::min);
-        if self.leases.len() > FEW_LEASES || self.parked.is_some() {
-            self.park();
-        }
-        if let (Some(_), Some(until)) = (self.queue.front(), self.no_polls_until(cx.now)) {
-            self.wake_at = self.wake_at.min(until);
-        }
+        debug_assert!(self.has_needed_requests(cx), "rule 3: the requests do not fit the wait queue: {self:?}");
+        self.rest(cx.now);
     }
 
     /// The task that holds the lock under the lease with this token.
@@ -282,89 +276,6 @@ impl KeyState {
         }
     }
 
-    // ── Answers of the store ────────────────────────────────────────────────────────────────────────────────────────
-
-    /// Takes over an answer. A grant goes to the task `to`, or to the first waiter.
-    #[inline(always)] // measured: shortens each lock and unlock in memory
-    pub(super) fn answered(&mut self, cx: &mut Context<'_>, id: CallId, answer: &Answer, to: Option<TaskId>) {
-        let Some(index) = self.leases.iter().position(|lease| lease.id == id.lease) else { return };
-        let lease = &mut self.leases[index];
-        let Some(ended) = lease.end_call(id) else { return };
-        let is_unknown = matches!(answer, Answer::Failed(Failure::Unknown));
-        match ended.call {
-            Call::TryAcquire { .. } if is_unknown => {
-                lease.in_doubt = true;
-                lease.ttls.doubt(lease.ttl());
-            }
-            Call::Confirm { ttl } if is_unknown => lease.ttls.doubt(ttl),
-            Call::Renew { ttl, .. } if is_unknown => {
-                lease.ttls.doubt(ttl);
-                if ended.extends {
-                    // The next holder would have the same lease ID, and a late extension would change its lease.
-                    lease.hand_offs.stop();
-                }
-            }
-            Call::Renew { ttl, .. } if matches!(answer, Answer::Renewed(_)) => lease.ttls.confirm(ttl),
-            _ => {}
-        }
-        match (lease.phase, answer) {
-            (Phase::Requested { .. }, Answer::Granted(grant)) => self.granted(cx, index, ended, grant, to),
-            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder }) => {
-                lease.enqueued |= enqueued;
-                self.busy(cx, index, ended, *retry_in, *holder);
-            }
-            (Phase::Requested { .. }, Answer::NoMember) => {
-                let options = lease.options.clone();
-                self.queue
-                    .fail(cx, |waiter| waiter.options.are_served_with(&options).then_some(AcquireError::NoMember));
-            }
-            (Phase::Requested { .. }, Answer::Retry) => {
-                lease.was_notified = matches!(ended.call, Call::Wait { until, .. } if cx.now < until);
-                lease.retry_after(cx.now, SHORTEST_PAUSE);
-            }
-            (Phase::Requested { .. }, Answer::Failed(_)) if matches!(ended.call, Call::Wait { .. }) => {
-                lease.failures += 1;
-                let pause = cx.effects.pause(&ERROR_PAUSES, lease.failures);
-                lease.retry_after(cx.now, pause);
-            }
-            (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
-            (Phase::Confirming, Answer::Renewed(renewal)) => self.serve(cx, index, ended.sent, renewal.validity, None),
-            (Phase::Confirming, Answer::NotHeld) => {
-                // The store answers, so this is no outage. The waiter gets a new request.
-                (self.missed_grant, self.outage) = (true, None);
-                lease.release(cx, None);
-            }
-            (Phase::Confirming, Answer::Failed(failure)) => {
-                // The next attempt finds the grant, or enters the wait queue again. The waiters' patience begins only now.
-                lease.forget_grant();
-                self.attempt_failed(cx, index, cx.now, *failure);
-            }
-            (_, Answer::Renewed(renewal)) if lease.is_ours() => self.renewed(cx, index, ended, renewal),
-            (_, Answer::NotHeld) if lease.is_ours() => {
-                lease.granted = false;
-                lease.lose(cx, cx.policy.not_held);
-            }
-            (Phase::HandingOff { from }, Answer::Failed(_)) => lease.release(cx, from),
-            (_, Answer::Failed(failure)) if lease.is_ours() => {
-                lease.renewal_failed(cx, ended, *failure);
-                if ended.extends {
-                    lease.end_extension(cx, Err(ExtendError::Store(*failure)));
-                }
-            }
-            (Phase::Leaving { until }, answer) => lease.leaving(cx, until, ended, answer),
-            (Phase::Releasing { .. }, answer) if matches!(ended.call, Call::Release { .. }) => {
-                lease.release_answered(cx, answer);
-                if let (Answer::Failed(failure), true) = (answer, self.queue.has_only_tries()) {
-                    // These tasks wait for the release.
-                    self.store_failed(cx, ended.sent, *failure);
-                }
-            }
-            (Phase::Releasing { .. }, _) => lease.restart_release(cx.now),
-            // The task lost the lock while the call was under way.
-            _ => {}
-        }
-    }
-
     // ── The end of every step ───────────────────────────────────────────────────────────────────────────────────────
 
     /// Makes all calls that are due. After an answer the comparison starts again.
@@ -385,7 +296,9 @@ impl KeyState {
         self.leases.retain(|lease| !lease.is_gone());
         if self.is_idle() {
             // The next task has patience of its own.
-            (self.outage, self.turn, self.missed_grant) = (None, Mono::NEVER, false);
+            self.outage = None;
+            self.turn = Mono::NEVER;
+            self.missed_grant = false;
         }
     }
 
@@ -401,18 +314,17 @@ impl KeyState {
         }
         let front = self.queue.front().map(|waiter| &waiter.options);
         let is_begun = self.missed_grant || self.queue.front().is_some_and(|waiter| waiter.part.is_begun);
-        let is_served = front.is_some_and(|options| {
-            self.no_polls_until(cx.now).is_some()
-                || self.leases.iter().any(|lease| lease.will_serve(options, cx.policy))
-        });
+        let is_served = self.is_front_served(cx);
         if is_served {
             // No attempt is needed, so no attempt fails.
             self.outage = None;
         }
+        // The requests that fit the waiters in front stay. The others are withdrawn.
         let mut missing = if is_served { 0 } else { self.queue.requests() };
         for lease in self.leases.iter_mut().filter(|lease| lease.is_requested()) {
             let found_release = lease.is_busy() && waits_for_release;
-            if missing > 0 && !found_release && front.is_some_and(|front| front.are_served_with(&lease.options)) {
+            let fits = front.is_some_and(|front| front.are_served_with(&lease.options));
+            if missing > 0 && !found_release && fits {
                 missing -= 1;
             } else {
                 lease.release(cx, None);
@@ -424,6 +336,7 @@ impl KeyState {
             return;
         }
         let mut first_call = self.outage.as_ref().map_or(cx.now, |outage| outage.next_attempt);
+        // Without a wait queue at the store, this process would win each race against the polls of other processes.
         if !cx.policy.queues && cx.now.since(self.turn) >= LONGEST_TURN {
             self.turn = Mono::NEVER;
             first_call = first_call.max(cx.now.after(TURN_PAUSE));
@@ -432,6 +345,31 @@ impl KeyState {
             let mut request = StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call);
             request.is_begun = is_begun;
             self.leases.push(request);
+        }
+    }
+
+    /// Whether a lease is on its way to the first waiter, and no request is left without a waiter.
+    fn has_needed_requests(&self, cx: &Context<'_>) -> bool {
+        let requests = self.leases.iter().filter(|lease| lease.is_requested()).count();
+        let needs_none = self.queue.front().is_none() || self.is_front_served(cx) || self.waits_for_release();
+        requests <= self.queue.requests() && (requests > 0 || needs_none)
+    }
+
+    /// Whether the first waiter needs no request now, because this process has the lock.
+    fn is_front_served(&self, cx: &Context<'_>) -> bool {
+        let Some(front) = self.queue.front() else { return false };
+        self.no_polls_until(cx.now).is_some()
+            || self.leases.iter().any(|lease| lease.will_serve(&front.options, cx.policy))
+    }
+
+    /// Computes when the next step is due, and parks the leases that it does not need.
+    fn rest(&mut self, now: Mono) {
+        self.wake_at = self.leases.iter().map(StoreLease::wake_at).fold(self.queue.gives_up(), Mono::min);
+        if self.leases.len() > FEW_LEASES || self.parked.is_some() {
+            self.park();
+        }
+        if self.queue.front().is_some() {
+            self.wake_at = self.wake_at.min(self.no_polls_until(now).unwrap_or(Mono::NEVER));
         }
     }
 

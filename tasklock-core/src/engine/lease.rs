@@ -43,7 +43,7 @@ pub(super) struct StoreLease {
     /// The sending of the first call.
     pub(super) requested_at: Mono,
     /// The sending of the last call that the store confirmed.
-    renewed_at: Mono,
+    pub(super) renewed_at: Mono,
     /// How long the last renewal took, if the store is slow.
     pub(super) slow_renewal: Option<Duration>,
     /// The store may have a position in its wait queue for this lease.
@@ -178,9 +178,7 @@ impl StoreLease {
     /// A lease whose first attempt the driver made at `sent`.
     pub(super) fn attempted(id: LeaseId, options: Arc<Options>, sent: Mono, in_doubt: bool) -> Self {
         let call = Call::TryAcquire { intent: Intent::Try, first_sent: sent };
-        let deadline_before = Mono::NEVER;
-        let (extends, leaves) = (false, false);
-        let call = CallUnderWay { call, sent, extends, leaves, deadline_before };
+        let call = CallUnderWay { call, sent, extends: false, leaves: false, deadline_before: Mono::NEVER };
         let mut lease = StoreLease { call: Some(call), calls: 1, in_doubt, ..Self::request(id, options, sent, sent) };
         if in_doubt {
             lease.ttls.doubt(lease.ttl());
@@ -251,17 +249,24 @@ impl StoreLease {
 
     /// Notes what the store has granted.
     pub(super) fn accept(&mut self, grant: &Grant) {
-        (self.granted, self.token, self.member) = (true, grant.token, grant.member.clone());
+        self.granted = true;
+        self.token = grant.token;
+        self.member = grant.member.clone();
     }
 
     /// Forgets a grant whose confirmation failed. The store may still have it, as if its notification had been lost.
     pub(super) fn forget_grant(&mut self) {
-        (self.granted, self.enqueued, self.token, self.member) = (false, true, None, None);
+        self.granted = false;
+        self.enqueued = true;
+        self.token = None;
+        self.member = None;
     }
 
     /// The whole ttl has begun, with a call that was sent at `sent`.
     pub(super) fn begin(&mut self, sent: Mono, validity: Validity) {
-        (self.renewed_at, self.failures, self.deadline) = (sent, 0, deadline(self.ttl(), sent, validity));
+        self.renewed_at = sent;
+        self.failures = 0;
+        self.deadline = deadline(self.ttl(), sent, validity);
     }
 
     /// Gives the lease to this waiter.
@@ -289,7 +294,8 @@ impl StoreLease {
 
     /// The store has confirmed a renewal.
     pub(super) fn renewed(&mut self, cx: &mut Context<'_>, sent: Mono, validity: Validity) {
-        (self.renewed_at, self.failures) = (sent, 0);
+        self.renewed_at = sent;
+        self.failures = 0;
         let took = cx.now.since(sent);
         self.slow_renewal = self.slow_renewal.filter(|before| took > *before / 2).map(|_| took);
         self.set_deadline(cx, deadline(self.ttls.reliable(), sent, validity));

@@ -104,7 +104,8 @@ impl StoreLease {
             Phase::Deferred { .. } if cut_at <= cx.now => self.release(cx, None),
             Phase::Deferred { until, .. } if cx.policy.expires_alone => {
                 self.phase = Phase::Leaving { until: *until };
-                (self.next_call, self.failures) = (cx.now, 0);
+                self.next_call = cx.now;
+                self.failures = 0;
             }
             Phase::Deferred { until, .. } if *until > cut_at => {
                 *until = cut_at;
@@ -152,7 +153,8 @@ impl StoreLease {
             true => Phase::Releasing { from, since: cx.now, repeated: false },
             false => Phase::Gone,
         };
-        (self.next_call, self.failures) = (cx.now, 0);
+        self.next_call = cx.now;
+        self.failures = 0;
     }
 
     /// A call that ended after the release began may have renewed the lease. So the time for releases starts again.

@@ -29,7 +29,8 @@ impl StoreLease {
         let call = match self.phase {
             Phase::Requested { .. } if due => {
                 if !cx.effects.admit(self.next_call_id(), self.priority()) {
-                    (self.is_queued, self.queued_since) = (true, self.queued_since.min(cx.now));
+                    self.is_queued = true;
+                    self.queued_since = self.queued_since.min(cx.now);
                     return None;
                 }
                 if self.calls == 0 {
@@ -65,6 +66,8 @@ impl StoreLease {
     }
 
     fn send(&mut self, cx: &mut Context<'_>, call: Call, extends: Option<TaskId>) -> Option<Answer> {
+        debug_assert!(self.call.is_none(), "rule 1: a lease has a second call in flight: {self:?}");
+        debug_assert!(!self.is_queued, "rule 6: an attempt is sent while it waits for admission: {self:?}");
         let now = cx.now;
         let deadline_before = self.deadline;
         let limit = self.time_limit(call, extends, now);
@@ -151,7 +154,8 @@ impl StoreLease {
     /// Ends the call with this ID. `None` if another call has followed, or if the wait was stopped.
     pub(super) fn end_call(&mut self, id: CallId) -> Option<CallUnderWay> {
         let ended = if id == self.call_id() { self.call.take()? } else { return None };
-        (self.queued_since, self.patient_until) = (Mono::NEVER, Mono::NEVER);
+        self.queued_since = Mono::NEVER;
+        self.patient_until = Mono::NEVER;
         Some(ended)
     }
 
@@ -174,7 +178,8 @@ impl StoreLease {
     }
 
     pub(super) fn poll_now(&mut self, now: Mono) {
-        (self.phase, self.next_call) = (Phase::Requested { busy: false }, now);
+        self.phase = Phase::Requested { busy: false };
+        self.next_call = now;
     }
 
     pub(super) fn retry_after(&mut self, now: Mono, pause: Duration) {

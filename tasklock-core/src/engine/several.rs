@@ -84,7 +84,8 @@ impl Attempts {
         let may_arrive = tried == Tried::Failed(Failure::Unknown) || need == Need::Cancelled;
         // After a grant, the engine ends the doubt.
         self.in_doubt = !is_granted && (self.in_doubt || may_arrive);
-        let (is_try, withdraw) = (self.options.is_try(), self.in_doubt);
+        let is_try = self.options.is_try();
+        let withdraw = self.in_doubt;
         let failure = match tried {
             // A shutdown ends only the leases that the engine had at its start.
             _ if need == Need::ShutDown => return Next::Fail { error: AcquireError::ShutDown, withdraw },
