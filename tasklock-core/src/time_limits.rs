@@ -160,7 +160,7 @@ pub(crate) struct CallTimer {
 
 /// What follows for a call that has no reply yet.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum TimerCheck {
     TimedOut {
         after: Duration,
     },
@@ -210,7 +210,7 @@ impl CallTimer {
 
     /// `last_answer` is the time from the sending to the store's latest answer. `has_own_reply` says that a request of this call
     /// was answered since the last check.
-    pub(crate) fn check(&mut self, last_answer: Duration, has_own_reply: bool) -> Verdict {
+    pub(crate) fn check(&mut self, last_answer: Duration, has_own_reply: bool) -> TimerCheck {
         // An earlier answer may have been on its way when the store failed.
         let store_answers = last_answer >= CHECK;
         let restarted_end = self.limit.longest.min(last_answer + self.limit.within);
@@ -221,14 +221,14 @@ impl CallTimer {
             extended = Some(self.ends_at - self.checked_at);
         }
         if self.checked_at >= self.ends_at {
-            return Verdict::TimedOut { after: self.ends_at };
+            return TimerCheck::TimedOut { after: self.ends_at };
         }
 
         // Early in a first call, the backend's own limit may end it, so that the retry replaces a dead connection.
         let is_late = self.checked_at + CHECK >= self.limit.within;
         let is_patient = store_answers && (self.is_retry || is_late);
         let needs_ping = self.tolerates_slow_writes || (self.is_retry && self.priority != Priority::Held);
-        Verdict::Waits { extended, is_patient, needs_ping }
+        TimerCheck::Waits { extended, is_patient, needs_ping }
     }
 }
 
@@ -377,7 +377,7 @@ mod tests {
             CallTimer::new(Priority::New, TimeLimit::attempt(S(10), Duration::MAX, ttl)).with_ttl(ttl.into());
         loop {
             let now = timer.next_check();
-            if let Verdict::TimedOut { after } = timer.check(now.min(answers_until), false) {
+            if let TimerCheck::TimedOut { after } = timer.check(now.min(answers_until), false) {
                 return after;
             }
         }

@@ -16,7 +16,7 @@ use crate::{
         current,
         held::Held,
         lease::Lease,
-        running::{self, Ending, Leases},
+        running::{self, BodyOptions, Leases},
     },
     locks::{self, PoolGuard},
     options::{Options, Ttl, setters},
@@ -83,7 +83,7 @@ macro_rules! lock {
             pub fn synchronized_with<R>(&self, body: impl FnOnce($lease) -> R) -> Result<R, LockError> {
                 self.block(concat!($made, ".synchronized_with(body)"), async |lock| {
                     let guard = lock.acquire().await?;
-                    run(guard.into(), lock.ending(), body).await
+                    run(guard.into(), lock.body_options(), body).await
                 })
             }
 
@@ -94,7 +94,7 @@ macro_rules! lock {
             /// As [`synchronized`](Self::synchronized), without the timeout.
             pub fn try_synchronized_with<R>(&self, body: impl FnOnce($lease) -> R) -> Result<Option<R>, LockError> {
                 self.block(concat!($made, ".try_acquire()"), async |lock| match lock.try_acquire().await? {
-                    Some(guard) => run(guard.into(), lock.ending(), body).await.map(Some),
+                    Some(guard) => run(guard.into(), lock.body_options(), body).await.map(Some),
                     None => Ok(None),
                 })
             }
@@ -258,6 +258,6 @@ impl LockValue {
     }
 }
 
-async fn run<L: Leases, R>(held: Held<'_>, ending: Ending, body: impl FnOnce(L) -> R) -> Result<R, LockError> {
+async fn run<L: Leases, R>(held: Held<'_>, ending: BodyOptions, body: impl FnOnce(L) -> R) -> Result<R, LockError> {
     running::run(held, ending, async |leases| current::blocking(|| body(leases))).await
 }

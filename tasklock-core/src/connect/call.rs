@@ -34,10 +34,10 @@ pub enum Priority {
 
 /// One call of the core to a backend. Clones share their state.
 #[derive(Clone, Debug, Default)]
-pub struct CallContext(Arc<State>);
+pub struct CallContext(Arc<ContextState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct ContextState {
     priority: Priority,
     is_patient: AtomicBool,
     has_reply: AtomicBool,
@@ -51,13 +51,19 @@ impl CallContext {
     /// Returns a context for work that a backend does for several calls.
     #[must_use]
     pub fn new(priority: Priority) -> Self {
-        CallContext(Arc::new(State { priority, ..State::default() }))
+        CallContext(Arc::new(ContextState { priority, ..ContextState::default() }))
     }
 
     /// For a renewal that continues after `overdue` is cancelled. The core and the backend can both cancel it.
     pub(crate) fn of_renewal(overdue: CancellationToken, is_slow: bool) -> Self {
         let (priority, is_patient) = (Priority::Held, AtomicBool::new(true));
-        CallContext(Arc::new(State { priority, is_patient, is_slow, overdue: Some(overdue), ..State::default() }))
+        CallContext(Arc::new(ContextState {
+            priority,
+            is_patient,
+            is_slow,
+            overdue: Some(overdue),
+            ..ContextState::default()
+        }))
     }
 
     /// Returns the context of the running call. A task that the backend spawns needs [`scope`](Self::scope).

@@ -96,7 +96,7 @@ pub(crate) struct Admitted {
 }
 
 /// The end of a wait in a queue.
-pub(super) struct Turn {
+pub(super) struct EndOfWait {
     pub(super) admitted: Admitted,
     /// The call is worthwhile only if its caller has this time left.
     pub(super) needs: Duration,
@@ -156,7 +156,7 @@ impl Admission {
         mut queued: Queued,
         priority: Priority,
         mut check: impl FnMut(Option<Mono>) -> Result<(), E>,
-    ) -> Result<Turn, E> {
+    ) -> Result<EndOfWait, E> {
         let entered = self.clock.now();
         let outage_since = || self.health().outage_since(self.clock.now()).map(|since| since.max(entered));
         let admitted = loop {
@@ -170,7 +170,7 @@ impl Admission {
             self.after_releases(priority).await;
         }
         drop(queued);
-        Ok(Turn { admitted, needs: self.time_needed(priority), outage_since: outage_since() })
+        Ok(EndOfWait { admitted, needs: self.time_needed(priority), outage_since: outage_since() })
     }
 
     /// Returns the error for a caller that has `waited` this long, mostly for its admission.

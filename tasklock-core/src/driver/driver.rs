@@ -10,9 +10,9 @@ use super::{
     admission::Admitted,
     followup::{Followup, QueuedAttempt},
     hold::Place,
-    own_call::{OwnCall, OwnCallFuture, Run},
+    own_call::{CallFuture, OwnCall, OwnCallFuture},
     services::Services,
-    slots::{Slot, SlotTable},
+    slots::{KeySlot, SlotTable},
     store::{PendingCall, Reply, caught, no_answer, runtime_ended},
     tasks::PICK_UP,
 };
@@ -95,7 +95,7 @@ impl Driver {
     pub(super) fn input_with(
         self: &Arc<Self>,
         place: Place,
-        prepare: impl FnOnce(&mut Slot, Mono, &mut Followup) -> Option<Input>,
+        prepare: impl FnOnce(&mut KeySlot, Mono, &mut Followup) -> Option<Input>,
     ) {
         let now = self.now();
         let mut followup = Followup::default();
@@ -165,7 +165,7 @@ impl Driver {
     /// Lets a task make the call that it needs, if no other task needs the lock.
     pub(super) fn own_call(
         self: &Arc<Self>,
-        slot: &mut Slot,
+        slot: &mut KeySlot,
         now: Mono,
         followup: &mut Followup,
     ) -> Option<OwnCallFuture> {
@@ -242,11 +242,11 @@ pub(super) fn spawn(driver: &Arc<Driver>, call: PendingCall) {
     driver.services.runtime.spawn(run(driver, call));
 }
 
-fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
-    let mut unanswered = Unanswered { driver: driver.clone(), calls: smallvec![call] };
+fn run(driver: &Arc<Driver>, call: PendingCall) -> CallFuture {
+    let mut in_flight = CallsInFlight { driver: driver.clone(), calls: smallvec![call] };
     Box::pin(async move {
-        let Some(call) = unanswered.calls.first_mut() else { return };
-        let driver = &unanswered.driver;
+        let Some(call) = in_flight.calls.first_mut() else { return };
+        let driver = &in_flight.driver;
         let reply = match call.stopped.take() {
             None => driver.send(take(&mut call.admitted), call).await,
             Some(stopped) => tokio::select! {
@@ -255,17 +255,17 @@ fn run(driver: &Arc<Driver>, call: PendingCall) -> Run {
                 _ = stopped => Answer::Retry.into(),
             },
         };
-        unanswered.answer_last(reply);
+        in_flight.answer_last(reply);
     })
 }
 
 /// Calls under way. If their task ends with the runtime, the engine still receives an answer to each.
-pub(super) struct Unanswered {
+pub(super) struct CallsInFlight {
     pub(super) driver: Arc<Driver>,
     pub(super) calls: SmallVec<[PendingCall; 1]>,
 }
 
-impl Unanswered {
+impl CallsInFlight {
     pub(super) fn answer_last(&mut self, reply: Reply) {
         if let Some(call) = self.calls.pop() {
             self.driver.answered(call, reply);
@@ -273,7 +273,7 @@ impl Unanswered {
     }
 }
 
-impl Drop for Unanswered {
+impl Drop for CallsInFlight {
     fn drop(&mut self) {
         while !self.calls.is_empty() {
             self.answer_last(BackendError::unknown("the runtime of the locker ended during the call").into());

@@ -6,7 +6,7 @@ use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
     admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, renewer::Renewer, services::Services,
-    slots::SlotTable, store::Store,
+    slots::SlotTable, store::StoreAdapter,
 };
 use crate::{
     backend::{Expiry, erased::DynLock},
@@ -54,7 +54,7 @@ impl DriverHandle {
         let clock = Clock::current();
         let services = Services {
             reporter: Reporter::new(reporting, has.backend, policy.not_held),
-            store: Store { backend, policy },
+            store: StoreAdapter { backend, policy },
             admission: Admission::new(max_in_flight, clock),
             clock,
             runtime: runtime.clone(),

@@ -57,14 +57,14 @@ pub(crate) struct Hold {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Status {
+pub(crate) enum HoldStatus {
     Held,
     Released,
     Lost(LossReason),
 }
 
 pub(super) struct End {
-    status: Status,
+    status: HoldStatus,
     stall: Option<Stall>,
     /// Most locks are released before anybody needs these.
     signals: Option<Box<Signals>>,
@@ -152,13 +152,13 @@ impl Hold {
         self.options.max_hold.map_or(Mono::NEVER, |max| self.acquired.after(max))
     }
 
-    pub(crate) fn status(&self) -> Status {
+    pub(crate) fn status(&self) -> HoldStatus {
         self.end().status
     }
 
     pub(crate) fn lost_error(&self) -> LockError {
         let reason = match self.status() {
-            Status::Lost(reason) => reason,
+            HoldStatus::Lost(reason) => reason,
             _ if self.clock.now() >= self.max_until() => LossReason::MaxHold,
             _ if self.fails.load(Ordering::Relaxed) => LossReason::Unreachable,
             _ => LossReason::Expired,
@@ -189,9 +189,9 @@ impl Hold {
 
     /// Ends the hold, unless it has ended before. Returns whether tasks wait for its end. The caller then calls
     /// [`signal`](Hold::signal), without any lock of the driver.
-    pub(super) fn finish(&self, status: Status) -> bool {
+    pub(super) fn finish(&self, status: HoldStatus) -> bool {
         let mut end = self.end();
-        if end.status == Status::Held {
+        if end.status == HoldStatus::Held {
             end.status = status;
         }
         // Afterwards, because a task that finds the lock lost then reads the reason.
@@ -205,8 +205,8 @@ impl Hold {
             let end = self.end();
             (end.status, end.signals.clone())
         };
-        let Some(signals) = signals.filter(|_| status != Status::Held) else { return };
-        if status != Status::Released {
+        let Some(signals) = signals.filter(|_| status != HoldStatus::Held) else { return };
+        if status != HoldStatus::Released {
             signals.lost.cancel();
         }
         signals.ended.cancel();
@@ -218,7 +218,7 @@ impl Hold {
 }
 
 impl End {
-    pub(super) const NOT_YET: End = End { status: Status::Held, stall: None, signals: None };
+    pub(super) const NOT_YET: End = End { status: HoldStatus::Held, stall: None, signals: None };
 }
 
 impl fmt::Debug for Hold {

@@ -10,10 +10,10 @@ use super::hold::Hold;
 use crate::{error::LockError, mutex::lock};
 
 #[derive(Default)]
-pub(super) struct Mailbox(Mutex<State>);
+pub(super) struct Mailbox(Mutex<MailboxState>);
 
 #[derive(Default)]
-struct State {
+struct MailboxState {
     result: Option<Acquired>,
     waker: Option<Waker>,
     /// The runtime has polled the task since the last check.

@@ -2,7 +2,7 @@
 //! for locks.
 //!
 //! ```text
-//! Locker, Guard ── input ──► Driver ──► SlotTable: a KeyState and its Tasks for each key ── calls ──► Store
+//! Locker, Guard ── input ──► Driver ──► SlotTable: a KeyState and its Tasks for each key ── calls ──► StoreAdapter
 //!       ▲                                   ▲      │
 //!       │                             Wake, │      │ effects
 //!       │                           answers │      ▼

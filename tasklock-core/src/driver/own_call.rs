@@ -20,15 +20,15 @@ use crate::{mutex::lock, workers::share_woken_task};
 /// task ever depends on this one.
 pub(super) struct OwnCall {
     runtime: Handle,
-    state: Mutex<Progress>,
+    state: Mutex<OwnCallState>,
 }
 
 /// Makes a call, and passes its answer to the engine.
-pub(super) type Run = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(super) type CallFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-enum Progress {
+enum OwnCallState {
     /// The waker belongs to the task.
-    Pending(Run, Option<Waker>),
+    Pending(CallFuture, Option<Waker>),
     /// The task polls the call at this moment.
     Polled { moves: bool },
     /// The call has ended or is in the runtime.
@@ -36,20 +36,20 @@ enum Progress {
 }
 
 impl OwnCall {
-    pub(super) fn new(runtime: &Handle, run: Run) -> Arc<Self> {
-        Arc::new(OwnCall { runtime: runtime.clone(), state: Mutex::new(Progress::Pending(run, None)) })
+    pub(super) fn new(runtime: &Handle, run: CallFuture) -> Arc<Self> {
+        Arc::new(OwnCall { runtime: runtime.clone(), state: Mutex::new(OwnCallState::Pending(run, None)) })
     }
 
     pub(super) fn move_to_runtime(&self) {
         let mut state = lock(&self.state);
-        match replace(&mut *state, Progress::Gone) {
-            Progress::Pending(run, task) => {
+        match replace(&mut *state, OwnCallState::Gone) {
+            OwnCallState::Pending(run, task) => {
                 drop(state);
                 self.runtime.spawn(run);
                 task.into_iter().for_each(wake);
             }
-            Progress::Polled { .. } => *state = Progress::Polled { moves: true },
-            Progress::Gone => {}
+            OwnCallState::Polled { .. } => *state = OwnCallState::Polled { moves: true },
+            OwnCallState::Gone => {}
         }
     }
 }
@@ -65,16 +65,17 @@ impl Future for OwnCallFuture {
         // Backends need the runtime's timers.
         if Handle::try_current().is_ok_and(|current| current.id() == runtime.id()) {
             // The old waker is foreign code, which must not run under the mutex.
-            let before = replace(&mut *lock(state), Progress::Polled { moves: false });
-            let Progress::Pending(mut run, _) = before else {
-                *lock(state) = Progress::Gone;
+            let before = replace(&mut *lock(state), OwnCallState::Polled { moves: false });
+            let OwnCallState::Pending(mut run, _) = before else {
+                *lock(state) = OwnCallState::Gone;
                 return Poll::Ready(());
             };
             // Timers panic if their runtime ends. The engine then receives an error, as from a call in the runtime.
             let polled = catch_unwind(AssertUnwindSafe(|| run.as_mut().poll(cx)));
             let is_pending = polled.is_ok_and(|polled| polled.is_pending());
-            let followup = if is_pending { Progress::Pending(run, Some(cx.waker().clone())) } else { Progress::Gone };
-            if !matches!(replace(&mut *lock(state), followup), Progress::Polled { moves: true }) {
+            let followup =
+                if is_pending { OwnCallState::Pending(run, Some(cx.waker().clone())) } else { OwnCallState::Gone };
+            if !matches!(replace(&mut *lock(state), followup), OwnCallState::Polled { moves: true }) {
                 if is_pending {
                     return Poll::Pending;
                 }

@@ -13,7 +13,7 @@ use std::{
 use super::{
     admission::Admitted,
     followup::{Followup, Later, QueuedAttempt},
-    hold::{End, Hold, Place, Status},
+    hold::{End, Hold, HoldStatus, Place},
     mailbox::Acquired,
     services::Services,
     store::PendingCall,
@@ -69,7 +69,7 @@ impl Effects for Performer<'_> {
                 else {
                     return;
                 };
-                let is_awaited = hold.finish(Status::Lost(reason));
+                let is_awaited = hold.finish(HoldStatus::Lost(reason));
                 self.followup.lost += 1;
                 let held = self.now.since(hold.acquired);
                 self.followup
@@ -225,7 +225,7 @@ impl Performer<'_> {
     fn released(&mut self, id: TaskId, outcome: Result<ReleaseOutcome, Failure>) {
         let Some(Task { stage: Stage::Releasing { hold, reply }, .. }) = self.tasks.remove(id) else { return };
         // A loss was the last event of its lease.
-        if self.services.reporter.is_observed() && !matches!(hold.status(), Status::Lost(_)) {
+        if self.services.reporter.is_observed() && !matches!(hold.status(), HoldStatus::Lost(_)) {
             let held = self.now.since(hold.acquired);
             let report = match outcome {
                 Ok(outcome) => Report::Released { token: hold.token, held, outcome },

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use super::{
     driver::Driver,
     followup::{Followup, Released},
-    hold::{Hold, Status},
+    hold::{Hold, HoldStatus},
     own_call::OwnCallFuture,
 };
 use crate::{
@@ -42,7 +42,7 @@ impl Driver {
         slot.tasks.end(hold.task);
         let input = if was_used { Input::Done(hold.task) } else { Input::Cancelled(hold.task) };
         stripe.step(&self.services, hold.place, now, input, &mut followup);
-        let has_watchers = hold.finish(Status::Released);
+        let has_watchers = hold.finish(HoldStatus::Released);
         let releasing = match (followup.released.take(), stripe.slot(hold.place.slot)) {
             (Some(outcome), _) => Releasing::Ended(outcome),
             (None, Some(slot)) if is_awaited => {

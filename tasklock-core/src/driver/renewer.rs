@@ -15,7 +15,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    driver::{Driver, Unanswered, spawn},
+    driver::{CallsInFlight, Driver, spawn},
     followup::Followup,
     hold::Place,
     store::{PendingCall, Reply, caught, claim, no_answer},
@@ -181,7 +181,7 @@ impl Driver {
             let size = BATCHES[(failures as usize).min(BATCHES.len() - 1)];
             let alike = renewals.iter().rev().take(size).take_while(|call| kind(call) == first).count();
             let calls = renewals.split_off(renewals.len() - alike).into();
-            self.services.runtime.spawn(renew_together(Unanswered { driver: self.clone(), calls }));
+            self.services.runtime.spawn(renew_together(CallsInFlight { driver: self.clone(), calls }));
         }
     }
 
@@ -210,10 +210,10 @@ impl Driver {
     }
 }
 
-async fn renew_together(mut unanswered: Unanswered) {
-    let driver = unanswered.driver.clone();
+async fn renew_together(mut in_flight: CallsInFlight) {
+    let driver = in_flight.driver.clone();
     let _renewing = driver.services.alarm.renewing();
-    let calls = &unanswered.calls;
+    let calls = &in_flight.calls;
     let claims: Vec<_> = calls.iter().map(|call| claim(&call.key, &call.call)).collect();
     let is_kept = calls.iter().all(|call| call.is_kept);
     let is_slow = calls.iter().any(|call| call.call.is_slow);
@@ -225,7 +225,7 @@ async fn renew_together(mut unanswered: Unanswered) {
         if is_kept { CallContext::of_renewal(overdue.clone(), is_slow) } else { CallContext::new(Priority::Held) };
     let mut renewal = pin!(context.scope(renew(&driver, &claims)));
     if let Ok(Some(replies)) = timeout(within, overdue.run_until_cancelled(&mut renewal)).await {
-        return answer(&mut unanswered, &claims, replies, within);
+        return answer(&mut in_flight, &claims, replies, within);
     }
 
     // The engine learns of the timeout now, and may retry. The call continues, because a late reply still extends the leases.
@@ -233,7 +233,7 @@ async fn renew_together(mut unanswered: Unanswered) {
     let late: Vec<_> = calls.iter().filter(|_| is_kept).map(|call| (call.place, call.call.clone())).collect();
     let stopped: Vec<_> = late.iter().map(|(place, call)| driver.keep_overdue(*place, call)).collect();
     let waited = within.min(driver.now().since(sent));
-    answer(&mut unanswered, &claims, Vec::new(), waited);
+    answer(&mut in_flight, &claims, Vec::new(), waited);
     let replies = tokio::select! {
         biased;
         _ = join_all(stopped) => return,
@@ -252,13 +252,13 @@ async fn renew(driver: &Driver, claims: &[Claim]) -> Replies {
     replies
 }
 
-fn answer(unanswered: &mut Unanswered, claims: &[Claim], mut replies: Replies, waited: Duration) {
-    debug_assert_eq!(unanswered.calls.len(), claims.len(), "the calls are answered from the end, one for each claim");
+fn answer(in_flight: &mut CallsInFlight, claims: &[Claim], mut replies: Replies, waited: Duration) {
+    debug_assert_eq!(in_flight.calls.len(), claims.len(), "the calls are answered from the end, one for each claim");
     replies.truncate(claims.len());
     // A backend may return too few.
-    (replies.len()..claims.len()).for_each(|_| unanswered.answer_last(no_answer(waited)));
+    (replies.len()..claims.len()).for_each(|_| in_flight.answer_last(no_answer(waited)));
     for (reply, claim) in replies.into_iter().zip(claims).rev() {
-        unanswered.answer_last(Reply::renewed(reply, claim));
+        in_flight.answer_last(Reply::renewed(reply, claim));
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 
-use super::{admission::Admission, alarm::Alarm, closing::Closing, store::Store};
+use super::{admission::Admission, alarm::Alarm, closing::Closing, store::StoreAdapter};
 use crate::{
     clock::Clock,
     key::name::Key,
@@ -13,7 +13,7 @@ use crate::{
 
 /// The parts of a driver that belong to no key. A step of one key gets these, and cannot reach other keys.
 pub(super) struct Services {
-    pub(super) store: Store,
+    pub(super) store: StoreAdapter,
     pub(super) admission: Admission,
     pub(super) clock: Clock,
     pub(super) runtime: Handle,

@@ -20,8 +20,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::{
     driver::Driver,
     followup::Followup,
-    hold::{Hold, Status},
-    slots::Slot,
+    hold::{Hold, HoldStatus},
+    slots::KeySlot,
 };
 use crate::{clock::Mono, ending::LossReason, engine::Input, time_limits::QUESTION};
 
@@ -85,8 +85,8 @@ impl Driver {
         let wind_up = self.services.runtime.spawn(async move { driver.wind_up(start, cut_at).await });
         // Without a runtime there is nothing to wait for.
         let lost = lost_at_once + wind_up.await.unwrap_or(0);
-        let guards = |slot: &Slot| {
-            slot.tasks.guards().filter(|hold| hold.status() == Status::Lost(LossReason::ShutDown)).count()
+        let guards = |slot: &KeySlot| {
+            slot.tasks.guards().filter(|hold| hold.status() == HoldStatus::Lost(LossReason::ShutDown)).count()
         };
         let dropped = self.services.closing.dropped.load(Ordering::Acquire);
         Drained {
@@ -151,7 +151,7 @@ impl Driver {
     }
 
     /// Waits until every slot is so. No slot gets a new task in the meantime.
-    async fn until_each(&self, is_so: impl Fn(&Slot) -> bool + Send + Sync) {
+    async fn until_each(&self, is_so: impl Fn(&KeySlot) -> bool + Send + Sync) {
         for place in self.in_use() {
             let is_done = || self.stripes.at(place.stripe.into()).slot(place.slot).is_none_or(|slot| is_so(slot));
             self.services.closing.until(is_done).await;

@@ -24,7 +24,7 @@ use crate::{
 pub(super) struct SlotTable {
     /// With strict order this table is empty, because each task has a slot of its own.
     by_key: HashTable<u32>,
-    slots: Slab<Box<Slot>>,
+    slots: Slab<Box<KeySlot>>,
     /// Unused slots, kept so that new keys can reuse their memory and timers. The old key may return until a new key takes its slot.
     spares: Vec<u32>,
     /// One for each slot at most.
@@ -34,7 +34,7 @@ pub(super) struct SlotTable {
 }
 
 /// One lock, or with strict order one task's part of it.
-pub(super) struct Slot {
+pub(super) struct KeySlot {
     /// The key of the wait queue, if it is not the key of the lock: see `Options::queue_key`.
     queue: Option<Key>,
     pub(super) state: KeyState,
@@ -66,7 +66,7 @@ impl SlotTable {
         if let Some(slot) = self.find(queue).filter(|_| !strict) {
             return slot;
         }
-        let number = self.take_spare().unwrap_or_else(|| self.slots.insert(Slot::new(key)) as u32);
+        let number = self.take_spare().unwrap_or_else(|| self.slots.insert(KeySlot::new(key)) as u32);
         let slot = &mut self.slots[number as usize];
         slot.tasks.key = key.clone();
         slot.queue = (queue != key).then(|| queue.clone());
@@ -81,11 +81,11 @@ impl SlotTable {
         self.by_key.find(queue.hash64(), |slot| self.slots[*slot as usize].queue() == queue).copied()
     }
 
-    pub(super) fn slot(&mut self, number: u32) -> Option<&mut Slot> {
+    pub(super) fn slot(&mut self, number: u32) -> Option<&mut KeySlot> {
         self.slots.get_mut(number as usize).map(|slot| &mut **slot)
     }
 
-    pub(super) fn in_use(&self) -> impl Iterator<Item = (u32, &Slot)> {
+    pub(super) fn in_use(&self) -> impl Iterator<Item = (u32, &KeySlot)> {
         self.slots.iter().map(|(number, slot)| (number as u32, &**slot)).filter(|(_, slot)| slot.is_in_use())
     }
 
@@ -97,7 +97,7 @@ impl SlotTable {
     /// Makes one step of the engine, and further ones if holders wait for their extensions.
     pub(super) fn step(&mut self, services: &Services, place: Place, now: Mono, input: Input, followup: &mut Followup) {
         let Some(slot) = self.slots.get_mut(place.slot as usize) else { return };
-        let Slot { state, tasks, own_call, .. } = &mut **slot;
+        let KeySlot { state, tasks, own_call, .. } = &mut **slot;
         if let Some(call) = own_call.take() {
             followup.push(Later::Move(call));
         }
@@ -175,11 +175,11 @@ impl SlotTable {
     }
 }
 
-impl Slot {
+impl KeySlot {
     fn new(key: &Key) -> Box<Self> {
         let state = KeyState::new();
         let tasks = Tasks::new(key.clone());
-        Box::new(Slot { queue: None, state, tasks, own_call: None, timer: Mono::NEVER })
+        Box::new(KeySlot { queue: None, state, tasks, own_call: None, timer: Mono::NEVER })
     }
 
     fn queue(&self) -> &Key {

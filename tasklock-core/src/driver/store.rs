@@ -1,4 +1,4 @@
-//! [`Store`]: translates the engine's calls for [`AsyncLock`](crate::backend::AsyncLock), and the answers back.
+//! [`StoreAdapter`]: translates the engine's calls for [`AsyncLock`](crate::backend::AsyncLock), and the answers back.
 
 use std::{
     future::Future,
@@ -28,7 +28,7 @@ use crate::{
 const PANICKED: &str = "the backend panicked";
 
 /// A backend, and what the engine knows of it.
-pub(super) struct Store {
+pub(super) struct StoreAdapter {
     pub(super) backend: Arc<dyn DynLock>,
     pub(super) policy: Policy,
 }
@@ -55,7 +55,7 @@ pub(super) struct Reply {
     pub(super) position: Option<u32>,
 }
 
-impl Store {
+impl StoreAdapter {
     /// Makes a call without waiting, if the store can. If the driver `is_closed` for calls, only such a release is made.
     #[inline(always)] // measured: shortens each lock and unlock in memory
     pub(super) fn call_now(&self, key: &Key, call: &StoreCall, is_closed: bool) -> Option<Reply> {

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::{
     extension_queue::ExtensionQueue,
     followup::{Followup, Released},
-    hold::{Hold, Status},
+    hold::{Hold, HoldStatus},
     mailbox::Mailbox,
     services::Services,
 };
@@ -200,7 +200,7 @@ impl Tasks {
     /// The holds of the tasks that have the lock.
     pub(super) fn holds(&self) -> impl Iterator<Item = (&Arc<Hold>, LeaseId)> {
         self.tasks.iter().filter_map(|task| match &task.stage {
-            Stage::Holding { hold, lease, offered, .. } if hold.status() == Status::Held => {
+            Stage::Holding { hold, lease, offered, .. } if hold.status() == HoldStatus::Held => {
                 let is_picked_up = offered.as_ref().is_none_or(|mailbox| !mailbox.has_lock());
                 is_picked_up.then_some((hold, *lease))
             }

@@ -15,7 +15,7 @@ use crate::{
     clock::Mono,
     connect::{CallContext, Priority},
     error::BackendError,
-    time_limits::{CallTimer, QUESTION, Verdict},
+    time_limits::{CallTimer, QUESTION, TimerCheck},
 };
 
 impl Driver {
@@ -42,8 +42,8 @@ impl Driver {
             }
             let last_answer = self.services.admission.health().last_answer().since(sent);
             match timer.check(last_answer, has_own_reply) {
-                Verdict::TimedOut { after } => return Err(after),
-                Verdict::Waits { extended, is_patient, needs_ping } => {
+                TimerCheck::TimedOut { after } => return Err(after),
+                TimerCheck::Waits { extended, is_patient, needs_ping } => {
                     if let Some(left) = extended {
                         on_extension(left);
                     }

@@ -41,7 +41,7 @@ impl Wanted<'_> {
 }
 
 /// The first attempt, if it was made in one call for several keys.
-pub(crate) struct Attempt {
+pub(crate) struct FirstAttempt {
     pub(crate) lease: LeaseId,
     pub(crate) sent: Mono,
     pub(crate) answer: Answer,
@@ -61,7 +61,7 @@ impl Driver {
         Wanted { key, options, part, since }: Wanted<'_>,
         now: Mono,
         task: Option<TaskId>,
-        attempt: Option<Attempt>,
+        attempt: Option<FirstAttempt>,
     ) -> Enqueued<'_> {
         let queue = options.queue_key(key);
         let mut followup = Followup::default();
@@ -80,7 +80,7 @@ impl Driver {
         }
         let input = match attempt {
             None => Input::Acquire(waiter),
-            Some(Attempt { lease, sent, answer, in_doubt }) => {
+            Some(FirstAttempt { lease, sent, answer, in_doubt }) => {
                 Input::Attempted { waiter, lease, sent, answer, in_doubt }
             }
         };

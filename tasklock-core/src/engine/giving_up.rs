@@ -17,7 +17,7 @@ use crate::{
 
 /// An attempt or a confirmation that waits for admission, or for its answer.
 #[derive(Clone, Copy)]
-struct Unanswered {
+struct OpenAttempt {
     since: Mono,
     /// `None` before the admission.
     sent: Option<Mono>,
@@ -52,7 +52,7 @@ impl KeyState {
             // The patience of a task that does not wait may end first. It has had no answer at all.
             let is_impatient = now < end;
             // A long attempt without an answer is no contention.
-            let is_long = |attempt: &Unanswered| {
+            let is_long = |attempt: &OpenAttempt| {
                 let unanswered = now.since(attempt.since);
                 if attempt.was_held { is_long_poll(unanswered) } else { is_long_attempt(unanswered, waited) }
             };
@@ -104,17 +104,17 @@ impl KeyState {
         self.queue.fail(cx, |waiter| is_impatient(waiter).then_some(AcquireError::NotAdmitted));
     }
 
-    fn unanswered(&self) -> Option<Unanswered> {
+    fn unanswered(&self) -> Option<OpenAttempt> {
         let attempts = self.leases.iter().filter(|lease| lease.is_requested() && !lease.is_busy());
-        attempts.filter_map(Unanswered::of).min_by_key(|attempt| attempt.since)
+        attempts.filter_map(OpenAttempt::of).min_by_key(|attempt| attempt.since)
     }
 }
 
-impl Unanswered {
+impl OpenAttempt {
     fn of(lease: &StoreLease) -> Option<Self> {
         let sent = lease.call.map(|call| call.sent);
         let since = sent.unwrap_or(Mono::NEVER).min(lease.queued_since);
-        (since != Mono::NEVER).then_some(Unanswered { since, sent, was_held: lease.found_held.is_some() })
+        (since != Mono::NEVER).then_some(OpenAttempt { since, sent, was_held: lease.found_held.is_some() })
     }
 
     fn has_mostly_queued(self, now: Mono) -> bool {

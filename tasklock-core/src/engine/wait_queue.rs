@@ -13,7 +13,7 @@ use crate::{clock::Mono, mode::Mode, options::Options};
 /// Waiters stand in the order of their task IDs. A busy key may have very many, so no frequent step visits all of them.
 #[derive(Debug)]
 pub(super) struct WaitQueue {
-    waiters: VecDeque<Entry>,
+    waiters: VecDeque<QueuedWaiter>,
     /// How many of `waiters` make one attempt only.
     tries: usize,
     rare: Option<Box<Rare>>,
@@ -22,13 +22,13 @@ pub(super) struct WaitQueue {
 #[derive(Debug, Default)]
 struct Rare {
     /// Waiters that the runtime does not poll. They keep their positions, and other waiters go first.
-    silent: BTreeMap<TaskId, Entry>,
+    silent: BTreeMap<TaskId, QueuedWaiter>,
     /// The waiters that may give up, by their `check_at`.
     limited: BTreeSet<(Mono, TaskId)>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct QueuedWaiter {
     waiter: Waiter,
     /// The waiter does not give up before this time.
     check_at: Mono,
@@ -44,7 +44,7 @@ impl WaitQueue {
         if check_at != Mono::NEVER {
             self.rare.get_or_insert_default().limited.insert((check_at, waiter.task));
         }
-        self.insert(Entry { waiter, check_at });
+        self.insert(QueuedWaiter { waiter, check_at });
     }
 
     /// The first waiter that can take the lock.
@@ -143,7 +143,8 @@ impl WaitQueue {
     /// Removes the waiters for which `error` returns an error.
     pub(super) fn fail(&mut self, cx: &mut Context<'_>, error: impl Fn(&Waiter) -> Option<AcquireError>) {
         let all = self.waiters.iter().chain(self.rare.iter().flat_map(|rare| rare.silent.values()));
-        let failed: Vec<_> = all.filter_map(|Entry { waiter, .. }| Some((waiter.task, error(waiter)?))).collect();
+        let failed: Vec<_> =
+            all.filter_map(|QueuedWaiter { waiter, .. }| Some((waiter.task, error(waiter)?))).collect();
         failed.into_iter().for_each(|(task, error)| self.fail_one(cx, task, error));
     }
 
@@ -165,7 +166,7 @@ impl WaitQueue {
         self.waiters.binary_search_by_key(&task, |entry| entry.waiter.task).ok()
     }
 
-    fn insert(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: QueuedWaiter) {
         self.tries += usize::from(entry.waiter.is_try());
         if self.waiters.back().is_none_or(|last| last.waiter.task < entry.waiter.task) {
             return self.waiters.push_back(entry);
@@ -175,13 +176,13 @@ impl WaitQueue {
         self.waiters.insert(position, entry);
     }
 
-    fn take(&mut self, task: TaskId) -> Option<Entry> {
+    fn take(&mut self, task: TaskId) -> Option<QueuedWaiter> {
         let entry = self.waiters.remove(self.position(task)?)?;
         self.tries -= usize::from(entry.waiter.is_try());
         Some(entry)
     }
 
-    fn forget(&mut self, Entry { waiter, check_at }: Entry) -> Waiter {
+    fn forget(&mut self, QueuedWaiter { waiter, check_at }: QueuedWaiter) -> Waiter {
         if let Some(rare) = self.rare.as_mut().filter(|_| check_at != Mono::NEVER) {
             rare.limited.remove(&(check_at, waiter.task));
         }

@@ -44,7 +44,7 @@ impl<E> Failed<E> {
 }
 
 /// The error of a job, or what it has panicked with.
-pub(super) type Failure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
+pub(super) type AttemptFailure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
 
 /// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted one.
 /// During each pause, `note` stores the number of failed attempts.
@@ -54,7 +54,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
     end: impl Future<Output = ()>,
     warn: Warn<'_>,
     note: impl Fn(u32) -> N + Sync,
-) -> Result<T, Failure<E>> {
+) -> Result<T, AttemptFailure<E>> {
     let mut end = pin!(end);
     let mut failures = 0;
     loop {
@@ -80,7 +80,7 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
 }
 
 /// A panic is a failure that the history must show. It must not end a schedule: it would do so in one instance after the other.
-async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, Failure<E>> {
+async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, AttemptFailure<E>> {
     let mut job = pin!(job);
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(cx))) {
         Ok(polled) => polled.map_err(|failed| failed.map(Ok)),

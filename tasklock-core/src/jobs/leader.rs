@@ -157,7 +157,7 @@ impl Leader {
                 Err(LockError::ShutDown) => break,
                 Err(error) => return Err(error),
             };
-            _ = running::run(guard.into(), self.lock.ending(), |lease| self.lead(lease, stop, &mut work)).await;
+            _ = running::run(guard.into(), self.lock.body_options(), |lease| self.lead(lease, stop, &mut work)).await;
             self.status.send_replace(Leadership::Following(None));
             stop.run_until_cancelled(sleep(BETWEEN_TERMS)).await;
         }

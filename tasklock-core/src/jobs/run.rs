@@ -1,4 +1,4 @@
-//! [`Run`]: one call of a job for one tick, as a machine of [`Phase`]s.
+//! [`Run`]: one call of a job for one tick, as a machine of [`RunPhase`]s.
 //!
 //! ```text
 //! Starting ──► Waiting ──► Checking ──► Claiming ──► Running ──► Recording ──► Ended
@@ -32,7 +32,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    attempts::{Failed, Failure, attempt},
+    attempts::{AttemptFailure, Failed, attempt},
     events::JobCall,
     job::Job,
     job_status::FailureCause,
@@ -75,7 +75,7 @@ pub enum Once<T> {
 
 /// Why a call has not done its tick.
 pub(super) enum Undone<E> {
-    Job(Failure<E>),
+    Job(AttemptFailure<E>),
     Lock(LockError),
     /// The job has not begun, and its tick is recorded or may be. To repeat the call would hide that.
     Skipped(LockError),
@@ -126,7 +126,7 @@ pub(super) struct Run<'a> {
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
 
 /// A [`Write`] says whether this run may have claimed the tick already. It then owes the job.
-enum Phase<T, E> {
+enum RunPhase<T, E> {
     Starting {
         delay: Duration,
     },
@@ -145,7 +145,7 @@ enum Phase<T, E> {
 struct Finished<T, E> {
     start: Start,
     took: Duration,
-    result: Result<T, Failure<E>>,
+    result: Result<T, AttemptFailure<E>>,
 }
 
 impl<'a> Run<'a> {
@@ -166,40 +166,42 @@ impl<'a> Run<'a> {
         let call = JobCall::start(self.lock.locker()?.driver(), self.lock.wanted()?.0);
         let stop = self.context.stop;
         let mut first_setback = None;
-        let mut phase = Phase::Starting { delay };
+        let mut phase = RunPhase::Starting { delay };
         let ending = loop {
             phase = match phase {
-                Phase::Starting { delay } => self.unless_stopped(Write::NotSent, self.start(delay)).await,
-                Phase::Waiting(claim) => self.unless_stopped(claim, self.wait_again(claim)).await,
-                Phase::Checking(guard, claim) => Box::pin(self.check(guard, claim)).await,
-                Phase::Claiming(guard, start, claim) => Box::pin(self.claim(guard, start, claim)).await,
-                Phase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
-                Phase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
+                RunPhase::Starting { delay } => self.unless_stopped(Write::NotSent, self.start(delay)).await,
+                RunPhase::Waiting(claim) => self.unless_stopped(claim, self.wait_again(claim)).await,
+                RunPhase::Checking(guard, claim) => Box::pin(self.check(guard, claim)).await,
+                RunPhase::Claiming(guard, start, claim) => Box::pin(self.claim(guard, start, claim)).await,
+                RunPhase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
+                RunPhase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
 
                 // This run must finish what it has begun.
-                Phase::Setback(error, claim) if is_a_short_loss(&error) || claim == Write::InDoubt => {
+                RunPhase::Setback(error, claim) if is_a_short_loss(&error) || claim == Write::InDoubt => {
                     let since = *first_setback.get_or_insert_with(Instant::now);
                     if !may_pass(&error) || since.elapsed() >= self.context.recording {
                         break Err(self.undone(error, claim));
                     }
                     sleep(ERROR_PAUSES.pause(u32::MAX)).await;
-                    Phase::Waiting(claim)
+                    RunPhase::Waiting(claim)
                 }
                 // The call counts as cancelled.
-                Phase::Setback(..) if stop.is_cancelled() => return Ok(Once::RunningAt(None)),
-                Phase::Setback(error, _) if error.is_contended() => break Ok(Once::RunningAt(error.holder().cloned())),
-                Phase::Setback(error, claim) => match stop.run_until_cancelled(retries.pause_or_fail(error)).await {
+                RunPhase::Setback(..) if stop.is_cancelled() => return Ok(Once::RunningAt(None)),
+                RunPhase::Setback(error, _) if error.is_contended() => {
+                    break Ok(Once::RunningAt(error.holder().cloned()));
+                }
+                RunPhase::Setback(error, claim) => match stop.run_until_cancelled(retries.pause_or_fail(error)).await {
                     Some(Err(error)) => break Err(error.into()),
-                    Some(Ok(())) | None => Phase::Waiting(claim),
+                    Some(Ok(())) | None => RunPhase::Waiting(claim),
                 },
 
-                Phase::Ended(Err(Undone::Job(failure)))
+                RunPhase::Ended(Err(Undone::Job(failure)))
                     if self.may_run_again(&failure) && retries.outlasts_outage() =>
                 {
                     stop.run_until_cancelled(retries.pause(None)).await;
-                    Phase::Waiting(Write::NotSent)
+                    RunPhase::Waiting(Write::NotSent)
                 }
-                Phase::Ended(ending) => break ending,
+                RunPhase::Ended(ending) => break ending,
             };
         };
         call.end(match ending {
@@ -216,17 +218,17 @@ impl<'a> Run<'a> {
     async fn unless_stopped<T, E>(
         &self,
         claim: Write,
-        wait: impl Future<Output = Result<Phase<T, E>, LockError>>,
-    ) -> Phase<T, E> {
+        wait: impl Future<Output = Result<RunPhase<T, E>, LockError>>,
+    ) -> RunPhase<T, E> {
         let waited = select! {
             biased;
             () = self.context.stop.cancelled() => Err(LockError::ShutDown),
             waited = wait => waited,
         };
-        waited.unwrap_or_else(|error| Phase::Setback(error, claim))
+        waited.unwrap_or_else(|error| RunPhase::Setback(error, claim))
     }
 
-    async fn start<T, E>(&self, delay: Duration) -> Result<Phase<T, E>, LockError> {
+    async fn start<T, E>(&self, delay: Duration) -> Result<RunPhase<T, E>, LockError> {
         let warn = |text| self.warn(text);
         let rule =
             || if self.context.has_worked { RetryRule::after_success(&warn) } else { RetryRule::at_start(&warn) };
@@ -235,7 +237,7 @@ impl<'a> Run<'a> {
             (self.context.warn)(Warning::Early(early));
         }
         if let Some(ending) = self.ending_if_done(&ticks) {
-            return Ok(Phase::Ended(ending));
+            return Ok(RunPhase::Ended(ending));
         }
         if delay.is_zero() {
             return self.wait(rule(), &warn).await;
@@ -244,33 +246,33 @@ impl<'a> Run<'a> {
         self.wait(RetryRule::after_success(&warn), &warn).await
     }
 
-    async fn wait_again<T, E>(&self, claim: Write) -> Result<Phase<T, E>, LockError> {
+    async fn wait_again<T, E>(&self, claim: Write) -> Result<RunPhase<T, E>, LockError> {
         let warn = |text| self.warn(text);
         if claim == Write::InDoubt {
             // The record may show the tick as done because of this run's own claim, so it cannot end this wait.
             let lock = self.job.0.clone().wait(Wait::For(LONGEST_REFUSAL));
-            return Ok(Phase::Checking(RetryRule::after_success(&warn).acquire(&lock).await?, claim));
+            return Ok(RunPhase::Checking(RetryRule::after_success(&warn).acquire(&lock).await?, claim));
         }
         let ticks = self.read_without_lock(RetryRule::after_success(&warn)).await?;
         if let Some(ending) = self.ending_if_done(&ticks) {
-            return Ok(Phase::Ended(ending));
+            return Ok(RunPhase::Ended(ending));
         }
         self.wait(RetryRule::after_success(&warn), &warn).await
     }
 
-    async fn wait<T, E>(&self, mut retries: RetryRule<'_>, warn: Warn<'_>) -> Result<Phase<T, E>, LockError> {
+    async fn wait<T, E>(&self, mut retries: RetryRule<'_>, warn: Warn<'_>) -> Result<RunPhase<T, E>, LockError> {
         // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
         let lock = self.lock.clone().with_part(Part { has_other_end: self.rules.at_most_once, ..Part::default() });
         let acquired = select! {
             biased;
             acquired = retries.acquire(&lock) => acquired,
-            ticks = self.until_done() => return Ok(self.ending_if_done(&ticks).map_or(Phase::Waiting(Write::NotSent), Phase::Ended)),
+            ticks = self.until_done() => return Ok(self.ending_if_done(&ticks).map_or(RunPhase::Waiting(Write::NotSent), RunPhase::Ended)),
         };
         match acquired {
-            Ok(guard) => Ok(Phase::Checking(guard, Write::NotSent)),
+            Ok(guard) => Ok(RunPhase::Checking(guard, Write::NotSent)),
             Err(error) if error.is_contended() => {
                 let ticks = self.read_without_lock(RetryRule::after_success(warn)).await?;
-                self.ending_if_done(&ticks).map(Phase::Ended).ok_or(error)
+                self.ending_if_done(&ticks).map(RunPhase::Ended).ok_or(error)
             }
             Err(error) => Err(error),
         }
@@ -301,7 +303,7 @@ impl<'a> Run<'a> {
 
     // ── Under the lock ──────────────────────────────────────────────────────────────────────────────────────────────
 
-    async fn check<T, E>(&self, guard: Guard, claim: Write) -> Phase<T, E> {
+    async fn check<T, E>(&self, guard: Guard, claim: Write) -> RunPhase<T, E> {
         let ticks = match while_held(guard.lease(), self.read_or_create(claim)).await {
             Ok(ticks) => ticks,
             Err(error) => return self.leave(guard, self.after_error(error, claim)).await,
@@ -309,30 +311,30 @@ impl<'a> Run<'a> {
         let is_own = self.know(&ticks) == Known::Done(Some(self.id));
         if !is_own && claim == Write::NotSent {
             if let Some(ending) = self.ending_if_done(&ticks) {
-                return self.leave(guard, Phase::Ended(ending)).await;
+                return self.leave(guard, RunPhase::Ended(ending)).await;
             }
         }
         match while_held(guard.lease(), self.note_start(&ticks)).await {
-            Ok(start) if self.rules.at_most_once => Phase::Claiming(guard, start, claim),
-            Ok(start) => Phase::Running(guard, start),
+            Ok(start) if self.rules.at_most_once => RunPhase::Claiming(guard, start, claim),
+            Ok(start) => RunPhase::Running(guard, start),
             Err(error) => self.leave(guard, self.after_error(error, claim)).await,
         }
     }
 
-    async fn claim<T, E>(&self, guard: Guard, start: Start, mut claim: Write) -> Phase<T, E> {
+    async fn claim<T, E>(&self, guard: Guard, start: Start, mut claim: Write) -> RunPhase<T, E> {
         debug_assert!(self.rules.at_most_once, "other runs record the tick after the job");
         let known = while_held(guard.lease(), self.add_tick(&mut claim)).await;
         let next = match known {
-            Ok(Known::Done(Some(run))) if run == self.id => return Phase::Running(guard, start),
+            Ok(Known::Done(Some(run))) if run == self.id => return RunPhase::Running(guard, start),
             // A released version has dropped the name of the run, so the tick may be this run's own.
             Ok(Known::Done(None)) if claim == Write::InDoubt => {
                 let error = BackendError::fatal("another process has rewritten the record");
-                Phase::Ended(Err(self.undone(error.into(), claim)))
+                RunPhase::Ended(Err(self.undone(error.into(), claim)))
             }
             Ok(known) => {
                 let withdraw = async { Ok(self.write_history("end", || self.job.withdraw(&start)).await) };
                 _ = while_held(guard.lease(), withdraw).await;
-                Phase::Ended(self.ending_of(known))
+                RunPhase::Ended(self.ending_of(known))
             }
             Err(error) => self.after_error(error, claim),
         };
@@ -344,9 +346,9 @@ impl<'a> Run<'a> {
         guard: Guard,
         start: Start,
         job: &mut impl FnMut() -> F,
-    ) -> Phase<T, E> {
+    ) -> RunPhase<T, E> {
         if let Err(lost) = guard.check() {
-            return Phase::Setback(lost, if self.rules.at_most_once { Write::InDoubt } else { Write::NotSent });
+            return RunPhase::Setback(lost, if self.rules.at_most_once { Write::InDoubt } else { Write::NotSent });
         }
         let began = Instant::now();
         let no_more_retries = async {
@@ -356,12 +358,12 @@ impl<'a> Run<'a> {
         let note = |failures| Box::pin(self.note_failed_attempts(&start, failures));
         let mut result = None;
         let attempts = async { result = Some(attempt(job, self.rules.retries, no_more_retries, &warn, note).await) };
-        let held = running::run(Held::Borrowed(&guard), self.lock.ending(), |_: Lease| attempts).await;
+        let held = running::run(Held::Borrowed(&guard), self.lock.body_options(), |_: Lease| attempts).await;
 
         // A panic must reach the caller, even if the lock was lost at the same moment.
         let result = result.filter(|result| held.is_ok() || cause_of(result) == Some(FailureCause::Panic));
         if let Some(result) = result {
-            return Phase::Recording(guard, Finished { start, took: began.elapsed(), result });
+            return RunPhase::Recording(guard, Finished { start, took: began.elapsed(), result });
         }
         drop(guard);
         let lost = held.err().unwrap_or(LockError::ShutDown);
@@ -369,10 +371,10 @@ impl<'a> Run<'a> {
         if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
             _ = Box::pin(self.conclude(&start, began.elapsed(), Some(FailureCause::MaxHold))).await;
         }
-        Phase::Ended(Err(lost.into()))
+        RunPhase::Ended(Err(lost.into()))
     }
 
-    async fn record<T, E>(&self, guard: Guard, Finished { start, took, result }: Finished<T, E>) -> Phase<T, E> {
+    async fn record<T, E>(&self, guard: Guard, Finished { start, took, result }: Finished<T, E>) -> RunPhase<T, E> {
         let cause = cause_of(&result);
         let mut concluded = while_held(guard.lease(), self.conclude(&start, took, cause)).await;
         self.leave(guard, ()).await;
@@ -384,7 +386,7 @@ impl<'a> Run<'a> {
                 () = self.context.stop.cancelled() => Err(BackendError::unknown("this process stops").into()),
             };
         }
-        Phase::Ended(match (result, concluded) {
+        RunPhase::Ended(match (result, concluded) {
             (Err(failure), _) => Err(Undone::Job(failure)),
             (Ok(_), Err(error)) if !self.rules.at_most_once => {
                 Err(error.in_doubt("the job has run, but its tick may not be recorded").into())
@@ -395,18 +397,18 @@ impl<'a> Run<'a> {
 
     /// Releases the lock, and returns `next`. The outcome is certain by now, so a failed release changes nothing.
     async fn leave<N>(&self, guard: Guard, next: N) -> N {
-        if guard.is_held() && self.lock.ending().release == ReleaseMode::Await {
+        if guard.is_held() && self.lock.body_options().release == ReleaseMode::Await {
             _ = guard.release().await;
         }
         next
     }
 
     /// The phase after an error under the lock. A call has had its retries by then, so only a loss lets a claim try again.
-    fn after_error<T, E>(&self, error: LockError, claim: Write) -> Phase<T, E> {
+    fn after_error<T, E>(&self, error: LockError, claim: Write) -> RunPhase<T, E> {
         if claim == Write::InDoubt && !is_a_short_loss(&error) {
-            return Phase::Ended(Err(self.undone(error, claim)));
+            return RunPhase::Ended(Err(self.undone(error, claim)));
         }
-        Phase::Setback(error, claim)
+        RunPhase::Setback(error, claim)
     }
 
     // ── The record of ticks ─────────────────────────────────────────────────────────────────────────────────────────
@@ -474,7 +476,7 @@ impl<'a> Run<'a> {
         ))))
     }
 
-    fn may_run_again<E>(&self, failure: &Failure<E>) -> bool {
+    fn may_run_again<E>(&self, failure: &AttemptFailure<E>) -> bool {
         let is_repeatable = !self.rules.at_most_once && failure.obstacle.is_none();
         failure.cause == FailureCause::Interrupted && is_repeatable && !self.context.stop.is_cancelled()
     }
@@ -554,7 +556,7 @@ fn may_pass(error: &LockError) -> bool {
     }
 }
 
-fn cause_of<T, E>(result: &Result<T, Failure<E>>) -> Option<FailureCause> {
+fn cause_of<T, E>(result: &Result<T, AttemptFailure<E>>) -> Option<FailureCause> {
     result.as_ref().err().map(|failure| failure.cause)
 }
 

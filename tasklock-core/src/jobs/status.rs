@@ -24,7 +24,7 @@ pub(super) struct Status {
     pub(super) running: Option<Start>,
     /// Counts only while there is such a run.
     pub(super) progress: Progress,
-    pub(super) failure: Option<Failure>,
+    pub(super) failure: Option<FailedRun>,
     /// With the time since which the job has them.
     pub(super) times: Option<(Times, u64)>,
 }
@@ -49,7 +49,7 @@ pub(super) struct Progress {
 }
 
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct Failure {
+pub(super) struct FailedRun {
     pub(super) start: Start,
     ended: Option<u64>,
     cause: FailureCause,
@@ -95,12 +95,12 @@ impl Status {
         // The next holder may have taken this run for dead.
         let own = self.failure.take_if(|failure| failure.start.run == start.run);
         match (cause, own) {
-            (Some(cause), Some(own)) => self.failure = Some(Failure { ended, cause, ..own }),
+            (Some(cause), Some(own)) => self.failure = Some(FailedRun { ended, cause, ..own }),
             (Some(cause), None) => {
                 let before = self.failure.take().filter(|failure| failure.is_last).map_or(0, |it| it.in_a_row);
                 let start = start.clone();
                 let in_a_row = before.saturating_add(1);
-                self.failure = Some(Failure { start, ended, cause, in_a_row, is_last: true });
+                self.failure = Some(FailedRun { start, ended, cause, in_a_row, is_last: true });
             }
             (None, _) => self.failure.iter_mut().for_each(|failure| failure.is_last = false),
         }
@@ -154,14 +154,14 @@ impl Fields<'_> {
         Some(Progress { period: self.next()?, failed_attempts: self.next()? })
     }
 
-    fn failure(&mut self) -> Option<Failure> {
+    fn failure(&mut self) -> Option<FailedRun> {
         let ended = Some(self.next()?).filter(|ended| *ended > 0);
         let cause = self.0.next()?;
         let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
         let cause = cause.parse().ok().map(FailureCause::Exit).or(named.into_iter().find(|it| it.as_str() == cause));
         let in_a_row = self.next()?;
         let is_last = self.next()?;
-        Some(Failure { ended, cause: cause.unwrap_or(FailureCause::Error), in_a_row, is_last, start: self.start()? })
+        Some(FailedRun { ended, cause: cause.unwrap_or(FailureCause::Error), in_a_row, is_last, start: self.start()? })
     }
 
     fn times(&mut self) -> Option<(Times, u64)> {
@@ -182,7 +182,7 @@ impl fmt::Display for Status {
                 writeln!(f, "progress\t{}\t{}", self.progress.period, self.progress.failed_attempts)?;
             }
         }
-        if let Some(Failure { start, ended, cause, in_a_row, is_last }) = &self.failure {
+        if let Some(FailedRun { start, ended, cause, in_a_row, is_last }) = &self.failure {
             let cause = if let FailureCause::Exit(status) = cause { &status.to_string() } else { cause.as_str() };
             writeln!(f, "failed\t{}\t{cause}\t{in_a_row}\t{is_last}\t{start}", ended.unwrap_or(0))?;
         }
@@ -218,8 +218,8 @@ impl From<Start> for JobStart {
     }
 }
 
-impl From<Failure> for JobFailure {
-    fn from(Failure { start, ended, cause, in_a_row, .. }: Failure) -> Self {
+impl From<FailedRun> for JobFailure {
+    fn from(FailedRun { start, ended, cause, in_a_row, .. }: FailedRun) -> Self {
         JobFailure { start: start.into(), ended: ended.map(time_of), cause, in_a_row }
     }
 }

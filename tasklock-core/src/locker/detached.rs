@@ -16,7 +16,7 @@ use super::{
     current::Awaiting,
     held::{Boxed, Held},
     lease::Lease,
-    running::{self, Ending, Leases},
+    running::{self, BodyOptions, Leases},
     scope,
 };
 use crate::{driver::driver::Driver, error::LockError, key::name::Key, report::reporter::Report};
@@ -25,12 +25,12 @@ use crate::{driver::driver::Driver, error::LockError, key::name::Key, report::re
 type Value = Box<dyn Any + Send>;
 
 /// A body without its types, so that the task around it is compiled only once.
-type Body = Box<dyn FnOnce(&[Lease]) -> BoxFuture<'static, Value> + Send>;
+type DetachedBody = Box<dyn FnOnce(&[Lease]) -> BoxFuture<'static, Value> + Send>;
 
 /// Spawns `body` at once, on `runtime` or on that of the caller. The future waits for its end.
 pub(crate) fn run<L: Leases, F, Fut>(
     held: Held<'static>,
-    ending: Ending,
+    options: BodyOptions,
     runtime: Option<Handle>,
     body: F,
 ) -> impl Future<Output = Result<Fut::Output, LockError>> + use<L, F, Fut>
@@ -38,8 +38,8 @@ where
     F: FnOnce(L) -> Fut + Send + 'static,
     Fut: Future<Output: Send + 'static> + Send + 'static,
 {
-    let erased: Body = Box::new(|leases| Box::pin(body(L::of(leases)).map(|output| Box::new(output) as Value)));
-    spawn(held, ending, runtime, erased).map(restore)
+    let erased: DetachedBody = Box::new(|leases| Box::pin(body(L::of(leases)).map(|output| Box::new(output) as Value)));
+    spawn(held, options, runtime, erased).map(restore)
 }
 
 fn restore<T: 'static>(result: Result<Value, LockError>) -> Result<T, LockError> {
@@ -51,9 +51,9 @@ fn restore<T: 'static>(result: Result<Value, LockError>) -> Result<T, LockError>
 
 fn spawn(
     held: Held<'static>,
-    ending: Ending,
+    options: BodyOptions,
     runtime: Option<Handle>,
-    body: Body,
+    body: DetachedBody,
 ) -> Boxed<'static, Result<Value, LockError>> {
     let leases = held.leases();
     // A shutdown must spare the leases, even if it begins before the task does.
@@ -64,7 +64,7 @@ fn spawn(
     let unfinished = Unfinished { driver, key: held.last_lease().key().clone(), locks: leases.len() };
 
     let awaiting = Awaiting::here();
-    let task = awaiting.of(scope::carried(run_to_its_end(held, ending, body, unfinished)));
+    let task = awaiting.of(scope::carried(run_to_its_end(held, options, body, unfinished)));
     let task = runtime.spawn(task.in_current_span());
     Box::pin(async move {
         let _while_the_caller_waits = awaiting;
@@ -82,8 +82,8 @@ fn spawn(
 
 async fn run_to_its_end(
     held: Held<'static>,
-    ending: Ending,
-    body: Body,
+    options: BodyOptions,
+    body: DetachedBody,
     mut unfinished: Unfinished,
 ) -> Result<Result<Value, Panic>, LockError> {
     let driver = unfinished.driver.clone();
@@ -95,7 +95,7 @@ async fn run_to_its_end(
         *locks = 0;
         outcome.map_err(|payload| Panic { driver, key, payload: Some(payload) })
     };
-    let outcome = running::run(held, ending, caught).await;
+    let outcome = running::run(held, options, caught).await;
     // The loss of a lock has its own report.
     unfinished.locks = 0;
     outcome

@@ -11,7 +11,7 @@ use crate::{
     error::{LockError, missing},
     mode::Mode,
     options::{ReleaseMode, Ttl},
-    report::acquisition::Granted,
+    report::acquisition::AcquisitionResult,
     token::FencingToken,
 };
 
@@ -195,7 +195,7 @@ impl Guard {
     }
 }
 
-impl Granted for Guard {
+impl AcquisitionResult for Guard {
     fn token(&self) -> Option<FencingToken> {
         Some(self.fencing_token())
     }

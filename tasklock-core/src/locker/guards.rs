@@ -9,7 +9,7 @@ use crate::{
     ending::{LossReason, ReleaseOutcome},
     error::LockError,
     key::name::Key,
-    report::acquisition::Granted,
+    report::acquisition::AcquisitionResult,
     token::FencingToken,
 };
 
@@ -145,7 +145,7 @@ impl Guards {
     }
 }
 
-impl Granted for Guards {
+impl AcquisitionResult for Guards {
     fn token(&self) -> Option<FencingToken> {
         if let [only] = &self.0[..] { only.token() } else { None }
     }

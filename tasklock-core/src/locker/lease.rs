@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     clock::Mono,
-    driver::hold::{Hold, Status},
+    driver::hold::{Hold, HoldStatus},
     ending::LossReason,
     error::LockError,
     key::name::Key,
@@ -49,8 +49,8 @@ impl Lease {
     #[must_use]
     pub fn remaining(&self) -> Duration {
         match (self.0.status(), self.0.deadline()) {
-            (Status::Held, Mono::NEVER) => Duration::MAX,
-            (Status::Held, deadline) => deadline.since(self.0.clock.now()),
+            (HoldStatus::Held, Mono::NEVER) => Duration::MAX,
+            (HoldStatus::Held, deadline) => deadline.since(self.0.clock.now()),
             _ => Duration::ZERO,
         }
     }
@@ -94,7 +94,7 @@ impl Lease {
     pub async fn ended(&self) -> Option<LossReason> {
         self.0.signals().ended.cancelled().await;
         match self.0.status() {
-            Status::Lost(reason) => Some(reason),
+            HoldStatus::Lost(reason) => Some(reason),
             _ => None,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A service has hundreds of bodies, each with a type of its own. So the work is split in two:
 //!
-//! - [`Call`] is the state machine of all three steps. It is compiled once, and sees the body only as a `dyn` [`Body`].
+//! - [`BodyCall`] is the state machine of all three phases. It is compiled once, and sees the body only as a `dyn` [`ErasedBody`].
 //! - [`Synchronized`] is compiled for each body. It only stores the closure, its future and its output. So it is `Send` if they are.
 //!
 //! A body is always dropped before its locks are released, and its destructors still see [`current`](super::current::current).
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     clock::Mono,
-    driver::hold::Status,
+    driver::hold::HoldStatus,
     ending::{LossReason, ReleaseOutcome},
     error::LockError,
     options::{OnLost, Options, ReleaseMode},
@@ -35,31 +35,35 @@ use crate::{
 
 /// The options for the end of a body.
 #[derive(Clone, Copy)]
-pub(crate) struct Ending {
+pub(crate) struct BodyOptions {
     pub(crate) on_lost: OnLost,
     pub(crate) release: ReleaseMode,
 }
 
-impl Ending {
+impl BodyOptions {
     pub(crate) fn of(options: &Options) -> Self {
-        Ending { on_lost: options.on_lost, release: options.release }
+        BodyOptions { on_lost: options.on_lost, release: options.release }
     }
 }
 
-impl Default for Ending {
+impl Default for BodyOptions {
     fn default() -> Self {
-        Ending { on_lost: OnLost::Cancel, release: ReleaseMode::Await }
+        BodyOptions { on_lost: OnLost::Cancel, release: ReleaseMode::Await }
     }
 }
 
 /// Runs `body` under locks that are held already, and then releases them.
-pub(crate) async fn run<L: Leases, F, Fut>(held: Held<'_>, ending: Ending, body: F) -> Result<Fut::Output, LockError>
+pub(crate) async fn run<L: Leases, F, Fut>(
+    held: Held<'_>,
+    options: BodyOptions,
+    body: F,
+) -> Result<Fut::Output, LockError>
 where
     F: FnOnce(L) -> Fut,
     Fut: Future,
 {
     let future = pin!(None);
-    Synchronized::new(Call { phase: Phase::Granted(held), ending }, body, future).await
+    Synchronized::new(BodyCall { phase: BodyPhase::Granted(held), options }, body, future).await
 }
 
 // ── Compiled for each body ──────────────────────────────────────────────────────────────────────────────────────────
@@ -83,7 +87,7 @@ impl Leases for Vec<Lease> {
 }
 
 /// The user's code, without its types.
-trait Body {
+trait ErasedBody {
     /// Calls the closure.
     fn start(&mut self, leases: &[Lease]);
     /// Polls the future, and keeps its output.
@@ -94,7 +98,7 @@ trait Body {
 /// A call with its body. The type has no bounds, because those would make the compiler doubt that callers are `Send`.
 pub(crate) struct Synchronized<'a, 'b, L, F, Fut, T> {
     body: TypedBody<'b, L, F, Fut, T>,
-    call: Call<'a>,
+    call: BodyCall<'a>,
 }
 
 struct TypedBody<'b, L, F, Fut, T> {
@@ -106,7 +110,7 @@ struct TypedBody<'b, L, F, Fut, T> {
 }
 
 impl<'a, 'b, L, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Synchronized<'a, 'b, L, F, Fut, T> {
-    pub(crate) fn new(call: Call<'a>, closure: F, future: Pin<&'b mut Option<Fut>>) -> Self {
+    pub(crate) fn new(call: BodyCall<'a>, closure: F, future: Pin<&'b mut Option<Fut>>) -> Self {
         Synchronized { body: TypedBody { closure: Some(closure), future, output: None, leases: PhantomData }, call }
     }
 }
@@ -133,7 +137,7 @@ impl<L, F, Fut, T> Drop for Synchronized<'_, '_, L, F, Fut, T> {
     }
 }
 
-impl<L: Leases, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Body for TypedBody<'_, L, F, Fut, T> {
+impl<L: Leases, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> ErasedBody for TypedBody<'_, L, F, Fut, T> {
     fn start(&mut self, leases: &[Lease]) {
         if let Some(closure) = self.closure.take() {
             self.future.set(Some(closure(L::of(leases))));
@@ -155,12 +159,12 @@ impl<L: Leases, F: FnOnce(L) -> Fut, Fut: Future<Output = T>, T> Body for TypedB
 // ── Compiled once ───────────────────────────────────────────────────────────────────────────────────────────────────
 
 /// One call of `synchronized`, without its body.
-pub(crate) struct Call<'a> {
-    phase: Phase<'a>,
-    ending: Ending,
+pub(crate) struct BodyCall<'a> {
+    phase: BodyPhase<'a>,
+    options: BodyOptions,
 }
 
-enum Phase<'a> {
+enum BodyPhase<'a> {
     Acquiring(Acquiring<'a>),
     Granted(Held<'a>),
     Running(Running, Held<'a>),
@@ -180,51 +184,51 @@ struct Running {
     loss: Option<Boxed<'static, ()>>,
 }
 
-impl<'a> Call<'a> {
-    pub(crate) fn after(acquiring: Acquiring<'a>, ending: Ending) -> Self {
-        Call { phase: Phase::Acquiring(acquiring), ending }
+impl<'a> BodyCall<'a> {
+    pub(crate) fn after(acquiring: Acquiring<'a>, options: BodyOptions) -> Self {
+        BodyCall { phase: BodyPhase::Acquiring(acquiring), options }
     }
 
     /// Succeeds if the body has ended, and its locks were held until then.
-    fn poll(&mut self, cx: &mut Context<'_>, body: &mut dyn Body) -> Poll<Result<(), LockError>> {
-        if let Phase::Acquiring(acquiring) = &mut self.phase {
-            self.phase = Phase::Granted(ready!(acquiring.as_mut().poll(cx))?);
+    fn poll(&mut self, cx: &mut Context<'_>, body: &mut dyn ErasedBody) -> Poll<Result<(), LockError>> {
+        if let BodyPhase::Acquiring(acquiring) = &mut self.phase {
+            self.phase = BodyPhase::Granted(ready!(acquiring.as_mut().poll(cx))?);
         }
-        if let Phase::Granted(_) = self.phase {
+        if let BodyPhase::Granted(_) = self.phase {
             self.start(body);
         }
-        if let Phase::Running(running, _) = &mut self.phase {
-            let ended = ready!(running.poll_body(cx, body, self.ending.on_lost));
+        if let BodyPhase::Running(running, _) = &mut self.phase {
+            let ended = ready!(running.poll_body(cx, body, self.options.on_lost));
             running.frame.enter(|| body.drop_future());
             if let Err(error) = ended {
                 running.note_loss();
-                self.phase = Phase::Ended;
+                self.phase = BodyPhase::Ended;
                 return Poll::Ready(Err(error));
             }
             self.release();
         }
-        let Phase::Releasing(running, release) = &mut self.phase else { return Poll::Ready(Ok(())) };
-        release.poll(cx, |index, outcome| running.check_release(index, outcome, self.ending.on_lost))
+        let BodyPhase::Releasing(running, release) = &mut self.phase else { return Poll::Ready(Ok(())) };
+        release.poll(cx, |index, outcome| running.check_release(index, outcome, self.options.on_lost))
     }
 
-    fn start(&mut self, body: &mut dyn Body) {
-        let Phase::Granted(held) = replace(&mut self.phase, Phase::Ended) else { return };
-        let running = Running::new(&held, self.ending.on_lost);
+    fn start(&mut self, body: &mut dyn ErasedBody) {
+        let BodyPhase::Granted(held) = replace(&mut self.phase, BodyPhase::Ended) else { return };
+        let running = Running::new(&held, self.options.on_lost);
         running.span.in_scope(|| body.start(running.frame.leases()));
-        self.phase = Phase::Running(running, held);
+        self.phase = BodyPhase::Running(running, held);
     }
 
     fn release(&mut self) {
-        let Phase::Running(running, held) = replace(&mut self.phase, Phase::Ended) else { return };
+        let BodyPhase::Running(running, held) = replace(&mut self.phase, BodyPhase::Ended) else { return };
         // Otherwise the drop of `held` releases the locks.
-        if self.ending.release == ReleaseMode::Await {
-            self.phase = held.release().map_or(Phase::Ended, |release| Phase::Releasing(running, release));
+        if self.options.release == ReleaseMode::Await {
+            self.phase = held.release().map_or(BodyPhase::Ended, |release| BodyPhase::Releasing(running, release));
         }
     }
 
     /// Drops a body that has not ended.
     fn cancel(&self, drop_future: &mut dyn FnMut()) {
-        if let Phase::Running(running, _) = &self.phase {
+        if let BodyPhase::Running(running, _) = &self.phase {
             running.frame.enter(drop_future);
         }
     }
@@ -241,7 +245,12 @@ impl Running {
     }
 
     /// With [`OnLost::Cancel`], polls the body until a lock is lost, and never after that.
-    fn poll_body(&mut self, cx: &mut Context<'_>, body: &mut dyn Body, on_lost: OnLost) -> Poll<Result<(), LockError>> {
+    fn poll_body(
+        &mut self,
+        cx: &mut Context<'_>,
+        body: &mut dyn ErasedBody,
+        on_lost: OnLost,
+    ) -> Poll<Result<(), LockError>> {
         let cancels = on_lost == OnLost::Cancel;
         if cancels && self.may_be_lost(cx) {
             self.check()?;
@@ -300,7 +309,7 @@ impl Running {
             return Ok(());
         }
         // The deadline had not passed, but the store had already ended the lease. Another holder may have run beside the body.
-        let reason = if let Status::Lost(reason) = lease.0.status() { reason } else { self.reason_if_gone };
+        let reason = if let HoldStatus::Lost(reason) = lease.0.status() { reason } else { self.reason_if_gone };
         Err(LockError::Lost { key: lease.key().clone(), token: lease.fencing_token(), reason })
     }
 

@@ -102,7 +102,7 @@ macro_rules! synchronized {
             Fut: Future<Output: Send + 'static> + Send + 'static,
         {
             let held = $this.acquiring().await?;
-            $crate::locker::detached::run(held, $this.ending(), $this.detach_runtime(), body).await
+            $crate::locker::detached::run(held, $this.body_options(), $this.detach_runtime(), body).await
         }
 
         /// [`synchronized_detached`](Self::synchronized_detached) without waiting. Returns `None`, without running `body`, if the
@@ -143,8 +143,8 @@ macro_rules! synchronized {
             Box::pin(async { self.acquire().await.map(Into::into) })
         }
 
-        fn call(&self) -> $crate::locker::running::Call<'_> {
-            $crate::locker::running::Call::after(self.acquiring(), self.ending())
+        fn call(&self) -> $crate::locker::running::BodyCall<'_> {
+            $crate::locker::running::BodyCall::after(self.acquiring(), self.body_options())
         }
 
         fn trying(&self) -> Self {
@@ -155,8 +155,8 @@ macro_rules! synchronized {
             self.options().ok()?.detach_on.clone()
         }
 
-        pub(crate) fn ending(&self) -> $crate::locker::running::Ending {
-            self.options().map(|options| $crate::locker::running::Ending::of(options)).unwrap_or_default()
+        pub(crate) fn body_options(&self) -> $crate::locker::running::BodyOptions {
+            self.options().map(|options| $crate::locker::running::BodyOptions::of(options)).unwrap_or_default()
         }
     };
 }

@@ -18,7 +18,7 @@ use crate::{
         synchronized::{synchronized, unless_held},
     },
     options::{Options, Ttl, setters},
-    report::acquisition::Granted,
+    report::acquisition::AcquisitionResult,
     token::FencingToken,
 };
 
@@ -219,7 +219,7 @@ impl From<ReentrantGuard> for Held<'_> {
     }
 }
 
-impl Granted for ReentrantGuard {
+impl AcquisitionResult for ReentrantGuard {
     fn token(&self) -> Option<FencingToken> {
         self.guard.token()
     }

@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, task::Waker, time::Duration};
 
 use super::{
-    holders::{Held, Holders},
+    holders::{Holders, MemoryLease},
     members::Members,
 };
 use crate::{
@@ -20,16 +20,16 @@ pub(super) const PROVISIONAL: Duration = Duration::from_secs(1);
 /// A waiter loses its position if it has not polled for this time.
 const WAITER_LEASE: Duration = Duration::from_secs(30);
 
-pub(super) struct Entry {
+pub(super) struct LockEntry {
     pub(super) holders: Holders,
     /// The mode of all holders.
     mode: Mode,
-    pub(super) waiters: VecDeque<Waiter>,
+    pub(super) waiters: VecDeque<MemoryWaiter>,
     /// Only pools have members.
     pub(super) members: Option<Box<Members>>,
 }
 
-pub(super) struct Waiter {
+pub(super) struct MemoryWaiter {
     pub(super) lease_id: LeaseId,
     mode: Mode,
     ttl: Ttl,
@@ -41,21 +41,21 @@ pub(super) struct Waiter {
     pub(super) waker: Option<Waker>,
 }
 
-impl Entry {
-    pub(super) fn new(held: Held, mode: Mode) -> Self {
-        Entry { holders: Holders::One(held), mode, ..Self::free() }
+impl LockEntry {
+    pub(super) fn new(held: MemoryLease, mode: Mode) -> Self {
+        LockEntry { holders: Holders::One(held), mode, ..Self::free() }
     }
 
     pub(super) fn pool() -> Self {
-        Entry { mode: Mode::Member, members: Some(Box::new(Members::none())), ..Self::free() }
+        LockEntry { mode: Mode::Member, members: Some(Box::new(Members::none())), ..Self::free() }
     }
 
     pub(super) fn free() -> Self {
-        Entry { holders: Holders::None, mode: Mode::Exclusive, waiters: VecDeque::new(), members: None }
+        LockEntry { holders: Holders::None, mode: Mode::Exclusive, waiters: VecDeque::new(), members: None }
     }
 
     /// Returns the lease with this ID, unless it has expired.
-    pub(super) fn held_by(&mut self, lease_id: LeaseId, now: Mono) -> Option<&mut Held> {
+    pub(super) fn held_by(&mut self, lease_id: LeaseId, now: Mono) -> Option<&mut MemoryLease> {
         self.holders.get_mut(lease_id).filter(|held| held.expires > now)
     }
 
@@ -87,7 +87,7 @@ impl Entry {
         self.holders.remove(lease_id)
     }
 
-    pub(super) fn remove_waiter(&mut self, lease_id: LeaseId) -> Option<Waiter> {
+    pub(super) fn remove_waiter(&mut self, lease_id: LeaseId) -> Option<MemoryWaiter> {
         let place = self.waiters.iter().position(|waiter| waiter.lease_id == lease_id)?;
         self.waiters.remove(place)
     }
@@ -101,7 +101,7 @@ impl Entry {
         // New waiters are at the end.
         match self.waiters.iter_mut().rev().find(|waiter| waiter.lease_id == request.lease_id) {
             Some(waiter) => waiter.seen = now,
-            None => self.waiters.push_back(Waiter {
+            None => self.waiters.push_back(MemoryWaiter {
                 lease_id: request.lease_id,
                 mode: request.mode,
                 ttl: request.ttl,
@@ -139,11 +139,11 @@ impl Entry {
             let full = caller.take_if(|_| asks).map(|caller| caller.until(now));
             let claim = || now.after(waiter.ttl.duration().unwrap_or(PROVISIONAL).min(PROVISIONAL));
             after.woken.extend(waiter.waker.take().filter(|_| !asks));
-            let held = Held::new(token, waiter.lease_id, waiter.owner.clone(), now, full.unwrap_or_else(claim));
+            let held = MemoryLease::new(token, waiter.lease_id, waiter.owner.clone(), now, full.unwrap_or_else(claim));
             self.admit(held, waiter.mode, &waiter.choice);
         }
         if let Some(caller) = caller.filter(|caller| self.admits(caller.mode, &caller.choice)) {
-            let held = Held::new(token, caller.lease_id, caller.owner.clone(), now, caller.until(now));
+            let held = MemoryLease::new(token, caller.lease_id, caller.owner.clone(), now, caller.until(now));
             self.admit(held, caller.mode, &caller.choice);
         }
         after
@@ -162,7 +162,7 @@ impl Entry {
         }
     }
 
-    fn admit(&mut self, held: Held, mode: Mode, choice: &Choice) {
+    fn admit(&mut self, held: MemoryLease, mode: Mode, choice: &Choice) {
         self.mode = mode;
         if let Some(members) = &mut self.members {
             members.take(held.lease_id, choice, held.since);
@@ -175,7 +175,7 @@ impl Entry {
 #[derive(Default)]
 pub(super) struct After {
     woken: Vec<Waker>,
-    pub(super) gone: Vec<Waiter>,
+    pub(super) gone: Vec<MemoryWaiter>,
 }
 
 impl After {

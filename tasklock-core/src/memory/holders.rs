@@ -18,20 +18,20 @@ use crate::{
 pub(super) enum Holders {
     #[default]
     None,
-    One(Held),
+    One(MemoryLease),
     Several(Box<Several>),
 }
 
 /// There may be very many, so no frequent step visits all of them.
 pub(super) struct Several {
     /// In the order of their grants.
-    by_token: BTreeMap<FencingToken, Held>,
+    by_token: BTreeMap<FencingToken, MemoryLease>,
     tokens: HashMap<LeaseId, FencingToken>,
     /// No lease expires before this time.
     expires: Mono,
 }
 
-pub(super) struct Held {
+pub(super) struct MemoryLease {
     pub(super) lease_id: LeaseId,
     pub(super) token: FencingToken,
     owner: Owner,
@@ -52,7 +52,7 @@ impl Holders {
     }
 
     /// All leases, also the expired ones.
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Held> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &MemoryLease> {
         let (one, several) = match self {
             Holders::None => (None, None),
             Holders::One(held) => (Some(held), None),
@@ -61,11 +61,11 @@ impl Holders {
         one.into_iter().chain(several.into_iter().flatten())
     }
 
-    pub(super) fn live(&self, now: Mono) -> impl Iterator<Item = &Held> {
+    pub(super) fn live(&self, now: Mono) -> impl Iterator<Item = &MemoryLease> {
         self.iter().filter(move |held| held.expires > now)
     }
 
-    pub(super) fn get(&self, lease_id: LeaseId) -> Option<&Held> {
+    pub(super) fn get(&self, lease_id: LeaseId) -> Option<&MemoryLease> {
         match self {
             Holders::One(held) if held.lease_id == lease_id => Some(held),
             Holders::Several(several) => several.by_token.get(several.tokens.get(&lease_id)?),
@@ -73,7 +73,7 @@ impl Holders {
         }
     }
 
-    pub(super) fn get_mut(&mut self, lease_id: LeaseId) -> Option<&mut Held> {
+    pub(super) fn get_mut(&mut self, lease_id: LeaseId) -> Option<&mut MemoryLease> {
         match self {
             Holders::One(held) if held.lease_id == lease_id => Some(held),
             Holders::Several(several) => several.by_token.get_mut(several.tokens.get(&lease_id)?),
@@ -81,7 +81,7 @@ impl Holders {
         }
     }
 
-    pub(super) fn push(&mut self, held: Held) {
+    pub(super) fn push(&mut self, held: MemoryLease) {
         let mut several = match mem::take(self) {
             Holders::None => return *self = Holders::One(held),
             Holders::One(first) => {
@@ -129,10 +129,10 @@ impl Holders {
     }
 }
 
-impl Held {
+impl MemoryLease {
     pub(super) fn new(token: &mut u64, lease_id: LeaseId, owner: Owner, since: Mono, expires: Mono) -> Self {
         *token += 1;
-        Held { lease_id, token: FencingToken::new(*token), owner, since, expires, heard: since }
+        MemoryLease { lease_id, token: FencingToken::new(*token), owner, since, expires, heard: since }
     }
 
     pub(super) fn grant(&self) -> Grant {

@@ -14,7 +14,7 @@ const HAD: Duration = Duration::from_secs(24 * 3600);
 const LEAST_FORGOTTEN: usize = 1024;
 
 pub(super) struct Members {
-    all: HashMap<Arc<str>, Place>,
+    all: HashMap<Arc<str>, MemberState>,
     /// The first one has been free for the longest time.
     free: BTreeMap<u64, Arc<str>>,
     last_freed: u64,
@@ -26,7 +26,7 @@ pub(super) struct Members {
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum MemberState {
     /// The key of the member in `free`.
     Free(u64),
     Held(LeaseId),
@@ -68,8 +68,8 @@ impl Members {
     /// Returns the holder of this member. The outer `None` means that the pool has no such member.
     pub(super) fn holder(&self, member: &str) -> Option<Option<LeaseId>> {
         self.all.get(member).map(|place| match place {
-            Place::Free(_) => None,
-            Place::Held(lease_id) => Some(*lease_id),
+            MemberState::Free(_) => None,
+            MemberState::Held(lease_id) => Some(*lease_id),
         })
     }
 
@@ -92,7 +92,7 @@ impl Members {
         if let Choice::Last(name) = choice {
             self.remember(name, member.clone(), now);
         }
-        self.all.insert(member.clone(), Place::Held(lease_id));
+        self.all.insert(member.clone(), MemberState::Held(lease_id));
         self.held.insert(lease_id, member);
     }
 
@@ -100,7 +100,7 @@ impl Members {
     pub(super) fn give_back(&mut self, lease_id: LeaseId) {
         let Some(member) = self.held.remove(&lease_id) else { return };
         match self.all.get(&member) {
-            Some(Place::Held(holder)) if *holder == lease_id => self.insert_free(member),
+            Some(MemberState::Held(holder)) if *holder == lease_id => self.insert_free(member),
             _ => {}
         }
     }
@@ -120,7 +120,7 @@ impl Members {
 
     fn free_since(&self, member: &str) -> Option<u64> {
         match self.all.get(member) {
-            Some(Place::Free(since)) => Some(*since),
+            Some(MemberState::Free(since)) => Some(*since),
             _ => None,
         }
     }
@@ -132,7 +132,7 @@ impl Members {
         for member in members {
             if let hash_map::Entry::Vacant(vacant) = self.all.entry(member.clone()) {
                 match held.get(member) {
-                    Some(lease_id) => drop(vacant.insert(Place::Held(*lease_id))),
+                    Some(lease_id) => drop(vacant.insert(MemberState::Held(*lease_id))),
                     None => self.insert_free(member.clone()),
                 }
             }
@@ -140,7 +140,7 @@ impl Members {
     }
 
     fn remove(&mut self, member: &Arc<str>) {
-        if let Some(Place::Free(since)) = self.all.remove(member) {
+        if let Some(MemberState::Free(since)) = self.all.remove(member) {
             self.free.remove(&since);
         }
     }
@@ -148,7 +148,7 @@ impl Members {
     fn insert_free(&mut self, member: Arc<str>) {
         self.last_freed += 1;
         self.free.insert(self.last_freed, member.clone());
-        self.all.insert(member, Place::Free(self.last_freed));
+        self.all.insert(member, MemberState::Free(self.last_freed));
     }
 
     fn remember(&mut self, name: &Arc<str>, member: Arc<str>, now: Mono) {

@@ -55,8 +55,8 @@ use std::{
 use hashbrown::{HashTable, hash_table};
 
 use self::{
-    entry::{After, Entry, PROVISIONAL},
-    holders::Held,
+    entry::{After, LockEntry, PROVISIONAL},
+    holders::MemoryLease,
     values::Table,
 };
 use crate::{
@@ -80,11 +80,11 @@ use crate::{
 /// Locks between the tasks of one process, without a server. Clones share one store. The [module](self) describes how it works.
 #[derive(Clone)]
 pub struct MemoryLock {
-    store: Arc<Store>,
+    store: Arc<MemoryStore>,
     losses: Losses,
 }
 
-struct Store {
+struct MemoryStore {
     stripes: Stripes<LockTable>,
     clock: OnceLock<Clock>,
     /// Used only under the mutex of the key's stripe, so that no attempt passes a withdrawal.
@@ -93,13 +93,13 @@ struct Store {
     losses: Losses,
 }
 
-struct Slot {
+struct KeyEntry {
     key: Key,
-    entry: Entry,
+    entry: LockEntry,
 }
 
 struct LockTable {
-    slots: HashTable<Slot>,
+    slots: HashTable<KeyEntry>,
     /// The last fencing token of this stripe.
     token: u64,
 }
@@ -123,13 +123,13 @@ impl MemoryLock {
         let stripes = Stripes::new(|| LockTable { slots: HashTable::new(), token });
         let (clock, values) = (OnceLock::new(), Mutex::default());
         let (withdrawn, losses) = (Withdrawn::default(), Losses::default());
-        Self::over(Arc::new(Store { stripes, clock, withdrawn, values, losses }))
+        Self::over(Arc::new(MemoryStore { stripes, clock, withdrawn, values, losses }))
     }
 
     /// Returns the store with this name. It is shared by all callers in this process, and ends with its last clone.
     #[must_use]
     pub fn named(name: &str) -> Self {
-        static NAMED: LazyLock<Mutex<HashMap<String, Weak<Store>>>> = LazyLock::new(Mutex::default);
+        static NAMED: LazyLock<Mutex<HashMap<String, Weak<MemoryStore>>>> = LazyLock::new(Mutex::default);
         let mut named = lock(&NAMED);
         if let Some(store) = named.get(name).and_then(Weak::upgrade) {
             return Self::over(store);
@@ -140,7 +140,7 @@ impl MemoryLock {
         fresh
     }
 
-    fn over(store: Arc<Store>) -> Self {
+    fn over(store: Arc<MemoryStore>) -> Self {
         let losses = store.losses.clone();
         MemoryLock { store, losses }
     }
@@ -181,12 +181,12 @@ impl MemoryLock {
                 return Ok(AcquireReply::Busy(Busy::default()));
             }
             hash_table::Entry::Vacant(vacant) if request.mode == Mode::Member => {
-                &mut vacant.insert(Slot { key: request.key.clone(), entry: Entry::pool() }).into_mut().entry
+                &mut vacant.insert(KeyEntry { key: request.key.clone(), entry: LockEntry::pool() }).into_mut().entry
             }
             hash_table::Entry::Vacant(vacant) => {
-                let held = Held::new(token, request.lease_id, request.owner.clone(), now, request.until(now));
+                let held = MemoryLease::new(token, request.lease_id, request.owner.clone(), now, request.until(now));
                 let grant = held.grant();
-                vacant.insert(Slot { key: request.key.clone(), entry: Entry::new(held, request.mode) });
+                vacant.insert(KeyEntry { key: request.key.clone(), entry: LockEntry::new(held, request.mode) });
                 return Ok(AcquireReply::Granted(grant));
             }
             hash_table::Entry::Occupied(occupied) => &mut occupied.into_mut().entry,
@@ -254,7 +254,7 @@ impl MemoryLock {
         let mut stripe = self.store.stripes.of(&claim.key);
         let LockTable { slots, token } = &mut *stripe;
         let slot = slots.find_mut(claim.key.hash64(), |slot| slot.key == claim.key);
-        let Some(Slot { entry, .. }) = slot else { return RenewReply::NotHeld };
+        let Some(KeyEntry { entry, .. }) = slot else { return RenewReply::NotHeld };
         let waiters = u32::try_from(entry.waiters.len()).unwrap_or(u32::MAX);
         let Some(held) = entry.held_by(claim.lease_id, now) else { return RenewReply::NotHeld };
         held.heard = now;
@@ -272,7 +272,7 @@ impl MemoryLock {
         RenewReply::held(Validity::Until(expires), Some(held)).with_reserved(more).with_waiters(waiters)
     }
 
-    fn look<T>(&self, key: &Key, at: impl FnOnce(&Entry) -> T) -> Option<T> {
+    fn look<T>(&self, key: &Key, at: impl FnOnce(&LockEntry) -> T) -> Option<T> {
         let stripe = self.store.stripes.of(key);
         Some(at(&stripe.slots.find(key.hash64(), |slot| slot.key == *key)?.entry))
     }
@@ -281,7 +281,7 @@ impl MemoryLock {
         let now = self.now();
         let mut stripe = self.store.stripes.of(&request.key);
         let slot = stripe.slots.find_mut(request.key.hash64(), |slot| slot.key == request.key);
-        let Some(Slot { entry, .. }) = slot else { return Poll::Ready(WaitReply::Retry) };
+        let Some(KeyEntry { entry, .. }) = slot else { return Poll::Ready(WaitReply::Retry) };
         if let Some(held) = entry.held_by(request.lease_id, now) {
             (held.expires, held.heard) = (request.until(now), now);
             if let Some(grant) = entry.grant(request.lease_id) {
@@ -302,7 +302,7 @@ impl MemoryLock {
 }
 
 /// Returns the holder that blocks `request`, and the time until the next poll.
-fn busy(entry: &Entry, request: &Request, now: Mono) -> Busy {
+fn busy(entry: &LockEntry, request: &Request, now: Mono) -> Busy {
     let in_the_way = request.choice.named().and_then(|member| entry.holder_of(member)?);
     let holders = entry.holders.iter().filter(|held| in_the_way.is_none_or(|lease_id| lease_id == held.lease_id));
     let first = holders.min_by_key(|held| held.expires);
@@ -315,7 +315,7 @@ fn busy(entry: &Entry, request: &Request, now: Mono) -> Busy {
     busy.position(place.and_then(|place| u32::try_from(place).ok()).unwrap_or(0))
 }
 
-impl Drop for Store {
+impl Drop for MemoryStore {
     fn drop(&mut self) {
         let highest = self.stripes.iter().map(|stripe| stripe.token).max().unwrap_or(0);
         HIGHEST.fetch_max(highest, Ordering::Relaxed);
@@ -360,7 +360,7 @@ impl AsyncLock for MemoryLock {
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {
         let now = self.now();
-        let state = |entry: &Entry| {
+        let state = |entry: &LockEntry| {
             let mut holders = entry.holders.live(now).map(|held| Arc::new(held.holder(now)));
             let state = LockState::new(holders.next(), Some(entry.waiters.len() as u64));
             state.shared_with(holders.collect())
@@ -386,7 +386,7 @@ impl LockList for MemoryLock {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
         let number = from.and_then(|from| from.parse().ok()).unwrap_or(0);
         let stripes = &self.store.stripes;
-        let listed = |slot: &&Slot| !slot.key.is_pool() && slot.key.as_str().starts_with(prefix);
+        let listed = |slot: &&KeyEntry| !slot.key.is_pool() && slot.key.as_str().starts_with(prefix);
         let keys = stripes.at(number).slots.iter().filter(listed).map(|slot| slot.key.as_str().to_owned()).collect();
         let next = (number + 1 < stripes.len()).then(|| (number + 1).to_string());
         Box::pin(ready(Ok(Keys { keys, next })))
@@ -397,7 +397,7 @@ impl Revoke for MemoryLock {
     fn revoke<'a>(&'a self, key: &'a Key, seen: Option<LeaseId>) -> BoxFuture<'a, StepResult<bool>> {
         Box::pin(async move {
             let now = self.now();
-            let lease_ids = |entry: &Entry| {
+            let lease_ids = |entry: &LockEntry| {
                 let held = entry.holders.live(now).map(|held| held.lease_id);
                 held.filter(|lease_id| seen.is_none_or(|seen| seen == *lease_id)).collect()
             };

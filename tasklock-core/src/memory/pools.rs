@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{LockTable, MemoryLock, Slot, entry::Entry};
+use super::{KeyEntry, LockTable, MemoryLock, entry::LockEntry};
 use crate::{
     backend::{BoxFuture, Page, PoolChange, PoolStore, StepResult, pool_store::Health},
     holder::LockState,
@@ -17,7 +17,7 @@ impl PoolStore for MemoryLock {
             let mut stripe = self.store.stripes.of(pool);
             let LockTable { slots, token } = &mut *stripe;
             let slot = slots.entry(pool.hash64(), |slot| slot.key == *pool, |slot| slot.key.hash64());
-            let mut found = slot.or_insert_with(|| Slot { key: pool.clone(), entry: Entry::pool() });
+            let mut found = slot.or_insert_with(|| KeyEntry { key: pool.clone(), entry: LockEntry::pool() });
             let entry = &mut found.get_mut().entry;
             if let Some(members) = &mut entry.members {
                 members.change(change);
@@ -35,7 +35,7 @@ impl PoolStore for MemoryLock {
 
     fn scan<'a>(&'a self, pool: &'a Key, _: u64) -> BoxFuture<'a, StepResult<Page>> {
         Box::pin(async move {
-            let all = |entry: &Entry| entry.members.iter().flat_map(|members| members.iter().cloned()).collect();
+            let all = |entry: &LockEntry| entry.members.iter().flat_map(|members| members.iter().cloned()).collect();
             Ok(Page { members: self.look(pool, all).unwrap_or_default(), next: 0 })
         })
     }
@@ -47,7 +47,7 @@ impl PoolStore for MemoryLock {
     ) -> BoxFuture<'a, StepResult<Vec<Option<LockState>>>> {
         Box::pin(async move {
             let now = self.now();
-            let states = |entry: &Entry| {
+            let states = |entry: &LockEntry| {
                 let state = |member: &Arc<str>| {
                     let held = entry.holder_of(member)?.and_then(|lease_id| entry.holders.get(lease_id));
                     let held = held.filter(|held| held.expires > now);
@@ -62,7 +62,7 @@ impl PoolStore for MemoryLock {
     fn health<'a>(&'a self, pool: &'a Key) -> BoxFuture<'a, StepResult<Health>> {
         Box::pin(async move {
             let now = self.now();
-            let health = |entry: &Entry| {
+            let health = |entry: &LockEntry| {
                 let members = entry.members.as_ref()?;
                 let live = entry.holders.live(now).filter_map(|held| members.member_of(held.lease_id));
                 let locked = live.filter(|member| members.holder(member).is_some()).count();

@@ -17,10 +17,10 @@ use crate::{
 };
 
 /// Empty if nobody watches, so that a free lock in memory stays cheap.
-pub(crate) struct Acquisition<'a>(Option<Box<Watched<'a>>>);
+pub(crate) struct Acquisition<'a>(Option<Box<EndReport<'a>>>);
 
 /// Reports the end when it is dropped. So a call has one end, even if it is cancelled or panics.
-struct Watched<'a> {
+struct EndReport<'a> {
     reporter: &'a Reporter,
     keys: &'a [Key],
     clock: Clock,
@@ -31,7 +31,7 @@ struct Watched<'a> {
 }
 
 /// The result of an acquisition.
-pub(crate) trait Granted {
+pub(crate) trait AcquisitionResult {
     /// `None` for several keys.
     fn token(&self) -> Option<FencingToken>;
 }
@@ -40,12 +40,12 @@ impl<'a> Acquisition<'a> {
     #[inline]
     pub(crate) fn start(reporter: &'a Reporter, clock: &Clock, keys: &'a [Key]) -> Self {
         let is_watched = spans::may_be_enabled() || reporter.audience.is_present();
-        Acquisition(is_watched.then(|| Watched::start(reporter, *clock, keys)))
+        Acquisition(is_watched.then(|| EndReport::start(reporter, *clock, keys)))
     }
 
     /// Runs the call in the span, and reports its result.
     #[inline]
-    pub(crate) fn run<T: Granted, F: Future<Output = Result<T, LockError>>>(
+    pub(crate) fn run<T: AcquisitionResult, F: Future<Output = Result<T, LockError>>>(
         mut self,
         mut call: Pin<&mut F>,
     ) -> impl Future<Output = F::Output> {
@@ -56,34 +56,34 @@ impl<'a> Acquisition<'a> {
     }
 }
 
-impl<'a> Watched<'a> {
+impl<'a> EndReport<'a> {
     fn start(reporter: &'a Reporter, clock: Clock, keys: &'a [Key]) -> Box<Self> {
         let span = spans::acquire(reporter, keys);
         let since = reporter.audience.is_present().then(|| {
             reporter.audience.observe(&Observed::AcquireStarted { keys });
             clock.now()
         });
-        Box::new(Watched { reporter, keys, clock, since, span, outcome: AcquireOutcome::Cancelled })
+        Box::new(EndReport { reporter, keys, clock, since, span, outcome: AcquireOutcome::Cancelled })
     }
 
     #[inline(never)]
-    fn poll<T: Granted, F: Future<Output = Result<T, LockError>>>(
+    fn poll<T: AcquisitionResult, F: Future<Output = Result<T, LockError>>>(
         &mut self,
         call: Pin<&mut F>,
         cx: &mut Context<'_>,
     ) -> Poll<F::Output> {
         let result = ready!(self.span.in_scope(|| call.poll(cx)));
         self.outcome = result.as_ref().map_or_else(AcquireOutcome::of, |_| AcquireOutcome::Acquired);
-        if let Some(token) = result.as_ref().ok().and_then(Granted::token) {
+        if let Some(token) = result.as_ref().ok().and_then(AcquisitionResult::token) {
             self.span.record("token", token.get());
         }
         Poll::Ready(result)
     }
 }
 
-impl Drop for Watched<'_> {
+impl Drop for EndReport<'_> {
     fn drop(&mut self) {
-        let Watched { reporter, keys, clock, since, ref span, outcome } = *self;
+        let EndReport { reporter, keys, clock, since, ref span, outcome } = *self;
         spans::ended(span, outcome);
         if let Some(since) = since {
             reporter.audience.observe(&Observed::AcquireEnded { keys, waited: clock.now().since(since), outcome });

@@ -39,10 +39,10 @@ use crate::{error::LockError, locker::lease::Lease};
 type Item = Option<Result<Frame<Bytes>, BoxError>>;
 
 /// The `synchronized` call, which returns the last item of the stream.
-type Call = BoxFuture<'static, Result<Item, LockError>>;
+type StreamingCall = BoxFuture<'static, Result<Item, LockError>>;
 
 /// What the handler has returned.
-enum Reply<E> {
+enum HandlerReply<E> {
     /// An error, or a response with an empty body.
     Complete(Result<Response<LockBody>, E>),
     Streamed(Response<Frames>),
@@ -58,7 +58,7 @@ struct Frames {
 /// The body that the server receives in place of the handler's stream.
 struct Relay {
     /// `None` after the last item.
-    call: Option<Call>,
+    call: Option<StreamingCall>,
     frames: Frames,
     errors: Errors,
 }
@@ -75,7 +75,7 @@ where
     E: Send + 'static,
 {
     let (sender, reply) = oneshot::channel();
-    let call: Call = lock.synchronized(async move |lease| produce(handler(lease).await, sender).await).boxed();
+    let call: StreamingCall = lock.synchronized(async move |lease| produce(handler(lease).await, sender).await).boxed();
     let (reply, call) = match select(reply, call).await {
         Either::Left(replied) => replied,
         Either::Right((outcome, reply)) => {
@@ -85,11 +85,11 @@ where
         }
     };
     match reply {
-        Ok(Reply::Streamed(head)) => {
+        Ok(HandlerReply::Streamed(head)) => {
             let relay = |frames| LockBody::new(Relay { call: Some(call), frames, errors });
             Ok(Ok(head.map(relay)))
         }
-        Ok(Reply::Complete(response)) => call.await.map(|_| response),
+        Ok(HandlerReply::Complete(response)) => call.await.map(|_| response),
         // The handler was dropped before it returned, and the call has the reason.
         Err(_) => Err(call.await.err().unwrap_or(LockError::ShutDown)),
     }
@@ -98,17 +98,17 @@ where
 /// Passes the handler's response on, and returns its last item. This runs under the lock.
 ///
 /// A send fails only if the server has dropped the request, and then nobody needs the response.
-async fn produce<E>(response: Result<Response<LockBody>, E>, reply: oneshot::Sender<Reply<E>>) -> Item {
+async fn produce<E>(response: Result<Response<LockBody>, E>, reply: oneshot::Sender<HandlerReply<E>>) -> Item {
     let (head, body) = match response {
         Ok(response) if !response.body().is_end_stream() => response.into_parts(),
         complete => {
-            let _ = reply.send(Reply::Complete(complete));
+            let _ = reply.send(HandlerReply::Complete(complete));
             return None;
         }
     };
     let (sender, receiver) = mpsc::channel(1);
     let frames = Frames { receiver, remaining: body.size_hint() };
-    let _ = reply.send(Reply::Streamed(Response::from_parts(head, frames)));
+    let _ = reply.send(HandlerReply::Streamed(Response::from_parts(head, frames)));
     tokio::select! {
         biased;
         () = sender.closed() => None,

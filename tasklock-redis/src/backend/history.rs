@@ -12,7 +12,7 @@ const GENERATION: usize = 16_384;
 
 /// A place where a new master may still have a lease that has ended.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub(super) enum Target {
+pub(super) enum SweepTarget {
     /// Any lease of this client on this lock.
     Lock(Key),
     /// Any lease of this client in this pool.
@@ -21,9 +21,9 @@ pub(super) enum Target {
     Revoked(Key, String),
 }
 
-impl Target {
+impl SweepTarget {
     pub(super) fn key(&self) -> &Key {
-        let (Target::Lock(key) | Target::Pool(key) | Target::Revoked(key, _)) = self;
+        let (SweepTarget::Lock(key) | SweepTarget::Pool(key) | SweepTarget::Revoked(key, _)) = self;
         key
     }
 }
@@ -40,7 +40,7 @@ pub(super) struct History {
 #[derive(Default)]
 struct Generation {
     /// The slot of each target, and when its last lease would have expired.
-    targets: HashMap<Target, (Option<Slot>, Mono)>,
+    targets: HashMap<SweepTarget, (Option<Slot>, Mono)>,
     last_end: Option<Mono>,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Forgotten {
 }
 
 impl History {
-    pub(super) fn add(&mut self, target: Target, slot: Option<Slot>, lease_end: Mono, now: Mono) {
+    pub(super) fn add(&mut self, target: SweepTarget, slot: Option<Slot>, lease_end: Mono, now: Mono) {
         if self.newer.targets.len() >= GENERATION || self.older.last_end <= Some(now) {
             let dropped = mem::replace(&mut self.older, mem::take(&mut self.newer));
             self.forgotten.take_if(|forgotten| forgotten.last_end <= now);
@@ -76,7 +76,7 @@ impl History {
     }
 
     /// Returns each target with its slot, and the end of its leases. A target may appear twice.
-    pub(super) fn targets(&self) -> impl Iterator<Item = (&Target, Option<Slot>, Mono)> {
+    pub(super) fn targets(&self) -> impl Iterator<Item = (&SweepTarget, Option<Slot>, Mono)> {
         self.older.targets.iter().chain(&self.newer.targets).map(|(target, (slot, end))| (target, *slot, *end))
     }
 
@@ -96,7 +96,7 @@ mod tests {
     const TTL: Duration = Duration::from_secs(30);
 
     fn add(history: &mut History, number: usize, now: Mono) {
-        history.add(Target::Lock(Key::new(format!("app:{number}")).unwrap()), None, now.after(TTL), now);
+        history.add(SweepTarget::Lock(Key::new(format!("app:{number}")).unwrap()), None, now.after(TTL), now);
     }
 
     #[tokio::test]

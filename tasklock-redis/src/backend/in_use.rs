@@ -22,11 +22,11 @@ const SMALL: usize = 256;
 #[derive(Debug)]
 pub(crate) struct InUse {
     clock: Clock,
-    table: Mutex<Table>,
+    table: Mutex<LeaseTable>,
 }
 
 #[derive(Debug, Default)]
-struct Table {
+struct LeaseTable {
     /// When each entry expires. Core does not release a lease that is lost or is meant to expire.
     ends: HashMap<LeaseId, Mono>,
     /// The number of entries after the last removal of expired ones, or the lowest number since.
@@ -87,7 +87,7 @@ impl InUse {
         ttl.duration().map_or(Mono::NEVER, |ttl| self.clock.now().after(ttl.saturating_add(MARGIN)))
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, LeaseTable> {
         lock(&self.table)
     }
 }

@@ -20,13 +20,13 @@ use crate::layout::{OwnerKey, lease_id_of, slot::Slot};
 #[derive(Debug)]
 pub(crate) struct Inbox {
     clock: Clock,
-    waiters: Mutex<HashMap<LeaseId, Waiter>>,
+    waiters: Mutex<HashMap<LeaseId, Recipient>>,
     /// Revoked leases of this client.
     pub(crate) losses: Losses,
 }
 
 #[derive(Debug, Default)]
-struct Waiter {
+struct Recipient {
     /// In a cluster, the slot of the lock.
     slot: Option<Slot>,
     /// Grants with this token or a lower one are outdated: another lease had that token, or a revoked lease of this waiter.
@@ -56,7 +56,7 @@ impl Inbox {
         match self.waiters().entry(lease_id) {
             hash_map::Entry::Occupied(_) => true,
             hash_map::Entry::Vacant(vacant) => {
-                vacant.insert(Waiter { slot, ..Waiter::default() });
+                vacant.insert(Recipient { slot, ..Recipient::default() });
                 false
             }
         }
@@ -188,12 +188,12 @@ impl Inbox {
         self.waiters().len()
     }
 
-    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, Waiter>> {
+    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, Recipient>> {
         lock(&self.waiters)
     }
 }
 
-impl Waiter {
+impl Recipient {
     fn poll(&mut self, at: Mono) {
         self.poll_at = Some(at);
         self.wake();

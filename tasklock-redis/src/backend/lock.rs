@@ -25,7 +25,7 @@ use crate::{
     layout::{Client, OwnerKey, names_of, slot::Slot, slot_of},
     protocol::{
         format::FormatCheck,
-        step::{Action, Answer, Attempt, Step},
+        step::{Action, AttemptKind, LockAnswer, Step},
     },
 };
 
@@ -79,7 +79,7 @@ impl RedisLock {
         Step { slot: self.nodes.slot(|| owner.slot()), owner, action }
     }
 
-    pub(crate) fn new_acquire_step(&self, attempt: Attempt, request: &Request) -> StepResult<Step> {
+    pub(crate) fn new_acquire_step(&self, attempt: AttemptKind, request: &Request) -> StepResult<Step> {
         if !matches!(request.mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. }) {
             return Err(BackendError::fatal(format!("the redis backend does not know {:?}", request.mode)));
         }
@@ -116,23 +116,23 @@ impl RedisLock {
         &self,
         request: &Request,
         slot: Option<Slot>,
-        submit: impl Fn(Attempt) -> F,
+        submit: impl Fn(AttemptKind) -> F,
     ) -> StepResult<AcquireReply>
     where
-        F: Future<Output = StepResult<Answer>>,
+        F: Future<Output = StepResult<LockAnswer>>,
     {
         let kind = match request.intent {
-            Intent::Try => Attempt::Try,
-            Intent::Poll { .. } => Attempt::Poll,
-            _ => Attempt::Wait,
+            Intent::Try => AttemptKind::Try,
+            Intent::Poll { .. } => AttemptKind::Poll,
+            _ => AttemptKind::Wait,
         };
-        let may_wait = kind != Attempt::Try;
+        let may_wait = kind != AttemptKind::Try;
         let was_known = may_wait && self.inbox.add_waiter(request.lease_id, slot);
         let mut sent = self.clock.now();
         if may_wait && !self.nodes.is_subscribed(slot) {
-            if kind == Attempt::Wait {
-                let answer = submit(Attempt::Try).await?;
-                if !matches!(answer, Answer::Held { .. }) {
+            if kind == AttemptKind::Wait {
+                let answer = submit(AttemptKind::Try).await?;
+                if !matches!(answer, LockAnswer::Held { .. }) {
                     return self.reply_to(request, sent, was_known, answer);
                 }
             }
@@ -200,7 +200,7 @@ impl AsyncLock for RedisLock {
             if claim.in_doubt { Action::Withdraw { member } } else { Action::Leave { member, mode: claim.mode } };
         let step = self.new_step(&claim.key, action);
         match self.releases.send(claim, step.slot, self.nodes.submit(step)).await? {
-            Answer::Yes { .. } => Ok(ReleaseReply::Released),
+            LockAnswer::Yes { .. } => Ok(ReleaseReply::Released),
             _ => Ok(ReleaseReply::NotHeld),
         }
     }

@@ -19,7 +19,7 @@ use crate::{
     protocol::{
         pools::{MAX_MEMBERS, PoolStep, encode_choice, parse_acquisition},
         reply::text,
-        step::{Answer, Attempt},
+        step::{AttemptKind, LockAnswer},
     },
 };
 
@@ -28,7 +28,7 @@ const MAX_RENEWALS: usize = 64;
 
 impl RedisLock {
     /// Sends one request for a member of a pool.
-    pub(crate) async fn request_member(&self, attempt: Attempt, request: &Request) -> StepResult<Answer> {
+    pub(crate) async fn request_member(&self, attempt: AttemptKind, request: &Request) -> StepResult<LockAnswer> {
         let holder = self.client.member(request.lease_id).to_string();
         let ttl = millis(first_ttl(request.ttl)).to_string();
         let choice = encode_choice(&request.choice)?;
@@ -80,8 +80,8 @@ impl RedisLock {
 
     fn member_reply(&self, claim: &Claim, sent: Mono, answer: &Value) -> StepResult<RenewReply> {
         let answer = match *answer {
-            Value::Int(0) => Answer::No,
-            Value::Int(token) => Answer::Yes { token: u64::try_from(token).map_err(|_| unexpected_answer())? },
+            Value::Int(0) => LockAnswer::No,
+            Value::Int(token) => LockAnswer::Yes { token: u64::try_from(token).map_err(|_| unexpected_answer())? },
             _ => return Err(unexpected_answer()),
         };
         Ok(self.renew_reply(claim, sent, &answer))

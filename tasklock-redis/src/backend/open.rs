@@ -18,7 +18,7 @@ use crate::{
     connection::{
         cluster::Cluster,
         link::LinkEvent,
-        listener::{Notice, OnMessage},
+        listener::{Notification, OnMessage},
         node::Node,
         nodes::Nodes,
     },
@@ -90,17 +90,17 @@ impl RedisLock {
             let nodes = nodes.clone();
             let inbox = inbox.clone();
             let runtime = runtime.clone();
-            OnMessage(Arc::new(move |notice: Notice<'_>| {
+            OnMessage(Arc::new(move |notice: Notification<'_>| {
                 // Until the nodes are set, this client has sent no requests, so no message matters.
                 let nodes = nodes.get().and_then(Weak::upgrade);
                 match notice {
-                    Notice::Message(message) => {
+                    Notification::Message(message) => {
                         if let (Some(unwanted), Some(nodes)) = (inbox.deliver(message), nodes) {
                             runtime.spawn(release_unwanted(nodes, client, unwanted));
                         }
                     }
-                    Notice::Unsigned(slot) => inbox.poll_now(|waiters| waiters == slot),
-                    Notice::Unbound(slot) => {
+                    Notification::Unsigned(slot) => inbox.poll_now(|waiters| waiters == slot),
+                    Notification::Unbound(slot) => {
                         if let Some(nodes) = nodes {
                             inbox.poll_now(|waiters| waiters == slot);
                             nodes.subscription_ended();

@@ -26,20 +26,20 @@ use tokio::runtime::Handle;
 
 use crate::{
     backend::{
-        history::{Forgotten, History, Target},
+        history::{Forgotten, History, SweepTarget},
         in_use::InUse,
-        sweep::Sweep,
+        sweep::MasterSweep,
     },
     connection::{calls, nodes::Nodes},
     layout::{Client, OwnerKey, pattern_of_all, pool_in, slot::Slot},
-    protocol::step::Answer,
+    protocol::step::LockAnswer,
 };
 
 /// The pause after a failed repetition. A new master may refuse releases at first.
 const PAUSE: Duration = Duration::from_millis(500);
 
 /// Each with the time when its leases would have expired.
-type Targets = Vec<(Target, Mono)>;
+type Targets = Vec<(SweepTarget, Mono)>;
 
 /// Recent releases of this client.
 pub(crate) struct Releases {
@@ -49,14 +49,14 @@ pub(crate) struct Releases {
     client: Client,
     clock: Clock,
     pub(crate) in_use: InUse,
-    state: Mutex<State>,
+    state: Mutex<Repetitions>,
 }
 
 #[derive(Default)]
-struct State {
+struct Repetitions {
     history: History,
     /// The targets to sweep, each until its leases would have expired.
-    due: HashMap<Target, Mono>,
+    due: HashMap<SweepTarget, Mono>,
     /// Whether the forgotten targets are due, too.
     must_search: bool,
     /// How often the master has changed.
@@ -81,7 +81,7 @@ impl Releases {
         let master_changes = self.state().master_changes;
         let answer = call.await?;
         self.in_use.remove(claim.lease_id);
-        let target = if claim.mode == Mode::Member { Target::Pool } else { Target::Lock };
+        let target = if claim.mode == Mode::Member { SweepTarget::Pool } else { SweepTarget::Lock };
         self.remember(target(claim.key.clone()), slot, claim.ttl, master_changes);
         Ok(answer)
     }
@@ -92,19 +92,19 @@ impl Releases {
         self: &Arc<Self>,
         key: &Key,
         slot: Option<Slot>,
-        call: impl Future<Output = StepResult<Answer>> + Send,
+        call: impl Future<Output = StepResult<LockAnswer>> + Send,
     ) -> StepResult<bool> {
         let master_changes = self.state().master_changes;
-        let Answer::Revoked(lease_ids) = call.await? else { return Ok(false) };
+        let LockAnswer::Revoked(lease_ids) = call.await? else { return Ok(false) };
         // A value that is no record has no lease ID. Repeating its revocation would end the next lease.
         for lease_id in lease_ids.into_iter().filter(|lease_id| !lease_id.is_empty()) {
-            self.remember(Target::Revoked(key.clone(), lease_id), slot, Ttl::Never, master_changes);
+            self.remember(SweepTarget::Revoked(key.clone(), lease_id), slot, Ttl::Never, master_changes);
         }
         Ok(true)
     }
 
     /// `master_changes` is the number of changes before the release was sent.
-    fn remember(self: &Arc<Self>, target: Target, slot: Option<Slot>, ttl: Ttl, master_changes: u64) {
+    fn remember(self: &Arc<Self>, target: SweepTarget, slot: Option<Slot>, ttl: Ttl, master_changes: u64) {
         let now = self.clock.now();
         let lease_end = ttl.duration().map_or(Mono::NEVER, |ttl| now.after(ttl));
         let mut state = self.state();
@@ -120,8 +120,8 @@ impl Releases {
     /// Repeats the releases in these slots in the background, after a change of master.
     pub(crate) fn repeat(self: &Arc<Self>, has_new_master: impl Fn(Option<Slot>) -> bool) {
         let mut state = self.state();
-        let State { history, due, must_search, master_changes, .. } = &mut *state;
-        *master_changes = *master_changes + 1;
+        let Repetitions { history, due, must_search, master_changes, .. } = &mut *state;
+        *master_changes += 1;
         *must_search = true;
         for (target, _, lease_end) in history.targets().filter(|(_, slot, _)| has_new_master(*slot)) {
             mark(due, target.clone(), lease_end);
@@ -129,7 +129,7 @@ impl Releases {
         self.start_repeating(state);
     }
 
-    fn start_repeating(self: &Arc<Self>, mut state: MutexGuard<'_, State>) {
+    fn start_repeating(self: &Arc<Self>, mut state: MutexGuard<'_, Repetitions>) {
         if !mem::replace(&mut state.is_repeating, true) {
             drop(state);
             self.runtime.spawn(self.clone().repeat_due_releases());
@@ -168,7 +168,7 @@ impl Releases {
         let mut is_done = true;
         for part in targets.chunks(calls::MOST) {
             let Some(nodes) = self.nodes() else { break };
-            let sweep = Sweep { nodes, client: self.client, in_use: &self.in_use };
+            let sweep = MasterSweep { nodes, client: self.client, in_use: &self.in_use };
             let targets = part.iter();
             let failed = sweep.run(targets.map(|(target, _)| target).collect::<Vec<_>>()).await;
             for (target, lease_end) in part.iter().filter(|(target, _)| failed.contains(&target)) {
@@ -185,8 +185,8 @@ impl Releases {
         let mut from = None;
         let mut is_done = true;
         let target = |key: &String| {
-            let lock = OwnerKey::name_in(key).map(|name| Target::Lock(stored_key(&name)));
-            Some((lock.or_else(|| Some(Target::Pool(stored_key(&pool_in(key)?))))?, forgotten.last_end))
+            let lock = OwnerKey::name_in(key).map(|name| SweepTarget::Lock(stored_key(&name)));
+            Some((lock.or_else(|| Some(SweepTarget::Pool(stored_key(&pool_in(key)?))))?, forgotten.last_end))
         };
         while let Some(nodes) = self.nodes() {
             let page = nodes.scan(&pattern, from.as_deref()).await?;
@@ -203,12 +203,12 @@ impl Releases {
         self.nodes.get()?.upgrade()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, Repetitions> {
         lock(&self.state)
     }
 }
 
-fn mark(due: &mut HashMap<Target, Mono>, target: Target, lease_end: Mono) {
+fn mark(due: &mut HashMap<SweepTarget, Mono>, target: SweepTarget, lease_end: Mono) {
     due.entry(target).and_modify(|end| *end = lease_end.max(*end)).or_insert(lease_end);
 }
 

@@ -14,7 +14,7 @@ use tasklock_core::{
 use crate::{
     backend::lock::{RedisLock, first_ttl},
     layout::Record,
-    protocol::step::{Answer, HolderRecord},
+    protocol::step::{HolderRecord, LockAnswer},
 };
 
 /// How long a provisional grant lasts, and how long a silent waiter keeps its position. The script has the same values.
@@ -29,28 +29,28 @@ impl RedisLock {
         request: &Request,
         sent: Mono,
         was_known: bool,
-        answer: Answer,
+        answer: LockAnswer,
     ) -> StepResult<AcquireReply> {
         match answer {
-            Answer::Yes { token } | Answer::Member { token, .. } => {
+            LockAnswer::Yes { token } | LockAnswer::Member { token, .. } => {
                 if request.intent != Intent::Try {
                     self.inbox.note_granted(request.lease_id, was_known, token);
                 }
                 let grant = Self::grant(request, sent, token);
-                let Answer::Member { member, .. } = answer else { return Ok(AcquireReply::Granted(grant)) };
+                let LockAnswer::Member { member, .. } = answer else { return Ok(AcquireReply::Granted(grant)) };
                 Ok(AcquireReply::Granted(grant.of_member(member.into())))
             }
-            Answer::Withdrawn => {
+            LockAnswer::Withdrawn => {
                 self.inbox.forget(request.lease_id);
                 Err(BackendError::fatal("redis: this acquisition was withdrawn before"))
             }
-            Answer::No => Ok(AcquireReply::NoMember),
+            LockAnswer::No => Ok(AcquireReply::NoMember),
             answer => Ok(AcquireReply::Busy(self.busy_reply(request, &answer))),
         }
     }
 
-    pub(crate) fn busy_reply(&self, request: &Request, answer: &Answer) -> Busy {
-        let Answer::Held { holder, count, now, last, again: poll_in, .. } = answer else { return Busy::default() };
+    pub(crate) fn busy_reply(&self, request: &Request, answer: &LockAnswer) -> Busy {
+        let LockAnswer::Held { holder, count, now, last, again: poll_in, .. } = answer else { return Busy::default() };
         let record = Record::parse(&holder.record);
         if request.intent != Intent::Try {
             let token = last.or(record.as_ref().map(|record| record.token)).unwrap_or(0);
@@ -69,15 +69,15 @@ impl RedisLock {
         Busy::new(holder, Some(retry_in)).position(rank).needs_release(request.intent != Intent::Try)
     }
 
-    pub(crate) fn renew_reply(&self, claim: &Claim, sent: Mono, answer: &Answer) -> RenewReply {
+    pub(crate) fn renew_reply(&self, claim: &Claim, sent: Mono, answer: &LockAnswer) -> RenewReply {
         let until = Validity::Until(claim.ttl.duration().map_or(Mono::NEVER, |ttl| sent.after(ttl)));
         let held = |token| {
             self.releases.in_use.lasts(claim.lease_id, claim.ttl);
             RenewReply::held(until, Some(FencingToken::new(token)))
         };
         match *answer {
-            Answer::Yes { token } => held(token),
-            Answer::Reserved { token, first, waiters } => {
+            LockAnswer::Yes { token } => held(token),
+            LockAnswer::Reserved { token, first, waiters } => {
                 let reserved = claim.reserve.map(|count| ReservedTokens { first: FencingToken::new(first), count });
                 held(token).with_reserved(reserved).with_waiters(waiters)
             }
@@ -98,10 +98,10 @@ impl RedisLock {
     }
 }
 
-impl Answer {
+impl LockAnswer {
     /// Returns the state of the lock, from the answer to an inspection.
     pub(super) fn state(self) -> LockState {
-        let Answer::Held { holder, others, count, now, .. } = self else {
+        let LockAnswer::Held { holder, others, count, now, .. } = self else {
             return LockState::default();
         };
         let others = others.iter().filter_map(|other| other.holder(now)).collect();

@@ -6,7 +6,7 @@ use crate::{
     backend::lock::{RedisLock, first_ttl},
     connection::calls::MOST,
     error,
-    protocol::step::{Answer, Attempt},
+    protocol::step::{AttemptKind, LockAnswer},
 };
 
 impl AcquireAll for RedisLock {
@@ -19,7 +19,7 @@ impl AcquireAll for RedisLock {
             if let Some(first) = requests.first() {
                 self.refuse_later_format(&first.key).await?;
             }
-            let new_step = |request| self.new_acquire_step(Attempt::All, request);
+            let new_step = |request| self.new_acquire_step(AttemptKind::All, request);
             let steps = requests.iter().map(new_step).collect::<StepResult<Vec<_>>>()?;
             let in_use = &self.releases.in_use;
             let new: Vec<_> = requests.iter().filter(|r| in_use.add(r.lease_id, first_ttl(r.ttl))).collect();
@@ -29,16 +29,16 @@ impl AcquireAll for RedisLock {
             let answers = self.nodes.submit_together(&steps).await;
             for ((index, request), answer) in requests.iter().enumerate().zip(answers) {
                 match answer.map_err(|failed| error::rights::explain(failed, request.key.as_str()))? {
-                    Answer::Yes { token } => grants.push(Self::grant(request, sent, token)),
-                    Answer::Withdrawn => {
+                    LockAnswer::Yes { token } => grants.push(Self::grant(request, sent, token)),
+                    LockAnswer::Withdrawn => {
                         return Err(BackendError::fatal("redis: this acquisition was withdrawn before"));
                     }
-                    answer @ Answer::Held { .. } => busy.push((index, self.busy_reply(request, &answer))),
-                    Answer::No
-                    | Answer::Reserved { .. }
-                    | Answer::Member { .. }
-                    | Answer::Value(_)
-                    | Answer::Revoked(_) => {}
+                    answer @ LockAnswer::Held { .. } => busy.push((index, self.busy_reply(request, &answer))),
+                    LockAnswer::No
+                    | LockAnswer::Reserved { .. }
+                    | LockAnswer::Member { .. }
+                    | LockAnswer::Value(_)
+                    | LockAnswer::Revoked(_) => {}
                 }
             }
             if busy.is_empty() {

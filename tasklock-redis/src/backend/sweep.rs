@@ -9,41 +9,41 @@ use tasklock_core::{
 };
 
 use crate::{
-    backend::{history::Target, in_use::InUse},
+    backend::{history::SweepTarget, in_use::InUse},
     connection::nodes::Nodes,
     layout::{Client, OwnerKey, slot_of},
     protocol::{
         pools::{MAX_MEMBERS, PoolStep},
         reply::{odd, text},
-        step::{Action, Answer, Step},
+        step::{Action, LockAnswer, Step},
     },
 };
 
-pub(super) struct Sweep<'a> {
+pub(super) struct MasterSweep<'a> {
     pub(super) nodes: Arc<Nodes>,
     pub(super) client: Client,
     pub(super) in_use: &'a InUse,
 }
 
-impl Sweep<'_> {
+impl MasterSweep<'_> {
     /// Returns the targets that have failed, and may succeed later.
-    pub(super) async fn run<'t>(&self, targets: impl IntoIterator<Item = &'t Target>) -> Vec<&'t Target> {
+    pub(super) async fn run<'t>(&self, targets: impl IntoIterator<Item = &'t SweepTarget>) -> Vec<&'t SweepTarget> {
         let mut failed = Vec::new();
         let mut inspections = Vec::new();
         let mut endings = Vec::new();
         for target in targets {
             match target {
-                Target::Lock(key) => inspections.push((target, self.step(key, Action::Inspect))),
-                Target::Revoked(key, lease_id) => {
+                SweepTarget::Lock(key) => inspections.push((target, self.step(key, Action::Inspect))),
+                SweepTarget::Revoked(key, lease_id) => {
                     endings.push((target, self.step(key, Action::Revoke { lease_id: Some(lease_id.clone()) })));
                 }
-                Target::Pool(key) => {
+                SweepTarget::Pool(key) => {
                     failed.extend(self.pool(key).await.is_err_and(|error| error.is_retryable()).then_some(target));
                 }
             }
         }
         for (target, answer) in self.send(inspections, &mut failed).await {
-            let Answer::Held { holder, others, .. } = answer else { continue };
+            let LockAnswer::Held { holder, others, .. } = answer else { continue };
             for lease_id in others.iter().chain([&holder]).filter_map(|holder| self.ended(&holder.record)) {
                 let leave = Action::Leave { member: self.client.member(lease_id), mode: Mode::Exclusive };
                 endings.push((target, self.step(target.key(), leave)));
@@ -64,9 +64,9 @@ impl Sweep<'_> {
 
     async fn send<'t>(
         &self,
-        steps: Vec<(&'t Target, Step)>,
-        failed: &mut Vec<&'t Target>,
-    ) -> Vec<(&'t Target, Answer)> {
+        steps: Vec<(&'t SweepTarget, Step)>,
+        failed: &mut Vec<&'t SweepTarget>,
+    ) -> Vec<(&'t SweepTarget, LockAnswer)> {
         let (targets, steps): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
         let mut answers = Vec::new();
         for (target, answer) in targets.into_iter().zip(self.nodes.submit_all(steps).await) {

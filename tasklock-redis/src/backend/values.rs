@@ -8,7 +8,7 @@ use tasklock_core::{
 
 use crate::{
     backend::lock::{RedisLock, millis},
-    protocol::step::{Action, Answer, Condition},
+    protocol::step::{Action, Condition, LockAnswer},
 };
 
 impl ValueStore for RedisLock {
@@ -17,7 +17,7 @@ impl ValueStore for RedisLock {
             self.refuse_later_format(key).await?;
             let step = self.new_step(key, Action::Value);
             Ok(match self.nodes.submit(step).await? {
-                Answer::Value(value) => Some(value),
+                LockAnswer::Value(value) => Some(value),
                 _ => None,
             })
         })
@@ -31,7 +31,7 @@ impl ValueStore for RedisLock {
                 Some((value, ttl)) => Action::Change { when, ttl: millis(*ttl), value: value.clone() },
                 None => Action::Remove { when },
             };
-            Ok(matches!(self.nodes.submit(self.new_step(key, action)).await?, Answer::Yes { .. }))
+            Ok(matches!(self.nodes.submit(self.new_step(key, action)).await?, LockAnswer::Yes { .. }))
         })
     }
 

@@ -23,7 +23,7 @@ use crate::{
     },
     error,
     protocol::{
-        call::{Call, Few, ScriptStep},
+        call::{Few, ScriptCall, ScriptStep},
         step::Step,
     },
 };
@@ -106,7 +106,7 @@ impl<S: ScriptStep> Calls<S> {
     /// Sends one step to a node that is importing its slot. The step has a call of its own, because the other steps must not go
     /// there.
     pub(crate) async fn submit_asking(&self, step: S) -> StepResult<S::Answer> {
-        let call = Call { steps: &[step], asking: true };
+        let call = ScriptCall { steps: &[step], asking: true };
         only_answer(self.0.link.call(&[call]).await).await
     }
 
@@ -131,7 +131,7 @@ impl<S: ScriptStep> Calls<S> {
 
     /// Sends these steps in a call of their own, and returns one answer for each, in order.
     pub(crate) async fn submit_together(&self, steps: &[S]) -> Vec<StepResult<S::Answer>> {
-        let answers = self.0.link.call(&[Call { steps, asking: false }]).await;
+        let answers = self.0.link.call(&[ScriptCall { steps, asking: false }]).await;
         if answers.iter().any(|answer| answer.error().is_some_and(error::crosses_slots)) {
             self.0.link.note_slots();
         }
@@ -148,7 +148,7 @@ impl<S: ScriptStep> Clone for Calls<S> {
 impl<S: ScriptStep> Shared<S> {
     async fn send(&self, steps: &[S]) -> Answers<S> {
         let split = |together: fn(&S, &S) -> bool| -> Few<_> {
-            steps.chunk_by(together).map(|steps| Call { steps, asking: false }).collect()
+            steps.chunk_by(together).map(|steps| ScriptCall { steps, asking: false }).collect()
         };
         if !self.link.has_slots() {
             // Without slots, all steps fit into one call.
@@ -163,7 +163,7 @@ impl<S: ScriptStep> Shared<S> {
     }
 
     /// Returns a lane for the caller itself, if no call is in progress.
-    fn first_lane(self: &Arc<Self>) -> Option<Lane<S>> {
+    fn first_lane(self: &Arc<Self>) -> Option<CallLane<S>> {
         let mut traffic = self.traffic();
         if traffic.in_progress == 0 { self.lane(&mut traffic) } else { None }
     }
@@ -180,10 +180,10 @@ impl<S: ScriptStep> Shared<S> {
     }
 
     /// Starts a further call, if the limit allows it.
-    fn lane(self: &Arc<Self>, traffic: &mut Traffic<S>) -> Option<Lane<S>> {
+    fn lane(self: &Arc<Self>, traffic: &mut Traffic<S>) -> Option<CallLane<S>> {
         let free = traffic.in_progress < LANES;
         traffic.in_progress += usize::from(free);
-        free.then(|| Lane { calls: self.clone(), used: true })
+        free.then(|| CallLane { calls: self.clone(), used: true })
     }
 
     fn traffic(&self) -> MutexGuard<'_, Traffic<S>> {
@@ -255,13 +255,13 @@ fn take<S: ScriptStep>(queue: &mut VecDeque<Group<S>>, room: usize, next: &mut V
 
 /// The right to have a call in progress. When a lane is dropped, a new task continues with the queue. Thus no queued step depends
 /// on the caller of another one.
-struct Lane<S: ScriptStep> {
+struct CallLane<S: ScriptStep> {
     calls: Arc<Shared<S>>,
     /// If this is false when the lane is dropped, the runtime has shut down and accepts no tasks.
     used: bool,
 }
 
-impl<S: ScriptStep> Lane<S> {
+impl<S: ScriptStep> CallLane<S> {
     async fn carry(mut self) {
         self.used = true;
         loop {
@@ -288,12 +288,12 @@ impl<S: ScriptStep> Lane<S> {
     }
 }
 
-impl<S: ScriptStep> Drop for Lane<S> {
+impl<S: ScriptStep> Drop for CallLane<S> {
     fn drop(&mut self) {
         let mut traffic = self.calls.traffic();
         if self.used && !(traffic.waiting.is_empty() && traffic.renewals.is_empty()) {
             drop(traffic);
-            self.calls.runtime.spawn(Lane { calls: self.calls.clone(), used: false }.carry());
+            self.calls.runtime.spawn(CallLane { calls: self.calls.clone(), used: false }.carry());
             return;
         }
         traffic.in_progress -= 1;

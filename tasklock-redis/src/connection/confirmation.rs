@@ -26,18 +26,18 @@ use tokio::{
 use crate::{config::replicas::Replicas, error, protocol::call::Few};
 
 /// The outcome of a `WAIT`, once there is one.
-type Outcome = Option<StepResult<()>>;
+type WaitOutcome = Option<StepResult<()>>;
 
 /// Sends `WAIT` on one connection, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Confirmer {
-    requests: mpsc::UnboundedSender<watch::Sender<Outcome>>,
+    requests: mpsc::UnboundedSender<watch::Sender<WaitOutcome>>,
     _task: JoinSet<()>,
 }
 
 /// Receives the outcome of a `WAIT` that is sent after its creation.
 #[derive(Clone, Debug)]
-pub(crate) struct Confirmation(watch::Receiver<Outcome>);
+pub(crate) struct Confirmation(watch::Receiver<WaitOutcome>);
 
 /// The master's answer to a step, with the confirmation that it needs.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Confirmer {
         replicas: Replicas,
         broken: Arc<Notify>,
     ) -> Self {
-        let (requests, mut received) = mpsc::unbounded_channel::<watch::Sender<Outcome>>();
+        let (requests, mut received) = mpsc::unbounded_channel::<watch::Sender<WaitOutcome>>();
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut covered = Vec::new();

@@ -19,7 +19,7 @@ use crate::{
     error,
     layout::slot::Slot,
     protocol::{
-        call::{Call, Few, ScriptStep},
+        call::{Few, ScriptCall, ScriptStep},
         reply,
     },
 };
@@ -33,7 +33,7 @@ const SCANNED: usize = 1000;
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) server: Server,
-    state: Mutex<State>,
+    state: Mutex<LinkState>,
     /// Whether the server turned out to belong to a cluster, although its address does not say so.
     has_slots: AtomicBool,
 }
@@ -46,7 +46,7 @@ pub(crate) enum LinkEvent {
 }
 
 #[derive(Debug)]
-enum State {
+enum LinkState {
     Open(Arc<Session>),
     /// The connections are being replaced, because of this error.
     Broken(BackendError),
@@ -59,13 +59,13 @@ impl Link {
         let session = server.connect(commands).await?;
         Ok(Arc::new(Link {
             server,
-            state: Mutex::new(State::Open(Arc::new(session))),
+            state: Mutex::new(LinkState::Open(Arc::new(session))),
             has_slots: AtomicBool::new(false),
         }))
     }
 
     /// Calls the script, and returns one answer for each step, in order.
-    pub(crate) async fn call<S: ScriptStep>(&self, calls: &[Call<'_, S>]) -> Few<Tentative<S::Answer>> {
+    pub(crate) async fn call<S: ScriptStep>(&self, calls: &[ScriptCall<'_, S>]) -> Few<Tentative<S::Answer>> {
         let session = match self.session() {
             Ok(session) => session,
             Err(error) => {
@@ -162,7 +162,7 @@ impl Link {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        matches!(*self.state(), State::Open(_))
+        matches!(*self.state(), LinkState::Open(_))
     }
 
     /// Replaces the connections when they end, until the future is dropped. Calls `on_link_event` for each change.
@@ -172,7 +172,7 @@ impl Link {
             let opened = tokio::time::Instant::now();
             let why = session.watch().await;
             tracing::warn!(target: "tasklock", backend = "redis", address = self.address(), "connection lost: {why}");
-            if !self.replace(State::Broken(BackendError::transient(format!("redis: {why}")))) {
+            if !self.replace(LinkState::Broken(BackendError::transient(format!("redis: {why}")))) {
                 return;
             }
             session.left.store(true, Ordering::Release);
@@ -183,7 +183,7 @@ impl Link {
                 tokio::time::sleep(PAUSES.1 / 4).await;
             }
             let Some(session) = self.reconnect().await else { return };
-            if !self.replace(State::Open(Arc::new(session))) {
+            if !self.replace(LinkState::Open(Arc::new(session))) {
                 return;
             }
             on_link_event(LinkEvent::Reopened);
@@ -206,7 +206,7 @@ impl Link {
                 has_warned = true;
             }
             // Every error may be temporary: an operator changes the password, or the server starts.
-            if !self.replace(State::Broken(error.to_transient())) {
+            if !self.replace(LinkState::Broken(error.to_transient())) {
                 return None;
             }
             pauses.wait().await;
@@ -219,21 +219,21 @@ impl Link {
     }
 
     pub(crate) fn close(&self) {
-        self.replace(State::Closed);
+        self.replace(LinkState::Closed);
     }
 
     fn session(&self) -> StepResult<Arc<Session>> {
         match &*self.state() {
-            State::Open(session) => Ok(session.clone()),
-            State::Broken(why) => Err(why.clone()),
-            State::Closed => Err(BackendError::fatal("redis: the connection was closed")),
+            LinkState::Open(session) => Ok(session.clone()),
+            LinkState::Broken(why) => Err(why.clone()),
+            LinkState::Closed => Err(BackendError::fatal("redis: the connection was closed")),
         }
     }
 
     /// Returns `false` if the link was closed before.
-    fn replace(&self, state: State) -> bool {
+    fn replace(&self, state: LinkState) -> bool {
         let mut current = self.state();
-        if matches!(*current, State::Closed) {
+        if matches!(*current, LinkState::Closed) {
             return false;
         }
         *current = state;
@@ -262,7 +262,7 @@ impl Link {
         error::failed(e)
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, LinkState> {
         lock(&self.state)
     }
 }

@@ -19,11 +19,11 @@ use crate::layout::{slot::Slot, slot_of_inbox};
 /// Receives the notifications of a server, in the task that reads the connection. Another task would have to wake up first, which
 /// delays each grant.
 #[derive(Clone)]
-pub(crate) struct OnMessage(pub(crate) Arc<dyn Fn(Notice<'_>) + Send + Sync>);
+pub(crate) struct OnMessage(pub(crate) Arc<dyn Fn(Notification<'_>) + Send + Sync>);
 
 /// A notification of a server.
 #[derive(Debug)]
-pub(crate) enum Notice<'a> {
+pub(crate) enum Notification<'a> {
     Message(&'a str),
     /// The subscription to this slot has ended.
     Unbound(Slot),
@@ -67,18 +67,20 @@ pub(crate) fn listener(
         let slot = |channel: &[u8]| slot_of_inbox(&String::from_utf8_lossy(channel));
         match (push.kind, push.data.as_slice()) {
             (PushKind::Message, [_, Value::BulkString(message)]) => {
-                (on_message.0)(Notice::Message(&String::from_utf8_lossy(message)));
+                (on_message.0)(Notification::Message(&String::from_utf8_lossy(message)));
             }
             (PushKind::SMessage, [Value::BulkString(channel), Value::BulkString(message)]) => {
                 let message = String::from_utf8_lossy(message);
                 match (message.split_once(' '), slot(channel)) {
-                    (Some((by, message)), _) if node.as_deref() == Some(by) => (on_message.0)(Notice::Message(message)),
+                    (Some((by, message)), _) if node.as_deref() == Some(by) => {
+                        (on_message.0)(Notification::Message(message))
+                    }
                     (Some((by, _)), Some(slot)) if by == "?" || node.is_none() => {
-                        (on_message.0)(Notice::Unsigned(slot))
+                        (on_message.0)(Notification::Unsigned(slot))
                     }
                     // A replica forwards the message of its master. The master did not find this client subscribed, and has
                     // granted the lock to another waiter.
-                    (_, Some(slot)) => (on_message.0)(Notice::Unbound(slot)),
+                    (_, Some(slot)) => (on_message.0)(Notification::Unbound(slot)),
                     _ => {}
                 }
             }
@@ -88,7 +90,7 @@ pub(crate) fn listener(
             (PushKind::SUnsubscribe, [Value::BulkString(channel), ..]) => {
                 if let Some(slot) = slot(channel) {
                     bound.slots().remove(&slot);
-                    (on_message.0)(Notice::Unbound(slot));
+                    (on_message.0)(Notification::Unbound(slot));
                 }
             }
             (PushKind::Disconnection | PushKind::Unsubscribe, _) => broken.notify_one(),
@@ -107,7 +109,7 @@ mod tests {
     fn messages_of_an_old_session_are_ignored() {
         let (messages, left) = (Arc::new(Mutex::new(0)), Arc::new(AtomicBool::new(false)));
         let count = messages.clone();
-        let on_message = OnMessage(Arc::new(move |_: Notice<'_>| *count.lock().unwrap() += 1));
+        let on_message = OnMessage(Arc::new(move |_: Notification<'_>| *count.lock().unwrap() += 1));
         let hear = listener(on_message, Arc::default(), Arc::default(), left.clone(), None);
         let text = |text: &str| Value::BulkString(text.into());
         let push = || PushInfo { kind: PushKind::Message, data: vec![text("inbox"), text("granted")] };

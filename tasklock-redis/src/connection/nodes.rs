@@ -10,11 +10,11 @@ use crate::{
     error::rights,
     layout::{INBOX, Marker, slot::Slot},
     protocol::{
-        call::Call,
+        call::ScriptCall,
         format::Reading,
         pools::PoolStep,
         reply::odd,
-        step::{Answer, Step},
+        step::{LockAnswer, Step},
     },
 };
 
@@ -41,7 +41,7 @@ impl Nodes {
     }
 
     /// Sends one step.
-    pub(crate) async fn submit(&self, step: Step) -> StepResult<Answer> {
+    pub(crate) async fn submit(&self, step: Step) -> StepResult<LockAnswer> {
         let owner = step.owner.clone();
         let answer = match self {
             Nodes::One(node) => node.calls.submit(step).await,
@@ -55,7 +55,7 @@ impl Nodes {
     pub(crate) async fn call(&self, step: &PoolStep) -> StepResult<Value> {
         let steps = slice::from_ref(step);
         let mut answers = match self {
-            Nodes::One(node) => confirmed(node.link.call(&[Call { steps, asking: false }]).await).await,
+            Nodes::One(node) => confirmed(node.link.call(&[ScriptCall { steps, asking: false }]).await).await,
             Nodes::Cluster(cluster) => cluster.call(steps).await?,
         };
         answers.pop().unwrap_or_else(odd)
@@ -65,7 +65,7 @@ impl Nodes {
     pub(crate) async fn call_each(&self, calls: Vec<Vec<PoolStep>>) -> Vec<StepResult<Value>> {
         match self {
             Nodes::One(node) => {
-                let calls: Vec<_> = calls.iter().map(|steps| Call { steps, asking: false }).collect();
+                let calls: Vec<_> = calls.iter().map(|steps| ScriptCall { steps, asking: false }).collect();
                 confirmed(node.link.call(&calls).await).await
             }
             Nodes::Cluster(cluster) => cluster.call_each(calls).await,
@@ -73,7 +73,7 @@ impl Nodes {
     }
 
     /// Sends these steps in one call. Fails in a cluster, where their locks may be on different servers.
-    pub(crate) async fn submit_together(&self, steps: &[Step]) -> Vec<StepResult<Answer>> {
+    pub(crate) async fn submit_together(&self, steps: &[Step]) -> Vec<StepResult<LockAnswer>> {
         match self {
             Nodes::One(node) => node.calls.submit_together(steps).await,
             Nodes::Cluster(_) => {
@@ -142,7 +142,7 @@ impl Nodes {
     }
 
     /// Sends these steps, and returns one answer for each, in order.
-    pub(crate) async fn submit_all(&self, steps: Vec<Step>) -> Vec<StepResult<Answer>> {
+    pub(crate) async fn submit_all(&self, steps: Vec<Step>) -> Vec<StepResult<LockAnswer>> {
         match self {
             Nodes::One(node) => node.calls.submit_all(steps).await,
             Nodes::Cluster(cluster) => cluster.submit_all(steps).await,

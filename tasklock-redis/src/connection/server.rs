@@ -29,7 +29,7 @@ use crate::{
 
 #[derive(Clone, Debug)]
 pub(crate) struct Server {
-    place: Place,
+    place: Location,
     /// The channels to subscribe to at the start. The first one belongs to this client.
     inbox: Vec<String>,
     pub(crate) role: Role,
@@ -48,7 +48,7 @@ pub(crate) enum Role {
 }
 
 #[derive(Clone, Debug)]
-enum Place {
+enum Location {
     Fixed(Endpoint),
     /// The master that the sentinels name at each connection attempt.
     Watched(Arc<Sentinel>),
@@ -75,7 +75,7 @@ impl RedisConfig {
         on_message: OnMessage,
         warnings: Arc<Warnings>,
     ) -> Result<Server, LockError> {
-        let single = |endpoint| (Place::Fixed(endpoint), Role::Single);
+        let single = |endpoint| (Location::Fixed(endpoint), Role::Single);
         let (place, role) = match &self.source {
             Source::Client(client, _) => {
                 single(Endpoint { login: Login::default(), ..self.endpoint(Dial::Client(client.clone())) })
@@ -83,7 +83,9 @@ impl RedisConfig {
             Source::Server(address) => single(Endpoint { address: self.shown.clone(), ..self.endpoint_at(address)? }),
             Source::Socket(path) => single(self.endpoint(Dial::Socket(Socket::Unix(path.clone()), self.database))),
             Source::Cluster(_) => return Err(self.shown.wrong("is a cluster").into()),
-            Source::Sentinel(sentinels) => (Place::Watched(Arc::new(Sentinel::new(&self, sentinels)?)), Role::Watched),
+            Source::Sentinel(sentinels) => {
+                (Location::Watched(Arc::new(Sentinel::new(&self, sentinels)?)), Role::Watched)
+            }
         };
         Ok(Server { place, inbox, role, replicas: self.awaited_replicas(), on_message, warnings })
     }
@@ -96,7 +98,7 @@ impl RedisConfig {
         on_message: OnMessage,
         warnings: Arc<Warnings>,
     ) -> StepResult<Server> {
-        let place = Place::Fixed(self.endpoint_at(address)?);
+        let place = Location::Fixed(self.endpoint_at(address)?);
         Ok(Server {
             place,
             inbox: vec![inbox],
@@ -111,15 +113,15 @@ impl RedisConfig {
 impl Server {
     pub(crate) fn address(&self) -> &Shown {
         match &self.place {
-            Place::Fixed(endpoint) => &endpoint.address,
-            Place::Watched(sentinel) => &sentinel.config.shown,
+            Location::Fixed(endpoint) => &endpoint.address,
+            Location::Watched(sentinel) => &sentinel.config.shown,
         }
     }
 
     /// Returns the address, unless sentinels or the other nodes of a cluster have named the server.
     pub(crate) fn single_endpoint(&self) -> Option<&Endpoint> {
         match &self.place {
-            Place::Fixed(endpoint) if self.role == Role::Single => Some(endpoint),
+            Location::Fixed(endpoint) if self.role == Role::Single => Some(endpoint),
             _ => None,
         }
     }
@@ -127,15 +129,15 @@ impl Server {
     /// Opens both connections, and subscribes to the channels.
     pub(crate) async fn connect(&self, commands: Option<MultiplexedConnection>) -> StepResult<Session> {
         let (login, timeout) = match &self.place {
-            Place::Fixed(endpoint) => (&endpoint.login, endpoint.timeout),
-            Place::Watched(sentinel) => (&sentinel.config.login, sentinel.config.reply_timeout()),
+            Location::Fixed(endpoint) => (&endpoint.login, endpoint.timeout),
+            Location::Watched(sentinel) => (&sentinel.config.login, sentinel.config.reply_timeout()),
         };
         // A provider has a time limit of its own.
         let credentials = login.credentials().await?;
         let made = async {
             let sentinel = match &self.place {
-                Place::Fixed(endpoint) => return self.open(endpoint, credentials, commands).await,
-                Place::Watched(sentinel) => sentinel,
+                Location::Fixed(endpoint) => return self.open(endpoint, credentials, commands).await,
+                Location::Watched(sentinel) => sentinel,
             };
             let master = sentinel.master().await?;
             let mut session = self.open(&sentinel.endpoint_of(&master)?, credentials, commands).await?;

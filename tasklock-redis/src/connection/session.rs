@@ -26,7 +26,7 @@ use crate::{
     },
     error,
     layout::slot::Slot,
-    protocol::call::{Call, Few, ScriptForm, ScriptStep},
+    protocol::call::{Few, ScriptCall, ScriptForm, ScriptStep},
 };
 
 /// Time between two `PING` commands.
@@ -68,7 +68,7 @@ impl Session {
     }
 
     /// Returns one reply for each call, in order.
-    pub(crate) async fn run_script<S: ScriptStep>(&self, calls: &[Call<'_, S>]) -> Few<RedisResult<Value>> {
+    pub(crate) async fn run_script<S: ScriptStep>(&self, calls: &[ScriptCall<'_, S>]) -> Few<RedisResult<Value>> {
         let by_hash = ScriptForm { is_whole: false, awaits_replicas: self.confirmer.is_some() };
         let mut replies = self.send(calls.iter().collect(), by_hash).await;
         let unknown = calls.iter().zip(&replies).filter(|(_, reply)| lacks_script(reply));
@@ -85,8 +85,8 @@ impl Session {
     }
 
     /// Sends these calls together, and returns their replies in order.
-    async fn send<S: ScriptStep>(&self, calls: Few<&Call<'_, S>>, form: ScriptForm) -> Few<RedisResult<Value>> {
-        if let [Call { steps, asking: false }] = calls.as_slice() {
+    async fn send<S: ScriptStep>(&self, calls: Few<&ScriptCall<'_, S>>, form: ScriptForm) -> Few<RedisResult<Value>> {
+        if let [ScriptCall { steps, asking: false }] = calls.as_slice() {
             return Few::from_buf([self.commands.query(&S::command(steps, form)).await]);
         }
         let mut together = redis::pipe();

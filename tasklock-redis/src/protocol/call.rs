@@ -78,13 +78,13 @@ impl Script {
 
 /// Steps that share a call.
 #[derive(Debug)]
-pub(crate) struct Call<'a, S> {
+pub(crate) struct ScriptCall<'a, S> {
     pub(crate) steps: &'a [S],
     /// Whether the call goes to a node that is importing the slot.
     pub(crate) asking: bool,
 }
 
-impl<S: ScriptStep> Call<'_, S> {
+impl<S: ScriptStep> ScriptCall<'_, S> {
     /// Splits the reply, and returns each step with its answer.
     pub(crate) fn answers(&self, reply: StepResult<Value>) -> impl Iterator<Item = (&S, StepResult<S::Answer>)> {
         let mut values = reply.map(|reply| match reply {

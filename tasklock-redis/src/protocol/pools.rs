@@ -35,7 +35,7 @@ use crate::{
         call::{Script, ScriptForm, ScriptStep},
         reply::text,
         scripts,
-        step::{Answer, parse_state},
+        step::{LockAnswer, parse_state},
     },
 };
 
@@ -67,7 +67,7 @@ impl ScriptStep for PoolStep {
     /// `scripts/pool_replicas.lua` makes each of these steps write. The confirmation of `swap` also covers its stages.
     fn needs_confirmation(&self, answer: &Value) -> bool {
         match self.name.as_str() {
-            "try" | "wait" | "poll" => matches!(parse_acquisition(answer), Some(Answer::Member { .. })),
+            "try" | "wait" | "poll" => matches!(parse_acquisition(answer), Some(LockAnswer::Member { .. })),
             "renew" => *answer != Value::Int(0),
             name => matches!(name, "extend" | "shrink" | "swap"),
         }
@@ -114,13 +114,13 @@ pub(crate) fn encode_choice(choice: &Choice) -> StepResult<String> {
     }
 }
 
-pub(crate) fn parse_acquisition(answer: &Value) -> Option<Answer> {
+pub(crate) fn parse_acquisition(answer: &Value) -> Option<LockAnswer> {
     match answer {
-        Value::Int(-1) => Some(Answer::Withdrawn),
-        Value::Int(-2) => Some(Answer::No),
+        Value::Int(-1) => Some(LockAnswer::Withdrawn),
+        Value::Int(-2) => Some(LockAnswer::No),
         Value::Array(parts) => match parts.as_slice() {
             [Value::Int(token), member] => {
-                Some(Answer::Member { token: u64::try_from(*token).ok()?, member: text(member)? })
+                Some(LockAnswer::Member { token: u64::try_from(*token).ok()?, member: text(member)? })
             }
             parts => parse_state(parts),
         },

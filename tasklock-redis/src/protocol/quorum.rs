@@ -57,7 +57,7 @@ pub(crate) struct Rules {
 
 /// One atomic step on one lock at one node.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
+pub(crate) struct NodeStep {
     pub(crate) rules: Rules,
     pub(crate) kind: StepKind,
     pub(crate) vote: VoteKey,
@@ -117,7 +117,7 @@ impl StepKind {
 
 /// A node's answer.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum NodeAnswer {
     Yes,
     No,
     /// The answer to `Inspect`, and to a request for a vote that the node does not give.
@@ -156,17 +156,17 @@ impl VoteState {
     }
 }
 
-impl Step {
+impl NodeStep {
     /// Returns whether this step repeats the other one.
-    pub(crate) fn is_repetition_of(&self, other: &Step) -> bool {
+    pub(crate) fn is_repetition_of(&self, other: &NodeStep) -> bool {
         (self.kind, self.lease_id, self.ballot) == (other.kind, other.lease_id, other.ballot)
             && self.vote.0 == other.vote.0
             && self.waiter.is_some() == other.waiter.is_some()
     }
 }
 
-impl ScriptStep for Step {
-    type Answer = Answer;
+impl ScriptStep for NodeStep {
+    type Answer = NodeAnswer;
 
     /// A withdrawal must follow the request for its vote.
     const MAY_OVERTAKE: bool = false;
@@ -198,26 +198,26 @@ impl ScriptStep for Step {
         cmd
     }
 
-    fn answer(&self, value: Value) -> Option<StepResult<Answer>> {
+    fn answer(&self, value: Value) -> Option<StepResult<NodeAnswer>> {
         parse(value)
     }
 }
 
-fn parse(value: Value) -> Option<StepResult<Answer>> {
+fn parse(value: Value) -> Option<StepResult<NodeAnswer>> {
     if let Some(message) = failure(&value) {
         return Some(Err(error::server_error(&message)));
     }
     let ms = |ms: i64| Duration::from_millis(u64::try_from(ms).unwrap_or(0));
     Some(Ok(match value {
-        Value::Int(0) => Answer::No,
-        Value::Int(1) => Answer::Yes,
+        Value::Int(0) => NodeAnswer::No,
+        Value::Int(1) => NodeAnswer::Yes,
         Value::Array(parts) => match parts.as_slice() {
-            [Value::Int(-1), _, Value::Int(left), _] => Answer::Quarantined(ms(*left)),
+            [Value::Int(-1), _, Value::Int(left), _] => NodeAnswer::Quarantined(ms(*left)),
             [Value::Int(counter), record, Value::Int(left), Value::Int(now)] => {
                 let (counter, now) = (u64::try_from(*counter).ok()?, u64::try_from(*now).ok()?);
-                Answer::State(VoteState { counter, record: text(record)?, left: ms(*left), now })
+                NodeAnswer::State(VoteState { counter, record: text(record)?, left: ms(*left), now })
             }
-            [run_id, Value::Int(_), Value::Int(_)] => Answer::Hello { run_id: text(run_id)? },
+            [run_id, Value::Int(_), Value::Int(_)] => NodeAnswer::Hello { run_id: text(run_id)? },
             _ => return None,
         },
         _ => return None,

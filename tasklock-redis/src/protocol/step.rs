@@ -7,7 +7,7 @@ use tasklock_core::backend::{Mode, StepResult};
 
 use crate::{
     error,
-    layout::{Member, OwnerKey, fence_of, slot::Slot},
+    layout::{MemberId, OwnerKey, fence_of, slot::Slot},
     protocol::{
         call::{Needs, Script, ScriptForm, ScriptStep},
         reply::{failure, text},
@@ -31,27 +31,27 @@ pub(crate) struct Step {
 #[derive(Clone, Debug)]
 pub(crate) enum Action {
     Acquire {
-        attempt: Attempt,
-        member: Member,
+        attempt: AttemptKind,
+        member: MemberId,
         mode: Mode,
         ttl: u64,
         names: Arc<str>,
     },
     /// `reserve` is the number of tokens to reserve for hand-offs.
     Renew {
-        member: Member,
+        member: MemberId,
         mode: Mode,
         ttl: u64,
         reserve: Option<NonZeroU32>,
     },
     /// Releases the lock, or leaves the queue. The mode only selects the faster path of the script.
     Leave {
-        member: Member,
+        member: MemberId,
         mode: Mode,
     },
     /// As `Leave`, and rejects requests of this member that arrive later.
     Withdraw {
-        member: Member,
+        member: MemberId,
     },
     Inspect,
     /// Ends the lease with this ID, or all leases.
@@ -69,7 +69,7 @@ pub(crate) enum Action {
     },
     /// Renews the lease and sets the value.
     Update {
-        member: Member,
+        member: MemberId,
         ttl: u64,
         value_ttl: u64,
         value: String,
@@ -78,7 +78,7 @@ pub(crate) enum Action {
 
 /// How a member tries to acquire a lock, or a member of a pool.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Attempt {
+pub(crate) enum AttemptKind {
     /// Acquires the lock if it is free.
     Try,
     /// Acquires the lock or enters the queue.
@@ -96,13 +96,13 @@ pub(crate) struct Condition {
     pub(crate) operand: String,
 }
 
-impl Attempt {
+impl AttemptKind {
     pub(crate) fn name(self) -> &'static str {
         match self {
-            Attempt::Try => "try",
-            Attempt::Wait => "wait",
-            Attempt::Poll => "poll",
-            Attempt::All => "all",
+            AttemptKind::Try => "try",
+            AttemptKind::Wait => "wait",
+            AttemptKind::Poll => "poll",
+            AttemptKind::All => "all",
         }
     }
 }
@@ -144,7 +144,7 @@ fn with_mode(name: &'static str, mode: Mode) -> Cow<'static, str> {
 
 /// The answer to a step.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) enum Answer {
+pub(crate) enum LockAnswer {
     No,
     /// Success, with the token of a grant or renewal.
     Yes {
@@ -191,7 +191,7 @@ pub(crate) struct HolderRecord {
 }
 
 impl ScriptStep for Step {
-    type Answer = Answer;
+    type Answer = LockAnswer;
 
     /// In a cluster, the slot and the needed keys. Steps with few keys have a call of their own, because a node can carry them
     /// out while the slot moves.
@@ -210,10 +210,10 @@ impl ScriptStep for Step {
     }
 
     /// `scripts/lock_replicas.lua` makes each of these steps write.
-    fn needs_confirmation(&self, answer: &Answer) -> bool {
+    fn needs_confirmation(&self, answer: &LockAnswer) -> bool {
         match self.action {
-            Action::Acquire { .. } => matches!(answer, Answer::Yes { .. }),
-            Action::Renew { .. } | Action::Update { .. } => *answer != Answer::No,
+            Action::Acquire { .. } => matches!(answer, LockAnswer::Yes { .. }),
+            Action::Renew { .. } | Action::Update { .. } => *answer != LockAnswer::No,
             // A read or a failed condition may show an unconfirmed write, such as the mark of a job whose first call has failed.
             Action::Value | Action::Change { .. } | Action::Remove { .. } => true,
             // If there is no lease, an unconfirmed revocation may have ended it.
@@ -254,31 +254,31 @@ impl ScriptStep for Step {
         cmd
     }
 
-    fn answer(&self, value: Value) -> Option<StepResult<Answer>> {
+    fn answer(&self, value: Value) -> Option<StepResult<LockAnswer>> {
         parse(&self.action, value)
     }
 }
 
-fn parse(action: &Action, value: Value) -> Option<StepResult<Answer>> {
+fn parse(action: &Action, value: Value) -> Option<StepResult<LockAnswer>> {
     if let Some(message) = failure(&value) {
         return Some(Err(error::server_error(&message)));
     }
     let answer = match (value, action) {
-        (Value::Int(0), _) => Answer::No,
-        (Value::Int(-1), Action::Acquire { .. }) => Answer::Withdrawn,
-        (Value::Int(token), _) => Answer::Yes { token: u64::try_from(token).ok()? },
+        (Value::Int(0), _) => LockAnswer::No,
+        (Value::Int(-1), Action::Acquire { .. }) => LockAnswer::Withdrawn,
+        (Value::Int(token), _) => LockAnswer::Yes { token: u64::try_from(token).ok()? },
         (Value::Array(parts), Action::Renew { .. }) => parse_reserved(&parts)?,
         (Value::Array(parts), Action::Revoke { .. }) => {
-            Answer::Revoked(parts.iter().skip(1).filter_map(text).collect())
+            LockAnswer::Revoked(parts.iter().skip(1).filter_map(text).collect())
         }
-        (Value::Array(parts), Action::Value) => Answer::Value(text(parts.first()?)?),
+        (Value::Array(parts), Action::Value) => LockAnswer::Value(text(parts.first()?)?),
         (Value::Array(parts), Action::Acquire { .. } | Action::Inspect) => parse_state(&parts)?,
         _ => return None,
     };
     Some(Ok(answer))
 }
 
-pub(crate) fn parse_state(parts: &[Value]) -> Option<Answer> {
+pub(crate) fn parse_state(parts: &[Value]) -> Option<LockAnswer> {
     let [record, left, Value::Int(count), Value::Int(now), more @ ..] = parts else { return None };
     let (mut others, mut last, mut again) = (Vec::new(), None, None);
     for part in more {
@@ -288,7 +288,7 @@ pub(crate) fn parse_state(parts: &[Value]) -> Option<Answer> {
             token => last = text(token)?.parse().ok(),
         }
     }
-    Some(Answer::Held {
+    Some(LockAnswer::Held {
         holder: parse_holder(record, left)?,
         others,
         count: *count,
@@ -303,8 +303,8 @@ fn parse_holder(record: &Value, left: &Value) -> Option<HolderRecord> {
     Some(HolderRecord { record: text(record)?, left: *left })
 }
 
-fn parse_reserved(parts: &[Value]) -> Option<Answer> {
+fn parse_reserved(parts: &[Value]) -> Option<LockAnswer> {
     let [Value::Int(token), Value::Int(first), Value::Int(waiters)] = parts else { return None };
     let (token, first) = (u64::try_from(*token).ok()?, u64::try_from(*first).ok()?);
-    Some(Answer::Reserved { token, first, waiters: u32::try_from(*waiters).ok()? })
+    Some(LockAnswer::Reserved { token, first, waiters: u32::try_from(*waiters).ok()? })
 }

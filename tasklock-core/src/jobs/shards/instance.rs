@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     failures::Trouble,
     owned::{Owned, WorkResult},
-    plan::{Demand, Peer, Standing, State, View, decide},
+    plan::{Peer, ShardDemand, Standing, State, View, decide},
     roster::{Membership, Roster},
     settings::{Settings, round_of},
     shard::Shard,
@@ -145,7 +145,7 @@ where
             self.rescue(&plan.rescue, &view).await?;
             view.free.retain(|shard| !plan.take.contains(&shard.index) && !plan.rescue.contains(&shard.index));
             view.owned = self.owned.shards(Instant::now());
-            view.demand = Demand::Missing;
+            view.demand = ShardDemand::Missing;
         }
         self.note_shortage(lack, view.lack());
         Ok(())
@@ -220,7 +220,7 @@ where
             peers,
             owned: self.owned.shards(Instant::now()),
             free: Vec::new(),
-            demand: Demand::Missing,
+            demand: ShardDemand::Missing,
             defers,
         };
         let inspected = self.vacancies.choose_inspections(&view, Instant::now());

@@ -38,13 +38,13 @@ pub(super) type WorkResult = Result<(), String>;
 pub(super) struct Owned<'a, F> {
     settings: &'a Settings,
     work: F,
-    slots: BTreeMap<u32, Slot>,
+    slots: BTreeMap<u32, ShardWork>,
     /// Each task returns the number of its shard, and the time until the lock is to be tried again.
     tasks: JoinSet<(u32, Duration)>,
     stop: &'a CancellationToken,
 }
 
-struct Slot {
+struct ShardWork {
     /// Cancelled when the shard is to move.
     stop: CancellationToken,
     since: Instant,
@@ -78,7 +78,7 @@ where
 
     /// Returns the shards that have a task here, or are about to get one.
     pub(super) fn shards(&self, now: Instant) -> Vec<OwnedShard> {
-        let shard = |(index, slot): (&u32, &Slot)| {
+        let shard = |(index, slot): (&u32, &ShardWork)| {
             let state = if slot.stop.is_cancelled() { State::Leaving } else { lock(&slot.streak).state(now) };
             OwnedShard { index: *index, since: slot.since, state }
         };
@@ -87,7 +87,8 @@ where
 
     /// Starts the work of a shard. `since` and `streak` apply unless this is a restart.
     pub(super) fn start(&mut self, index: u32, guard: Guard, since: Instant, streak: Streak) {
-        let new = || Slot { stop: self.stop.child_token(), since, streak: Arc::new(Mutex::new(streak)), restart: None };
+        let new =
+            || ShardWork { stop: self.stop.child_token(), since, streak: Arc::new(Mutex::new(streak)), restart: None };
         let slot = self.slots.entry(index).or_insert_with(new);
         slot.restart = None;
         lock(&slot.streak).start(Instant::now());
@@ -98,8 +99,8 @@ where
         let run =
             ShardRun { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
         let task = async move {
-            let ending = run.settings.lock.ending();
-            let was_held = running::run(guard.into(), ending, |_: Lease| run.work_and_pause(work, shown)).await;
+            let options = run.settings.lock.body_options();
+            let was_held = running::run(guard.into(), options, |_: Lease| run.work_and_pause(work, shown)).await;
             lock(&run.streak).interrupt(Instant::now());
             // An operator who breaks the lock gets the time to take it.
             let delay = if matches!(was_held, Ok(true)) { Duration::ZERO } else { BETWEEN_TERMS };
@@ -123,7 +124,7 @@ where
 
     /// Returns the shards whose work is to begin again. The caller starts each of them, or gives it up.
     pub(super) fn due(&self, now: Instant) -> Vec<u32> {
-        let is_due = |slot: &Slot| slot.restart.is_some_and(|restart| restart <= now);
+        let is_due = |slot: &ShardWork| slot.restart.is_some_and(|restart| restart <= now);
         self.slots.iter().filter(|(_, slot)| is_due(slot)).map(|(index, _)| *index).collect()
     }
 

@@ -26,7 +26,7 @@ pub(super) struct View {
     pub(super) owned: Vec<OwnedShard>,
     /// Without those that this instance avoids, because their work has failed here.
     pub(super) free: Vec<FreeShard>,
-    pub(super) demand: Demand,
+    pub(super) demand: ShardDemand,
     /// This instance may be the successor of one that has crashed, and may crash, too. So older instances get free shards first.
     pub(super) defers: bool,
 }
@@ -87,7 +87,7 @@ impl FreeShard {
 
 /// Whether other instances take the shards that this one gives up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Demand {
+pub(super) enum ShardDemand {
     Untested,
     Shown,
     /// An offer is open, or was refused.
@@ -131,9 +131,9 @@ pub(super) fn decide(view: &View) -> Moves {
 
     if plan.rescue.is_empty() {
         let at_a_time = match view.demand {
-            Demand::Missing => 0,
-            Demand::Untested => 1,
-            Demand::Shown => SMALLEST_BATCH.max(view.count / BATCHES),
+            ShardDemand::Missing => 0,
+            ShardDemand::Untested => 1,
+            ShardDemand::Shown => SMALLEST_BATCH.max(view.count / BATCHES),
         };
         plan.give = view.surplus();
         plan.give.truncate(at_a_time);
@@ -214,7 +214,7 @@ mod tests {
             peers: standings.iter().map(peer).collect(),
             owned: (0..owned).map(|index| OwnedShard { index, since, state: State::Working }).collect(),
             free: Vec::new(),
-            demand: Demand::Shown,
+            demand: ShardDemand::Shown,
             defers: false,
         }
     }
@@ -232,7 +232,10 @@ mod tests {
         assert_eq!(decide(&view(&[Own, New], 12)), Moves::default());
         assert_eq!(view(&[Own, Proven, New], 12).surplus().len(), 4);
         let gifts = |demand| decide(&View { demand, ..view(&[Own, Proven], 12) }).give;
-        assert_eq!([Demand::Missing, Demand::Untested, Demand::Shown].map(gifts), [vec![], vec![11], vec![11, 10]]);
+        assert_eq!(
+            [ShardDemand::Missing, ShardDemand::Untested, ShardDemand::Shown].map(gifts),
+            [vec![], vec![11], vec![11, 10]]
+        );
     }
 
     #[test]

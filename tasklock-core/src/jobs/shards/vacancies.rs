@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::plan::{Demand, FreeShard, PeerId, View};
+use super::plan::{FreeShard, PeerId, ShardDemand, View};
 
 pub(super) struct Vacancies {
     round: Duration,
@@ -88,7 +88,7 @@ impl Vacancies {
         self.free_since.clear();
     }
 
-    pub(super) fn demand(&mut self, view: &View) -> Demand {
+    pub(super) fn demand(&mut self, view: &View) -> ShardDemand {
         let is_balanced = self.offered.is_empty() && view.surplus().is_empty();
         let has_new_taker =
             matches!(&self.response, Response::Refused(by) if view.proven().any(|peer| !by.contains(&peer.id)));
@@ -98,9 +98,9 @@ impl Vacancies {
         // A shard whose work still uses its grace period does not delay the next ones.
         let is_offer_free = self.offered.iter().any(|index| self.free_since.contains_key(index));
         match self.response {
-            Response::Unknown if self.offered.is_empty() => Demand::Untested,
-            Response::Accepted if !is_offer_free => Demand::Shown,
-            Response::Unknown | Response::Accepted | Response::Refused(_) => Demand::Missing,
+            Response::Unknown if self.offered.is_empty() => ShardDemand::Untested,
+            Response::Accepted if !is_offer_free => ShardDemand::Shown,
+            Response::Unknown | Response::Accepted | Response::Refused(_) => ShardDemand::Missing,
         }
     }
 

@@ -14,8 +14,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::{
     edge::{Edge, LimitKind},
-    graph::{Graph, Step},
-    waits::{self, Signature, Verdict},
+    graph::{Graph, Hop},
+    waits::{self, Resolution, Signature},
 };
 use crate::report::reporter::Report;
 
@@ -23,7 +23,7 @@ use crate::report::reporter::Report;
 const MOST_PARALLEL: usize = 64;
 
 /// Whether all local edges of the cycle still exist. No edge returns after its end, so they have all existed at one moment.
-pub(super) fn lasts(graph: &Graph, cycle: &[&Step]) -> bool {
+pub(super) fn lasts(graph: &Graph, cycle: &[&Hop]) -> bool {
     cycle.iter().all(|step| {
         let held = &graph[step.from];
         step.local.as_ref().is_none_or(|wait| wait.edge(&held.locker, &held.key).is_some())
@@ -31,26 +31,26 @@ pub(super) fn lasts(graph: &Graph, cycle: &[&Step]) -> bool {
 }
 
 /// Reports a deadlock once in this process, and ends the chosen wait if it is in this process.
-pub(super) fn conclude(graph: &Graph, cycle: &[&Step]) {
+pub(super) fn conclude(graph: &Graph, cycle: &[&Hop]) {
     let blocked = || cycle.iter().map(|step| step.edge.blocked.clone()).collect::<Vec<_>>();
     if is_news(graph, cycle) {
         let wanted = &graph[cycle[0].to];
         wanted.locker.driver().report(&wanted.key, Report::Deadlock { cycle: blocked() });
     }
     let Some(position) = chosen(cycle) else { return };
-    let Step { edge, local: Some(wait), .. } = cycle[position] else { return };
+    let Hop { edge, local: Some(wait), .. } = cycle[position] else { return };
     let verdict = if edge.limit.is_some_and(|limit| limit.kind == LimitKind::Wait) {
-        Verdict::Timeout
+        Resolution::Timeout
     } else {
         let mut from_chosen = blocked();
         from_chosen.rotate_left(position);
-        Verdict::Deadlock(from_chosen.into())
+        Resolution::Deadlock(from_chosen.into())
     };
     wait.verdict.send_replace(Some(verdict));
 }
 
 /// Returns the position of the wait that has to end.
-fn chosen(cycle: &[&Step]) -> Option<usize> {
+fn chosen(cycle: &[&Hop]) -> Option<usize> {
     let edges = || cycle.iter().map(|step| &step.edge).enumerate();
     let first_limit = edges().filter(|(_, edge)| edge.limit.is_some()).min_by_key(|(_, edge)| (edge.limit, edge.wait));
     let highest_id = || edges().filter(|(_, edge)| edge.may_fail).max_by_key(|(_, edge)| edge.wait);
@@ -62,7 +62,7 @@ fn chosen(cycle: &[&Step]) -> Option<usize> {
 ///
 /// The same locks can also deadlock anew: one body still waits, and the other lock has passed to a new body. So the locks count only
 /// together with their waits.
-fn is_news(graph: &Graph, cycle: &[&Step]) -> bool {
+fn is_news(graph: &Graph, cycle: &[&Hop]) -> bool {
     let mut own_bodies = Vec::new();
     let mut by_locks = 0;
     let mut by_bodies = 0;
@@ -81,7 +81,7 @@ fn is_news(graph: &Graph, cycle: &[&Step]) -> bool {
             None => hash(wait),
         };
     }
-    let with_waits = |step: &&Step| {
+    let with_waits = |step: &&Hop| {
         let parallel = graph.steps_from(step.from).filter(|other| other.to == step.to);
         parallel.take(MOST_PARALLEL).map(|other| hash((by_locks, other.edge.wait))).collect()
     };

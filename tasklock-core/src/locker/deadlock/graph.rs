@@ -17,7 +17,7 @@ use std::{
 use super::{
     edge::Edge,
     values,
-    waits::{self, Wait},
+    waits::{self, BodyWait},
 };
 use crate::{key::name::Key, lease_id::LeaseId, locker::locker::Locker};
 
@@ -30,8 +30,8 @@ type StepId = usize;
 
 #[derive(Default)]
 pub(super) struct Graph {
-    nodes: Vec<Node>,
-    steps: Vec<Step>,
+    nodes: Vec<LockNode>,
+    steps: Vec<Hop>,
     /// By the ID of the driver, and the key.
     ids: HashMap<(usize, Key), NodeId>,
     unread: Vec<NodeId>,
@@ -39,7 +39,7 @@ pub(super) struct Graph {
 }
 
 /// A lock.
-pub(super) struct Node {
+pub(super) struct LockNode {
     pub(super) locker: Locker,
     pub(super) key: Key,
     /// This process does not hold the lock, so its edges come from the store.
@@ -49,10 +49,10 @@ pub(super) struct Node {
 }
 
 /// An edge in the graph.
-pub(super) struct Step {
+pub(super) struct Hop {
     pub(super) edge: Edge,
     /// `None` if the edge comes from the store.
-    pub(super) local: Option<Arc<Wait>>,
+    pub(super) local: Option<Arc<BodyWait>>,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
 }
@@ -86,20 +86,20 @@ impl Graph {
         self.is_truncated
     }
 
-    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &LockNode> {
         self.nodes.iter()
     }
 
-    pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
+    pub(super) fn steps(&self) -> impl Iterator<Item = &Hop> {
         self.steps.iter()
     }
 
-    pub(super) fn steps_from(&self, node: NodeId) -> impl Iterator<Item = &Step> {
+    pub(super) fn steps_from(&self, node: NodeId) -> impl Iterator<Item = &Hop> {
         self[node].outgoing.iter().map(|step| &self.steps[*step])
     }
 
     /// Returns for each lock whether it is a goal, or a path leads from it to a goal.
-    pub(super) fn leads_to(&self, is_goal: impl Fn(&Node) -> bool) -> Vec<bool> {
+    pub(super) fn leads_to(&self, is_goal: impl Fn(&LockNode) -> bool) -> Vec<bool> {
         let mut leads: Vec<_> = self.nodes.iter().map(is_goal).collect();
         let mut open: Vec<_> = (0..leads.len()).filter(|node| leads[*node]).collect();
         while let Some(node) = open.pop() {
@@ -115,9 +115,9 @@ impl Graph {
 
     /// Returns cycles, such that each of these waits that is in a cycle is in one of them. Each cycle begins with one of the
     /// waits, and is the shortest one through that wait.
-    pub(super) fn cycles(&self, waits: &[Arc<Wait>]) -> Vec<Vec<&Step>> {
+    pub(super) fn cycles(&self, waits: &[Arc<BodyWait>]) -> Vec<Vec<&Hop>> {
         let remains = self.without_loose_ends();
-        let mut steps_of_wait: HashMap<LeaseId, HashMap<NodeId, &Step>> = HashMap::new();
+        let mut steps_of_wait: HashMap<LeaseId, HashMap<NodeId, &Hop>> = HashMap::new();
         for step in self.steps().filter(|step| step.local.is_some() && remains[step.from] && remains[step.to]) {
             steps_of_wait.entry(step.edge.wait).or_default().insert(step.from, step);
         }
@@ -135,7 +135,7 @@ impl Graph {
 
     fn node(&mut self, locker: &Locker, key: &Key) -> NodeId {
         *self.ids.entry((locker.driver().id(), key.clone())).or_insert_with(|| {
-            self.nodes.push(Node {
+            self.nodes.push(LockNode {
                 locker: locker.clone(),
                 key: key.clone(),
                 is_remote: false,
@@ -148,7 +148,7 @@ impl Graph {
 
     /// Adds the local edges of this lock and of all later ones, including the locks that these edges add.
     fn expand_from(&mut self, mut id: NodeId) {
-        while let Some(Node { locker, key, .. }) = self.nodes.get(id).filter(|_| !self.is_truncated) {
+        while let Some(LockNode { locker, key, .. }) = self.nodes.get(id).filter(|_| !self.is_truncated) {
             let local = waits::under(locker, key);
             let is_held_here = !local.is_empty() || locker.driver().holds(key);
             if !is_held_here && values::exist_at(locker) {
@@ -162,7 +162,7 @@ impl Graph {
         }
     }
 
-    fn add_step(&mut self, from: NodeId, edge: Edge, local: Option<Arc<Wait>>) {
+    fn add_step(&mut self, from: NodeId, edge: Edge, local: Option<Arc<BodyWait>>) {
         let id = self.steps.len();
         if id == MOST_EDGES {
             self.is_truncated = true;
@@ -173,7 +173,7 @@ impl Graph {
         let to = self.node(&locker, &edge.blocked.wants);
         self.nodes[from].outgoing.push(id);
         self.nodes[to].incoming.push(id);
-        self.steps.push(Step { edge, local, from, to });
+        self.steps.push(Hop { edge, local, from, to });
     }
 
     /// Returns for each lock whether it is in a cycle, or between two cycles.
@@ -188,11 +188,11 @@ impl Graph {
                 continue;
             }
             remains[node] = false;
-            for Step { to, .. } in self.steps_from(node) {
+            for Hop { to, .. } in self.steps_from(node) {
                 edges_in[*to] -= 1;
                 open.push(*to);
             }
-            for Step { from, .. } in self[node].incoming.iter().map(|step| &self.steps[*step]) {
+            for Hop { from, .. } in self[node].incoming.iter().map(|step| &self.steps[*step]) {
                 edges_out[*from] -= 1;
                 open.push(*from);
             }
@@ -201,9 +201,9 @@ impl Graph {
     }
 
     /// Returns the shortest cycle that begins with one of `own`: the steps of one wait, by their held locks.
-    fn shortest_cycle<'a>(&'a self, own: &HashMap<NodeId, &'a Step>, remains: &[bool]) -> Option<Vec<&'a Step>> {
+    fn shortest_cycle<'a>(&'a self, own: &HashMap<NodeId, &'a Hop>, remains: &[bool]) -> Option<Vec<&'a Hop>> {
         let wanted = own.values().next()?.to;
-        let mut reached_by: HashMap<NodeId, &Step> = HashMap::new();
+        let mut reached_by: HashMap<NodeId, &Hop> = HashMap::new();
         let mut open = VecDeque::from([wanted]);
         while let Some(node) = open.pop_front() {
             if let Some(closing) = own.get(&node) {
@@ -225,14 +225,14 @@ impl Graph {
 }
 
 impl Index<NodeId> for Graph {
-    type Output = Node;
+    type Output = LockNode;
 
-    fn index(&self, id: NodeId) -> &Node {
+    fn index(&self, id: NodeId) -> &LockNode {
         &self.nodes[id]
     }
 }
 
-impl Node {
+impl LockNode {
     /// Whether the holder of this lock waits for another lock.
     pub(super) fn has_edges(&self) -> bool {
         !self.outgoing.is_empty()

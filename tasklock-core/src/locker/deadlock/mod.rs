@@ -3,7 +3,7 @@
 //! The nodes of the graph are locks. An [`Edge`](edge::Edge) leads from a lock that a body holds to the lock that this body waits
 //! for. So a cycle is a deadlock: it lasts for ever, or until a [`Limit`](edge::Limit) makes one of its bodies fail.
 //!
-//! 1. A wait inside a body gets a [`Watch`](watch::Watch). After 2 s, its task enters the [`Wait`](waits::Wait) into the table of
+//! 1. A wait inside a body gets a [`Watch`](watch::Watch). After 2 s, its task enters the [`Wait`](waits::BodyWait) into the table of
 //!    this process, and notifies the [`searcher`] of its locker.
 //! 2. The searcher builds the [`graph`] behind the new waits from that table. The last wait of a cycle within one process finds
 //!    the cycle at once.

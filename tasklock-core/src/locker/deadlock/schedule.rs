@@ -1,4 +1,4 @@
-//! [`Schedule`]: the long waits of one locker, and when each of them is searched next.
+//! [`WaitSchedule`]: the long waits of one locker, and when each of them is searched next.
 //!
 //! A new wait is due at once. Its pauses then grow by half, from 1 s to 15 s. All waits with the longest pause are due together, so
 //! they share one search. A wait in a cycle that awaits its proof has the shortest pause.
@@ -14,7 +14,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::{suspicion::Suspicion, values, waits::Wait};
+use super::{suspicion::Suspicion, values, waits::BodyWait};
 use crate::lease_id::LeaseId;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -30,9 +30,9 @@ const MOST_WANTED_DURING_PROOF: usize = 128;
 /// With more edges than these, a locker writes only those that other processes need.
 const FEW_EDGES: usize = 64;
 
-pub(super) struct Schedule {
-    entries: BTreeMap<LeaseId, Entry>,
-    /// The sum of [`Entry::edges`].
+pub(super) struct WaitSchedule {
+    entries: BTreeMap<LeaseId, ScheduledWait>,
+    /// The sum of [`ScheduledWait::edges`].
     edges: usize,
     /// The waits in cycles that await their proof.
     suspected: HashSet<LeaseId>,
@@ -44,8 +44,8 @@ pub(super) struct Schedule {
     common_search: Instant,
 }
 
-pub(super) struct Entry {
-    wait: Arc<Wait>,
+pub(super) struct ScheduledWait {
+    wait: Arc<BodyWait>,
     /// The number of edges that the wait could write.
     edges: usize,
     due: Instant,
@@ -56,10 +56,10 @@ pub(super) struct Entry {
     pub(super) uses_store: bool,
 }
 
-impl Schedule {
+impl WaitSchedule {
     pub(super) fn new() -> Self {
         let now = Instant::now();
-        Schedule {
+        WaitSchedule {
             entries: BTreeMap::new(),
             edges: 0,
             suspected: HashSet::new(),
@@ -69,11 +69,11 @@ impl Schedule {
         }
     }
 
-    pub(super) fn add(&mut self, wait: Arc<Wait>) {
+    pub(super) fn add(&mut self, wait: Arc<BodyWait>) {
         let due = Instant::now();
         let edges = wait.own_keepers().map(|keeper| keeper.size()).sum();
         let uses_store = values::exist_at(&wait.locker);
-        let entry = Entry { wait, edges, due, pause: FIRST_PAUSE, suspicion: Suspicion::default(), uses_store };
+        let entry = ScheduledWait { wait, edges, due, pause: FIRST_PAUSE, suspicion: Suspicion::default(), uses_store };
         self.entries.insert(entry.wait.id, entry);
         self.edges += edges;
         self.next_search = Some(self.next_search.map_or(due, |next| next.min(due)));
@@ -84,7 +84,7 @@ impl Schedule {
         self.edges -= self.entries.remove(&wait).map_or(0, |entry| entry.edges);
     }
 
-    pub(super) fn entry(&mut self, wait: LeaseId) -> Option<&mut Entry> {
+    pub(super) fn entry(&mut self, wait: LeaseId) -> Option<&mut ScheduledWait> {
         self.entries.get_mut(&wait)
     }
 
@@ -106,7 +106,7 @@ impl Schedule {
     }
 
     /// Returns the waits for the next search, in the order of their IDs. So the same wait finds a cycle each time.
-    pub(super) fn due(&self) -> Vec<Arc<Wait>> {
+    pub(super) fn due(&self) -> Vec<Arc<BodyWait>> {
         let now = Instant::now();
         let mut due: Vec<_> = self.entries.values().filter(|entry| entry.due <= now).collect();
         due.sort_by_cached_key(|entry| (!self.suspected.contains(&entry.wait.id), !entry.wait.has_sent(), entry.due));
@@ -123,7 +123,7 @@ impl Schedule {
     }
 
     /// A search for the waits `searched` has ended. It has found the waits `suspected` in cycles that await their proof.
-    pub(super) fn plan(&mut self, searched: &[Arc<Wait>], suspected: &HashSet<LeaseId>) {
+    pub(super) fn plan(&mut self, searched: &[Arc<BodyWait>], suspected: &HashSet<LeaseId>) {
         let now = Instant::now();
         let others = searched.iter().map(|wait| &wait.id).filter(|id| !suspected.contains(id));
         for id in others.chain(suspected) {

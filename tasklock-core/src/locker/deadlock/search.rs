@@ -23,9 +23,9 @@ use super::{
     board,
     edge::Edge,
     graph::{Graph, NodeId},
-    schedule::{LONGEST_KEEP, Schedule},
+    schedule::{LONGEST_KEEP, WaitSchedule},
     values,
-    waits::{self, Wait},
+    waits::{self, BodyWait},
 };
 use crate::{error::LockError, key::name::Key, lease_id::LeaseId, locker::locker::Locker};
 
@@ -33,19 +33,19 @@ use crate::{error::LockError, key::name::Key, lease_id::LeaseId, locker::locker:
 const CONCURRENT_CALLS: usize = 16;
 
 /// A held key, and the edges for its value.
-type Draft = (Key, Vec<(Arc<Wait>, Edge)>);
+type Draft = (Key, Vec<(Arc<BodyWait>, Edge)>);
 
 pub(super) struct Search<'a> {
     pub(super) locker: &'a Locker,
-    pub(super) schedule: &'a Schedule,
+    pub(super) schedule: &'a WaitSchedule,
     pub(super) written: &'a mut Written,
     pub(super) graph: &'a mut Graph,
-    pub(super) calls: Calls,
+    pub(super) calls: CallOutcomes,
 }
 
 impl Search<'_> {
     /// The graph has the wanted lock of each of these waits, and each of them leads to a remote lock.
-    pub(super) async fn run(mut self, waits: &[&Arc<Wait>]) -> Calls {
+    pub(super) async fn run(mut self, waits: &[&Arc<BodyWait>]) -> CallOutcomes {
         let held = held_keys(waits);
         if self.schedule.has_few_edges() {
             let drafts = held.into_iter().map(|key| self.all_edges(key)).collect();
@@ -145,7 +145,7 @@ fn is_same(one: &Locker, other: &Locker) -> bool {
 }
 
 /// Returns the keys that the bodies of these waits hold at the store of the waits. Each key occurs once.
-fn held_keys(waits: &[&Arc<Wait>]) -> Vec<Key> {
+fn held_keys(waits: &[&Arc<BodyWait>]) -> Vec<Key> {
     let mut bodies = HashSet::new();
     let mut seen = HashSet::new();
     let keepers = waits.iter().flat_map(|wait| wait.own_keepers()).filter(|keeper| bodies.insert(keeper.id));
@@ -165,7 +165,7 @@ struct Value {
 }
 
 impl Written {
-    fn note<'a>(&mut self, held: &Key, pages: &[String], waits: impl Iterator<Item = &'a Wait>) {
+    fn note<'a>(&mut self, held: &Key, pages: &[String], waits: impl Iterator<Item = &'a BodyWait>) {
         let value = self.0.entry(held.clone()).or_default();
         // The further pages of an earlier write stay at the store.
         let replaced = pages.len().min(value.pages.len());
@@ -177,7 +177,7 @@ impl Written {
     }
 
     /// Deletes the values that only these waits have needed.
-    pub(super) async fn delete(&mut self, locker: &Locker, ended: &[Arc<Wait>]) {
+    pub(super) async fn delete(&mut self, locker: &Locker, ended: &[Arc<BodyWait>]) {
         let mut deletions = Vec::new();
         for wait in ended {
             for held in wait.sent() {
@@ -188,19 +188,19 @@ impl Written {
                 }
             }
         }
-        Calls::default().run(deletions).await;
+        CallOutcomes::default().run(deletions).await;
     }
 }
 
 /// The outcomes of the calls of one search. A single error does not end the search, because the cycle may be elsewhere.
 #[derive(Default)]
-pub(super) struct Calls {
+pub(super) struct CallOutcomes {
     successes: usize,
     failures: usize,
     pub(super) last_error: Option<LockError>,
 }
 
-impl Calls {
+impl CallOutcomes {
     /// Whether the store rejects values altogether, for example for lack of a permission.
     pub(super) fn are_rejected(&self) -> bool {
         self.successes == 0 && self.last_error.as_ref().is_some_and(|error| !error.is_retryable())

@@ -3,7 +3,7 @@
 //! The task has two loops, so that a slow store does not delay the report of a cycle within this process:
 //!
 //! 1. The first loop searches the table of this process for each batch of new waits, and passes them on.
-//! 2. The second loop follows the [`Schedule`], and makes one search at a time. Only this loop calls the store.
+//! 2. The second loop follows the [`WaitSchedule`], and makes one search at a time. Only this loop calls the store.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -21,9 +21,9 @@ use tokio::{
 use super::{
     conclusion::{conclude, lasts},
     graph::{Graph, MOST_EDGES},
-    schedule::Schedule,
-    search::{Calls, Search, Written},
-    waits::{Entered, Wait},
+    schedule::WaitSchedule,
+    search::{CallOutcomes, Search, Written},
+    waits::{BodyWait, Entered},
 };
 use crate::{key::name::Key, lease_id::LeaseId, locker::locker::Locker, mutex::lock, report::reporter::Report};
 
@@ -33,26 +33,26 @@ const FAILED_SEARCHES: u32 = 3;
 const WARNING_PAUSE: Duration = Duration::from_secs(600);
 
 /// The searcher of each driver, by the ID of the driver. Only the waits keep a channel open.
-static SEARCHERS: Mutex<BTreeMap<usize, WeakUnboundedSender<Event>>> = Mutex::new(BTreeMap::new());
+static SEARCHERS: Mutex<BTreeMap<usize, WeakUnboundedSender<WaitEvent>>> = Mutex::new(BTreeMap::new());
 
-enum Event {
-    Began(Arc<Wait>),
-    Ended(Arc<Wait>),
+enum WaitEvent {
+    Began(Arc<BodyWait>),
+    Ended(Arc<BodyWait>),
 }
 
 /// The wait is in the table, and is searched, until this is dropped.
 pub(super) struct Registration {
-    wait: Arc<Wait>,
+    wait: Arc<BodyWait>,
     entered: Option<Entered>,
-    searcher: UnboundedSender<Event>,
+    searcher: UnboundedSender<WaitEvent>,
 }
 
 impl Registration {
-    pub(super) fn new(wait: &Arc<Wait>) -> Self {
+    pub(super) fn new(wait: &Arc<BodyWait>) -> Self {
         let entered = Some(wait.enter());
         let searcher = searcher_of(&wait.locker);
         // This fails only if the runtime has ended, which also ends the wait.
-        let _ = searcher.send(Event::Began(wait.clone()));
+        let _ = searcher.send(WaitEvent::Began(wait.clone()));
         Registration { wait: wait.clone(), entered, searcher }
     }
 }
@@ -61,12 +61,12 @@ impl Drop for Registration {
     fn drop(&mut self) {
         // First, so that no search writes an edge of this wait after its values were deleted.
         self.entered = None;
-        let _ = self.searcher.send(Event::Ended(self.wait.clone()));
+        let _ = self.searcher.send(WaitEvent::Ended(self.wait.clone()));
     }
 }
 
 /// Returns the channel to the searcher of this locker, and starts the searcher if necessary.
-fn searcher_of(locker: &Locker) -> UnboundedSender<Event> {
+fn searcher_of(locker: &Locker) -> UnboundedSender<WaitEvent> {
     let driver = locker.driver();
     let mut searchers = lock(&SEARCHERS);
     if let Some(running) = searchers.get(&driver.id()).and_then(WeakUnboundedSender::upgrade) {
@@ -83,13 +83,13 @@ fn searcher_of(locker: &Locker) -> UnboundedSender<Event> {
     sender
 }
 
-async fn search_new_waits(mut events: UnboundedReceiver<Event>, pass_on: UnboundedSender<Event>) {
+async fn search_new_waits(mut events: UnboundedReceiver<WaitEvent>, pass_on: UnboundedSender<WaitEvent>) {
     let mut batch = Vec::new();
     while events.recv_many(&mut batch, usize::MAX).await > 0 {
         let mut graph = Graph::default();
         let mut new = Vec::new();
         for event in batch.drain(..) {
-            if let Event::Began(wait) = &event {
+            if let WaitEvent::Began(wait) = &event {
                 graph.add(&wait.locker, &wait.wanted);
                 new.push(wait.clone());
             }
@@ -106,7 +106,7 @@ async fn search_new_waits(mut events: UnboundedReceiver<Event>, pass_on: Unbound
 
 struct Searcher {
     locker: Locker,
-    schedule: Schedule,
+    schedule: WaitSchedule,
     written: Written,
     /// How many searches at the store in a row have had a failed call.
     failed_searches: u32,
@@ -117,14 +117,14 @@ impl Searcher {
     fn new(locker: &Locker) -> Self {
         Searcher {
             locker: locker.clone(),
-            schedule: Schedule::new(),
+            schedule: WaitSchedule::new(),
             written: Written::default(),
             failed_searches: 0,
             next_warning: Instant::now(),
         }
     }
 
-    async fn run(mut self, mut events: UnboundedReceiver<Event>) {
+    async fn run(mut self, mut events: UnboundedReceiver<WaitEvent>) {
         loop {
             let mut batch = Vec::new();
             select! {
@@ -142,12 +142,12 @@ impl Searcher {
         }
     }
 
-    async fn note(&mut self, events: Vec<Event>) {
+    async fn note(&mut self, events: Vec<WaitEvent>) {
         let mut ended = Vec::new();
         for event in events {
             match event {
-                Event::Began(wait) => self.schedule.add(wait),
-                Event::Ended(wait) => {
+                WaitEvent::Began(wait) => self.schedule.add(wait),
+                WaitEvent::Ended(wait) => {
                     self.schedule.remove(wait.id);
                     ended.push(wait);
                 }
@@ -170,7 +170,7 @@ impl Searcher {
         }
         if !at_store.is_empty() {
             let Searcher { locker, schedule, written, .. } = self;
-            let search = Search { locker, schedule, written, graph: &mut graph, calls: Calls::default() };
+            let search = Search { locker, schedule, written, graph: &mut graph, calls: CallOutcomes::default() };
             let calls = search.run(&at_store).await;
             self.note_calls(calls, &at_store);
         }
@@ -182,7 +182,7 @@ impl Searcher {
     }
 
     /// Concludes the proven cycles. Returns the waits of the cycles that some process may still have to prove.
-    fn judge(&mut self, graph: &Graph, due: &[Arc<Wait>]) -> HashSet<LeaseId> {
+    fn judge(&mut self, graph: &Graph, due: &[Arc<BodyWait>]) -> HashSet<LeaseId> {
         let mut suspected = HashSet::new();
         for cycle in graph.cycles(due) {
             let Some(finder) = self.schedule.entry(cycle[0].edge.wait) else { continue };
@@ -199,7 +199,7 @@ impl Searcher {
         suspected
     }
 
-    fn note_calls(&mut self, calls: Calls, waits: &[&Arc<Wait>]) {
+    fn note_calls(&mut self, calls: CallOutcomes, waits: &[&Arc<BodyWait>]) {
         let are_rejected = calls.are_rejected();
         let Some(error) = calls.last_error else {
             self.failed_searches = 0;

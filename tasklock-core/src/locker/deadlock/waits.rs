@@ -1,4 +1,4 @@
-//! [`Wait`], and the table of the long waits in this process.
+//! [`BodyWait`], and the table of the long waits in this process.
 //!
 //! The table leads from a held key to its body, and from the body to its waits. So its size is the sum of keys and waits, although
 //! each pair of them is an edge.
@@ -39,7 +39,7 @@ struct Table {
 /// A body with at least one wait. That wait keeps the [`BodyId`] in use.
 struct Body {
     keys: Vec<HeldKey>,
-    waits: BTreeMap<LeaseId, Arc<Wait>>,
+    waits: BTreeMap<LeaseId, Arc<BodyWait>>,
     /// The hashes in the signatures of the reported cycles.
     reported: BTreeSet<u64>,
 }
@@ -52,13 +52,13 @@ pub(super) struct Signature {
 }
 
 /// A task inside a body waits for a lock.
-pub(super) struct Wait {
+pub(super) struct BodyWait {
     pub(super) id: LeaseId,
     pub(super) locker: Locker,
     pub(super) wanted: Key,
     pub(super) bodies: Bodies,
     /// Ends the wait. The channel is closed when the wait is over.
-    pub(super) verdict: watch::Sender<Option<Verdict>>,
+    pub(super) verdict: watch::Sender<Option<Resolution>>,
     /// When the wait ends with `Timeout`.
     times_out: Mono,
     /// When the maximum hold of an earlier key ends the call of `all`.
@@ -71,7 +71,7 @@ pub(super) struct Wait {
 
 /// How a wait ends a deadlock.
 #[derive(Clone)]
-pub(super) enum Verdict {
+pub(super) enum Resolution {
     Timeout,
     Deadlock(Arc<[Blocked]>),
 }
@@ -82,7 +82,7 @@ pub(super) struct Entered {
     bodies: Vec<BodyId>,
 }
 
-impl Wait {
+impl BodyWait {
     pub(super) fn new(locker: &Locker, wanted: Wanted<'_>, bodies: Bodies) -> Self {
         // The time of the last attempt is unknown. It counts as the first limit, because this caller expects a `Timeout` anyway.
         let counts_attempts = wanted.options.retry.attempts_allowed() < u32::MAX;
@@ -90,7 +90,7 @@ impl Wait {
         // The wall clock does not follow paused time. All lockers of such a test share the monotonic clock instead.
         let clock = locker.driver().clock();
         let clock_offset = if clock.is_paused() { 0 } else { i128::from(wall_micros()) - micros(clock.now()) };
-        Wait {
+        BodyWait {
             id: LeaseId::fresh(),
             locker: locker.clone(),
             wanted: wanted.key.clone(),
@@ -172,7 +172,7 @@ fn micros(time: Mono) -> i128 {
 }
 
 /// Returns the waits in the body that has this lock, each with its edge. They are in the order of their IDs.
-pub(super) fn under(locker: &Locker, held: &Key) -> Vec<(Arc<Wait>, Edge)> {
+pub(super) fn under(locker: &Locker, held: &Key) -> Vec<(Arc<BodyWait>, Edge)> {
     let key = (locker.driver().id(), held.hash64());
     let mut waits = BTreeMap::new();
     {

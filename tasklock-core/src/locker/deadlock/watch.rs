@@ -16,7 +16,7 @@ use tokio::{
 
 use super::{
     searcher::Registration,
-    waits::{Verdict, Wait},
+    waits::{BodyWait, Resolution},
 };
 use crate::{
     clock::Mono,
@@ -29,11 +29,11 @@ use crate::{
 /// The wait before the first search.
 const DELAY: Duration = Duration::from_secs(2);
 
-/// The waiter's end of a [`Wait`]. The wait is over when this is dropped.
+/// The waiter's end of a [`BodyWait`]. The wait is over when this is dropped.
 pub(in crate::locker) struct Watch {
-    wait: Arc<Wait>,
+    wait: Arc<BodyWait>,
     since: Mono,
-    verdict: watch::Receiver<Option<Verdict>>,
+    verdict: watch::Receiver<Option<Resolution>>,
     /// The watcher sends a channel, and the waiter answers on it. A future that its body no longer polls blocks no body.
     call: oneshot::Receiver<oneshot::Sender<()>>,
 }
@@ -48,7 +48,7 @@ impl Watch {
         if has_alternative || is_short || !bodies.keep_a_lock() {
             return None;
         }
-        let wait = Arc::new(Wait::new(locker, wanted, bodies));
+        let wait = Arc::new(BodyWait::new(locker, wanted, bodies));
         let (caller, call) = oneshot::channel();
         let watch = Watch { wait: wait.clone(), since, verdict: wait.verdict.subscribe(), call };
         // The waiter's own runtime may have no timers.
@@ -68,8 +68,8 @@ impl Watch {
         };
         let key = wait.wanted.clone();
         match verdict {
-            Some(Verdict::Deadlock(cycle)) => LockError::Deadlock { key, cycle },
-            Some(Verdict::Timeout) => {
+            Some(Resolution::Deadlock(cycle)) => LockError::Deadlock { key, cycle },
+            Some(Resolution::Timeout) => {
                 let driver = wait.locker.driver();
                 let holder = driver.known_holder(&key);
                 LockError::Timeout { key, waited: driver.now().since(since), holder }
@@ -83,7 +83,7 @@ impl Watch {
     }
 }
 
-async fn register_if_long(wait: Arc<Wait>, caller: oneshot::Sender<oneshot::Sender<()>>) {
+async fn register_if_long(wait: Arc<BodyWait>, caller: oneshot::Sender<oneshot::Sender<()>>) {
     let register = async {
         sleep(DELAY).await;
         let (answer, answered) = oneshot::channel();

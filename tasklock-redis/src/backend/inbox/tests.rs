@@ -8,13 +8,13 @@ use tasklock_core::{
 };
 
 use super::*;
-use crate::layout::{Client, Member};
+use crate::layout::{Client, MemberId};
 
 struct Case {
     inbox: Inbox,
     clock: Clock,
     lease_id: LeaseId,
-    member: Member,
+    member: MemberId,
     owner: OwnerKey,
     request: Request,
 }

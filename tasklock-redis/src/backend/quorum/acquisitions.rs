@@ -73,7 +73,7 @@ impl Acquisitions {
         number: u32,
         now: Mono,
         names: impl FnOnce() -> Arc<str>,
-    ) -> StepResult<Attempt<'_>> {
+    ) -> StepResult<Election<'_>> {
         let mut state = self.state();
         while state.refused.front().is_some_and(|(at, ..)| at.after(REFUSED_KEPT) <= now) {
             state.refused.pop_front();
@@ -89,7 +89,7 @@ impl Acquisitions {
             return Err(BackendError::transient("redis quorum: another request of this acquisition is in progress"));
         }
         acquisition.has_running_attempt = true;
-        Ok(Attempt { acquisitions: self, lease_id, number, names: acquisition.names.clone() })
+        Ok(Election { acquisitions: self, lease_id, number, names: acquisition.names.clone() })
     }
 
     /// Returns the last ballot and the owner's names, if the acquisition has requested votes.
@@ -143,14 +143,14 @@ impl Acquisitions {
 
 /// A running attempt to get the votes of a majority. If its caller drops it, the next attempt uses the same ballot.
 #[derive(Debug)]
-pub(super) struct Attempt<'a> {
+pub(super) struct Election<'a> {
     acquisitions: &'a Acquisitions,
     lease_id: LeaseId,
     number: u32,
     pub(super) names: Arc<str>,
 }
 
-impl Attempt<'_> {
+impl Election<'_> {
     /// Returns the ballot for the next request, and remembers it for the release.
     pub(super) fn ballot(&self, ballots: &Ballots) -> StepResult<Ballot> {
         let mut state = self.acquisitions.state();
@@ -202,7 +202,7 @@ impl Attempt<'_> {
     }
 }
 
-impl Drop for Attempt<'_> {
+impl Drop for Election<'_> {
     fn drop(&mut self) {
         self.change(|acquisition| acquisition.has_running_attempt = false);
     }
@@ -229,7 +229,7 @@ mod tests {
     const NOW: Mono = Mono::from_nanos(1_000_000_000);
     const KEEP: Duration = Duration::from_secs(90);
 
-    fn begin(acquisitions: &Acquisitions, lease_id: LeaseId) -> Attempt<'_> {
+    fn begin(acquisitions: &Acquisitions, lease_id: LeaseId) -> Election<'_> {
         acquisitions.begin(lease_id, 0, NOW, Arc::default).unwrap()
     }
 

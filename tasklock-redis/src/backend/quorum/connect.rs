@@ -7,12 +7,12 @@ use tasklock_core::{
     backend::{BackendError, StepResult},
 };
 
-use super::{lock::QuorumLock, node::Node, tally::majority};
+use super::{lock::QuorumLock, node::Voter, tally::majority};
 use crate::{
     config::quorum::QuorumConfig,
     protocol::{
         format::DEFAULT_PREFIX,
-        quorum::{Answer, StepKind, VoteKey},
+        quorum::{NodeAnswer, StepKind, VoteKey},
     },
 };
 
@@ -55,7 +55,7 @@ impl QuorumConfig {
     pub async fn found(self) -> Result<usize, LockError> {
         let lock = QuorumLock::start(self.with_timeout()?)?;
         let mut not_connected = None;
-        lock.round(Node::first_attempt)
+        lock.round(Voter::first_attempt)
             .receive(Duration::MAX, |_, result| {
                 not_connected = result.err().or(not_connected.take());
                 false
@@ -75,7 +75,7 @@ impl QuorumConfig {
         let unanswered = || BackendError::unknown("redis quorum: a node did not answer: call `found` again");
         answers.resize_with(lock.nodes.len(), || Err(unanswered()));
         let answers = answers.into_iter().collect::<StepResult<Vec<_>>>()?;
-        Ok(answers.iter().filter(|answer| **answer == Answer::Yes).count())
+        Ok(answers.iter().filter(|answer| **answer == NodeAnswer::Yes).count())
     }
 }
 
@@ -117,7 +117,7 @@ impl QuorumLock {
 /// Waits until a majority has connected. A wrong setting of a single node, such as its password, is an error nevertheless.
 async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
     let needed = majority(lock.nodes.len());
-    let mut round = lock.round(Node::first_attempt);
+    let mut round = lock.round(Voter::first_attempt);
     let mut connected = 0;
     let mut unavailable = None;
     let mut wrong_setting = None;
@@ -156,7 +156,7 @@ async fn check_nodes_differ(lock: &QuorumLock) -> StepResult<()> {
     let mut same = None;
     lock.send(&step)
         .receive(lock.timeout, |node, answer| {
-            if let Ok(Answer::Hello { run_id }) = answer {
+            if let Ok(NodeAnswer::Hello { run_id }) = answer {
                 same = same.or(nodes.insert(run_id, node).map(|other| [other, node]));
             }
             same.is_some()

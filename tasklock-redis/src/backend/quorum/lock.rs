@@ -17,7 +17,7 @@ use tokio::runtime::Handle;
 use super::{
     acquisitions::{Acquisitions, Ballot},
     ballots::Ballots,
-    node::Node,
+    node::Voter,
     renewals::Renewals,
     revocations::{CHANNEL, Revocations},
     round::Round,
@@ -26,12 +26,12 @@ use super::{
 };
 use crate::{
     config::{RedisConfig, quorum::QuorumConfig},
-    connection::listener::{Notice, OnMessage},
+    connection::listener::{Notification, OnMessage},
     error::rights,
     layout::{Client, names_of},
     protocol::{
         format::FormatCheck,
-        quorum::{Answer, Rules, Step, StepKind, VoteKey},
+        quorum::{NodeAnswer, NodeStep, Rules, StepKind, VoteKey},
     },
 };
 
@@ -52,7 +52,7 @@ const CAPABILITIES: Capabilities =
 /// permits, pools, values and locks without expiry are not supported.
 pub struct QuorumLock {
     capabilities: Capabilities,
-    pub(super) nodes: Arc<[Node]>,
+    pub(super) nodes: Arc<[Voter]>,
     pub(super) rules: Rules,
     pub(super) timeout: Duration,
     client: Arc<str>,
@@ -84,14 +84,14 @@ impl QuorumLock {
         let start = |(node, config): (usize, RedisConfig)| {
             let waiters = waiters.clone();
             let revocations = revocations.clone();
-            let on_message = OnMessage(Arc::new(move |notice: Notice<'_>| {
-                if let Notice::Message(message) = notice {
+            let on_message = OnMessage(Arc::new(move |notice: Notification<'_>| {
+                if let Notification::Message(message) = notice {
                     waiters.deliver(node, message);
                     revocations.deliver(node, message);
                 }
             }));
             let channels = vec![client.inbox(), CHANNEL.to_owned()];
-            Ok(Node::start(config.server(channels, on_message, Arc::clone(&warnings))?, &runtime))
+            Ok(Voter::start(config.server(channels, on_message, Arc::clone(&warnings))?, &runtime))
         };
         let nodes = nodes.into_iter().enumerate().map(start).collect::<Result<Arc<[_]>, LockError>>()?;
         Ok(QuorumLock {
@@ -110,24 +110,24 @@ impl QuorumLock {
         })
     }
 
-    pub(super) fn step(&self, kind: StepKind, vote: VoteKey, lease_id: Option<LeaseId>) -> Step {
-        Step { rules: self.rules, kind, vote, lease_id, ballot: 0, ttl: 0, names: Arc::default(), waiter: None }
+    pub(super) fn step(&self, kind: StepKind, vote: VoteKey, lease_id: Option<LeaseId>) -> NodeStep {
+        NodeStep { rules: self.rules, kind, vote, lease_id, ballot: 0, ttl: 0, names: Arc::default(), waiter: None }
     }
 
     /// Makes one call to each node.
-    pub(super) fn round<T: Send + 'static>(&self, call: impl Fn(&Node) -> BoxFuture<'static, T>) -> Round<T> {
+    pub(super) fn round<T: Send + 'static>(&self, call: impl Fn(&Voter) -> BoxFuture<'static, T>) -> Round<T> {
         Round::new(&self.runtime, self.nodes.iter().map(call))
     }
 
     /// Sends this step to each node.
-    pub(super) fn send(&self, step: &Step) -> Round<StepResult<Answer>> {
+    pub(super) fn send(&self, step: &NodeStep) -> Round<StepResult<NodeAnswer>> {
         self.round(|node| node.send(vec![step.clone()]))
     }
 
     /// Counts answers until further ones cannot change the outcome, or until the time is over.
     pub(super) async fn collect(
         &self,
-        mut round: Round<StepResult<Answer>>,
+        mut round: Round<StepResult<NodeAnswer>>,
         patience: Duration,
         is_decided: fn(&Tally) -> bool,
     ) -> Tally {
@@ -142,7 +142,7 @@ impl QuorumLock {
     }
 
     /// Ends the votes of these nodes, in the background. `step` is a release or a withdrawal.
-    fn release_votes(&self, nodes: impl IntoIterator<Item = usize>, step: &Step) {
+    fn release_votes(&self, nodes: impl IntoIterator<Item = usize>, step: &NodeStep) {
         let releases = nodes.into_iter().map(|node| self.nodes[node].release(step.clone(), self.max_ttl()));
         drop(Round::new(&self.runtime, releases));
     }
@@ -171,11 +171,11 @@ impl QuorumLock {
     }
 
     /// Requests the votes of all nodes for one ballot.
-    async fn request_votes(&self, step: &Step, ballot: Ballot, patience: Duration) -> Tally {
+    async fn request_votes(&self, step: &NodeStep, ballot: Ballot, patience: Duration) -> Tally {
         let mut tally = Tally::new(self.nodes.len());
         // Votes for the abandoned ballot do not count for this one, so they are withdrawn first.
-        let withdrawal = ballot.abandoned.map(|ballot| Step { kind: StepKind::Withdraw, ballot, ..step.clone() });
-        let steps: Vec<Step> = withdrawal.into_iter().chain([step.clone()]).collect();
+        let withdrawal = ballot.abandoned.map(|ballot| NodeStep { kind: StepKind::Withdraw, ballot, ..step.clone() });
+        let steps: Vec<NodeStep> = withdrawal.into_iter().chain([step.clone()]).collect();
         let mut round = self.round(|node| node.send(steps.clone()));
         let start = self.clock.now();
         round
@@ -198,7 +198,7 @@ impl QuorumLock {
     }
 
     /// Returns the step that renews this claim, or `None` if this client has never requested votes for it.
-    fn renewal(&self, claim: &Claim) -> StepResult<Option<Step>> {
+    fn renewal(&self, claim: &Claim) -> StepResult<Option<NodeStep>> {
         let known = self.acquisitions.last_ballot(claim.lease_id);
         let (ballot, names) = match (claim.token, known) {
             (Some(token), known) => (token.get(), known.map(|(_, names)| names).unwrap_or_default()),
@@ -206,7 +206,7 @@ impl QuorumLock {
             (None, None) => return Ok(None),
         };
         let step = self.step(StepKind::Renew, VoteKey::of(&claim.key), Some(claim.lease_id));
-        Ok(Some(Step { ballot, ttl: self.ttl(claim.ttl)?, names, ..step }))
+        Ok(Some(NodeStep { ballot, ttl: self.ttl(claim.ttl)?, names, ..step }))
     }
 }
 
@@ -253,7 +253,7 @@ impl AsyncLock for QuorumLock {
                 if attempt.note_majority() {
                     return Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
                 }
-                self.release_votes(0..self.nodes.len(), &Step { kind: StepKind::Release, waiter: None, ..step });
+                self.release_votes(0..self.nodes.len(), &NodeStep { kind: StepKind::Release, waiter: None, ..step });
                 return Err(BackendError::fatal("redis quorum: this acquisition was withdrawn before"));
             }
             attempt.abandon_ballot();
@@ -262,7 +262,7 @@ impl AsyncLock for QuorumLock {
                 continue;
             }
             // Nodes without an answer also get the withdrawal. It ends the votes that they give late.
-            self.release_votes(tally.may_have_voted(), &Step { kind: StepKind::Withdraw, ..step });
+            self.release_votes(tally.may_have_voted(), &NodeStep { kind: StepKind::Withdraw, ..step });
             let busy = match verdict {
                 Verdict::Failed(error) => {
                     attempt.note_failure();
@@ -284,8 +284,8 @@ impl AsyncLock for QuorumLock {
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let sent = self.clock.now();
-        let steps: Vec<StepResult<Option<Step>>> = claims.iter().map(|claim| self.renewal(claim)).collect();
-        let sent_steps: Vec<Step> = steps.iter().flatten().flatten().cloned().collect();
+        let steps: Vec<StepResult<Option<NodeStep>>> = claims.iter().map(|claim| self.renewal(claim)).collect();
+        let sent_steps: Vec<NodeStep> = steps.iter().flatten().flatten().cloned().collect();
         if sent_steps.is_empty() {
             return steps.into_iter().map(|step| step.map(|_| RenewReply::NotHeld)).collect();
         }
@@ -308,7 +308,7 @@ impl AsyncLock for QuorumLock {
                     if let Some(Ok(RenewReply::NotHeld)) = reply {
                         // Core does not release a lost lease. A minority of the nodes may still vote for it.
                         self.acquisitions.forget(claim.lease_id);
-                        let withdrawal = Step { kind: StepKind::Withdraw, waiter: None, ..step };
+                        let withdrawal = NodeStep { kind: StepKind::Withdraw, waiter: None, ..step };
                         self.release_votes(0..self.nodes.len(), &withdrawal);
                     }
                     reply.unwrap_or_else(|| Err(BackendError::fatal("redis quorum: a renewal was not sent")))
@@ -330,7 +330,7 @@ impl AsyncLock for QuorumLock {
         let Some((ballot, was_held)) = requested.max(granted) else { return Ok(ReleaseReply::NotHeld) };
         let kind = if was_held { StepKind::Release } else { StepKind::Withdraw };
         let step = self.step(kind, VoteKey::of(&claim.key), Some(claim.lease_id));
-        let step = Step { ballot, waiter: Some((self.client.clone(), 0)), ..step };
+        let step = NodeStep { ballot, waiter: Some((self.client.clone(), 0)), ..step };
         let round = self.round(|node| node.release(step.clone(), keep));
         let tally = self.collect(round, self.patience(claim.ttl.duration()), Tally::is_release_decided).await;
         let reply = tally.release()?;
@@ -353,12 +353,12 @@ impl AsyncLock for QuorumLock {
 
     async fn close(&self) {
         let released = async {
-            while self.nodes.iter().any(Node::is_releasing) {
+            while self.nodes.iter().any(Voter::is_releasing) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         let _ = tokio::time::timeout(self.timeout, released).await;
-        self.nodes.iter().for_each(Node::close);
+        self.nodes.iter().for_each(Voter::close);
     }
 
     async fn event(&self) -> Event {
@@ -381,7 +381,7 @@ fn with_rules(error: BackendError, key: &Key) -> BackendError {
 
 impl fmt::Debug for QuorumLock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<&str> = self.nodes.iter().map(Node::address).collect();
+        let addresses: Vec<&str> = self.nodes.iter().map(Voter::address).collect();
         f.debug_struct("QuorumLock")
             .field("nodes", &addresses)
             .field("waiters", &self.waiters.len())

@@ -14,7 +14,7 @@ use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
 
 use crate::{
     connection::{calls::Calls, checkup, link::Link, server::Server},
-    protocol::quorum::{Answer, Step},
+    protocol::quorum::{NodeAnswer, NodeStep},
 };
 
 /// The shortest and the longest pause between attempts to connect for the first time.
@@ -30,13 +30,13 @@ const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// An independent server, and the task that keeps its connections open.
 #[derive(Debug)]
-pub(super) struct Node {
+pub(super) struct Voter {
     address: String,
     connection: Arc<Mutex<Connection>>,
     /// The result of the first attempt to connect, after its end.
     first_attempt: watch::Receiver<Option<StepResult<()>>>,
     connector: JoinHandle<()>,
-    unanswered: Arc<Unanswered>,
+    unanswered: Arc<UnansweredReleases>,
     /// Each release in progress has a clone.
     releasing: Arc<()>,
     runtime: Handle,
@@ -46,30 +46,30 @@ pub(super) struct Node {
 enum Connection {
     /// There was no connection yet, because of this error.
     Pending(BackendError),
-    Open(Arc<Link>, Calls<Step>),
+    Open(Arc<Link>, Calls<NodeStep>),
     Closed,
 }
 
 /// Releases that the node has not answered. The client repeats them.
 #[derive(Debug, Default)]
-struct Unanswered(Mutex<Releases>);
+struct UnansweredReleases(Mutex<DueReleases>);
 
 #[derive(Debug, Default)]
-struct Releases {
+struct DueReleases {
     /// Each with the time when its vote has expired.
-    steps: VecDeque<(Instant, Step)>,
+    steps: VecDeque<(Instant, NodeStep)>,
     /// Whether a task is repeating them.
     is_repeating: bool,
 }
 
-impl Node {
+impl Voter {
     pub(super) fn start(server: Server, runtime: &Handle) -> Self {
         let address = server.address().to_string();
         let error = BackendError::transient(format!("redis at {address} is not connected yet"));
         let connection = Arc::new(Mutex::new(Connection::Pending(error)));
         let (result, first_attempt) = watch::channel(None);
         let connector = runtime.spawn(connect(server, connection.clone(), result, runtime.clone()));
-        Node {
+        Voter {
             address,
             connection,
             first_attempt,
@@ -94,13 +94,13 @@ impl Node {
     }
 
     /// Sends these steps in order, and returns the answer to the last one.
-    pub(super) fn send(&self, steps: Vec<Step>) -> BoxFuture<'static, StepResult<Answer>> {
+    pub(super) fn send(&self, steps: Vec<NodeStep>) -> BoxFuture<'static, StepResult<NodeAnswer>> {
         let answers = self.send_all(steps);
         Box::pin(async move { answers.await.pop().unwrap_or_else(no_step) })
     }
 
     /// Sends these steps, and returns one answer for each, in order.
-    pub(super) fn send_all(&self, steps: Vec<Step>) -> BoxFuture<'static, Vec<StepResult<Answer>>> {
+    pub(super) fn send_all(&self, steps: Vec<NodeStep>) -> BoxFuture<'static, Vec<StepResult<NodeAnswer>>> {
         let calls = calls(&self.connection);
         Box::pin(async move { submit(calls, steps).await })
     }
@@ -130,7 +130,7 @@ impl Node {
 
     /// Ends a vote by a release or a withdrawal. If the node does not answer, the step is repeated in the background for the
     /// time `keep`.
-    pub(super) fn release(&self, step: Step, keep: Duration) -> BoxFuture<'static, StepResult<Answer>> {
+    pub(super) fn release(&self, step: NodeStep, keep: Duration) -> BoxFuture<'static, StepResult<NodeAnswer>> {
         let until = Instant::now() + keep;
         let connection = self.connection.clone();
         let unanswered = self.unanswered.clone();
@@ -160,7 +160,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for Voter {
     /// Leaves the link open, so that steps in progress continue.
     fn drop(&mut self) {
         self.connector.abort();
@@ -214,9 +214,9 @@ fn set_unless_closed(connection: &Mutex<Connection>, new: Connection) -> bool {
     !is_closed
 }
 
-impl Unanswered {
+impl UnansweredReleases {
     /// Remembers a release until its vote has expired. Returns whether the caller must start to [`repeat`] the releases.
-    fn add(&self, until: Instant, step: Step) -> bool {
+    fn add(&self, until: Instant, step: NodeStep) -> bool {
         let mut releases = self.releases();
         // Core also repeats a release until it is answered.
         if !releases.steps.iter().any(|(_, known)| known.is_repetition_of(&step)) {
@@ -229,7 +229,7 @@ impl Unanswered {
     }
 
     /// Takes some releases whose votes have not expired. If there are none, the task that repeats them ends.
-    fn take(&self) -> Option<Vec<(Instant, Step)>> {
+    fn take(&self) -> Option<Vec<(Instant, NodeStep)>> {
         let mut releases = self.releases();
         let now = Instant::now();
         releases.steps.retain(|(until, _)| *until > now);
@@ -238,13 +238,13 @@ impl Unanswered {
         releases.is_repeating.then(|| releases.steps.drain(..count).collect())
     }
 
-    fn releases(&self) -> MutexGuard<'_, Releases> {
+    fn releases(&self) -> MutexGuard<'_, DueReleases> {
         lock(&self.0)
     }
 }
 
 /// Repeats unanswered releases, until none is left or the node is closed.
-async fn repeat(connection: Arc<Mutex<Connection>>, unanswered: Arc<Unanswered>) {
+async fn repeat(connection: Arc<Mutex<Connection>>, unanswered: Arc<UnansweredReleases>) {
     let mut has_failed = true;
     loop {
         if has_failed {
@@ -266,11 +266,11 @@ async fn repeat(connection: Arc<Mutex<Connection>>, unanswered: Arc<Unanswered>)
     }
 }
 
-fn calls(connection: &Mutex<Connection>) -> StepResult<Calls<Step>> {
+fn calls(connection: &Mutex<Connection>) -> StepResult<Calls<NodeStep>> {
     open(connection).map(|(_, calls)| calls)
 }
 
-fn open(connection: &Mutex<Connection>) -> StepResult<(Arc<Link>, Calls<Step>)> {
+fn open(connection: &Mutex<Connection>) -> StepResult<(Arc<Link>, Calls<NodeStep>)> {
     match &*lock(connection) {
         Connection::Pending(error) => Err(error.clone()),
         Connection::Open(link, calls) => Ok((link.clone(), calls.clone())),
@@ -278,7 +278,7 @@ fn open(connection: &Mutex<Connection>) -> StepResult<(Arc<Link>, Calls<Step>)> 
     }
 }
 
-async fn submit(calls: StepResult<Calls<Step>>, mut steps: Vec<Step>) -> Vec<StepResult<Answer>> {
+async fn submit(calls: StepResult<Calls<NodeStep>>, mut steps: Vec<NodeStep>) -> Vec<StepResult<NodeAnswer>> {
     match calls {
         // No caller waits for a slow node, so its queue would grow without limit.
         Ok(calls) if steps.first().is_some_and(|step| calls.behind(step) > MAX_DELAY) => {
@@ -294,6 +294,6 @@ async fn submit(calls: StepResult<Calls<Step>>, mut steps: Vec<Step>) -> Vec<Ste
     }
 }
 
-fn no_step() -> StepResult<Answer> {
+fn no_step() -> StepResult<NodeAnswer> {
     Err(BackendError::fatal("redis quorum: no step was sent"))
 }

@@ -10,7 +10,7 @@ use tasklock_core::{
 
 use crate::{
     layout::Record,
-    protocol::quorum::{Answer, VoteState},
+    protocol::quorum::{NodeAnswer, VoteState},
 };
 
 /// The longest pause after a split vote, in milliseconds. The pauses are random. Otherwise, the clients would split the votes
@@ -24,7 +24,7 @@ const FRESH: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(super) struct Tally {
     majority: usize,
-    answers: Vec<Option<StepResult<Answer>>>,
+    answers: Vec<Option<StepResult<NodeAnswer>>>,
 }
 
 /// The outcome of a request for votes.
@@ -42,7 +42,7 @@ impl Tally {
         Tally { majority: majority(nodes), answers: vec![None; nodes] }
     }
 
-    pub(super) fn note(&mut self, node: usize, answer: StepResult<Answer>) {
+    pub(super) fn note(&mut self, node: usize, answer: StepResult<NodeAnswer>) {
         self.answers[node] = Some(answer);
     }
 
@@ -89,7 +89,7 @@ impl Tally {
     /// Returns the nodes that have voted for this ballot, or may still do so.
     pub(super) fn may_have_voted(&self) -> Vec<usize> {
         self.nodes(|answer| match answer {
-            None | Some(Ok(Answer::Yes)) => true,
+            None | Some(Ok(NodeAnswer::Yes)) => true,
             Some(Ok(_)) => false,
             Some(Err(error)) => error.applied() == Applied::Unknown,
         })
@@ -113,7 +113,7 @@ impl Tally {
 
     /// Returns the nodes whose vote is free. After a renewal, they should vote for the holder again.
     pub(super) fn free_nodes(&self) -> Vec<usize> {
-        self.nodes(|answer| matches!(answer, Some(Ok(Answer::State(state))) if state.record.is_empty()))
+        self.nodes(|answer| matches!(answer, Some(Ok(NodeAnswer::State(state))) if state.record.is_empty()))
     }
 
     /// Returns whether further answers cannot change the outcome of a release. Either a majority has released its votes, or a
@@ -206,7 +206,7 @@ impl Tally {
         for answer in self.answers.iter().flatten() {
             match answer {
                 Err(error) => failures.push(error),
-                Ok(Answer::Quarantined(left)) => quarantine = quarantine.max(Some(*left)),
+                Ok(NodeAnswer::Quarantined(left)) => quarantine = quarantine.max(Some(*left)),
                 Ok(_) => {}
             }
         }
@@ -237,11 +237,11 @@ impl Tally {
     }
 
     fn yes(&self) -> usize {
-        self.count(|answer| matches!(answer, Ok(Answer::Yes)))
+        self.count(|answer| matches!(answer, Ok(NodeAnswer::Yes)))
     }
 
     fn no(&self) -> usize {
-        self.count(|answer| matches!(answer, Ok(Answer::No)))
+        self.count(|answer| matches!(answer, Ok(NodeAnswer::No)))
     }
 
     /// Returns how many nodes take part in the vote: they voted for this client, or reported the state of their vote.
@@ -256,7 +256,7 @@ impl Tally {
 
     /// Returns the number of nodes that may have lost a vote.
     fn quarantined(&self) -> usize {
-        self.count(|answer| matches!(answer, Ok(Answer::Quarantined(_))))
+        self.count(|answer| matches!(answer, Ok(NodeAnswer::Quarantined(_))))
     }
 
     fn missing(&self) -> usize {
@@ -265,17 +265,17 @@ impl Tally {
 
     fn states(&self) -> impl Iterator<Item = &VoteState> {
         self.answers.iter().flatten().filter_map(|answer| match answer {
-            Ok(Answer::State(state)) => Some(state),
+            Ok(NodeAnswer::State(state)) => Some(state),
             _ => None,
         })
     }
 
-    fn count(&self, is_counted: impl Fn(&StepResult<Answer>) -> bool) -> usize {
+    fn count(&self, is_counted: impl Fn(&StepResult<NodeAnswer>) -> bool) -> usize {
         self.answers.iter().flatten().filter(|answer| is_counted(answer)).count()
     }
 
     /// Returns the nodes with such an answer.
-    fn nodes(&self, is_such: impl Fn(&Option<StepResult<Answer>>) -> bool) -> Vec<usize> {
+    fn nodes(&self, is_such: impl Fn(&Option<StepResult<NodeAnswer>>) -> bool) -> Vec<usize> {
         (0..self.answers.len()).filter(|node| is_such(&self.answers[*node])).collect()
     }
 }
@@ -292,8 +292,8 @@ pub(super) fn random_pause(ballot: u64) -> Duration {
 }
 
 /// Returns whether the node does not vote.
-fn is_silent(answer: &StepResult<Answer>) -> bool {
-    matches!(answer, Err(_) | Ok(Answer::Quarantined(_)))
+fn is_silent(answer: &StepResult<NodeAnswer>) -> bool {
+    matches!(answer, Err(_) | Ok(NodeAnswer::Quarantined(_)))
 }
 
 /// Returns the holder with these votes. Its lease ends when fewer than `needed` votes are left.
@@ -310,31 +310,31 @@ mod tests {
 
     const HELD: &str = "aa 9 1000 1 host app me";
 
-    fn held(by: &str, left: u64) -> StepResult<Answer> {
+    fn held(by: &str, left: u64) -> StepResult<NodeAnswer> {
         let (record, left) = (by.to_owned(), Duration::from_millis(left));
-        Ok(Answer::State(VoteState { counter: 9, record, left, now: 2_000 }))
+        Ok(NodeAnswer::State(VoteState { counter: 9, record, left, now: 2_000 }))
     }
 
-    fn low(counter: u64) -> StepResult<Answer> {
-        Ok(Answer::State(VoteState { counter, record: String::new(), left: Duration::ZERO, now: 2_000 }))
+    fn low(counter: u64) -> StepResult<NodeAnswer> {
+        Ok(NodeAnswer::State(VoteState { counter, record: String::new(), left: Duration::ZERO, now: 2_000 }))
     }
 
-    fn down() -> StepResult<Answer> {
+    fn down() -> StepResult<NodeAnswer> {
         Err(BackendError::transient("down"))
     }
 
-    fn tally(answers: impl IntoIterator<Item = StepResult<Answer>>) -> Tally {
+    fn tally(answers: impl IntoIterator<Item = StepResult<NodeAnswer>>) -> Tally {
         let mut tally = Tally::new(5);
         answers.into_iter().enumerate().for_each(|(node, answer)| tally.note(node, answer));
         tally
     }
 
-    fn yes() -> StepResult<Answer> {
-        Ok(Answer::Yes)
+    fn yes() -> StepResult<NodeAnswer> {
+        Ok(NodeAnswer::Yes)
     }
 
-    fn quarantined() -> StepResult<Answer> {
-        Ok(Answer::Quarantined(Duration::from_secs(7)))
+    fn quarantined() -> StepResult<NodeAnswer> {
+        Ok(NodeAnswer::Quarantined(Duration::from_secs(7)))
     }
 
     #[test]
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn a_lease_is_lost_if_another_client_could_have_a_majority() {
         let (until, token) = (Validity::Session, FencingToken::new(9));
-        let outcome = |answers: [StepResult<Answer>; 5]| tally(answers).renewal(until, token);
+        let outcome = |answers: [StepResult<NodeAnswer>; 5]| tally(answers).renewal(until, token);
         assert!(matches!(outcome([yes(), yes(), yes(), low(99), down()]), Ok(RenewReply::Held { .. })));
         assert!(matches!(outcome([yes(), yes(), low(99), held(HELD, 5), low(99)]), Ok(RenewReply::NotHeld)));
         assert!(outcome([yes(), yes(), quarantined(), low(99), low(99)]).is_err(), "the restarted node does not vote");
@@ -431,8 +431,8 @@ mod tests {
 
     #[test]
     fn a_release_reports_whether_there_was_a_lease() {
-        let no = || Ok(Answer::No);
-        let outcome = |answers: [StepResult<Answer>; 5]| tally(answers).release();
+        let no = || Ok(NodeAnswer::No);
+        let outcome = |answers: [StepResult<NodeAnswer>; 5]| tally(answers).release();
         assert!(matches!(outcome([yes(), yes(), yes(), no(), down()]), Ok(ReleaseReply::Released)));
         assert!(
             matches!(outcome([yes(), yes(), down(), no(), no()]), Ok(ReleaseReply::Released)),

@@ -18,11 +18,11 @@ const GRACE: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 pub(super) struct Waiters {
     majority: usize,
-    by_lease_id: Mutex<HashMap<LeaseId, Waiter>>,
+    by_lease_id: Mutex<HashMap<LeaseId, QuorumWaiter>>,
 }
 
 #[derive(Debug, Default)]
-struct Waiter {
+struct QuorumWaiter {
     /// One bit for each node that has notified the waiter.
     notified_by: u64,
     wakeups: Arc<Wakeups>,
@@ -57,7 +57,7 @@ impl Waiters {
 
     /// Adds the waiter, or clears its old notifications. Call this before each request.
     pub(super) fn prepare(&self, lease_id: LeaseId) {
-        self.by_lease_id().insert(lease_id, Waiter::default());
+        self.by_lease_id().insert(lease_id, QuorumWaiter::default());
     }
 
     pub(super) fn remove(&self, lease_id: LeaseId) {
@@ -83,7 +83,7 @@ impl Waiters {
         self.by_lease_id().len()
     }
 
-    fn by_lease_id(&self) -> MutexGuard<'_, HashMap<LeaseId, Waiter>> {
+    fn by_lease_id(&self) -> MutexGuard<'_, HashMap<LeaseId, QuorumWaiter>> {
         lock(&self.by_lease_id)
     }
 }

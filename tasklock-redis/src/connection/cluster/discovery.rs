@@ -19,7 +19,7 @@ use tokio::{runtime::Handle, sync::Notify, task::JoinSet};
 
 use super::{
     map::Map,
-    routing::{Cluster, OnLinkEvent, Table, no_master},
+    routing::{Cluster, OnLinkEvent, RoutingTable, no_master},
     way::Way,
 };
 use crate::{
@@ -55,7 +55,7 @@ impl Cluster {
             on_link_event,
             warnings: Arc::default(),
             runtime,
-            table: Mutex::new(Table { map: Map::new(), nodes: HashMap::new(), closed: false }),
+            table: Mutex::new(RoutingTable { map: Map::new(), nodes: HashMap::new(), closed: false }),
             recheck_map: Arc::default(),
             map_queries: AtomicUsize::new(0),
             map_updater: Mutex::default(),

@@ -39,7 +39,7 @@ pub(crate) struct Cluster {
     pub(super) on_link_event: OnLinkEvent,
     pub(super) warnings: Arc<Warnings>,
     pub(super) runtime: Handle,
-    pub(super) table: Mutex<Table>,
+    pub(super) table: Mutex<RoutingTable>,
     /// Notified when the map may be wrong.
     pub(super) recheck_map: Arc<Notify>,
     /// Number of queries for the map. Each one starts with another node, because nodes sometimes have different views.
@@ -47,7 +47,7 @@ pub(crate) struct Cluster {
     pub(super) map_updater: Mutex<Option<JoinHandle<()>>>,
 }
 
-pub(super) struct Table {
+pub(super) struct RoutingTable {
     pub(super) map: Map,
     pub(super) nodes: HashMap<Arc<str>, Arc<Way>>,
     pub(super) closed: bool,
@@ -178,7 +178,7 @@ impl Cluster {
         answer
     }
 
-    pub(super) fn table(&self) -> MutexGuard<'_, Table> {
+    pub(super) fn table(&self) -> MutexGuard<'_, RoutingTable> {
         lock(&self.table)
     }
 }

@@ -12,15 +12,15 @@ use crate::{
     error::Redirect,
     layout::slot::Slot,
     protocol::{
-        call::Call,
+        call::ScriptCall,
         pools::PoolStep,
-        step::{Answer, Step},
+        step::{LockAnswer, Step},
     },
 };
 
 impl Cluster {
     /// Sends one step to the master of its slot.
-    pub(crate) async fn submit(&self, step: Step) -> StepResult<Answer> {
+    pub(crate) async fn submit(&self, step: Step) -> StepResult<LockAnswer> {
         let slot = step.slot.ok_or_else(no_slot)?;
         let ask = |node: Arc<Node>, asking| {
             let step = step.clone();
@@ -36,7 +36,7 @@ impl Cluster {
             if asking {
                 return Err(BackendError::transient("redis: the slot is on its way to another node"));
             }
-            let answers = confirmed(node.link.call(&[Call { steps, asking }]).await).await;
+            let answers = confirmed(node.link.call(&[ScriptCall { steps, asking }]).await).await;
             match answers.first() {
                 // The whole call has failed, perhaps with a redirection.
                 Some(Err(error)) if answers.iter().all(Result::is_err) => Err(error.clone()),
@@ -71,8 +71,8 @@ impl Cluster {
     }
 
     /// Sends these steps. Steps for one node share calls.
-    pub(crate) async fn submit_all(&self, steps: Vec<Step>) -> Vec<StepResult<Answer>> {
-        let mut answers: Vec<Option<StepResult<Answer>>> = steps.iter().map(|_| None).collect();
+    pub(crate) async fn submit_all(&self, steps: Vec<Step>) -> Vec<StepResult<LockAnswer>> {
+        let mut answers: Vec<Option<StepResult<LockAnswer>>> = steps.iter().map(|_| None).collect();
         let mut by_master: HashMap<Option<Arc<str>>, Vec<usize>> = HashMap::new();
         {
             let table = self.table();
