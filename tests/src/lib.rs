@@ -399,6 +399,11 @@ impl Random {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % below
     }
+
+    /// Returns one of these.
+    pub fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.next(choices.len() as u64) as usize]
+    }
 }
 
 /// Runs a test in a thread. Returns `None` if the test takes longer than `limit`.

@@ -7,7 +7,6 @@ mod blocking;
 mod blocking_threads;
 mod bodies;
 mod cancellation;
-mod chaos;
 mod checklist;
 mod conformance;
 mod deadlines;

@@ -13,7 +13,7 @@
 //! In a *calm* world, the store answers each call within 100 ms. A *stormy* world has outages and slow periods, too.
 //! A seed fixes every step.
 
-mod rules;
+pub(crate) mod rules;
 mod tasks;
 
 use std::{sync::Arc, time::Duration};
@@ -50,10 +50,6 @@ struct Process {
     latency: Duration,
 }
 
-fn one_of<T: Copy>(random: &mut Random, choices: &[T]) -> T {
-    choices[random.next(choices.len() as u64) as usize]
-}
-
 /// Returns a time that is seldom a whole number of milliseconds.
 fn up_to(random: &mut Random, longest: Duration) -> Duration {
     longest * random.next(999) as u32 / 999
@@ -62,10 +58,12 @@ fn up_to(random: &mut Random, longest: Duration) -> Duration {
 impl Process {
     fn start(store: &MemoryLock, random: &mut Random) -> Self {
         let (backend, faults) = Faulty::new(store.clone());
-        let builder = Locker::builder(backend)
-            .max_in_flight(one_of(random, &[1, 1, 2, 64]))
-            .fairness(one_of(random, &[Fairness::Bounded, Fairness::Bounded, Fairness::Strict]));
-        let latency = one_of(random, &[MS(0), MS(1), MS(20), MS(100) / 3, MS(100)]);
+        let builder = Locker::builder(backend).max_in_flight(random.one_of(&[1, 1, 2, 64])).fairness(random.one_of(&[
+            Fairness::Bounded,
+            Fairness::Bounded,
+            Fairness::Strict,
+        ]));
+        let latency = random.one_of(&[MS(0), MS(1), MS(20), MS(100) / 3, MS(100)]);
         let process = Process { lock: builder.build().unwrap(), faults, latency };
         process.answer_in_time();
         process
@@ -84,8 +82,8 @@ impl Process {
             let delay = up_to(&mut random, S(8));
             let faults = [Fault::Refuse, Fault::Hang, Fault::LoseReply, Fault::Duplicate];
             let delays = [Fault::Straggle(delay), Fault::DelayRequest(delay), Fault::DelayReply(delay)];
-            let fault = one_of(&mut random, &[&faults[..], &delays[..]].concat());
-            let only = (random.next(2) == 0).then(|| one_of(&mut random, &CALLS));
+            let fault = random.one_of(&[&faults[..], &delays[..]].concat());
+            let only = (random.next(2) == 0).then(|| random.one_of(&CALLS));
             for call in CALLS.into_iter().filter(|call| only.is_none_or(|only| only == *call)) {
                 self.faults.always(call, fault);
             }

@@ -29,7 +29,6 @@ const PROGRAMS: [Program; 4] = [
         // With four seeds, the sweep has each fault at each call.
         scale: 4,
         tests: &[
-            "chaos::with_",
             "deadlocks::random::",
             "overload::no_admission_leaks",
             "programs::",
@@ -37,6 +36,7 @@ const PROGRAMS: [Program; 4] = [
             "schedule_year::no_tick_is_skipped",
             "shards::random::",
             "sweep::",
+            "traffic::during_faults",
         ],
     },
     Program { name: "groups", scale: 4, tests: &["random::", "short_processes::"] },

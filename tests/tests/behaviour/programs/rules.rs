@@ -9,13 +9,13 @@ use tasklock::{Lease, LockError, LossReason};
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Weather {
+pub(crate) enum Weather {
     Calm,
     Stormy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Access {
+pub(crate) enum Access {
     Exclusive,
     Shared,
 }
@@ -29,8 +29,8 @@ pub(super) struct Circumstances {
     pub(super) has_max_hold: bool,
 }
 
-pub(super) struct Rules {
-    pub(super) weather: Weather,
+pub(crate) struct Rules {
+    pub(crate) weather: Weather,
     start: Instant,
     state: Mutex<State>,
 }
@@ -52,10 +52,10 @@ struct Holders {
 }
 
 /// A task that relies on its lease, until this is dropped.
-pub(super) struct Inside(Arc<Rules>, Lease);
+pub(crate) struct Inside(Arc<Rules>, Lease);
 
 impl Rules {
-    pub(super) fn new(weather: Weather) -> Self {
+    pub(crate) fn new(weather: Weather) -> Self {
         Rules { weather, start: Instant::now(), state: Mutex::default() }
     }
 
@@ -88,16 +88,16 @@ impl Rules {
         self.require(is_first, || format!("the tick {tick} begins twice"));
     }
 
-    pub(super) fn enter(self: &Arc<Self>, lease: &Lease, access: Access) -> Inside {
-        let key = lease.key().name();
+    pub(crate) fn enter(self: &Arc<Self>, lease: &Lease, access: Access) -> Inside {
+        let key = name_of(lease);
         let token = lease.fencing_token().get();
+        let mut state = self.state.lock().unwrap();
+        let holders = state.keys.entry(key.clone()).or_default();
+        let excludes = |(other, its): &(Lease, Access)| other.is_held() && [access, *its].contains(&Access::Exclusive);
+        let is_alone = !holders.present.iter().any(excludes);
+        let floor = if access == Access::Exclusive { holders.last_token } else { holders.last_exclusive_token };
+        // After the others, because in real time this lease may end meanwhile.
         if lease.is_held() {
-            let mut state = self.state.lock().unwrap();
-            let holders = state.keys.entry(key.to_owned()).or_default();
-            let excludes =
-                |(other, its): &(Lease, Access)| other.is_held() && [access, *its].contains(&Access::Exclusive);
-            let is_alone = !holders.present.iter().any(excludes);
-            let floor = if access == Access::Exclusive { holders.last_token } else { holders.last_exclusive_token };
             holders.present.push((lease.clone(), access));
             holders.last_token = holders.last_token.max(token);
             if access == Access::Exclusive {
@@ -132,7 +132,7 @@ impl Rules {
     }
 
     /// Returns the trace.
-    pub(super) fn verdict(&self) -> Vec<String> {
+    pub(crate) fn verdict(&self) -> Vec<String> {
         let state = self.state.lock().unwrap();
         assert!(
             state.violations.is_empty(),
@@ -144,11 +144,16 @@ impl Rules {
     }
 }
 
+/// Each member of a pool is a lock of its own.
+fn name_of(lease: &Lease) -> String {
+    [lease.key().name(), lease.member().unwrap_or_default()].concat()
+}
+
 impl Drop for Inside {
     fn drop(&mut self) {
         let Inside(rules, lease) = self;
         if let Ok(mut state) = rules.state.lock()
-            && let Some(holders) = state.keys.get_mut(lease.key().name())
+            && let Some(holders) = state.keys.get_mut(&name_of(lease))
         {
             holders.present.retain(|(other, _)| other.fencing_token() != lease.fencing_token());
         }

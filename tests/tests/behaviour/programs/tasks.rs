@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    MS, S, one_of,
+    MS, S,
     rules::{Access, Circumstances, Rules},
     up_to,
 };
@@ -72,10 +72,8 @@ impl Task {
         use Call::{All, Body, Detached, FreeKey, Guard, Job, Reader, Spike};
         for _ in 0..STEPS {
             sleep(up_to(&mut self.random, S(2))).await;
-            let call = one_of(
-                &mut self.random,
-                &[Guard, Body, Body, Detached, All, Reader, Reader, FreeKey, FreeKey, Job, Spike],
-            );
+            let call =
+                self.random.one_of(&[Guard, Body, Body, Detached, All, Reader, Reader, FreeKey, FreeKey, Job, Spike]);
             let options = self.options();
             let name = format!("{} of process {} with {options:?}", format!("{call:?}").to_lowercase(), self.process);
             let circumstances = Circumstances {
@@ -93,22 +91,25 @@ impl Task {
 
     fn options(&mut self) -> Options {
         let random = &mut self.random;
-        let ttl = one_of(random, &[S(10) / 3, S(10) / 7, S(7) + Duration::from_nanos(1), S(30), S(100) / 3]);
+        let ttl = random.one_of(&[S(10) / 3, S(10) / 7, S(7) + Duration::from_nanos(1), S(30), S(100) / 3]);
         Options {
             ttl,
-            wait: one_of(
-                random,
-                &[Wait::Try, Wait::For(S(1) / 3), Wait::For(S(1)), Wait::For(S(20) / 3), Wait::Forever],
-            ),
-            renew: one_of(random, &[Renew::Auto, Renew::Auto, Renew::Every(ttl / 7), Renew::Every(ttl / 2)]),
-            max_hold: one_of(random, &[None, None, None, Some(S(5) / 3)]),
-            min_hold: one_of(random, &[MS(0), MS(0), MS(0), S(1) / 3]),
+            wait: random.one_of(&[
+                Wait::Try,
+                Wait::For(S(1) / 3),
+                Wait::For(S(1)),
+                Wait::For(S(20) / 3),
+                Wait::Forever,
+            ]),
+            renew: random.one_of(&[Renew::Auto, Renew::Auto, Renew::Every(ttl / 7), Renew::Every(ttl / 2)]),
+            max_hold: random.one_of(&[None, None, None, Some(S(5) / 3)]),
+            min_hold: random.one_of(&[MS(0), MS(0), MS(0), S(1) / 3]),
         }
     }
 
     async fn call(&mut self, call: Call, options: Options) -> Result<(), LockError> {
-        let key = one_of(&mut self.random, &KEYS);
-        let time = one_of(&mut self.random, &[MS(0), MS(10), MS(300), S(2), S(4)]);
+        let key = self.random.one_of(&KEYS);
+        let time = self.random.one_of(&[MS(0), MS(10), MS(300), S(2), S(4)]);
         let free_key = format!("free:{}", self.random.next(u64::MAX));
         let (lock, rules) = (&self.lock, &self.rules);
         match call {
@@ -128,8 +129,7 @@ impl Task {
                 with!(lock.key(key), options).synchronized_detached_with(body).await?
             }
             Call::All => {
-                let guards =
-                    with!(lock.all([key, one_of(&mut self.random, &KEYS), &free_key]), options).acquire().await?;
+                let guards = with!(lock.all([key, self.random.one_of(&KEYS), &free_key]), options).acquire().await?;
                 let _inside: Vec<_> =
                     guards.iter().map(|guard| rules.enter(guard.lease(), Access::Exclusive)).collect();
                 _ = timeout(time, guards.lost()).await;
