@@ -4,6 +4,7 @@
 pub mod aws;
 pub mod cancellation;
 pub mod child;
+mod forward;
 pub mod load;
 pub mod local;
 #[cfg(doctest)]
@@ -32,8 +33,8 @@ use std::{
 use tasklock::{
     Locker, LossReason, MemoryLock, Observed, Observer, Reach,
     backend::{
-        AcquireReply, AsyncLock, BackendError, Capabilities, Claim, Clock, Expiry, Extensions, Grant, ReleaseReply,
-        RenewReply, Request, StepResult, Validity, WaitReply,
+        AcquireReply, AsyncLock, BackendError, Capabilities, Claim, Clock, Expiry, Grant, ReleaseReply, RenewReply,
+        Request, StepResult, Validity, WaitReply,
     },
     inspect::LockState,
     keys::Key,
@@ -128,6 +129,8 @@ impl Polled {
 }
 
 impl AsyncLock for Polled {
+    crate::forward!(inner: renew, release, inspect, ping, extensions);
+
     fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }
@@ -143,26 +146,6 @@ impl AsyncLock for Polled {
 
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>> {
         self.inner.release_now(claim)
-    }
-
-    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        self.inner.renew(claims).await
-    }
-
-    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        self.inner.release(claim).await
-    }
-
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.inner.inspect(key).await
-    }
-
-    async fn ping(&self) -> StepResult<()> {
-        self.inner.ping().await
-    }
-
-    fn extensions(&self) -> Extensions<'_> {
-        self.inner.extensions()
     }
 }
 

@@ -16,12 +16,8 @@ use std::{
 
 use tasklock::{
     LockError, Locker, LockerBuilder, MemoryLock, OnDeadlock, Renew, Ttl,
-    backend::{
-        AcquireReply, AsyncLock, BoxFuture, Capabilities, Claim, Extensions, ReleaseReply, RenewReply, Request,
-        StepResult, ValueChange, ValueStore, WaitReply,
-    },
+    backend::{AsyncLock, BoxFuture, Claim, Extensions, RenewReply, StepResult, ValueChange, ValueStore},
     connect,
-    inspect::LockState,
     keys::Key,
     locks::KeyLock,
     testing::{Fault, Faulty, Op},
@@ -78,33 +74,7 @@ fn edges_key(held: &str) -> Key {
 }
 
 impl AsyncLock for Counted {
-    fn capabilities(&self) -> &Capabilities {
-        self.store.capabilities()
-    }
-
-    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.store.try_acquire(request).await
-    }
-
-    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.store.wait(request).await
-    }
-
-    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        self.store.renew(claims).await
-    }
-
-    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        self.store.release(claim).await
-    }
-
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.store.inspect(key).await
-    }
-
-    async fn ping(&self) -> StepResult<()> {
-        Ok(())
-    }
+    tasklock_tests::forward!(store: capabilities, try_acquire, wait, renew, release, inspect, ping);
 
     fn extensions(&self) -> Extensions<'_> {
         Extensions::default().with_values(self)

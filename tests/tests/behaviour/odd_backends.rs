@@ -15,10 +15,9 @@ use std::{
 use tasklock::{
     LockError, LockKey, Locker, MemoryLock, Observed, Observer, Renew,
     backend::{
-        AcquireReply, AsyncLock, Busy, Capabilities, Claim, Event, Extensions, ReleaseReply, RenewReply, Request,
-        StepResult, Validity, WaitReply,
+        AcquireReply, AsyncLock, Busy, Capabilities, Claim, Event, ReleaseReply, RenewReply, Request, StepResult,
+        Validity,
     },
-    inspect::LockState,
     keys::{Key, KeyWriter},
     testing::until_quiet,
 };
@@ -70,6 +69,8 @@ fn odd(wrong: Wrong) -> Odd {
 }
 
 impl AsyncLock for Odd {
+    tasklock_tests::forward!(inner: wait, inspect, extensions, ping);
+
     fn capabilities(&self) -> &Capabilities {
         &self.capabilities
     }
@@ -102,9 +103,6 @@ impl AsyncLock for Odd {
             _ => self.inner.try_acquire(request).await,
         }
     }
-    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.inner.wait(request).await
-    }
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let n = self.renewals.fetch_add(1, Ordering::SeqCst);
         if self.wrong == Wrong::RenewPanicsOnce && n == 0 {
@@ -121,9 +119,6 @@ impl AsyncLock for Odd {
         self.log.lock().unwrap().push("release");
         self.inner.release(claim).await
     }
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.inner.inspect(key).await
-    }
     async fn event(&self) -> Event {
         match self.wrong {
             Wrong::EventStorm => Event::Recheck,
@@ -131,17 +126,11 @@ impl AsyncLock for Odd {
             _ => std::future::pending().await,
         }
     }
-    async fn ping(&self) -> StepResult<()> {
-        Ok(())
-    }
     async fn close(&self) {
         self.log.lock().unwrap().push("close");
         if self.wrong == Wrong::CloseHangs {
             std::future::pending::<()>().await;
         }
-    }
-    fn extensions(&self) -> Extensions<'_> {
-        self.inner.extensions()
     }
 }
 

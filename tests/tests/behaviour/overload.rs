@@ -11,12 +11,7 @@ use std::{
 
 use tasklock::{
     Fairness, LockError, Locker, LockerBuilder, MemoryLock, Wait,
-    backend::{
-        AcquireReply, Applied, AsyncLock, Capabilities, Claim, Extensions, ReleaseReply, RenewReply, Request,
-        StepResult, WaitReply,
-    },
-    inspect::LockState,
-    keys::Key,
+    backend::{AcquireReply, Applied, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult},
     locks::Once,
     testing::{Fault, Faults, Faulty, Op, seeds},
 };
@@ -52,19 +47,13 @@ impl<B> Narrow<B> {
 }
 
 impl<B: AsyncLock> AsyncLock for Narrow<B> {
-    fn capabilities(&self) -> &Capabilities {
-        self.store.capabilities()
-    }
+    tasklock_tests::forward!(store: capabilities, wait, inspect, extensions);
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         self.most_attempts.fetch_max(self.attempts.fetch_add(1, SeqCst) + 1, SeqCst);
         self.travel().await;
         self.attempts.fetch_sub(1, SeqCst);
         self.store.try_acquire(request).await
-    }
-
-    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.store.wait(request).await
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
@@ -77,17 +66,9 @@ impl<B: AsyncLock> AsyncLock for Narrow<B> {
         self.store.release(claim).await
     }
 
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.store.inspect(key).await
-    }
-
     async fn ping(&self) -> StepResult<()> {
         self.travel().await;
         Ok(())
-    }
-
-    fn extensions(&self) -> Extensions<'_> {
-        self.store.extensions()
     }
 }
 

@@ -12,9 +12,8 @@ use std::{
 
 use tasklock::{
     Locker, MemoryLock,
-    backend::{AcquireReply, AsyncLock, Capabilities, Claim, ReleaseReply, RenewReply, Request, StepResult, WaitReply},
-    inspect::{LockState, Stats},
-    keys::Key,
+    backend::{AcquireReply, AsyncLock, Claim, ReleaseReply, Request, StepResult},
+    inspect::Stats,
     testing::{Fault, Op, until_quiet},
 };
 use tasklock_tests::{
@@ -42,9 +41,8 @@ impl Quick {
 }
 
 impl AsyncLock for Quick {
-    fn capabilities(&self) -> &Capabilities {
-        self.inner.capabilities()
-    }
+    tasklock_tests::forward!(inner: capabilities, try_acquire, wait, renew, release, inspect, ping);
+
     fn try_acquire_now(&self, request: &Request) -> Option<StepResult<AcquireReply>> {
         assert!(!self.attempts.swap(false, Ordering::SeqCst), "the driver has a bug");
         self.inner.try_acquire_now(request)
@@ -52,24 +50,6 @@ impl AsyncLock for Quick {
     fn release_now(&self, claim: &Claim) -> Option<StepResult<ReleaseReply>> {
         assert!(!self.releases.swap(false, Ordering::SeqCst), "the driver has a bug");
         self.inner.release_now(claim)
-    }
-    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.inner.try_acquire(request).await
-    }
-    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.inner.wait(request).await
-    }
-    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        self.inner.renew(claims).await
-    }
-    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        self.inner.release(claim).await
-    }
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.inner.inspect(key).await
-    }
-    async fn ping(&self) -> StepResult<()> {
-        Ok(())
     }
 }
 
@@ -104,24 +84,8 @@ async fn in_an_attempt_of_the_caller() {
 struct PanicsInAll(tasklock::FileLock, AtomicBool);
 
 impl AsyncLock for PanicsInAll {
-    fn capabilities(&self) -> &Capabilities {
-        self.0.capabilities()
-    }
-    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.0.try_acquire(request).await
-    }
-    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        self.0.renew(claims).await
-    }
-    async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        self.0.release(claim).await
-    }
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.0.inspect(key).await
-    }
-    async fn ping(&self) -> StepResult<()> {
-        Ok(())
-    }
+    tasklock_tests::forward!(0: capabilities, try_acquire, renew, release, inspect, ping);
+
     fn extensions(&self) -> tasklock::backend::Extensions<'_> {
         tasklock::backend::Extensions::default().with_acquire_all(self)
     }

@@ -13,11 +13,7 @@ use std::{
 
 use tasklock::{
     Guard, Lease, Locker, MemoryLock,
-    backend::{
-        AcquireReply, AsyncLock, BackendError, Capabilities, Claim, ReleaseReply, RenewReply, Request, StepResult,
-    },
-    inspect::LockState,
-    keys::Key,
+    backend::{AsyncLock, BackendError, Claim, ReleaseReply, StepResult},
     testing::{Fault, Op, until_quiet},
 };
 use tasklock_tests::{ends_within, faulty, logged};
@@ -250,15 +246,8 @@ struct Slow {
 }
 
 impl AsyncLock for Slow {
-    fn capabilities(&self) -> &Capabilities {
-        self.inner.capabilities()
-    }
-    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        self.inner.try_acquire(request).await
-    }
-    async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        self.inner.renew(claims).await
-    }
+    tasklock_tests::forward!(inner: capabilities, try_acquire, renew, inspect, ping);
+
     async fn release(&self, _: &Claim) -> StepResult<ReleaseReply> {
         self.begun.store(true, Ordering::SeqCst);
         std::thread::sleep(MS(500));
@@ -266,12 +255,6 @@ impl AsyncLock for Slow {
             std::future::pending::<()>().await;
         }
         Err(BackendError::transient("try again"))
-    }
-    async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        self.inner.inspect(key).await
-    }
-    async fn ping(&self) -> StepResult<()> {
-        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use std::{
 
 use tasklock::{
     Locker, MemoryLock,
-    backend::{AcquireReply, AsyncLock, Capabilities, Claim, ReleaseReply, RenewReply, Request, StepResult},
+    backend::{AcquireReply, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult},
     inspect::LockState,
     keys::Key,
 };
@@ -23,9 +23,7 @@ use super::S;
 struct Counted(MemoryLock, Arc<AtomicUsize>);
 
 impl AsyncLock for Counted {
-    fn capabilities(&self) -> &Capabilities {
-        self.0.capabilities()
-    }
+    tasklock_tests::forward!(0: capabilities, ping);
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         self.1.fetch_add(1, Relaxed);
@@ -40,10 +38,6 @@ impl AsyncLock for Counted {
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
         self.1.fetch_add(1, Relaxed);
         self.0.release(claim).await
-    }
-
-    async fn ping(&self) -> StepResult<()> {
-        self.0.ping().await
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {

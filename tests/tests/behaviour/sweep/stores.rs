@@ -9,8 +9,8 @@ use std::{
 use tasklock::{
     Locker, MemoryLock, Ttl,
     backend::{
-        AcquireReply, AsyncLock, BoxFuture, Capabilities, Claim, Extensions, LeaseId, ReleaseReply, RenewReply,
-        Request, Revoke, StepResult, ValueChange, ValueStore, WaitReply,
+        AcquireReply, AsyncLock, BoxFuture, Claim, Extensions, LeaseId, ReleaseReply, RenewReply, Request, Revoke,
+        StepResult, ValueChange, ValueStore,
     },
     inspect::LockState,
     keys::Key,
@@ -85,16 +85,10 @@ macro_rules! send {
 }
 
 impl AsyncLock for Remote<MemoryLock> {
-    fn capabilities(&self) -> &Capabilities {
-        self.store.capabilities()
-    }
+    tasklock_tests::forward!(store: capabilities, wait);
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         send!(self, |store, request| store.try_acquire(&request).await).await
-    }
-
-    async fn wait(&self, request: &Request) -> StepResult<WaitReply> {
-        self.store.wait(request).await
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
