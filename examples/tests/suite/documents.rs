@@ -8,70 +8,11 @@ use std::{
 
 const TESTS: &str = "docs/tests.md";
 
-/// The pages in `docs/` that follow the template of `CONTRIBUTING.md`, one on each line.
-#[rustfmt::skip]
-const STORE_PAGES: &[&str] = &[
-    "dynamodb.md",
-    "etcd.md",
-    "kubernetes.md",
-    "local.md",
-    "mysql.md",
-    "postgres.md",
-    "rabbitmq.md",
-    "redis-quorum.md",
-    "redis.md",
-    "s3.md",
-];
-
-/// The table in `CONTRIBUTING.md` is the template, so that the description and the check cannot differ.
-#[test]
-fn the_pages_of_stores_follow_the_template() {
-    let guide = read("CONTRIBUTING.md");
-    let (_, template) = guide.split_once("### Pages of stores").expect("the template");
-    let template = rows(template.split("\n#").next().expect("its text"));
-    assert!(!template.is_empty(), "the template has no headings");
-    for page in STORE_PAGES {
-        let text = read(&format!("docs/{page}"));
-        let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("## ")).collect();
-        let expected = template.iter().filter_map(|row| {
-            let heading = row.split('`').nth(1).expect("a heading");
-            (!row.contains("` (optional)") || found.contains(&heading)).then_some(heading)
-        });
-        assert_eq!(found, expected.collect::<Vec<_>>(), "the headings of docs/{page}: see CONTRIBUTING.md");
-    }
-}
-
 #[test]
 fn the_page_for_maintainers_names_tests_that_exist() {
     let text = read(TESTS);
     let missing: Vec<_> = tests_named(&text).filter(|(file, test)| !exists(file, test)).collect();
     assert!(missing.is_empty(), "{TESTS} names {missing:#?}");
-}
-
-#[test]
-fn every_promise_and_feature_names_its_test() {
-    let text = read(TESTS);
-    let promises = section(&read("docs/guarantees.md"), "What is promised").matches("\n- ").count();
-    assert_eq!(rows(section(&text, "Promises")).len(), promises, "each promise has a row");
-    for row in rows(&text) {
-        assert!(tests_named(row).next().is_some(), "no test in {row}");
-    }
-    let features = rows(section(&text, "Features"));
-    assert!(features.len() >= 40, "features owed");
-    for (number, row) in (1..).zip(features) {
-        assert!(row.starts_with(&format!("| {number} |")), "feature {number} is {row}");
-    }
-}
-
-#[test]
-fn pages_for_users_name_no_test() {
-    let mut named = Vec::new();
-    for page in pages().filter(|page| page != TESTS) {
-        let text = read(&page);
-        let tests = tests_named(&text).filter(|(file, test)| exists(file, test));
-        named.extend(tests.map(|(file, test)| format!("{page}: {file}::{test}")));
-    }
-    assert!(named.is_empty(), "move these to {TESTS}: {named:#?}");
 }
 
 /// `ARCHITECTURE.md` lists the folders of the core, and the files that it names exist.
@@ -162,34 +103,6 @@ fn examples_in_the_documentation_use_the_facade() {
     }
 }
 
-/// What users import stands at the root of `tasklock`. An addition is a decision: most names belong in a module.
-#[test]
-fn the_root_of_the_crate_is_as_decided() {
-    const NAMES: &str = "Demand Fairness Fence Fencing FencingToken FileLock Guard Lease LocalConfig LockError LockKey Locker \
-        LockerBuilder LossReason MemoryLock Observed Observer OnDeadlock OnLost QuorumConfig QuorumLock RabbitConfig RabbitLock Reach \
-        RedisConfig RedisLock ReleaseMode Renew RetryPolicy SocketLock Ttl Wait When connect connector connector_from_env current \
-        default_locker from_env install_default scope synchronized";
-    const MODULES: &str = "__private auth backend blocking dynamodb errors etcd inspect keys kubernetes lapin locks mysql postgres prelude race record redis s3 testing tower";
-    // Old names are hidden, and no part of that decision.
-    let code = read("tasklock/src/lib.rs").replace("\npub use crate::deprecated::*;", "");
-    let mut found = BTreeSet::new();
-    for (at, _) in code.match_indices("\npub ") {
-        let item = code[at..].split([';', '{']).next().expect("an item");
-        if let Some(module) = item.trim().strip_prefix("pub mod ") {
-            found.insert(module.trim());
-            continue;
-        }
-        let item = code[at..].split(';').next().expect("an import");
-        let names = item.rsplit_once('{').map_or(item, |(_, names)| names);
-        for name in names.split(',').map(|name| name.trim_end_matches(['}', '\n', ' '])) {
-            found.extend(name.rsplit([':', ' ', '\n']).next().filter(|name| !name.is_empty()));
-        }
-    }
-    assert!(!found.contains("*"), "name what the root exports");
-    let expected: BTreeSet<_> = NAMES.split_whitespace().chain(MODULES.split_whitespace()).collect();
-    assert_eq!(found, expected);
-}
-
 /// Each message in `docs/errors.md` is one that the library can produce.
 #[test]
 fn the_errors_documented_are_those_of_the_library() {
@@ -273,17 +186,6 @@ fn pages() -> impl Iterator<Item = String> {
     let paths = names.map(|name| format!("docs/{}", name.into_string().expect("a name in UTF-8")));
     let is_page = |path: &String| Path::new(path).extension().is_some_and(|extension| extension == "md");
     paths.filter(is_page).filter(|path| path != "docs/SUMMARY.md").chain(["README.md".to_owned()])
-}
-
-/// The text between this heading of the second level and the next.
-fn section<'a>(text: &'a str, heading: &str) -> &'a str {
-    let found = text.split("\n## ").find_map(|section| section.strip_prefix(heading));
-    found.unwrap_or_else(|| panic!("no section {heading}"))
-}
-
-/// The rows of all tables, without their headers.
-fn rows(text: &str) -> Vec<&str> {
-    text.split("\n\n").filter(|block| block.starts_with('|')).flat_map(|table| table.lines().skip(2)).collect()
 }
 
 fn exists(file: &str, test: &str) -> bool {

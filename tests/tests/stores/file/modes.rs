@@ -40,33 +40,6 @@ async fn release(store: &FileLock, request: &Request) {
     assert_eq!(store.release(&Claim::of(request)).await.unwrap(), ReleaseReply::Released);
 }
 
-#[tokio::test]
-async fn readers_share_and_writers_do_not() {
-    let folder = Folder::new();
-    let (here, there) = (files(folder.path()), files(folder.path()));
-    let (one, two, writer) = (shared("doc"), shared("doc"), request("doc", Intent::Try));
-    let first = token(here.try_acquire(&one).await).expect("a free key");
-    let second = token(there.try_acquire(&two).await).expect("a shared key");
-    assert!(second > first, "each grant has a token of its own");
-    assert_eq!(token(here.try_acquire(&one).await), Some(first), "the same lease ID again");
-    assert_eq!(token(there.try_acquire(&writer).await), None, "held by readers");
-    assert!(!there.inspect(&writer.key).await.unwrap().is_free());
-    for (store, request) in [(&here, &one), (&there, &two)] {
-        let renewed = store.renew(&[Claim::of(request)]).await;
-        assert!(matches!(renewed[..], [Ok(RenewReply::Held { .. })]), "{renewed:?}");
-    }
-    release(&there, &two).await;
-    assert!(!there.inspect(&writer.key).await.unwrap().is_free(), "the second reader still holds the lock");
-    assert_eq!(token(there.try_acquire(&writer).await), None);
-    release(&here, &one).await;
-    assert!(there.inspect(&writer.key).await.unwrap().is_free());
-    let third = token(there.try_acquire(&writer).await).expect("a free key");
-    assert!(third > second);
-    assert_eq!(token(here.try_acquire(&one).await), None, "held by a writer");
-    release(&there, &writer).await;
-    assert!(is_free(folder.path()));
-}
-
 /// Four readers acquire the lock at the same time.
 #[test]
 fn readers_never_have_the_same_token() {

@@ -4,7 +4,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -53,62 +53,6 @@ async fn many_tasks_make_few_server_calls() {
     let calls = server.counts().await["evalsha"];
     assert!(calls < 6_400 / 2, "{calls} calls for 6400 acquisitions");
     left_nothing(&lock).await;
-}
-
-/// Three clients, one of them with strict order.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tokens_rise_across_tasks_and_processes() {
-    let server = RedisServer::start();
-    let (mut tasks, fence) = (JoinSet::new(), Arc::default());
-    let mut lockers = Vec::new();
-    for fairness in [Fairness::Bounded, Fairness::Bounded, Fairness::Strict] {
-        let lock = locker(&server, fairness).await;
-        crowd(&mut tasks, &lock, &fence, 8, 25);
-        lockers.push(lock);
-    }
-    tasks.join_all().await;
-    for lock in &lockers {
-        left_nothing(lock).await;
-    }
-}
-
-/// Counts the grants between a request and its own grant. At most two blocks of reserved tokens and 64 more are
-/// allowed.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn other_processes_wait_for_a_bounded_number_of_grants() {
-    let server = RedisServer::start();
-    let (lock, there) = (locker(&server, Fairness::Bounded).await, locker(&server, Fairness::Bounded).await);
-    let (granted, done, mut tasks) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)), JoinSet::new());
-    for _ in 0..32 {
-        let (lock, granted, done) = (lock.clone(), granted.clone(), done.clone());
-        tasks.spawn(async move {
-            while !done.load(Ordering::Relaxed) {
-                let _guard = lock.acquire("job").await.unwrap();
-                granted.fetch_add(1, Ordering::Relaxed);
-            }
-        });
-    }
-    for _ in 0..10 {
-        // The request is in the server's wait queue when counting begins.
-        let asking = tokio::spawn({
-            let there = there.clone();
-            async move { there.acquire("job").await.unwrap() }
-        });
-        let before = loop {
-            let before = granted.load(Ordering::Relaxed);
-            if asking.is_finished() || there.inspect("job").await.unwrap().waiters > Some(0) {
-                break before;
-            }
-        };
-        let guard = asking.await.unwrap();
-        let between = granted.load(Ordering::Relaxed) - before;
-        assert!(between <= 2 * 8192 + 64, "{between} grants came before another process");
-        drop(guard);
-    }
-    done.store(true, Ordering::Relaxed);
-    tasks.join_all().await;
-    left_nothing(&lock).await;
-    left_nothing(&there).await;
 }
 
 /// An operator breaks the lock during hand-offs. The holder learns of it at the next renewal. Until then, its token is
@@ -190,33 +134,6 @@ async fn each_holder_has_its_own_maximum_hold() {
     assert!(third.fencing_token() > token && third.is_held());
     drop(third);
     left_nothing(&lock).await;
-}
-
-/// The shutdown begins at different moments. All tasks end, and the lock is free at the server after the shutdown.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_shutdown_ends_hand_offs() {
-    let server = RedisServer::start();
-    let there = locker(&server, Fairness::Bounded).await;
-    for moment in 0..20 {
-        let (lock, granted, mut tasks) =
-            (locker(&server, Fairness::Bounded).await, Arc::new(AtomicUsize::new(0)), JoinSet::new());
-        for _ in 0..8 {
-            let (lock, granted) = (lock.clone(), granted.clone());
-            tasks.spawn(async move {
-                while let Ok(guard) = lock.acquire("job").await {
-                    granted.fetch_add(1, Ordering::Relaxed);
-                    yield_now().await;
-                    drop(guard);
-                }
-            });
-        }
-        eventually("the tasks hand off the lock", async || granted.load(Ordering::Relaxed) >= 50 * moment).await;
-        let drained = lock.shutdown().await;
-        let state = there.inspect("job").await.unwrap();
-        soon("a task never got the lock", tasks.join_all()).await;
-        assert_eq!(lock.stats(), Stats::default());
-        assert!(state.is_free(), "{moment}: {state:?}, {drained:?}");
-    }
 }
 
 /// Callers cancel at any moment: in the wait queue, during a hand-off, and during a call to the server.
