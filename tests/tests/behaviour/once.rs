@@ -216,11 +216,16 @@ fn invalid_calls_fail_before_the_job_runs() {
 async fn a_reused_job_runs_in_each_period() {
     let (lock, ..) = faulty();
     let job = lock.once("clean-up", Duration::from_millis(100));
+    let start = SystemTime::now();
     let mut runs = 0;
     while runs < 3 {
         runs += u32::from(matches!(job.run(async {}).await.unwrap(), Once::Ran(())));
-        tokio::time::sleep(Duration::from_millis(10)).await;
+        tokio::task::yield_now().await;
     }
+    assert!(
+        start.elapsed().unwrap() >= Duration::from_millis(100),
+        "a whole period lies between the first run and the third"
+    );
 }
 
 #[tokio::test(start_paused = true)]
