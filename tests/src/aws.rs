@@ -8,6 +8,7 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     fs,
+    future::ready,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -22,7 +23,7 @@ use tokio::{
 
 use crate::{
     Shell, name, saved,
-    servers::{Proxy, Remote, built},
+    servers::{Fate, Proxy, Remote, Side, built},
     soon, status, text,
 };
 
@@ -79,7 +80,13 @@ impl Machine {
 
         let used_keys = Arc::<Mutex<BTreeSet<String>>>::default();
         let recorded = used_keys.clone();
-        let proxy = Proxy::with(server.port(), move |client, server| record(client, server, recorded.clone())).await;
+        let record_key = move |packet: &[u8]| {
+            let sent = text(packet);
+            let key = sent.split_once("Credential=").and_then(|(_, rest)| rest.split_once('/'));
+            recorded.lock().unwrap().extend(key.map(|(key, _)| key.to_owned()));
+            ready(Fate::Pass)
+        };
+        let proxy = Proxy::deciding(server.port(), Side::Client, record_key).await;
         let shell = Shell::new(address(proxy.port()));
         fs::create_dir(shell.folder.file(".aws")).expect("a folder");
         Machine { shell, mock, mock_url, used_keys, _running: (proxy, serving) }
@@ -194,24 +201,6 @@ async fn read_request(client: &mut BufReader<TcpStream>) -> Option<String> {
     let length = request.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
     client.take(length.unwrap_or(0)).read_to_string(&mut request).await.ok()?;
     Some(request)
-}
-
-async fn record(mut client: TcpStream, mut server: TcpStream, keys: Arc<Mutex<BTreeSet<String>>>) {
-    let (mut requests, mut to_client) = client.split();
-    let (mut replies, mut to_server) = server.split();
-    let forward = async {
-        let mut part = vec![0; 1 << 16];
-        while let Ok(length @ 1..) = requests.read(&mut part).await {
-            let sent = text(&part[..length]);
-            let key = sent.split_once("Credential=").and_then(|(_, rest)| rest.split_once('/'));
-            keys.lock().unwrap().extend(key.map(|(key, _)| key.to_owned()));
-            let _ = to_server.write_all(&part[..length]).await;
-        }
-    };
-    tokio::select! {
-        () = forward => {}
-        _ = tokio::io::copy(&mut replies, &mut to_client) => {}
-    }
 }
 
 /// Without the config file, the profile has the keys of somebody else.

@@ -43,7 +43,7 @@ pub use self::{
     ports::{accepts, first_line, free_port, http_status},
     process::{Process, is_alive},
     programs::{built, program, run},
-    proxy::Proxy,
+    proxy::{Fate, Proxy, Side},
     server::{Durable, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
 };
 #[cfg(feature = "redis")]

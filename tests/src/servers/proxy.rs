@@ -2,18 +2,21 @@
 
 use std::{
     fmt,
-    future::{Future, pending},
+    future::{Future, pending, ready},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
+use futures_util::{FutureExt as _, future::OptionFuture};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy, copy_bidirectional},
     net::{TcpListener, TcpStream},
     sync::{mpsc, oneshot, watch},
     task::JoinSet,
+    time::{Instant, sleep_until},
 };
 
 /// Forwards connections to a port on this machine. The connections end when the proxy is dropped.
@@ -32,6 +35,28 @@ struct Network {
     freezes: usize,
     /// The number of calls of `cut`.
     cuts: usize,
+}
+
+/// The sender of a packet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Side {
+    /// Requests.
+    Client,
+    /// Replies and notifications.
+    Server,
+}
+
+/// What happens to a packet.
+#[derive(Clone, Copy, Debug)]
+pub enum Fate {
+    /// The packet arrives.
+    Pass,
+    /// The packet arrives after this time. No later packet overtakes it.
+    Delay(Duration),
+    /// The packet is lost, and the connection stays open.
+    Lose,
+    /// The connection ends instead.
+    Close,
 }
 
 impl Proxy {
@@ -58,24 +83,30 @@ impl Proxy {
         Self::with(first, forward).await
     }
 
+    /// Starts a proxy that lets `fate` decide about each packet from this side. The next packet waits for the decision.
+    pub async fn deciding<F>(server: u16, side: Side, fate: impl Fn(&[u8]) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Fate> + Send,
+    {
+        let fate = Arc::new(fate);
+        Self::with(server, move |client, server| {
+            let (from, to) = if side == Side::Client { (client, server) } else { (server, client) };
+            let fate = fate.clone();
+            async move { pump(from, to, &*fate).await }
+        })
+        .await
+    }
+
+    /// Starts a proxy that delays each reply by this time.
+    pub async fn delaying(server: u16, delay: Duration) -> Self {
+        Self::deciding(server, Side::Server, move |_| ready(Fate::Delay(delay))).await
+    }
+
     /// Starts a proxy that closes a connection when a packet of its client contains one of these texts.
     pub async fn closing_at(server: u16, texts: &'static [&'static str]) -> Self {
-        Self::with(server, move |mut client, mut server| async move {
-            let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
-            let pass_requests = async {
-                let mut packet = vec![0; 1 << 16];
-                while let Ok(length @ 1..) = requests.read(&mut packet).await {
-                    let request = String::from_utf8_lossy(&packet[..length]);
-                    let is_unwanted = texts.iter().any(|text| request.contains(text));
-                    if is_unwanted || to_server.write_all(&packet[..length]).await.is_err() {
-                        return;
-                    }
-                }
-            };
-            tokio::select! {
-                () = pass_requests => {}
-                _ = copy(&mut replies, &mut to_client) => {}
-            }
+        let is_unwanted = |packet: &[u8]| texts.iter().any(|text| contains(packet, text.as_bytes()));
+        Self::deciding(server, Side::Client, move |packet| {
+            ready(if is_unwanted(packet) { Fate::Close } else { Fate::Pass })
         })
         .await
     }
@@ -84,31 +115,14 @@ impl Proxy {
     /// on when that value is dropped.
     pub async fn stopping_at(server: u16, text: &'static [u8]) -> (Self, mpsc::UnboundedReceiver<oneshot::Sender<()>>) {
         let (report, stopped) = mpsc::unbounded_channel();
-        let forward = move |client: TcpStream, server: TcpStream| {
-            let report = report.clone();
-            let (mut requests, mut to_client) = client.into_split();
-            let (mut replies, mut to_server) = server.into_split();
-            let pass_requests = async move {
-                let mut packet = Vec::with_capacity(1 << 16);
-                while requests.read_buf(&mut packet).await? > 0 {
-                    if packet.windows(text.len()).any(|part| part == text) {
-                        let (stop, dropped) = oneshot::channel();
-                        drop(report.send(stop));
-                        _ = dropped.await;
-                    }
-                    to_server.write_all(&packet).await?;
-                    packet.clear();
-                }
-                std::io::Result::Ok(())
-            };
-            async move {
-                tokio::select! {
-                    _ = pass_requests => {}
-                    _ = copy(&mut replies, &mut to_client) => {}
-                }
+        let fate = move |packet: &[u8]| {
+            let (stop, dropped) = oneshot::channel();
+            if contains(packet, text) {
+                drop(report.send(stop));
             }
+            dropped.map(|_| Fate::Pass)
         };
-        (Self::with(server, forward).await, stopped)
+        (Self::deciding(server, Side::Client, fate).await, stopped)
     }
 
     /// Starts a proxy that ends TLS, with `server.pem` and `server.key` of this folder.
@@ -199,6 +213,42 @@ impl Proxy {
 impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Proxy({})", self.port)
+    }
+}
+
+fn contains(packet: &[u8], text: &[u8]) -> bool {
+    packet.windows(text.len()).any(|part| part == text)
+}
+
+/// Forwards the packets of `from` by their fate, and those of `to` unchanged.
+async fn pump<F>(mut from: TcpStream, mut to: TcpStream, fate: &(impl Fn(&[u8]) -> F + Sync))
+where
+    F: Future<Output = Fate> + Send,
+{
+    let (mut packets, mut to_sender) = from.split();
+    let (mut others, mut to_receiver) = to.split();
+    let (queue, mut queued) = mpsc::unbounded_channel();
+    let receive = async move {
+        let mut buffer = vec![0; 1 << 16];
+        while let Ok(length @ 1..) = packets.read(&mut buffer).await {
+            let due = match fate(&buffer[..length]).await {
+                Fate::Pass => None,
+                Fate::Delay(delay) => Some(Instant::now() + delay),
+                Fate::Lose => continue,
+                Fate::Close => break,
+            };
+            drop(queue.send((due, buffer[..length].to_vec())));
+        }
+    };
+    let deliver = async {
+        while let Some((due, packet)) = queued.recv().await {
+            OptionFuture::from(due.map(sleep_until)).await;
+            drop(to_receiver.write_all(&packet).await);
+        }
+    };
+    tokio::select! {
+        _ = copy(&mut others, &mut to_sender) => {}
+        _ = async { tokio::join!(receive, deliver) } => {}
     }
 }
 

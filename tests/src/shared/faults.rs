@@ -13,18 +13,14 @@ use tasklock::{
     backend::LeaseId,
     testing::{AnyLock, Fault, Faulty, Op},
 };
-use tokio::{
-    io::{self, AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    time::{sleep, timeout},
-};
+use tokio::time::sleep;
 
 use super::LONG;
 use crate::{
     Scene,
     cancellation::{FAULTS, Lockers, Sweep, drop_everywhere},
     eventually,
-    servers::{Durable, Proxy, Remote, Server},
+    servers::{Durable, Fate, Proxy, Remote, Server, Side},
     soon, until_waiting,
 };
 
@@ -93,7 +89,7 @@ pub async fn a_restart_keeps_leases_and_tokens(server: &dyn Durable) {
 pub async fn lost_replies_leave_no_lease_behind(server: &dyn Remote) {
     let (scene, losses) = (Scene::on(server), Arc::new(Losses::default()));
     let network = Arc::clone(&losses);
-    let proxy = Proxy::with(server.port(), move |client, server| Arc::clone(&network).forward(client, server)).await;
+    let proxy = Proxy::deciding(server.port(), Side::Server, move |_| Arc::clone(&network).fate()).await;
     let (lossy, direct) = (scene.locker_at(&server.url_at(proxy.port())).await, scene.locker().await);
     // In a store of records, a new key needs a read, a create and a replace.
     for reply in 1..=3 {
@@ -130,25 +126,14 @@ impl Losses {
         self.countdown.store(reply, SeqCst);
     }
 
-    async fn forward(self: Arc<Self>, mut client: TcpStream, mut server: TcpStream) {
-        let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
-        let reply = async {
-            let mut buffer = vec![0; 1 << 16];
-            while let length @ 1.. = replies.read(&mut buffer).await? {
-                if self.countdown.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) == Ok(1) {
-                    self.lost.fetch_add(1, SeqCst);
-                    // HTTP/2 may send data before the reply. The server gets time to apply the request.
-                    let _ = timeout(Duration::from_millis(50), io::copy(&mut replies, &mut io::sink())).await;
-                    break;
-                }
-                to_client.write_all(&buffer[..length]).await?;
-            }
-            io::Result::Ok(())
-        };
-        tokio::select! {
-            _ = io::copy(&mut requests, &mut to_server) => {}
-            _ = reply => {}
+    async fn fate(self: Arc<Self>) -> Fate {
+        if self.countdown.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) != Ok(1) {
+            return Fate::Pass;
         }
+        self.lost.fetch_add(1, SeqCst);
+        // HTTP/2 may send data before the reply. The server gets time to apply the request.
+        sleep(Duration::from_millis(50)).await;
+        Fate::Close
     }
 }
 

@@ -1,6 +1,7 @@
 //! A holder keeps its lock while its process is overloaded, its store is slow, or its connections are dead.
 
 use std::{
+    future::ready,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -10,16 +11,14 @@ use std::{
 
 use tasklock::{Guard, Locker, LockerBuilder, Observed, Observer};
 use tokio::{
-    io::{self, AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-    sync::{mpsc, watch},
+    sync::watch,
     task::JoinSet,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep},
 };
 
 use crate::{
     Scene,
-    servers::{Proxy, Remote, Server},
+    servers::{Fate, Proxy, Remote, Server, Side},
     soon,
 };
 
@@ -113,33 +112,12 @@ pub async fn outlast_a_peak(builder: LockerBuilder) {
 pub async fn outlast_a_bad_network(server: u16, connect: impl AsyncFnOnce(u16) -> LockerBuilder) {
     let (is_slow, renewals) = (Arc::new(AtomicBool::new(false)), Renewals::default());
     let network = is_slow.clone();
-    let proxy = Proxy::with(server, move |client, server| forward(client, server, network.clone())).await;
+    let fate = move |_: &[u8]| ready(if network.load(SeqCst) { Fate::Delay(DELAY) } else { Fate::Pass });
+    let proxy = Proxy::deciding(server, Side::Server, fate).await;
     let lock = connect(proxy.port()).await.ttl(TTL).observer(renewals.clone()).build().expect("a locker");
     let guard = lock.acquire("held").await.expect("a free lock");
     proxy.freeze();
     renewals.keep(&guard, 1).await;
     is_slow.store(true, SeqCst);
     renewals.keep(&guard, 3).await;
-}
-
-async fn forward(mut client: TcpStream, mut server: TcpStream, is_slow: Arc<AtomicBool>) {
-    let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
-    let (queue, mut delayed) = mpsc::unbounded_channel();
-    let receive = async move {
-        let mut buffer = vec![0; 1 << 16];
-        while let Ok(length @ 1..) = replies.read(&mut buffer).await {
-            let delay = if is_slow.load(SeqCst) { DELAY } else { Duration::ZERO };
-            drop(queue.send((Instant::now() + delay, buffer[..length].to_vec())));
-        }
-    };
-    let deliver = async {
-        while let Some((due, bytes)) = delayed.recv().await {
-            sleep_until(due).await;
-            drop(to_client.write_all(&bytes).await);
-        }
-    };
-    tokio::select! {
-        _ = io::copy(&mut requests, &mut to_server) => {}
-        _ = async { tokio::join!(receive, deliver) } => {}
-    }
 }

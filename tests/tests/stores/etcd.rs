@@ -7,6 +7,7 @@ mod security;
 
 use std::{
     future::pending,
+    future::ready,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -19,13 +20,10 @@ use tasklock::{
 };
 use tasklock_tests::{
     Scene, eventually,
-    servers::{Proxy, Remote as _, Server as _, etcd::Etcd},
+    servers::{Fate, Proxy, Remote as _, Server as _, Side, etcd::Etcd},
     shared_tests, soon, text,
 };
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
-    task::JoinSet,
-};
+use tokio::{io::copy_bidirectional, task::JoinSet};
 
 shared_tests!(Etcd {
     server: shared,
@@ -163,22 +161,8 @@ async fn a_write_without_a_reply_is_not_repeated() {
     let (server, key) = (Etcd::shared().await, LeaseId::fresh().to_string());
     let is_deaf = Arc::new(Mutex::new(false));
     let network = Arc::clone(&is_deaf);
-    let proxy = Proxy::with(server.port(), move |client, server| {
-        let (is_deaf, (mut requests, mut to_client), (mut replies, mut to_server)) =
-            (Arc::clone(&network), client.into_split(), server.into_split());
-        async move {
-            let reply = async {
-                let mut buffer = [0; 4096];
-                while let Ok(length @ 1..) = replies.read(&mut buffer).await {
-                    if !*is_deaf.lock().unwrap() {
-                        let _ = to_client.write_all(&buffer[..length]).await;
-                    }
-                }
-            };
-            let _ = tokio::join!(tokio::io::copy(&mut requests, &mut to_server), reply);
-        }
-    })
-    .await;
+    let fate = move |_: &[u8]| ready(if *network.lock().unwrap() { Fate::Lose } else { Fate::Pass });
+    let proxy = Proxy::deciding(server.port(), Side::Server, fate).await;
     // The client has a second address to which it could send the write.
     let url = format!("{},127.0.0.1:{}", server.url_at(proxy.port()), proxy.port());
     let (lossy, direct) = (store(&url).await, store(&server.url()).await);

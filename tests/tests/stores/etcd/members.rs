@@ -15,7 +15,6 @@ use tasklock_tests::{
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    time::sleep,
 };
 
 use super::{findings, store, write};
@@ -97,19 +96,7 @@ async fn each_address_of_a_host_is_tried() {
 async fn a_slow_cluster_gets_no_further_logins() {
     let server = Etcd::with("");
     server.demand_login("readwrite");
-    let slow = Proxy::with(server.port(), |client, server| async {
-        let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.into_split(), server.into_split());
-        let delayed = async {
-            let mut buffer = vec![0; 1 << 16];
-            while replies.peek(&mut [0]).await.is_ok_and(|length| length > 0) {
-                sleep(Duration::from_millis(800)).await;
-                let Ok(length) = replies.read(&mut buffer).await else { return };
-                _ = to_client.write_all(&buffer[..length]).await;
-            }
-        };
-        tokio::select! { _ = tokio::io::copy(&mut requests, &mut to_server) => {}, () = delayed => {} }
-    })
-    .await;
+    let slow = Proxy::delaying(server.port(), Duration::from_millis(800)).await;
     let store = store(&url(&[slow.port(); 3]).replace("//", "//shop:secret@")).await;
     let before = logins(&server).await;
     for _ in 0..4 {

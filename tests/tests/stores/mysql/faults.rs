@@ -16,14 +16,10 @@ use tasklock::{
 };
 use tasklock_tests::{
     Scene, eventually,
-    servers::{Folder, Proxy, Records as _, Remote as _, Server as _, mysql::MySql},
+    servers::{Fate, Folder, Proxy, Records as _, Remote as _, Server as _, Side, mysql::MySql},
     soon,
 };
-use tokio::{
-    io::{self, AsyncReadExt as _, AsyncWriteExt as _},
-    sync::Barrier,
-    time::timeout,
-};
+use tokio::{sync::Barrier, time::timeout};
 
 use super::{assert_says, refusal};
 
@@ -68,26 +64,15 @@ async fn a_connection_that_the_server_has_closed_fails_no_request() {
 async fn a_write_whose_reply_is_lost_is_never_a_conflict() {
     let (server, loses, gate) = (MySql::shared().await, Arc::new(AtomicBool::new(false)), Arc::new(Barrier::new(2)));
     let network = (loses.clone(), gate.clone());
-    let proxy = Proxy::with(server.port(), move |mut client, mut server| {
+    let proxy = Proxy::deciding(server.port(), Side::Server, move |_| {
         let (loses, gate) = network.clone();
         async move {
-            let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
-            let reply = async {
-                let mut buffer = vec![0; 1 << 16];
-                while let length @ 1.. = replies.read(&mut buffer).await? {
-                    if loses.swap(false, SeqCst) {
-                        gate.wait().await;
-                        gate.wait().await;
-                        break;
-                    }
-                    to_client.write_all(&buffer[..length]).await?;
-                }
-                io::Result::Ok(())
-            };
-            tokio::select! {
-                _ = io::copy(&mut requests, &mut to_server) => {}
-                _ = reply => {}
+            if !loses.swap(false, SeqCst) {
+                return Fate::Pass;
             }
+            gate.wait().await;
+            gate.wait().await;
+            Fate::Close
         }
     })
     .await;

@@ -1,6 +1,6 @@
 //! Waiters are notified if that is possible, and poll otherwise.
 
-use std::time::Duration;
+use std::{future::ready, time::Duration};
 
 use tasklock::{
     backend::{AcquireReply, AsyncLock as _, Claim, Intent, Request, WaitReply},
@@ -9,12 +9,11 @@ use tasklock::{
 use tasklock_tests::{
     eventually, name,
     servers::{
-        Proxy,
+        Fate, Proxy, Side,
         postgres::{FIRST_REVISION, Postgres, SECOND_REVISION, Settings, client, locker, own_server, shared, url_at},
     },
     soon,
 };
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 
 use super::connections::request;
 
@@ -56,21 +55,11 @@ async fn a_notification_does_not_wait_for_the_standby() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_server_is_not_taken_for_a_pooler() {
     // Delays the empty notification, which tests the connection, by more than half of the time limit.
-    let slow = Proxy::with(shared().await.port(), |client, server| async move {
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-            (client.into_split(), server.into_split());
-        let answers = async {
-            let mut bytes = [0; 8192];
-            while let Ok(count @ 1..) = from_server.read(&mut bytes).await {
-                if bytes[0] == b'A' && bytes[..count].ends_with(b"\0\0") {
-                    tokio::time::sleep(Duration::from_secs(3)).await;
-                }
-                drop(to_client.write_all(&bytes[..count]).await);
-            }
-        };
-        tokio::select! { _ = copy(&mut from_client, &mut to_server) => {}, () = answers => {} }
-    })
-    .await;
+    let fate = |packet: &[u8]| {
+        let is_empty_notification = packet[0] == b'A' && packet.ends_with(b"\0\0");
+        ready(if is_empty_notification { Fate::Delay(Duration::from_secs(3)) } else { Fate::Pass })
+    };
+    let slow = Proxy::deciding(shared().await.port(), Side::Server, fate).await;
     let store = client(&url_at(slow.port())).await;
     assert!(store.capabilities().notifies);
     soon("the listener", store.event()).await;

@@ -28,7 +28,6 @@ use tasklock_tests::{
     wait_queue::got,
 };
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
     runtime::Handle,
     task::{JoinHandle, JoinSet},
 };
@@ -318,26 +317,6 @@ async fn one_holder_at_a_time_through_restarts() {
     }
 }
 
-/// Starts a proxy that delays the replies of a server by a third of a second.
-async fn slowed(port: u16) -> Proxy {
-    Proxy::with(port, |mut client, mut server| async move {
-        let ((mut from_client, mut to_client), (mut from_server, mut to_server)) = (client.split(), server.split());
-        let replies = async {
-            let mut some = vec![0; 1 << 16];
-            while let Ok(read @ 1..) = from_server.read(&mut some).await {
-                tokio::time::sleep(Duration::from_millis(333)).await;
-                to_client.write_all(&some[..read]).await?;
-            }
-            Ok::<_, std::io::Error>(())
-        };
-        tokio::select! {
-            _ = tokio::io::copy(&mut from_client, &mut to_server) => {}
-            _ = replies => {}
-        }
-    })
-    .await
-}
-
 mod load {
     use super::*;
 
@@ -345,7 +324,7 @@ mod load {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn pending_requests_to_a_slow_node_are_limited() {
         let quorum = RedisQuorum::start("").await;
-        let proxy = slowed(quorum.nodes[4].port()).await;
+        let proxy = Proxy::delaying(quorum.nodes[4].port(), Duration::from_millis(333)).await;
         let slow = proxy.port();
         let lock = connect(quorum.url().replace(&quorum.nodes[4].port().to_string(), &slow.to_string())).await.unwrap();
         let mut crew = JoinSet::new();
