@@ -170,11 +170,7 @@ async fn contend<S: Subject>(subject: Arc<S>, arrived: Arc<AtomicUsize>, stop: A
 /// The keys of one thread: every `threads`-th slot of a fixed shuffle. The processor cannot predict this order.
 fn slots(keys: usize, thread: usize, threads: usize) -> Vec<usize> {
     let mut all: Vec<usize> = (0..keys).collect();
-    let mut state = 0x9e37_79b9_7f4a_7c15_u64;
-    for i in (1..keys).rev() {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        all.swap(i, (state >> 33) as usize % (i + 1));
-    }
+    fastrand::Rng::with_seed(1).shuffle(&mut all);
     all.into_iter().skip(thread).step_by(threads).collect()
 }
 

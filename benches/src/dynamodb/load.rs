@@ -48,11 +48,8 @@ where
     C: AsyncFn(&Turn) -> Result<(), Failure> + 'static,
 {
     // Every library gets the same calls.
-    let mut state = 1_u64;
-    let mut random = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (state >> 11) as f64 / (1_u64 << 53) as f64
-    };
+    let mut generator = fastrand::Rng::with_seed(1);
+    let mut random = || generator.f64();
     let (mut calls, mut due) = (JoinSet::new(), Instant::now());
     while due < end {
         let client = clients[(random() * CLIENTS as f64) as usize].clone();

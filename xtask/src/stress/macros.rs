@@ -35,7 +35,7 @@ utoipa = { version = "5", features = ["axum_extras"] }
 
 pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
     let seed = random::first_seed()?;
-    let mut choices = Choices(seed);
+    let mut choices = Choices(fastrand::Rng::with_seed(seed));
     let random = (0..FUNCTIONS).map(|_| choices.function());
     let functions: Vec<_> = KNOWN.map(str::to_owned).into_iter().chain(random).collect();
 

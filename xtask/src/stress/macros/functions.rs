@@ -107,15 +107,12 @@ const ENDINGS: &[&str] = &[
     "let order = 1; Ok(order)",
 ];
 
-/// Numbers that a seed fixes: SplitMix64.
-pub(super) struct Choices(pub(super) u64);
+/// Choices that a seed fixes.
+pub(super) struct Choices(pub(super) fastrand::Rng);
 
 impl Choices {
     fn of<'a>(&mut self, all: &[&'a str]) -> &'a str {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        all[(mixed >> 33) as usize % all.len()]
+        all[self.0.usize(..all.len())]
     }
 
     /// Returns the source of one more function.
