@@ -27,6 +27,8 @@ mod tls_certificates;
 
 use std::alloc::System;
 
-/// Counts the memory in use.
+use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
+
+/// Counts allocations, and the memory in use.
 #[global_allocator]
-static MEMORY: cap::Cap<System> = cap::Cap::new(System, usize::MAX);
+static MEMORY: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;

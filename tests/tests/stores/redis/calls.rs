@@ -1,4 +1,4 @@
-//! How many calls and commands the server needs, and how steps share calls.
+//! How many calls, commands and allocations a lock needs, and how steps share calls.
 
 use std::{collections::BTreeMap, pin::pin, time::Duration};
 
@@ -10,8 +10,10 @@ use tasklock::{
     keys::Key,
     testing::{poll_times, until_quiet},
 };
-use tasklock_tests::servers::RedisServer;
-use tokio::task::JoinSet;
+use tasklock_tests::{child::in_own_process, servers::RedisServer};
+use tokio::{runtime::Builder, task::JoinSet};
+
+use crate::MEMORY;
 
 pub(super) fn request(key: &str, intent: Intent) -> Request {
     let (owner, now) = (Owner::named("test"), Clock::current().now());
@@ -41,6 +43,29 @@ async fn an_uncontended_lock_takes_two_calls() {
     lock.acquire("job").await.unwrap().release().await.unwrap();
     let expected = [("evalsha", 2), ("time", 1), ("exists", 2), ("set", 2), ("get", 1), ("del", 1)];
     assert_eq!(work(&server).await, counts(&expected));
+}
+
+/// `docs/benchmarks.md` states these numbers. A change that raises one needs a reason.
+#[test]
+fn an_uncontended_lock_makes_few_allocations() {
+    const LOCKS: usize = 500;
+    let allocations = async |address: &str| {
+        let lock = connect(address).await.unwrap();
+        lock.synchronized("job", async {}).await.unwrap();
+        let region = stats_alloc::Region::new(MEMORY);
+        for _ in 0..LOCKS {
+            lock.synchronized("job", async {}).await.unwrap();
+        }
+        // The division drops the few allocations of timers and heartbeats.
+        (region.change().allocations + region.change().reallocations) / LOCKS
+    };
+    let count = async || {
+        let server = RedisServer::start();
+        let counts = [allocations("memory:").await, allocations(&server.url()).await];
+        // With the feature `metrics`, a debug build makes the labels of metrics even without a recorder.
+        assert!(matches!(counts, [5, 25] | [15, 36]), "allocations on memory and on Redis: {counts:?}");
+    };
+    in_own_process(|_| {}, || Builder::new_current_thread().enable_all().build().unwrap().block_on(count()));
 }
 
 /// A reader alone, and a reader next to another one.

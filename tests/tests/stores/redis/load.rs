@@ -44,7 +44,8 @@ async fn leases_leave_nothing() {
         until_quiet(&lock).await;
         assert_eq!(lock.stats(), Stats::default());
         assert_eq!(server.ask::<usize>(&["DBSIZE"]).await, 1, "the fence of their prefix, and nothing else");
-        left.push(MEMORY.allocated());
+        let memory = MEMORY.stats();
+        left.push(memory.bytes_allocated - memory.bytes_deallocated);
     }
     assert!(left[1] < left[0] + GROWTH, "bytes in use after each round: {left:?}");
 }
