@@ -26,8 +26,8 @@ const fn target(table: &'static str, row: &'static str, field: &'static str, bou
 }
 
 const TARGETS: &[Target] = &[
-    target("redis_free_1", "tasklock", "per_second", Beyond(0.9, "rslock")),
-    target("redis_free_64", "tasklock", "per_second", Beyond(1.0, "rslock")),
+    target("redis_free_1", "tasklock", "per_second", Beyond(0.85, "two scripts with a token")),
+    target("redis_free_64", "tasklock", "per_second", Beyond(0.85, "two scripts with a token")),
     target("redis_delayed_1", "tasklock", "per_second", Beyond(1.0, "rslock")),
     target("redis_delayed_64", "tasklock", "per_second", Beyond(1.25, "rslock")),
     target("redis_hot_key_1_ms", "tasklock", "wait_p99_ms", Within(0.1, "rslock")),

@@ -30,12 +30,12 @@ pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisS
                 runtime.block_on(Round::run(peers[at].share(), server, tasks, keys, plan.redis_span))
             })?;
             let rate = |rounds: &[Round]| median(rounds, |round| round.rate);
-            let rslock = peers.iter().position(|peer| peer.kind() == Kind::Rslock);
-            let rslock = rslock.map_or(f64::NAN, |at| rate(&per_peer[at]));
+            let baseline = peers.iter().position(|peer| peer.kind() == Kind::WithToken);
+            let baseline = baseline.map_or(f64::NAN, |at| rate(&per_peer[at]));
             let rows = peers.iter().zip(&per_peer).map(|(peer, rounds)| {
                 let cells = vec![
                     Cell::of(rate(rounds)),
-                    Cell::ratio(if peer.kind() == Kind::RoundTrip { f64::NAN } else { rate(rounds) / rslock }),
+                    Cell::ratio(if peer.kind() == Kind::RoundTrip { f64::NAN } else { rate(rounds) / baseline }),
                     Cell::of(median(rounds, |round| round.turn.p50)),
                     Cell::of(median(rounds, |round| round.turn.p99)),
                     Cell::of(median(rounds, |round| round.client_us)),
@@ -48,7 +48,7 @@ pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisS
                 title: format!("Redis: free locks, {network}, tasks: {tasks}, keys: {keys}"),
                 columns: vec![
                     Column::new("per second", "per_second"),
-                    Column::new("of rslock", "of_rslock"),
+                    Column::new("of two scripts", "of_baseline"),
                     Column::new("µs p50", "us_p50"),
                     Column::new("µs p99", "us_p99"),
                     Column::new("client µs", "client_us"),

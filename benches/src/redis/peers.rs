@@ -30,6 +30,8 @@ pub(crate) enum Kind {
     /// No lock: a single GET, as a reference.
     RoundTrip,
     Plain,
+    /// The least that a lock with a fencing token costs.
+    WithToken,
     Rslock,
     DistributedLock,
     Tasklock,
@@ -39,9 +41,10 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::RoundTrip,
         Self::Plain,
+        Self::WithToken,
         Self::Rslock,
         Self::DistributedLock,
         Self::Tasklock,
@@ -53,6 +56,7 @@ impl Kind {
         match self {
             Self::RoundTrip => "one round trip (GET)",
             Self::Plain => "plain commands",
+            Self::WithToken => "two scripts with a token",
             Self::Rslock => "rslock",
             Self::DistributedLock => "distributed-lock-redis",
             Self::Tasklock => "tasklock",
@@ -65,21 +69,22 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// Whether the subject is measured on busy locks. `DistributedLock` cannot wait, and `Background` waits as
+    /// Whether the subject is measured on busy locks. `WithToken` and `DistributedLock` cannot wait, and `Background` waits as
     /// `Tasklock` does.
     pub(crate) fn waits(self) -> bool {
-        !matches!(self, Self::RoundTrip | Self::DistributedLock | Self::Background)
+        !matches!(self, Self::RoundTrip | Self::WithToken | Self::DistributedLock | Self::Background)
     }
 
     /// Whether the subject sends SET as a command. The others run it within a script.
     pub(crate) fn sets(self) -> bool {
-        !matches!(self, Self::Tasklock | Self::Strict | Self::Background)
+        !matches!(self, Self::WithToken | Self::Tasklock | Self::Strict | Self::Background)
     }
 
     pub(crate) async fn connect(self, url: &str) -> Result<Box<dyn Peer>, Failure> {
         Ok(match self {
             Self::RoundTrip => Box::new(Shared(Arc::new(RoundTrip(connection(url).await?)))),
             Self::Plain => Box::new(Shared(Arc::new(Plain(connection(url).await?)))),
+            Self::WithToken => Box::new(Shared(Arc::new(WithToken(connection(url).await?)))),
             Self::Rslock => Box::new(Shared(Arc::new(Rslock(LockManager::from_clients(vec![client(url)?]))))),
             Self::DistributedLock => {
                 let provider = RedisLockProvider::new(url).await.map_err(|e| e.to_string())?;
@@ -184,6 +189,37 @@ impl Subject for Plain {
             let random = (LeaseId::fresh().as_u128() % 1024) as u32;
             sleep(pause / 2 + pause / 2 * random / 1024).await;
             pause = (pause * 2).min(Duration::from_millis(128));
+        }
+        let held = now();
+        held_for(hold).await;
+        let released = now();
+        UNLOCK.key(key).arg(&value).invoke_async::<i64>(&mut connection).await?;
+        Ok(Times { requested, held, released })
+    }
+}
+
+static LOCK_WITH_TOKEN: LazyLock<Script> = LazyLock::new(|| {
+    Script::new(
+        "if redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) then return redis.call('INCR', KEYS[2]) else return 0 end",
+    )
+});
+
+/// As [`Plain`], but a script acquires the lock, and counts a token.
+struct WithToken(MultiplexedConnection);
+
+impl Subject for WithToken {
+    fn kind(&self) -> Kind {
+        Kind::WithToken
+    }
+
+    async fn cycle(&self, key: &str, hold: Duration) -> Result<Times, Failure> {
+        let mut connection = self.0.clone();
+        let requested = now();
+        let value = LeaseId::fresh().to_string();
+        let mut acquire = LOCK_WITH_TOKEN.key(key);
+        acquire.key("token").arg(&value).arg(TTL.as_millis() as u64);
+        if acquire.invoke_async::<u64>(&mut connection).await? == 0 {
+            return Err(format!("the lock {key} is not free").into());
         }
         let held = now();
         held_for(hold).await;

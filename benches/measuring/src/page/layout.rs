@@ -28,6 +28,7 @@ pub(super) const PARTS: [(&str, &[Layout]); 11] = [
 ];
 
 const PLAIN: (&str, &str) = ("plain Redis commands", "plain commands");
+const WITH_TOKEN: (&str, &str) = ("two scripts with a token", "two scripts with a token");
 const RSLOCK: (&str, &str) = ("`rslock`", "rslock");
 const DISTRIBUTED: (&str, &str) = ("`distributed-lock-redis`", "distributed-lock-redis");
 const TASKLOCK: (&str, &str) = ("tasklock", "tasklock");
@@ -35,12 +36,13 @@ const WAITING: &[(&str, &str)] = &[PLAIN, RSLOCK, TASKLOCK, ("tasklock, `Fairnes
 const FREE: &[(&str, &str)] = &[
     ("one round trip (`GET`)", "one round trip (GET)"),
     PLAIN,
+    WITH_TOKEN,
     RSLOCK,
     DISTRIBUTED,
     TASKLOCK,
     ("tasklock, release in the background", "tasklock, synchronized, background release"),
 ];
-const RATE: &str = "{per_second} ({of_rslock})";
+const RATE: &str = "{per_second} ({of_baseline})";
 const COST: &str = "{client_us} + {server_us}";
 
 const REDIS: &[Layout] = &[
@@ -104,7 +106,7 @@ const REDIS: &[Layout] = &[
     Layout {
         name: "processor-time",
         corner: "client + server",
-        rows: &[PLAIN, RSLOCK, TASKLOCK],
+        rows: &[PLAIN, WITH_TOKEN, RSLOCK, TASKLOCK],
         columns: &[
             ("1 task: µs per op", "redis_free_1", COST),
             ("64 tasks: µs per op", "redis_free_64", COST),
