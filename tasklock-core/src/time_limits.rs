@@ -14,8 +14,8 @@
 //! | `inspect` and other questions | 10 s | no more |
 //! | one request of a backend, within any of these calls | its own timeout, such as 3 s on Redis | on Redis and RabbitMQ no more; elsewhere [the limit of the call](#the-limits-of-backends) |
 //!
-//! A call's limit counts from the sending, so the wait for admission is no part of it. A caller whose `wait` ends earlier fails then, but
-//! the call continues, and its lease is withdrawn. A call that times out has an unknown outcome.
+//! A call's limit counts from the sending, so the wait for admission is no part of it. A caller whose `wait` ends earlier fails then,
+//! but the call continues, and its lease is withdrawn. A call that times out has an unknown outcome.
 //!
 //! A renewal that times out is repeated, and its reply still counts within the last column. For all other calls, [`CallTimer`]
 //! restarts the limit whenever the store shows that it is only slow.
