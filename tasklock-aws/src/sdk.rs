@@ -151,7 +151,7 @@ pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
     })
 }
 
-/// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds authorities.
+/// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds CAs.
 #[must_use]
 pub fn authorities() -> TlsContext {
     let mut trusted = TrustStore::default();

@@ -90,7 +90,8 @@ impl Watcher {
         grace: Duration,
     ) -> impl FnOnce() + use<> {
         const CAUSE: &str = "the watcher has died";
-        let (mark, mut kills) = (self.mark.clone(), Kills::new(key.to_owned(), command));
+        let mark = self.mark.clone();
+        let mut kills = Kills::new(key.to_owned(), command);
         move || {
             let is_in_group = |id| group.is_some_and(|group| getpgid(Some(id)) == Ok(group));
             let belongs = |id: &Pid| Some(*id) == command || is_in_group(*id) || has_mark(*id, &mark);
