@@ -44,7 +44,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0 # the commits in releases.txt
-      # xtask installs these servers only as root.
+      # Without root, xtask would only unpack these servers.
       - run: |
           sudo apt-get update
           sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server

@@ -1,19 +1,20 @@
 //! Programs that the tests start, and where they come from.
 
+mod debian;
 #[path = "../../tests/src/servers/search.rs"]
 mod search;
 
 use std::{
     env,
     ffi::OsString,
-    fs,
-    path::Path,
-    process::{Command, Stdio},
+    path::{Path, PathBuf},
+    process::Command,
 };
 
 use self::{
     Source::{CondaForge, Debian, DebianUnpacked},
-    search::{CONDA_FOLDER, DEBIAN_FOLDER, GALERA},
+    debian::Downloader,
+    search::{CONDA_FOLDER, GALERA},
 };
 use crate::{Failure, cargo, target};
 
@@ -21,6 +22,7 @@ const NEEDED: &[Program] = &[
     Program::new("curl", Debian, "curl"),
     Program::new("etcd", DebianUnpacked, "etcd-server"),
     Program::new("etcdctl", DebianUnpacked, "etcd-client"),
+    Program::new("kill", Debian, "procps"),
     Program::new("kube-apiserver", CondaForge, "kubernetes-server"),
     Program::new("kube-scheduler", CondaForge, "kubernetes-server"),
     Program::new("luacheck", Debian, "lua-check"),
@@ -46,11 +48,20 @@ const FOR_PARTITIONS: &[Program] = &[
     Program::new("wsrep_sst_rsync", DebianUnpacked, "mariadb-server"),
 ];
 
-const APT: &str = "/usr/bin/apt-get";
+/// What other tasks need.
+const OTHERS: &[Program] = &[
+    Program::new("dpkg-shlibdeps", Debian, "dpkg-dev"),
+    Program::new("man", Debian, "man-db"),
+    Program::new("newuidmap", Debian, "uidmap"),
+    Program::new("objdump", Debian, "binutils"),
+];
+
+/// The command from the manual of micromamba. It installs the program into `~/.local/bin`.
+const INSTALL_MICROMAMBA: &str = r#""${SHELL}" <(curl -L https://micro.mamba.pm/install.sh)"#;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Source {
-    /// Installed for the whole machine, if root runs xtask.
+    /// Installed for the whole machine, if root runs xtask. Otherwise unpacked with its dependencies.
     Debian,
     /// Only unpacked, because an installation would start a service, now and at each boot.
     DebianUnpacked,
@@ -68,15 +79,6 @@ impl Program {
     const fn new(name: &'static str, source: Source, package: &'static str) -> Self {
         Program { name, source, package }
     }
-
-    fn missing(self) -> String {
-        let Self { name, source, package } = self;
-        let repair = match source {
-            Debian | DebianUnpacked => format!("install the package {package}"),
-            CondaForge => format!("install micromamba, which gets {package} from conda-forge, or put {name} into PATH"),
-        };
-        format!("{name} is missing: {repair}")
-    }
 }
 
 /// The names of all programs of `cargo xtask test`.
@@ -93,31 +95,103 @@ pub(crate) fn folders() -> Result<OsString, Failure> {
     Ok(env::join_paths(search::folders())?)
 }
 
-/// The programs that are missing, and that only the missing `micromamba` could install.
-pub(crate) fn out_of_reach() -> Vec<&'static str> {
-    let is_out_of_reach = |program: &&Program| program.source == CondaForge && !is_there(program.name);
-    NEEDED.iter().filter(is_out_of_reach).filter(|_| !is_there("micromamba")).map(|program| program.name).collect()
-}
-
 /// Installs those of these programs that are missing. Fails if one is still missing after that.
 pub(crate) fn ensure(names: &[&str]) -> Result<(), Failure> {
-    let known = || NEEDED.iter().chain(FOR_PARTITIONS);
-    let missing = || known().filter(|program| names.contains(&program.name) && !is_there(program.name));
-    let [installed, unpacked, from_conda] = [Debian, DebianUnpacked, CondaForge].map(|source| {
-        missing().filter(|program| program.source == source).map(|program| program.package).collect::<Vec<_>>()
-    });
-    if Path::new(APT).is_file() && !(installed.is_empty() && unpacked.is_empty()) {
-        if is_root() {
-            cargo::run(apt().arg("update"))?;
-            install(&installed)?;
-        }
-        unpack(&unpacked)?;
+    let missing = install(names);
+    if missing.is_empty() {
+        return Ok(());
     }
-    if !from_conda.is_empty() && is_there("micromamba") {
-        install_from_conda(&target()?.join(CONDA_FOLDER), &from_conda)?;
+    let commands = commands_to_install(&missing).join(" && ");
+    Err(format!("these programs are missing: {}. To add them, run:\n  {commands}", missing.join(", ")).into())
+}
+
+/// Installs those of these programs that are missing, as far as it can. Returns the programs that are still missing.
+pub(crate) fn install(names: &[&str]) -> Vec<&'static str> {
+    let missing = || known().map(|program| program.name).filter(|name| names.contains(name) && !is_there(name));
+    let wanted: Vec<_> = missing().collect();
+    let outcomes = [from_debian(&wanted), from_conda(&wanted)];
+    for failure in outcomes.into_iter().filter_map(Result::err) {
+        eprintln!("an installation has failed: {failure}");
     }
-    let still: Vec<String> = missing().map(|program| program.missing()).collect();
-    if still.is_empty() { Ok(()) } else { Err(still.join("\n").into()) }
+    missing().collect()
+}
+
+/// What a user must run if xtask could not install these programs.
+pub(crate) fn commands_to_install(names: &[&str]) -> Vec<String> {
+    let mut commands = Vec::new();
+    let of_debian = [Debian, DebianUnpacked].map(|source| packages(names, source)).concat().join(" ");
+    if !of_debian.is_empty() {
+        let installer = if debian::has_apt() { "apt-get install" } else { "YOUR_PACKAGE_MANAGER install" };
+        commands.push(format!("sudo {installer} {of_debian}"));
+    }
+    if !packages(names, CondaForge).is_empty() {
+        // With micromamba, only the download can have failed.
+        commands.push(if micromamba().is_some() { "cargo xtask servers" } else { INSTALL_MICROMAMBA }.to_owned());
+    }
+    commands
+}
+
+fn known() -> impl Iterator<Item = &'static Program> {
+    NEEDED.iter().chain(FOR_PARTITIONS).chain(OTHERS)
+}
+
+fn packages(names: &[&str], source: Source) -> Vec<&'static str> {
+    let programs = known().filter(|program| program.source == source && names.contains(&program.name));
+    let mut packages: Vec<_> = programs.map(|program| program.package).collect();
+    packages.dedup();
+    packages
+}
+
+fn from_debian(names: &[&str]) -> Result<(), Failure> {
+    if !debian::has_apt() {
+        return Ok(());
+    }
+    let (mut with_dependencies, alone) = (packages(names, Debian), packages(names, DebianUnpacked));
+    if is_root() && !with_dependencies.is_empty() {
+        debian::install(&with_dependencies)?;
+        with_dependencies.clear();
+    }
+    if with_dependencies.is_empty() && alone.is_empty() {
+        return Ok(());
+    }
+    let downloader = Downloader::new()?;
+    downloader.unpack_with_dependencies(&with_dependencies)?;
+    alone.iter().try_for_each(|package| downloader.unpack_alone(package))
+}
+
+fn from_conda(names: &[&str]) -> Result<(), Failure> {
+    let packages = packages(names, CondaForge);
+    if packages.is_empty() || micromamba().is_none() {
+        return Ok(());
+    }
+    install_from_conda(&target()?.join(CONDA_FOLDER), &packages)
+}
+
+pub(crate) fn install_from_conda(prefix: &Path, packages: &[&str]) -> Result<(), Failure> {
+    let mut install = Command::new(micromamba().ok_or(format!("micromamba is missing: run {INSTALL_MICROMAMBA}"))?);
+    install.arg(if prefix.join("conda-meta").is_dir() { "install" } else { "create" });
+    install.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
+    cargo::run(install.arg(prefix).args(packages))
+}
+
+/// Right after its installation, micromamba is not yet in `PATH`.
+fn micromamba() -> Option<PathBuf> {
+    let of_user = || Some(Path::new(&env::var_os("HOME")?).join(".local/bin/micromamba"));
+    search::find("micromamba").or_else(|| of_user().filter(|program| program.is_file()))
+}
+
+/// Returns a program from crates.io, which is built into the target folder at its first use.
+pub(crate) fn from_crates_io(name: &str, version: &str) -> Result<PathBuf, Failure> {
+    let root = target()?.join("tools");
+    let mut install = cargo::command("install");
+    // These programs mostly wait for cargo, so optimizing them would only take time.
+    cargo::run(install.args(["--quiet", "--locked", "--debug", name, "--version", version, "--root"]).arg(&root))?;
+    Ok(root.join("bin").join(name))
+}
+
+/// Returns a program that [`ensure`] has installed.
+pub(crate) fn path(name: &str) -> Result<PathBuf, Failure> {
+    Ok(search::find(name).ok_or(format!("{name} is missing"))?)
 }
 
 fn is_there(name: &str) -> bool {
@@ -126,50 +200,6 @@ fn is_there(name: &str) -> bool {
 
 pub(crate) fn is_root() -> bool {
     Command::new("id").arg("-u").output().is_ok_and(|id| id.stdout.trim_ascii() == b"0")
-}
-
-fn apt() -> Command {
-    let mut apt = Command::new(APT);
-    apt.env("DEBIAN_FRONTEND", "noninteractive").stdin(Stdio::null()).arg("--quiet");
-    apt
-}
-
-fn install(packages: &[&str]) -> Result<(), Failure> {
-    if packages.is_empty() {
-        return Ok(());
-    }
-    // Without this file, the package `postgresql` also creates and starts a server for the whole machine.
-    let folder = Path::new("/etc/postgresql-common/createcluster.d");
-    let file = folder.join("tasklock.conf");
-    fs::create_dir_all(folder)?;
-    fs::write(&file, "create_main_cluster = false\n")?;
-    let installed = cargo::run(apt().args(["install", "--yes", "--no-install-recommends"]).args(packages));
-    fs::remove_file(file)?;
-    installed
-}
-
-fn unpack(packages: &[&str]) -> Result<(), Failure> {
-    let folder = target()?.join(DEBIAN_FOLDER);
-    for package in packages {
-        fs::create_dir_all(&folder)?;
-        cargo::run(apt().args(["download", package]).current_dir(&folder))
-            .map_err(|error| format!("{error}\nRun `apt-get update` as root, or install the package {package}."))?;
-        for file in fs::read_dir(&folder)? {
-            let file = file?.path();
-            if file.extension().is_some_and(|extension| extension == "deb") {
-                cargo::run(Command::new("dpkg-deb").arg("--extract").arg(&file).arg(&folder))?;
-                fs::remove_file(file)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-pub(crate) fn install_from_conda(prefix: &Path, packages: &[&str]) -> Result<(), Failure> {
-    let mut install = Command::new("micromamba");
-    install.arg(if prefix.join("conda-meta").is_dir() { "install" } else { "create" });
-    install.args(["--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
-    cargo::run(install.arg(prefix).args(packages))
 }
 
 #[cfg(test)]
@@ -182,8 +212,8 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_program_names_its_package() {
-        assert_eq!(Program::new("a", Debian, "b").missing(), "a is missing: install the package b");
-        assert!(Program::new("a", CondaForge, "b").missing().contains("install micromamba, which gets b from"));
+    fn one_command_names_each_missing_package_once() {
+        let commands = commands_to_install(&["luacheck", "prometheus", "promtool"]);
+        assert!(matches!(&commands[..], [only] if only.ends_with(" install lua-check prometheus")), "{commands:?}");
     }
 }

@@ -1,18 +1,20 @@
 //! `cargo xtask test`: the tests of all parts, or of one.
 
+mod gaps;
 mod parts;
 pub(crate) mod runner;
 
 use std::{env, path::Path, process::Command, thread};
 
 use self::{
+    gaps::Gaps,
     parts::{ALL, PARTS, Part},
     runner::Job,
 };
 use crate::{
     Failure,
     cargo::{self, Artifact},
-    examples, programs,
+    examples,
 };
 
 /// The test program with the servers. It takes longer than all others together.
@@ -31,17 +33,20 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if arguments == ["--no-run"] {
         return part.build().map(drop);
     }
-    if name != ALL.name {
-        return test(part, part.programs, &[], arguments);
+    let (built, gaps) = thread::scope(|scope| {
+        let installing = scope.spawn(|| Gaps::after_installing(part));
+        (part.build(), installing.join())
+    });
+    let (built, gaps) = (built?, gaps.map_err(|_| "the installation has panicked")?);
+    if gaps.prevent(part) {
+        return Err(gaps.to_string().into());
     }
-    let missing = programs::out_of_reach();
-    let needed: Vec<&str> = programs::all().into_iter().filter(|name| !missing.contains(name)).collect();
-    let left_out = parts_that_need(&missing);
-    let tested = test(&ALL, &needed, &left_out, arguments);
-    if !left_out.is_empty() {
-        eprintln!("\n{}", not_run(&left_out, &missing));
+    let tested = test(part, &built, &gaps, arguments);
+    let reported = gaps.report();
+    match (tested, reported) {
+        (Err(failure), Err(gaps)) => Err(format!("{failure}\n{gaps}").into()),
+        (tested, reported) => tested.and(reported),
     }
-    tested
 }
 
 /// Returns the programs of all parts. After `cargo xtask test`, this compiles nothing.
@@ -55,14 +60,8 @@ fn find(name: &str) -> Result<&'static Part, Failure> {
     Ok(parts().find(|part| part.name == name).ok_or(format!("there is no part {name}: choose one of {names}"))?)
 }
 
-fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String]) -> Result<(), Failure> {
-    let (built, installed) = thread::scope(|scope| {
-        let installing = scope.spawn(|| programs::ensure(programs).map_err(|failure| failure.to_string()));
-        (part.build(), installing.join())
-    });
-    installed.map_err(|_| "the installation has panicked")??;
-    let (built, arguments): (_, Vec<_>) = (built?, arguments.iter().filter(|word| *word != "--").collect());
-
+fn test(part: &Part, built: &[Artifact], gaps: &Gaps, arguments: &[String]) -> Result<(), Failure> {
+    let arguments: Vec<_> = arguments.iter().filter(|word| *word != "--").collect();
     let mut jobs = Vec::new();
     if part.doctests {
         let mut doctests = part.cargo("test");
@@ -70,14 +69,14 @@ fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String])
         jobs.push(Job::new("examples in the documentation", doctests));
     }
     let mut selected = 0;
-    for program in built.iter().filter(|program| program.is_test) {
-        let mut words: Vec<String> = arguments.iter().map(|&word| word.clone()).collect();
+    for program in built.iter().filter(|program| program.is_test && !gaps.leave_out(&program.name)) {
+        let mut words: Vec<String> = arguments.iter().map(|&word| word.clone()).chain(gaps.skip()).collect();
         if WITH_STRESS.contains(&program.name.as_str()) {
             words.extend(SKIP_STRESS.map(str::to_owned));
         }
         if program.name == STORES {
             let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
-            words.extend(skips(program, |module| is_wanted(module) && !left_out.contains(&module))?);
+            words.extend(skips(program, |module| is_wanted(module) && !gaps.leave_out(module))?);
         }
         let count = list(program, &words)?.len();
         selected += count;
@@ -92,7 +91,7 @@ fn test(part: &Part, programs: &[&str], left_out: &[&str], arguments: &[String])
         return Err(format!("no test of the part {} matches {arguments:?}", part.name).into());
     }
     if part.examples && arguments.is_empty() {
-        jobs.extend(examples::commands(&built)?.into_iter().map(|(name, example)| Job::new(name, example)));
+        jobs.extend(examples::commands(built)?.into_iter().map(|(name, example)| Job::new(name, example)));
     }
     runner::run(jobs)
 }
@@ -127,33 +126,9 @@ pub(crate) fn list(program: &Artifact, arguments: &[String]) -> Result<Vec<Strin
     Ok(list.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
 }
 
-fn parts_that_need(programs: &[&str]) -> Vec<&'static str> {
-    let parts = PARTS.iter().filter(|part| part.programs.iter().any(|name| programs.contains(name)));
-    parts.map(|part| part.name).collect()
-}
-
-fn not_run(parts: &[&str], missing: &[&str]) -> String {
-    let commands: Vec<String> = parts.iter().map(|part| format!("`cargo xtask test {part}`")).collect();
-    format!(
-        "NOT RUN: the tests of {} on real servers. These programs are missing: {}.\n\
-         Install micromamba, which gets them from conda-forge, or put them into PATH. Then run {}.",
-        parts.join(" and "),
-        missing.join(", "),
-        commands.join(" and "),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn without_conda_forge_two_parts_are_left_out_and_named() {
-        let missing = ["kube-apiserver", "minio"];
-        let parts = parts_that_need(&missing);
-        assert_eq!(parts, ["kubernetes", "s3"]);
-        assert!(not_run(&parts, &missing).ends_with("run `cargo xtask test kubernetes` and `cargo xtask test s3`."));
-    }
 
     #[test]
     fn a_misspelt_part_is_no_filter() {

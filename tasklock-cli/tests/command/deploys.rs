@@ -131,7 +131,10 @@ async fn the_unit_for_systemd_is_valid_and_drains() {
     let unit = unit.replace("/usr/local/bin/tasklock", env!("CARGO_BIN_EXE_tasklock"));
     let unit = unit.replace("/usr/local/bin/report.sh", report.to_str().unwrap());
     fs::write(&file, &unit).unwrap();
-    let verified = program("systemd-analyze").args(["verify", "--recursive-errors=no"]).arg(&file).output().unwrap();
+    // Without `--user`, this program writes to `/run`, which needs root unless systemd is running.
+    let mut verify = program("systemd-analyze");
+    verify.args(["--user", "verify", "--recursive-errors=no"]).env("XDG_RUNTIME_DIR", shell.folder.path());
+    let verified = verify.arg(&file).output().unwrap();
     assert!(verified.status.success() && !text(&verified.stderr).contains("report.service"), "{verified:?}");
 
     let line = unit.lines().find_map(|line| line.strip_prefix("ExecStart=")).unwrap();

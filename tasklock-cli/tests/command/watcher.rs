@@ -46,8 +46,10 @@ async fn a_schedule_repeats_a_command_whose_watcher_was_killed() {
 
 #[tokio::test]
 async fn a_signal_for_the_parent_reaches_tasklock() {
+    // The shell's own `kill` sends the signal from the command, and this one from its child.
+    let external = format!("'{}'", tasklock_tests::servers::program("kill").get_program().to_str().unwrap());
     for words in ["leader job", "schedule job --cron @yearly --catch-up", "shards job --count 2"] {
-        for kill in ["kill", "env kill"] {
+        for kill in ["kill", &external] {
             let ended = Shell::of_files().run(words, &format!("{kill} -TERM $PPID; exec sleep 1000")).await;
             assert_eq!(status(&ended), 143, "{words}");
         }

@@ -9,6 +9,8 @@ use std::{
 /// The folders in the target folder for packages of conda-forge, and for unpacked packages of Debian.
 pub(crate) const CONDA_FOLDER: &str = "servers";
 pub(crate) const DEBIAN_FOLDER: &str = "debian";
+/// The folder in the target folder for the packages that root would install. Its `bin` has a launcher for each program.
+pub(crate) const PRIVATE_FOLDER: &str = "debian-private";
 /// The library of Galera. As for any absolute path, the search finds only this file.
 #[allow(dead_code)] // without the feature `mysql`
 pub(crate) const GALERA: &str = "/usr/lib/galera/libgalera_smm.so";
@@ -28,7 +30,8 @@ pub(crate) fn folders() -> Vec<PathBuf> {
     folders.extend(list("PATH"));
     folders.extend(["/usr/local/sbin", "/usr/sbin", "/sbin"].map(PathBuf::from));
     for folder in env::current_exe().unwrap_or_default().ancestors().skip(2).take(2) {
-        folders.extend([folder.join(CONDA_FOLDER).join("bin"), folder.join(DEBIAN_FOLDER).join("usr/bin")]);
+        let installed = [(CONDA_FOLDER, "bin"), (DEBIAN_FOLDER, "usr/bin"), (PRIVATE_FOLDER, "bin")];
+        folders.extend(installed.map(|(root, programs)| folder.join(root).join(programs)));
     }
     folders
 }

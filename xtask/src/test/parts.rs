@@ -16,7 +16,11 @@ pub(super) struct Part {
     targets: &'static str,
     /// The top modules of the test program `stores`, or `None` for all. Their shared scenarios run the command and `quickstart`.
     pub(super) modules: Option<&'static [&'static str]>,
+    /// The other test programs that start servers.
+    pub(super) with_servers: &'static [&'static str],
     pub(super) programs: &'static [&'static str],
+    /// Whether its tests create namespaces.
+    pub(super) namespaces: bool,
     pub(super) doctests: bool,
     /// Whether the examples run.
     pub(super) examples: bool,
@@ -68,11 +72,18 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         modules: Some(&["etcd"]),
+        namespaces: true,
         ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl", "curl"])
     },
-    Part { programs: &["redis-server", "postgres", "systemd-analyze"], ..Part::new("cli", "-p tasklock-cli") },
     Part {
-        programs: &["redis-server", "postgres", "curl", "prometheus", "promtool"],
+        programs: &["redis-server", "postgres", "kill", "systemd-analyze"],
+        with_servers: &["command"],
+        namespaces: true,
+        ..Part::new("cli", "-p tasklock-cli")
+    },
+    Part {
+        programs: &["redis-server", "postgres", "curl", "kill", "prometheus", "promtool"],
+        with_servers: &["suite", "recipes", "axum"],
         examples: true,
         ..Part::new(
             "examples",
@@ -85,11 +96,25 @@ pub(super) const PARTS: &[Part] = &[
 
 impl Part {
     const fn new(name: &'static str, selection: &'static str) -> Self {
-        Part { name, selection, targets: "", modules: None, programs: &[], doctests: false, examples: false }
+        Part {
+            name,
+            selection,
+            targets: "",
+            modules: None,
+            with_servers: &[],
+            programs: &[],
+            namespaces: false,
+            doctests: false,
+            examples: false,
+        }
     }
 
     const fn store(name: &'static str, selection: &'static str, programs: &'static [&'static str]) -> Self {
         Part { targets: "--lib --test stores", programs, ..Part::new(name, selection) }
+    }
+
+    pub(super) fn is_all(&self) -> bool {
+        self.name == ALL.name
     }
 
     /// Each task has the same selection, so that cargo compiles each dependency once.

@@ -84,7 +84,7 @@ impl Service {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let mut kill = Command::new("kill");
+        let mut kill = tasklock_tests::servers::program("kill");
         let status = kill.arg(format!("-{name}")).arg(self.process.id().to_string()).status().expect("kill runs");
         assert!(status.success(), "{status}");
     }

@@ -88,7 +88,7 @@ impl Terminal {
 impl Drop for Terminal {
     fn drop(&mut self) {
         // After a failure, bash may hang in a command. Its process group has all that it has started.
-        _ = Command::new("kill").args(["-KILL", "--", &format!("-{}", self.bash.id())]).status();
+        _ = program("kill").args(["-KILL", "--", &format!("-{}", self.bash.id())]).status();
         _ = self.bash.wait();
     }
 }
