@@ -10,7 +10,13 @@ use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 use humantime::DurationError;
 use jiff::Timestamp;
-use tasklock::Ttl;
+use tasklock::{
+    __private::{
+        connect::{Scheme, Store},
+        is_built,
+    },
+    Ttl,
+};
 
 /// Ends the long help and the manual page of each command that runs a program.
 const REFERENCE: &str = "\
@@ -29,13 +35,22 @@ fn with_reference(example: &str) -> String {
     format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
 }
 
+/// Names the first scheme of each store that this program can use.
+fn built_stores() -> String {
+    let mut schemes: Vec<_> = Scheme::all().filter(|it| it.store != Store::Memory && is_built(it.store)).collect();
+    schemes.dedup_by_key(|scheme| scheme.store);
+    let names: Vec<_> = schemes.iter().map(|scheme| scheme.name).collect();
+    format!("Stores in this build, by the scheme of their address:\n  {}", names.join(", "))
+}
+
 /// Run programs under a distributed lock, like flock across machines.
 ///
 /// All machines must use the same store, such as a Redis or PostgreSQL server. Without a store, locks are files on this
 /// machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
-#[command(after_long_help = with_reference("run backup -- /usr/local/bin/backup.sh"))]
+#[command(after_help = built_stores())]
+#[command(after_long_help = format!("{}\n\n{}", built_stores(), with_reference("run backup -- /usr/local/bin/backup.sh")))]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST, else files on this machine. Every user can read this flag in the process list, so put passwords

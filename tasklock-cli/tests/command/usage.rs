@@ -47,6 +47,18 @@ async fn a_jitter_beyond_the_next_tick_causes_a_warning() {
 }
 
 #[tokio::test]
+async fn the_help_names_the_stores_that_are_built_in() {
+    let shell = Shell::of_files();
+    for flag in ["-h", "--help"] {
+        let help = text(&shell.show(flag).await.stdout);
+        let stores = help.split("\n\n").find(|paragraph| paragraph.starts_with("Stores in this build")).unwrap();
+        assert!(stores.contains(" file, socket") && !stores.contains("memory"), "{stores}");
+        assert_eq!(stores.contains("postgres"), cfg!(feature = "postgres"), "{stores}");
+        assert_eq!(stores.contains("etcd"), cfg!(feature = "etcd"), "{stores}");
+    }
+}
+
+#[tokio::test]
 async fn the_help_fits_the_terminal() {
     let shell = Shell::of_files();
     for (columns, longest) in [("80", 80), ("200", 100)] {
