@@ -92,6 +92,17 @@ jobs:
           for crate in tasklock-*; do git cat-file -e "$release:$crate" 2>/dev/null || new+=(--exclude "$crate"); done
           check --workspace --exclude tasklock --exclude tasklock-core "${new[@]}" --all-features
 
+  # The targets of the fuzzers have a workspace of their own, so this checks all drivers once more.
+  fuzz-lints:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --profile minimal --component clippy && rustup default stable
+      - run: cp Cargo.lock fuzz/
+      - run: cargo clippy --manifest-path fuzz/Cargo.toml -- -D warnings
+        env:
+          RUSTFLAGS: --cfg fuzzing
+
   deny:
     runs-on: ubuntu-latest
     steps:

@@ -233,3 +233,12 @@ fn home() -> Option<String> {
     let of_windows = || variable("USERPROFILE").or_else(|| Some(variable("HOMEDRIVE")? + &variable("HOMEPATH")?));
     variable("HOME").or_else(|| of_windows().filter(|_| cfg!(windows)))
 }
+
+/// Reads the content as both files, and follows the profile `default`.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(content: &[u8]) {
+    let file = || File::new(PathBuf::from("config"), content);
+    let files = Files::new(file(), file(), "default");
+    _ = (files.check(), files.has_profile(), files.token_of_profile(), files.clean(), files.earlier());
+    files.warn_of_ignored_settings();
+}

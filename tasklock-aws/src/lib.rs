@@ -28,3 +28,9 @@ pub use self::{
     refusal::is_refusal,
     token::TokenFile,
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::files::fuzz as files;
+}

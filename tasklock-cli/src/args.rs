@@ -476,3 +476,12 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, DurationError> {
 pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, DurationError> {
     if text == "forever" { Ok(tasklock::Wait::Forever) } else { parse_time(text).map(Into::into) }
 }
+
+/// Reads the text as each kind of time, for the target `argument` in `fuzz/`. A time stays the same if it is written again.
+#[cfg(fuzzing)]
+pub(crate) fn fuzz(text: &str) {
+    _ = (parse_limit(text), parse_moment(text), parse_period(text), parse_ttl(text), parse_wait(text));
+    if let Ok(time) = parse_time(text) {
+        assert_eq!(parse_time(&humantime::format_duration(time).to_string()), Ok(time));
+    }
+}

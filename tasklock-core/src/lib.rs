@@ -140,3 +140,22 @@ pub mod keys {
         name::{IntoKey, Key},
     };
 }
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    #[cfg(feature = "tls")]
+    pub use crate::connect::certificates::fuzz as certificate_file;
+    pub use crate::connect::encoding::fuzz as text_file;
+    pub use crate::connect::parts::fuzz as host;
+    #[cfg(feature = "tls")]
+    pub use crate::connect::verifier::fuzz as certificate;
+    #[cfg(feature = "cron")]
+    pub use crate::jobs::cron::fuzz as cron;
+    pub use crate::jobs::job::fuzz as job;
+    pub use crate::jobs::shards::entry::fuzz as shard_entry;
+    pub use crate::jobs::ticks::fuzz as ticks;
+    pub use crate::key::name::fuzz as key;
+    pub use crate::locker::deadlock::board::fuzz as deadlock_board;
+    pub use crate::locker::deadlock::values::fuzz as deadlock_edge;
+}

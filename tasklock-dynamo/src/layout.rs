@@ -4,7 +4,7 @@
 mod draft;
 pub(crate) mod group;
 mod item;
-mod lock;
+pub(crate) mod lock;
 pub(crate) mod note;
 pub(crate) mod value;
 

@@ -130,3 +130,9 @@ mod protocol;
 pub use aws_sdk_dynamodb;
 
 pub use crate::{backend::DynamoLock, config::DynamoBuilder, error::DynamoError};
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::layout::lock::fuzz as item;
+}

@@ -1,6 +1,6 @@
 //! [`Cluster`]: sends each request to a member that works.
 
-mod grpc;
+pub(crate) mod grpc;
 pub(crate) mod link;
 mod search;
 pub(crate) mod socket;

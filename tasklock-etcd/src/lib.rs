@@ -60,3 +60,10 @@ pub use crate::{
     config::EtcdConfig,
     protocol::EtcdVersion,
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::connection::grpc::fuzz as stream;
+    pub use crate::connection::socket::fuzz as web_page;
+}

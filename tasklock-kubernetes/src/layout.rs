@@ -171,6 +171,19 @@ fn is_label(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(is_allowed) && !text.starts_with('-') && !text.ends_with('-')
 }
 
+/// Reads the bytes as a Lease, and writes its record back: with its holders, and as a Lease that was free.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(bytes: &[u8]) {
+    let Some(object) = serde_json::from_slice(bytes).ok().and_then(Object::new) else { return };
+    let Ok(record) = object.record("key") else { return };
+    let names = Names { exact: Vec::new() };
+    let written = names.lease(&record, Some(&object), Timestamp::UNIX_EPOCH).ok().and_then(Object::new);
+    assert_eq!(written.and_then(|written| written.record("key").ok()), Some(record));
+    if let Some(Ok(stated)) = object.annotation() {
+        _ = names.lease(&stated, Some(&object), Timestamp::UNIX_EPOCH);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

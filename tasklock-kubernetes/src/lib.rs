@@ -54,3 +54,9 @@ pub use crate::{
     backend::{KubernetesLock, KubernetesStore},
     config::KubernetesConfig,
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::layout::fuzz as lease;
+}

@@ -1,10 +1,10 @@
 //! File names and file contents. Both are frozen, because processes of different versions share a directory.
 
 mod lines;
-mod name;
-mod reader;
-mod record;
-mod value;
+pub(crate) mod name;
+pub(crate) mod reader;
+pub(crate) mod record;
+pub(crate) mod value;
 
 pub(crate) use self::{
     name::{file_name, is_cut_name, key_of},

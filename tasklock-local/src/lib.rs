@@ -90,3 +90,16 @@ pub use crate::{
     config::LocalConfig,
     error::LocalError,
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    #[cfg(unix)]
+    pub use crate::layout::name::fuzz as file_name;
+    #[cfg(unix)]
+    pub use crate::layout::reader::fuzz as reader_name;
+    #[cfg(unix)]
+    pub use crate::layout::record::fuzz as lock_file;
+    #[cfg(unix)]
+    pub use crate::layout::value::fuzz as value_file;
+}

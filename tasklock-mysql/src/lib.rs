@@ -42,3 +42,9 @@ pub use crate::{
     backend::{MySqlLock, MySqlStore},
     config::MySqlConfig,
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::connection::checkup::fuzz as settings;
+}

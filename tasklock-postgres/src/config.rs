@@ -14,7 +14,7 @@ mod environment;
 pub(crate) mod hosts;
 mod libpq;
 pub(crate) mod passfile;
-mod service;
+pub(crate) mod service;
 pub(crate) mod settings;
 pub(crate) mod target;
 mod values;

@@ -63,3 +63,12 @@ pub use crate::{
         pool::{Pool, Rows, not_sent, sent, simple_query},
     },
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::config::passfile::fuzz as passfile;
+    pub use crate::config::service::fuzz as service_file;
+    pub use crate::connection::inbox::fuzz as notification;
+    pub use crate::protocol::statement::fuzz as row;
+}

@@ -116,6 +116,20 @@ fn to_u64(value: &AMQPValue) -> Option<u64> {
     }
 }
 
+/// Reads the bytes as the properties of a message. As a key, the bytes give a valid name of a queue.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(bytes: &[u8]) {
+    let key = tasklock_core::__private::stored_key(&String::from_utf8_lossy(bytes));
+    assert!(queue_name(&key).as_str().len() <= MAX_NAME_LENGTH);
+    let Ok((_, properties)) = lapin::protocol::basic::parse_properties(bytes) else { return };
+    let mut delivery = Delivery::mock(1, "".into(), "queue".into(), false, Vec::new());
+    delivery.properties = properties;
+    if let Message::Lock { token, deliveries: 0 } = parse(&delivery) {
+        delivery.properties = lock_message(token.get()).0;
+        assert!(matches!(parse(&delivery), Message::Lock { token: again, .. } if again <= token));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -77,3 +77,9 @@ mod protocol;
 pub use lapin;
 
 pub use crate::{backend::RabbitLock, config::RabbitConfig, error::ChannelsInUse};
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::layout::fuzz as message;
+}

@@ -79,3 +79,9 @@ pub use crate::{
     record::{Lease, Record},
     store::{Page, RecordStore, Reply, StoreTime, Stored, Write},
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::protocol::locks::fuzz as record;
+}

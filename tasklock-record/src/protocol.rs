@@ -2,7 +2,7 @@
 //! record is stored.
 
 mod draft;
-mod locks;
+pub(crate) mod locks;
 mod observations;
 mod queue;
 mod values;

@@ -12,7 +12,7 @@ pub(crate) mod members;
 mod open;
 pub mod quorum;
 pub(crate) mod releases;
-mod replies;
+pub(crate) mod replies;
 mod revoke;
 mod several;
 mod sweep;

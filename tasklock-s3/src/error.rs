@@ -221,3 +221,10 @@ pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item
 pub(crate) fn printable(text: &str) -> String {
     text.chars().take(400).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
+
+/// Reads the bytes as the body of an error.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(body: &[u8]) {
+    let refusal = Refusal::new(StatusCode::BAD_REQUEST, body, None, None);
+    _ = (refusal.is_throttling(), refusal.is_conflict());
+}

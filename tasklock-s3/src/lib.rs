@@ -53,3 +53,11 @@ pub use crate::{
     backend::{S3Lock, S3Store},
     config::{AddressingStyle, S3Config},
 };
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::error::fuzz as refusal;
+    pub use crate::protocol::lifecycle::fuzz as lifecycle;
+    pub use crate::protocol::unsafe_servers::fuzz as server_name;
+}

@@ -1,9 +1,9 @@
 //! Reads, conditional writes and lists.
 
 mod checkup;
-mod lifecycle;
+pub(crate) mod lifecycle;
 mod own_host;
-mod unsafe_servers;
+pub(crate) mod unsafe_servers;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 

@@ -112,6 +112,12 @@ pub(crate) async fn connect_over(
     prefix: Option<&str>,
     defaults: impl FnOnce(LockerBuilder) -> LockerBuilder,
 ) -> Result<LockerBuilder, LockError> {
+    let (builder, common) = prepare(url, prefix)?;
+    Ok(common.apply(defaults(builder.await?)))
+}
+
+/// Reads the whole address, so that a mistake in it is reported before the first connection.
+fn prepare(url: &str, prefix: Option<&str>) -> Result<(Connecting, Common), LockError> {
     let mut address = Address::parse(url)?;
     let mut common = Common::take(&mut address)?;
     let make = registered().get(address.url().scheme()).cloned();
@@ -128,9 +134,8 @@ pub(crate) async fn connect_over(
         }
         (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
     };
-    // Reports unknown parameters before the first connection.
     address.finish()?;
-    Ok(common.apply(defaults(builder.await?)))
+    Ok((builder, common))
 }
 
 /// Makes a backend from an address, and takes the parameters it knows out of the address.
@@ -252,4 +257,22 @@ impl Common {
         }
         builder
     }
+}
+
+/// Reads an address of any store without connecting, and returns its options for a locker in memory.
+///
+/// An error shows no control character, and not the password `hunter2`.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(url: &str) -> Option<LockerBuilder> {
+    const PASSWORD: &str = "hunter2";
+    let message = match prepare(url, None) {
+        Ok((_, common)) => return Some(common.apply(Locker::builder(tasklock_core::MemoryLock::new()))),
+        Err(error) => error.to_string(),
+    };
+    assert!(!message.contains(char::is_control), "{message:?}");
+    let password = Address::parse(url).ok().and_then(|address| address.password());
+    if password.is_some_and(|password| password == PASSWORD.as_bytes()) {
+        assert!(message.matches(PASSWORD).count() == 0 || url.matches("hunt").count() > 1, "{message:?}");
+    }
+    None
 }

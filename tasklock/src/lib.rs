@@ -220,3 +220,9 @@ pub mod prelude {
     #[cfg(feature = "macros")]
     pub use crate::{LockKey, synchronized};
 }
+
+/// The checks that the targets in `fuzz/` call.
+#[cfg(any(test, fuzzing))]
+pub mod fuzz {
+    pub use crate::connect::fuzz as address;
+}

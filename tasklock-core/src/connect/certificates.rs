@@ -140,3 +140,17 @@ fn tidy(content: &[u8]) -> Vec<u8> {
 fn encode(label: &str, der: &[u8]) -> String {
     pem::encode_string(label, pem::LineEnding::LF, der).unwrap_or_default()
 }
+
+/// Reads the file as authorities, certificate and key. The authorities that we write for a driver are a valid file again.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(file: &Path) {
+    _ = identity(file, file);
+    if let Ok(pem) = key_as_pem(file) {
+        assert_eq!(PrivateKeyDer::from_pem_slice(pem.as_bytes()).ok(), private_key(file).ok());
+    }
+    if let Ok(pem) = authorities_as_pem(file) {
+        let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+        let (usable, broken) = RootCertStore::empty().add_parsable_certificates(certificates);
+        assert!(usable > 0 && broken == 0);
+    }
+}

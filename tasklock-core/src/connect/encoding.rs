@@ -38,6 +38,16 @@ fn from_utf16(content: &[u8]) -> Option<String> {
     char::decode_utf16(units).collect::<Result<_, _>>().ok()
 }
 
+/// Any content can be decoded, and a text that begins with a BOM is the same in UTF-8 and in UTF-16.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(content: &[u8]) {
+    let text = format!("#{}", as_text(content));
+    let with_bom = format!("\u{feff}{text}");
+    let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(decoded(with_bom.as_bytes()), text.as_bytes());
+    assert_eq!(decoded(&utf16), text.as_bytes());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,11 +18,11 @@ mod address;
 mod ambiguity;
 mod call;
 #[cfg(feature = "tls")]
-mod certificates;
+pub(crate) mod certificates;
 #[cfg(feature = "tls")]
 mod common_name;
 pub(crate) mod credentials;
-mod encoding;
+pub(crate) mod encoding;
 mod files;
 mod frugality;
 #[cfg(feature = "tls")]
@@ -31,7 +31,7 @@ mod hint;
 mod keywords;
 mod login;
 mod parameters;
-mod parts;
+pub(crate) mod parts;
 mod patience;
 mod pauses;
 mod schemes;
@@ -42,7 +42,7 @@ mod tests;
 mod tls;
 mod turns;
 #[cfg(feature = "tls")]
-mod verifier;
+pub(crate) mod verifier;
 mod warning;
 
 pub use self::{

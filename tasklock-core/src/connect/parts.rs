@@ -105,3 +105,11 @@ impl fmt::Display for Host {
         self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
     }
 }
+
+/// A host that is read and written stays the same.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    if let Some(host) = Host::parse(text) {
+        assert_eq!(Host::parse(&host.to_string()), Some(host));
+    }
+}

@@ -192,3 +192,18 @@ fn is_current(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
         _ => Ok(()),
     }
 }
+
+/// Checks a certificate of a server that is also the only authority, so that the checks of names are reached.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(der: &[u8]) {
+    let server = CertificateDer::from(der.to_vec());
+    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let verifier =
+        Verifier { verify: Verify::Name, authorities: [server.clone()].into(), system_roots: false, algorithms };
+    for name in ["db.example", "127.0.0.1", "::1"].into_iter().flat_map(ServerName::try_from) {
+        _ = verifier.verify_server_cert(&server, &[], &name, &[], UnixTime::now());
+    }
+    if let Some(old) = version_1(&server) {
+        _ = verifier.old(&verifier.authorities, &old, UnixTime::now());
+    }
+}

@@ -223,3 +223,16 @@ impl fmt::Debug for Cron {
         f.debug_tuple("Cron").field(&self.expression).field(&self.zone_name()).finish()
     }
 }
+
+/// The ticks around a time are in order. The lines are the expression, the zone, and the time in seconds since 1970.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let [expression, zone, seconds, ..] = text.lines().collect::<Vec<_>>()[..] else { return };
+    let time =
+        seconds.parse().ok().and_then(|it| SystemTime::UNIX_EPOCH.checked_add(std::time::Duration::from_secs(it)));
+    let (Ok(cron), Some(time)) = (Cron::new(expression, zone), time) else { return };
+    assert!(cron.next_after(time).is_none_or(|next| next > time));
+    assert!(cron.latest(time).is_none_or(|latest| latest <= time));
+    _ = cron.tick_at(time);
+    assert_eq!(Cron::of(&cron.times()).map(|stored| stored.next_after(time)), Some(cron.next_after(time)));
+}

@@ -368,6 +368,22 @@ impl JobRun {
     }
 }
 
+/// Reads the text as the status, the details and the ticks of a job. What is written again stays the same.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    // Writing shortens names.
+    let mut status = Status::read(&Status::read(text).to_string());
+    assert_eq!(Status::read(&status.to_string()), status);
+    let ticks = Ticks::read(Some(text.to_owned()));
+    _ = schedule_of(&status, &ticks);
+    status.settle(ticks.latest(), false);
+    _ = status.failure.map(super::job_status::JobFailure::from);
+
+    let Some(JobRun { tick, took: Some(took), owner: Some(owner), failed, .. }) = JobRun::read(text) else { return };
+    let again = JobRun::read(&write(number_of(tick).unwrap_or(0), 0, took, failed, &owner));
+    assert_eq!(again.map(|run| (run.tick, run.took, run.failed)), Some((tick, Some(took), failed)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -37,5 +37,5 @@ pub(crate) mod shards;
 pub(crate) mod status;
 pub(crate) mod term;
 pub(crate) mod tick;
-mod ticks;
+pub(crate) mod ticks;
 mod warning;

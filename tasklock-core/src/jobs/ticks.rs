@@ -99,7 +99,7 @@ impl Record {
 }
 
 impl Ticks {
-    fn read(text: Option<String>) -> Self {
+    pub(super) fn read(text: Option<String>) -> Self {
         let words = || text.as_deref().unwrap_or_default().split(' ');
         let mark = |word: &str| {
             let (tick, run) = word.split_once('@')?;
@@ -169,6 +169,18 @@ impl fmt::Display for Ticks {
         let marks = self.marks.iter().map(|(tick, run)| format!("{tick}@{run:x}"));
         f.write_str(&self.sorted.iter().map(u64::to_string).chain(marks).collect::<Vec<_>>().join(" "))
     }
+}
+
+/// A tick that is added to any record is done, also after the record is written and read.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    const NOW: u64 = 1_800_000_000_000;
+    let mut ticks = Ticks::read(Some(text.to_owned()));
+    if ticks.know(NOW, NOW) == Known::Missing {
+        ticks.add(NOW, 7, NOW);
+        assert_eq!(Ticks::read(Some(ticks.to_string())).know(NOW, NOW), Known::Done(Some(7)));
+    }
+    ticks.remove(NOW);
 }
 
 #[cfg(test)]

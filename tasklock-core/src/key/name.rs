@@ -329,6 +329,16 @@ fn excerpt(value: &str) -> String {
     if chars.next().is_some() { format!("{start:?}…") } else { format!("{start:?}") }
 }
 
+/// A key keeps its name behind a prefix, and an error shows no control character. The first line is the prefix.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let (prefix, name) = text.split_once('\n').unwrap_or(("", text));
+    match Prefix::new(prefix).and_then(|prefix| name.into_key_in(&prefix)) {
+        Ok(key) => assert!(key.name() == name && key.as_str().starts_with(prefix) && !name.contains(char::is_control)),
+        Err(error) => assert!(!error.to_string().contains(char::is_control)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

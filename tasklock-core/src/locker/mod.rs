@@ -4,7 +4,7 @@ pub(crate) mod acquire;
 pub(crate) mod admin;
 pub(crate) mod builder;
 pub(crate) mod current;
-mod deadlock;
+pub(crate) mod deadlock;
 pub(crate) mod detached;
 pub(crate) mod guard;
 pub(crate) mod guards;

@@ -157,3 +157,37 @@ fn withdrawal_values(lease_id: LeaseId) -> Item {
         (":purge", purge_at()),
     ])
 }
+
+/// Reads an item as a lock and as a value. Each line is an attribute with its type, such as `holder.pid N 7`.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    fn insert(item: &mut Item, path: &[&str], value: AttributeValue) {
+        let [name, rest @ ..] = path else { return };
+        match item.entry((*name).to_owned()).or_insert_with(|| AttributeValue::M(Item::new())) {
+            attribute if rest.is_empty() => *attribute = value,
+            AttributeValue::M(inner) => insert(inner, rest, value),
+            _ => {}
+        }
+    }
+
+    let mut item = Item::new();
+    for line in text.lines() {
+        let [path, kind, value] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else { continue };
+        let value = match kind {
+            "N" => AttributeValue::N(value.to_owned()),
+            "SS" => AttributeValue::Ss(vec![value.to_owned()]),
+            _ => AttributeValue::S(value.to_owned()),
+        };
+        insert(&mut item, &path.splitn(4, '.').collect::<Vec<_>>(), value);
+    }
+    _ = super::value::StoredValue::read("table", "key", Some(&item)).map(|value| value.text().is_some());
+    let Ok(lock) = StoredLock::read("table", "key", Some(&item)) else { return };
+    let now = super::note::ReplyTime::new(Duration::from_micros(wall_micros()), Duration::ZERO);
+    for holder in lock.holders() {
+        let note = lock.group.as_ref().and_then(|group| group.notes.get(&holder.heartbeat.lease_id));
+        _ = (
+            holder.describe_holder(note.and_then(|note| note.time_left(holder, now))).to_string(),
+            now.suspects(holder),
+        );
+    }
+}

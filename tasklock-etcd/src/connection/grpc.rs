@@ -109,6 +109,32 @@ fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
     Some(message)
 }
 
+/// Takes messages from a stream that arrives in small pieces, and reads each one as every kind of reply.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(stream: &[u8]) {
+    use crate::protocol::messages::{AuthenticateReply, RangeReply, StatusReply, TxnReply, WatchReply};
+
+    fn read<M: prost::Message + Default>(message: &Bytes) -> Option<M> {
+        let reply = M::decode(message.clone()).ok()?;
+        let written = reply.encode_to_vec();
+        assert_eq!(M::decode(written.as_slice()).map(|again| again.encode_to_vec()).ok(), Some(written));
+        Some(reply)
+    }
+
+    assert_eq!(take_message(&mut frame(stream).into()).as_deref(), Some(stream));
+    let mut buffer = BytesMut::new();
+    for piece in stream.chunks(7) {
+        buffer.extend_from_slice(piece);
+        while let Some(message) = take_message(&mut buffer) {
+            _ = read::<RangeReply>(&message)
+                .map(|reply| crate::protocol::listed(&crate::layout::Folder::new(""), reply));
+            _ = (read::<TxnReply>(&message), read::<WatchReply>(&message));
+            _ = (read::<StatusReply>(&message), read::<AuthenticateReply>(&message));
+        }
+    }
+    Failure::of_status(&Shown::harmless("etcd"), "14", &String::from_utf8_lossy(stream));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -75,6 +75,12 @@ fn parse(reply: &[u8]) -> Option<WebPage> {
     Some(WebPage { date, text: String::from_utf8_lossy(&reply[length..]).into_owned() })
 }
 
+/// Reads the bytes as the reply to a request over HTTP/1.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(reply: &[u8]) {
+    parse(reply);
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};

@@ -68,6 +68,15 @@ fn hash(bytes: &[u8]) -> u128 {
     bytes.iter().fold(OFFSET, |hash, byte| (hash ^ u128::from(*byte)).wrapping_mul(PRIME))
 }
 
+/// Reads the text as the name of a file. As a key, the text is found again in the name of its file, unless that is cut.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    key_of(text);
+    let name = file_name(text);
+    assert!(name.len() <= MAX_LEN && !name.contains('/'));
+    assert_eq!(key_of(&name).as_deref(), Some(text).filter(|_| !is_cut(text)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -33,6 +33,14 @@ impl ReaderName {
     }
 }
 
+/// The name of a reader stays the same if it is written again.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    if let Some(name) = ReaderName::parse(text) {
+        assert_eq!(ReaderName::parse(&name.file_name()), Some(name));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

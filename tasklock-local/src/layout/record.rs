@@ -223,6 +223,23 @@ fn shorten(name: &str) -> &str {
     &name[..end]
 }
 
+/// Reads the bytes as a lock file, also between a valid head and checksum. A record stays the same if it is written again.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(bytes: &[u8]) {
+    _ = (Content::parse(bytes), key_behind_record(bytes));
+    let mut text = Text::new();
+    text.add(valid_text(bytes));
+    let content = Content::parse(&text.finish());
+    content.describe_holder(1_800_000_000_000_000);
+    let Content::Record(record) = content else { return };
+    // Writing shortens names.
+    let written = record.to_bytes();
+    let again = Content::parse(&written);
+    assert_eq!(again.token(), Some(record.token));
+    let facts = |it: &RecordedHolder| (it.lease_id, it.role, it.since, it.until, it.socket.clone());
+    assert_eq!(again.holder().map(facts), record.holder.as_ref().map(facts));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -47,6 +47,18 @@ impl Value {
     }
 }
 
+/// Reads the text as a file, also between a valid head and checksum. As a value, the text stays the same in its file.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let mut file = Text::new();
+    file.add(text);
+    for stored in [text.as_bytes(), &file.finish()].into_iter().filter_map(Value::parse) {
+        stored.has_expired(1_800_000_000_000_000);
+    }
+    let value = Value { text: text.to_owned(), until: None };
+    assert_eq!(Value::parse(&value.to_bytes()), Some(value));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -125,6 +125,13 @@ fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice>
     advice
 }
 
+/// Reads lines such as `log_bin=ON` as the settings of a server.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    of_settings(&pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), &Table::default());
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

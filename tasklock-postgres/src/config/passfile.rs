@@ -61,3 +61,11 @@ fn field(mut rest: &[u8]) -> (Vec<u8>, Option<&[u8]>) {
         }
     }
 }
+
+/// Searches the file, and finds a password again that is written with escapes.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(file: &Path) {
+    let Ok(password) = password(file, &["localhost"], 5432, "app", "app") else { return };
+    let escaped: Vec<u8> = password.iter().flat_map(|byte| [b'\\', *byte]).collect();
+    assert_eq!(field(&escaped), (password, None));
+}

@@ -80,3 +80,12 @@ fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, S
     }
     Ok(Some(parameters))
 }
+
+/// Searches the content for the service `app`. The parameters stay the same if they are written again.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(content: &[u8]) {
+    let file = Path::new("pg_service.conf");
+    let Ok(Some(parameters)) = of_file(file, &as_text(content), "app") else { return };
+    let lines: String = parameters.iter().flat_map(|(name, value)| [*name, "=", value, "\n"]).collect();
+    assert_eq!(of_file(file, &format!("[app]\n{lines}"), "app"), Ok(Some(parameters)));
+}

@@ -117,3 +117,11 @@ impl Inbox {
         lock(&self.waiters)
     }
 }
+
+/// Delivers the text to an inbox in which the lease ID 1 waits.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let inbox = Inbox::new(Clock::current(), tokio::sync::mpsc::unbounded_channel().0);
+    inbox.waiters().insert(LeaseId::from_u128(1), watch::Sender::default());
+    inbox.deliver(text);
+}

@@ -216,6 +216,13 @@ pub(crate) fn lease_id_of(text: &str) -> Option<LeaseId> {
     u128::from_str_radix(&text.replace('-', ""), 16).ok().map(LeaseId::from_u128)
 }
 
+/// Reads the lines as the columns of a holder.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let columns: Vec<_> = text.lines().map(|column| (column != "NULL").then(|| column.to_owned())).collect();
+    _ = Entry::read(&columns).map(|entry| entry.holder.to_string());
+}
+
 #[cfg(test)]
 mod tests {
     use std::num::NonZeroU32;

@@ -137,6 +137,30 @@ fn sharing(mode: Mode) -> StepResult<Sharing> {
     }
 }
 
+/// Runs each step on a stored record. The record stays the same if it is written again, before and after the steps.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(bytes: &[u8]) {
+    use tasklock_core::{__private::stored_key, backend::Mono, inspect::Owner};
+
+    use crate::{clock::Now, options::RecordOptions, record::Record};
+
+    const MICROS: u64 = 1_800_000_000_000_000;
+    let Ok(record) = Record::decode(bytes) else { return };
+    assert_eq!(Record::decode(record.encode().as_bytes()).ok().as_ref(), Some(&record));
+
+    let now = Now { mono: Mono::from_nanos(0), earliest: MICROS, latest: MICROS + 1, is_of_store: true };
+    let (options, observations) = (RecordOptions::default(), super::observations::Observations::default());
+    let mut draft = Draft::new(&record, now, &options, &observations);
+    _ = (draft.inspect(), draft.is_idle(), draft.value());
+    let (lease_id, owner) = (LeaseId::from_u128(1), Owner::recorded("name", "host", 1, "application"));
+    let request = Request::new(stored_key(record.key()), lease_id, IDLE.into(), Intent::Try, owner, now.mono);
+    _ = draft.acquire(&request);
+    _ = draft.renew(&Claim::of(&request));
+    _ = draft.release(&Claim::of(&request));
+    let changed = draft.finish();
+    assert_eq!(Record::decode(changed.encode().as_bytes()).ok(), Some(changed));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

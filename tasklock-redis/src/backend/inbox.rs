@@ -221,3 +221,11 @@ impl Recipient {
 
 #[cfg(test)]
 mod tests;
+
+/// Delivers the text to an inbox in which the lease ID 1 waits.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let inbox = Inbox::new(Clock::current());
+    inbox.waiters().insert(LeaseId::from_u128(1), Recipient::default());
+    inbox.deliver(text);
+}

@@ -135,3 +135,30 @@ fn usual_poll_in(left: Option<Duration>, rank: u32, intent: Intent) -> Duration 
     left.map_or(longest, |left| left.saturating_add(PROVISIONAL.saturating_mul(rank)))
         .clamp(Duration::from_millis(1), longest)
 }
+
+/// Reads a reply in the protocol of Redis as the answer to each kind of step.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(reply: &[u8]) {
+    use crate::{
+        layout::{Client, OwnerKey},
+        protocol::{
+            call::ScriptStep as _,
+            pools::parse_acquisition,
+            step::{Action, Step},
+        },
+    };
+
+    let Ok(value) = redis::parse_redis_value(reply) else { return };
+    let member = Client::new().member(tasklock_core::backend::LeaseId::from_u128(1));
+    let renewal = Action::Renew { member, mode: tasklock_core::backend::Mode::Exclusive, ttl: 1, reserve: None };
+    let owner = OwnerKey::of(&tasklock_core::__private::stored_key("key"));
+    let steps = [renewal, Action::Inspect, Action::Value, Action::Revoke { lease_id: None }].map(|action| Step {
+        owner: owner.clone(),
+        slot: None,
+        action,
+    });
+    let answers = steps.iter().filter_map(|step| step.answer(value.clone())?.ok());
+    for answer in answers.chain(parse_acquisition(&value)) {
+        answer.state().holders().for_each(|holder| _ = holder.to_string());
+    }
+}

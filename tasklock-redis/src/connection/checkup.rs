@@ -272,6 +272,13 @@ impl Info {
     }
 }
 
+/// Reads the text as the answer to `INFO`.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let info = Info(text.to_owned());
+    _ = (info.findings(Some("persist"), Role::Watched, None), info.on_missing_replicas(1), info.on_failover(None));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

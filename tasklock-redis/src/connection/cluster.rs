@@ -10,7 +10,7 @@
 //! which also subscribes them again.
 
 mod discovery;
-mod map;
+pub(crate) mod map;
 mod routing;
 mod steps;
 mod survey;

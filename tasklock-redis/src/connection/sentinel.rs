@@ -245,3 +245,11 @@ fn field(details: &Value, name: &str) -> Option<String> {
         _ => None,
     }
 }
+
+/// Reads a reply in the protocol of Redis as the answers of a Sentinel.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(reply: &[u8]) {
+    if let Ok(Value::Array(answers)) = redis::parse_redis_value(reply) {
+        _ = named_in(Ok(answers), &Shown::harmless("sentinel"), "service");
+    }
+}

@@ -224,6 +224,14 @@ fn parse(value: Value) -> Option<StepResult<NodeAnswer>> {
     }))
 }
 
+/// Reads a reply in the protocol of Redis as the answer of one server of a quorum.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(reply: &[u8]) {
+    if let Some(Ok(NodeAnswer::State(state))) = redis::parse_redis_value(reply).ok().and_then(parse) {
+        state.candidate();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -132,3 +132,10 @@ impl Transition {
         class == "GLACIER" || class.contains("ARCHIVE")
     }
 }
+
+/// Reads the bytes as the lifecycle rules of a bucket.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(xml: &[u8]) {
+    let Ok(Lifecycle { rule: rules }) = quick_xml::de::from_reader(xml) else { return };
+    _ = rules.iter().filter(|rule| rule.applies_in("locks/") && rule.removes_objects()).count();
+}

@@ -37,6 +37,12 @@ fn version(word: &str) -> Option<(u32, u32)> {
     Some((numbers.next()??, numbers.next()??))
 }
 
+/// Reads the text as the header `Server`.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(header: &str) {
+    unsafe_version(header);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -164,6 +164,19 @@ impl Entry {
     }
 }
 
+/// Reads the text as the name of a holder: as a statement, which stays the same if it is written again, and as a notice.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let holder = Holder::new(Owner::recorded(text, "", 0, "")).remaining(Some(Duration::from_secs(1)));
+    let state = LockState::new(Some(Arc::new(holder.token(FencingToken::new(1)))), None);
+    let statements = Stated::all(&state);
+    for Stated { statement, .. } in &statements {
+        assert_eq!(Statement::parse(&statement.to_string()), Some(*statement));
+    }
+    Entry::all(&state, &statements, Duration::ZERO, Expiry::Server);
+    Notice::all(&state, Expiry::Server);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -114,6 +114,14 @@ fn decode(text: &str) -> BTreeSet<Mark> {
     text.as_bytes().chunks_exact(DIGITS).filter_map(mark).collect()
 }
 
+/// The marks in any text stay the same if they are written again.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let marks = decode(text);
+    let written = encode(&marks);
+    assert!(written == EVERY_KEY || decode(&written) == marks);
+}
+
 #[cfg(test)]
 mod tests {
     use tokio::time::sleep;

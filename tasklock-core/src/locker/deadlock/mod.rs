@@ -13,7 +13,7 @@
 //! 5. A value may be old, so a cycle from the store is only a [`Suspicion`](suspicion::Suspicion) until its counters have risen.
 //! 6. All processes find the same cycle, and reach the same [`conclusion`] about which wait ends.
 
-mod board;
+pub(crate) mod board;
 mod conclusion;
 mod edge;
 mod graph;
@@ -21,6 +21,6 @@ mod schedule;
 mod search;
 mod searcher;
 mod suspicion;
-mod values;
+pub(crate) mod values;
 mod waits;
 pub(super) mod watch;

@@ -133,6 +133,17 @@ fn decode(line: &str, held: &Key, prefix: &Prefix) -> Option<Edge> {
     })
 }
 
+/// An edge stays the same if it is written again, except for the name of its holder, which is shortened.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(text: &str) {
+    let (held, Ok(prefix)) = (Key::stored("held"), Prefix::new("")) else { return };
+    let Some(edge) = decode(text, &held, &prefix) else { return };
+    let pages = encode([&edge].into_iter());
+    let again = pages.iter().flat_map(|page| page.lines()).find_map(|line| decode(line, &held, &prefix));
+    let facts = |edge: Edge| (edge.wait, edge.count, edge.may_fail, edge.limit, edge.blocked.wants);
+    assert_eq!(again.map(facts), Some(facts(edge)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -100,6 +100,15 @@ pub(crate) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
+/// Reads a reply in the protocol of Redis as the answer to `CLUSTER SLOTS`. Each master serves the slot that is listed with it.
+#[cfg(any(test, fuzzing))]
+pub fn fuzz(reply: &[u8]) {
+    let Some(map) = redis::parse_redis_value(reply).ok().and_then(|answer| Map::parse(&answer, "seed:1")) else {
+        return;
+    };
+    assert!(map.masters().iter().all(|(master, slot)| map.master(*slot) == Some(master)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,0 +1,20 @@
+//! Keys, and the times on the command line.
+
+#![no_main]
+
+/// Stands for the macro of the CLI.
+macro_rules! say {
+    ($($text:tt)*) => {
+        _ = format!($($text)*)
+    };
+}
+
+// The CLI has no library.
+#[allow(dead_code)]
+#[path = "../../tasklock-cli/src/args.rs"]
+mod args;
+
+libfuzzer_sys::fuzz_target!(|text: &str| {
+    tasklock_core::fuzz::key(text);
+    args::fuzz(text);
+});
