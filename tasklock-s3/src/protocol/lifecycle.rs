@@ -32,19 +32,20 @@ struct Rule {
     status: String,
     /// The old place of the filter's prefix.
     prefix: String,
-    filter: Filter,
+    filter: Filter<Filter<IgnoredAny>>,
     expiration: Expiration,
     transition: Vec<Transition>,
     noncurrent_version_expiration: Option<IgnoredAny>,
 }
 
+/// S3 allows one level of `And`. With a recursive type, a deeply nested reply would overflow the stack.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
-struct Filter {
+struct Filter<And: Default> {
     prefix: String,
     tag: Vec<IgnoredAny>,
     object_size_greater_than: u64,
-    and: Option<Box<Filter>>,
+    and: Option<And>,
 }
 
 #[derive(Deserialize, Default)]
@@ -110,18 +111,27 @@ impl Connection {
 
 impl Rule {
     fn applies_in(&self, folder: &str) -> bool {
-        let filter = self.filter.and.as_deref().unwrap_or(&self.filter);
-        let prefix = if self.prefix.is_empty() { &filter.prefix } else { &self.prefix };
-        // Records have no tags, and are in no deeper folder.
-        let names_records = prefix.strip_prefix(folder).is_some_and(|name| !name.contains('/'));
-        let fits = filter.tag.is_empty() && filter.object_size_greater_than < LARGEST_USUAL;
-        self.status == "Enabled" && fits && (folder.starts_with(prefix) || names_records)
+        let selects = match &self.filter.and {
+            Some(filter) => filter.selects(folder, &self.prefix),
+            None => self.filter.selects(folder, &self.prefix),
+        };
+        self.status == "Enabled" && selects
     }
 
     fn removes_objects(&self) -> bool {
         self.expiration.days.is_some()
             || self.expiration.date.is_some()
             || self.transition.iter().any(Transition::archives)
+    }
+}
+
+impl<And: Default> Filter<And> {
+    fn selects(&self, folder: &str, prefix_of_rule: &str) -> bool {
+        let prefix = if prefix_of_rule.is_empty() { &self.prefix } else { prefix_of_rule };
+        // Records have no tags, and are in no deeper folder.
+        let names_records = prefix.strip_prefix(folder).is_some_and(|name| !name.contains('/'));
+        let fits = self.tag.is_empty() && self.object_size_greater_than < LARGEST_USUAL;
+        fits && (folder.starts_with(prefix) || names_records)
     }
 }
 
@@ -138,4 +148,17 @@ impl Transition {
 pub fn fuzz(xml: &[u8]) {
     let Ok(Lifecycle { rule: rules }) = quick_xml::de::from_reader(xml) else { return };
     _ = rules.iter().filter(|rule| rule.applies_in("locks/") && rule.removes_objects()).count();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deeply_nested_filter_does_not_overflow_the_stack() {
+        let (opening, closing) = ("<And>".repeat(50_000), "</And>".repeat(50_000));
+        let xml = format!("<L><Rule><Status>Enabled</Status><Filter>{opening}{closing}</Filter></Rule></L>");
+        let Lifecycle { rule: rules } = quick_xml::de::from_reader(xml.as_bytes()).unwrap();
+        assert!(rules[0].applies_in("locks/"));
+    }
 }
