@@ -66,7 +66,8 @@ fn show_holders(spec: &mut Value, holders: &[Lease], now: Timestamp) {
         spec["renewTime"] = now.as_str().into();
         if spec["holderIdentity"] != identity {
             spec["acquireTime"] = now.into();
-            spec["leaseTransitions"] = spec["leaseTransitions"].as_u64().map_or(0, |count| most.min(count + 1)).into();
+            spec["leaseTransitions"] =
+                spec["leaseTransitions"].as_u64().map_or(0, |count| count.min(most - 1) + 1).into();
         }
     }
     spec["holderIdentity"] = identity;
@@ -208,6 +209,14 @@ mod tests {
     fn stored(mut lease: Value) -> Object {
         (lease["metadata"]["uid"], lease["metadata"]["resourceVersion"]) = ("u".into(), "7".into());
         Object::new(lease).unwrap()
+    }
+
+    #[test]
+    fn the_count_of_transitions_stops_at_its_limit() {
+        let mut lease = empty_lease("abc");
+        lease["spec"]["leaseTransitions"] = u64::MAX.into();
+        let taken = NAMES.lease(&record(&[None], 0), Some(&stored(lease)), NOW).unwrap();
+        assert_eq!(taken["spec"]["leaseTransitions"], i32::MAX);
     }
 
     #[test]

@@ -114,8 +114,8 @@ fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice>
         "ON" => number(&format!("rpl_semi_sync_{role}_clients")),
         _ => 0,
     };
-    let replicas =
-        number("slaves_connected").max(number("dumps")).saturating_sub(confirms("master") + confirms("source"));
+    let synchronous = confirms("master").saturating_add(confirms("source"));
+    let replicas = number("slaves_connected").max(number("dumps")).saturating_sub(synchronous);
     if replicas > 0 {
         advice.push(Advice::new(
             format!("asynchronous replicas: {replicas}"),
@@ -155,6 +155,10 @@ mod tests {
             (&format!("dumps=1 {semi}=ON"), None),
             (&format!("dumps=1 {semi}=OFF"), Some("asynchronous replicas: 1")),
             (&format!("dumps=3 {semi}=ON"), Some("asynchronous replicas: 2")),
+            (
+                &format!("dumps=3 {semi}=ON rpl_semi_sync_master_status=ON rpl_semi_sync_master_clients={}", u64::MAX),
+                None,
+            ),
             ("log_bin=OFF sync_binlog=0", None),
             ("log_bin=ON sync_binlog=0", Some("sync_binlog = 0")),
         ] {
