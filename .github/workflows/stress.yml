@@ -28,6 +28,8 @@ jobs:
           - macros
           - versions
           - actix
+          - fuzz
+          - dist
     steps:
       - uses: actions/checkout@v4
         with:
@@ -42,10 +44,10 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           key: stress-${{ matrix.part }}
-      # Network namespaces need root.
-      - if: matrix.part == 'partitions'
-        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask stress partitions
-      - if: matrix.part != 'partitions'
+      # Network namespaces and dpkg need root.
+      - if: matrix.part == 'partitions' || matrix.part == 'dist'
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask stress ${{ matrix.part }}
+      - if: matrix.part != 'partitions' && matrix.part != 'dist'
         run: cargo xtask stress ${{ matrix.part }}
         env:
-          TASKLOCK_SCALE: ${{ matrix.part == 'random' && 10 || 1 }}
+          TASKLOCK_SCALE: ${{ (matrix.part == 'random' || matrix.part == 'fuzz') && 10 || 1 }}

@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
@@ -15,8 +15,15 @@ pub(crate) const EVERYTHING: [&str; 2] = ["--workspace", "--all-features"];
 
 /// The cargo that runs us, at the root of the workspace.
 pub(crate) fn command(task: &str) -> Command {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.arg(task).current_dir(workspace());
+    let mut command = other(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()).as_ref());
+    command.arg(task);
+    command
+}
+
+/// A program that runs cargo, at the root of the workspace.
+pub(crate) fn other(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.current_dir(workspace());
     // `cargo run` sets these variables for xtask. The build script of `ring` watches them, and would run again.
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {

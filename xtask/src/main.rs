@@ -5,6 +5,7 @@ mod book;
 mod bugs;
 mod cargo;
 mod compile_cost;
+mod dist;
 mod examples;
 mod programs;
 mod releases;
@@ -27,17 +28,18 @@ const USAGE: &str = "\
 usage: cargo xtask <task>
 
   test           installs the programs the tests need, and runs the tests of all
-                 parts, and the examples that end by themselves
+                 parts, and the examples that end by themselves; names the parts
+                 that this machine cannot run, and fails for them if CI is set
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, record,
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
                  further arguments go to each test program, and --no-run only builds
   stress         runs the long scenarios, traffic spikes, random tests with fresh
                  seeds, clusters that split, the seeded bugs, the clients of all
-                 releases and the newest servers
+                 releases, the newest servers, the fuzzers and the packages
   stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
-                 macros, versions or actix; a further argument selects tests, bugs
-                 or servers by a part of their names
+                 macros, versions, actix, fuzz or dist; a further argument selects
+                 tests, bugs, servers or targets by a part of their names
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
@@ -52,6 +54,7 @@ usage: cargo xtask <task>
                  the same as stress bugs [NAME]
   book           builds the site from docs/ into target/book, and checks all links
                  and anchors; takes mdbook and lychee from PATH or from conda-forge
+  dist           builds an archive and a .deb of the CLI into target/packages
   ci             everything a change has to pass: .ci/run
   bench          measures tasklock and its peers side by side, prints tables and
                  keeps the figures of each part in target/bench; further arguments
@@ -74,6 +77,7 @@ fn main() -> ExitCode {
         Some("api") => api::run(&rest),
         Some("simulate") => simulate::run(&rest),
         Some("book") if rest.is_empty() => book::run(),
+        Some("dist") if rest.is_empty() => dist::build().map(drop),
         Some("ci") if rest.is_empty() => ci(),
         Some("bench") => bench(&rest),
         Some("help" | "--help" | "-h") => {

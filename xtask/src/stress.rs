@@ -1,18 +1,19 @@
 //! `cargo xtask stress`: load, long random runs with fresh seeds, clusters that split, the seeded bugs, and all releases.
 
+mod fuzz;
 mod macros;
 mod random;
 
 use std::time::Instant;
 
-use crate::{Failure, bugs, cargo, programs, target, test, upgrade, versions, workspace};
+use crate::{Failure, bugs, cargo, dist, programs, target, test, upgrade, versions, workspace};
 
 /// A part takes the filters for the names of its tests.
 type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
-const PARTS: [(&str, Part); 9] = [
+const PARTS: [(&str, Part); 11] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
@@ -22,6 +23,8 @@ const PARTS: [(&str, Part); 9] = [
     ("macros", macros::run),
     ("versions", versions::run),
     ("actix", actix),
+    ("fuzz", fuzz::run),
+    ("dist", dist::trial::run),
 ];
 
 /// The arguments are the name of one part, and filters for its tests.
@@ -138,7 +141,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, actix"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, actix, fuzz, dist"
         );
     }
 }

@@ -74,7 +74,7 @@ fn all_examples_spell_the_key_of_one_thing_alike() {
 #[test]
 fn no_block_of_rust_escapes_the_compiler() {
     const COMPILED: [&str; 2] = ["rust", "rust,no_run"];
-    const OTHER: [&str; 7] = ["ini", "json", "sh", "sql", "text", "toml", "yaml"];
+    const OTHER: [&str; 8] = ["dockerfile", "ini", "json", "sh", "sql", "text", "toml", "yaml"];
     for page in pages() {
         let text = read(&page);
         assert!(!text.contains("~~~"), "{page}: fence blocks with backticks");

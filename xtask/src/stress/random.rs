@@ -85,7 +85,7 @@ pub(super) fn first_seed() -> Result<u64, Failure> {
 }
 
 /// Outside its range, a number would look like a failure of each test.
-fn number(variable: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, Failure> {
+pub(super) fn number(variable: &str, range: RangeInclusive<u64>) -> Result<Option<u64>, Failure> {
     let Ok(text) = env::var(variable) else { return Ok(None) };
     let wrong = || format!("{variable}={text:?}: write a whole number from {} to {}", range.start(), range.end());
     Ok(Some(text.parse().ok().filter(|number| range.contains(number)).ok_or_else(wrong)?))
