@@ -116,7 +116,8 @@ impl Status {
     }
 
     pub(super) fn read(text: &str) -> Self {
-        let line = |kind: &str| text.lines().find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
+        let line =
+            |kind: &str| text.split('\n').find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
         Status {
             running: line("running\t").and_then(|mut fields| fields.start()),
             progress: line("progress\t").and_then(|mut fields| fields.progress()).unwrap_or_default(),
@@ -269,5 +270,11 @@ mod tests {
             check_value(&text).unwrap();
             assert!(Status::read(&text).running.unwrap().owner.application().starts_with("a\u{fffd}b"));
         }
+    }
+
+    #[test]
+    fn an_expression_keeps_its_last_character() {
+        let text = "status\ntimes\t1\t0\t0\t0\tUTC\t@daily\r\n";
+        assert_eq!(Status::read(text).to_string(), text);
     }
 }
