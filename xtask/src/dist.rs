@@ -29,7 +29,9 @@ pub(crate) struct Packages {
 }
 
 pub(crate) fn build() -> Result<Packages, Failure> {
-    programs::ensure(&["dpkg-shlibdeps", "objdump"])?;
+    // Without this program, `cargo-deb` only warns, and the package would not demand its glibc.
+    cargo::output(Command::new("dpkg-shlibdeps").arg("--version"))
+        .map_err(|failure| format!("{failure}\nOn Debian or Ubuntu, run: sudo apt-get install build-essential"))?;
     let packager = programs::from_crates_io("cargo-deb", "3.8.0")?;
     cargo::run(cargo::command("build").args(SELECTION).args(["--profile", "dist"]))?;
     let (program, stage) = (target()?.join("dist/tasklock"), target()?.join("dist/stage"));
@@ -60,7 +62,9 @@ fn fill(stage: &Path, program: &Path) -> Result<(), Failure> {
         fs::create_dir_all(file.parent().unwrap_or(stage)).map(|()| file)
     };
     fs::copy(program, place("bin/tasklock")?)?;
-    cargo::run(Command::new(program).arg("manpages").arg(stage.join("share/man/man1")))?;
+    let pages = stage.join("share/man/man1");
+    cargo::run(Command::new(program).arg("manpages").arg(&pages))?;
+    cargo::run(Command::new("gzip").args(["--best", "--no-name", "--recursive"]).arg(pages))?;
     for (shell, path) in COMPLETIONS {
         fs::write(place(path)?, cargo::output(Command::new(program).args(["completions", shell]))?)?;
     }
@@ -85,8 +89,7 @@ fn archive(stage: &Path, output: &Path) -> Result<PathBuf, Failure> {
 fn deb(packager: &Path, output: &Path) -> Result<PathBuf, Failure> {
     let mut deb = cargo::other(packager);
     deb.args(["--package", "tasklock-cli", "--profile", "dist", "--no-build", "--no-strip", "--output"]);
-    deb.arg(output).env("PATH", programs::folders()?);
-    Ok(cargo::output(&mut deb)?.trim_end().into())
+    Ok(cargo::output(deb.arg(output))?.trim_end().into())
 }
 
 fn checksum_of(package: &Path) -> PathBuf {
@@ -100,7 +103,7 @@ fn size(file: &Path) -> Result<String, Failure> {
 }
 
 fn oldest_glibc(program: &Path) -> Result<String, Failure> {
-    let headers = cargo::output(Command::new(programs::path("objdump")?).arg("--private-headers").arg(program))?;
+    let headers = cargo::output(Command::new("objdump").arg("--private-headers").arg(program))?;
     Ok(newest_glibc_in(&headers).ok_or("the program needs no glibc")?.to_owned())
 }
 

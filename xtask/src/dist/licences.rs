@@ -11,6 +11,11 @@ use serde_json::Value;
 use super::SELECTION;
 use crate::{Failure, cargo};
 
+const HEAD: &str = "\
+tasklock contains these crates. Their source code is at https://crates.io. The texts of their licences follow the list.
+If a crate comes without such a text, the standard text of its licence applies, with the copyright of its authors.
+
+";
 const FILES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
 
 /// Returns a list of the crates, and then each different text once.
@@ -23,7 +28,7 @@ pub(super) fn of_dependencies() -> Result<String, Failure> {
         cargo::output(cargo::command("metadata").args(["--locked", "--all-features", "--format-version=1"]))?;
     let metadata: Value = serde_json::from_str(&metadata)?;
 
-    let mut list = String::from("tasklock contains these crates. Their source code is at https://crates.io.\n\n");
+    let mut list = String::from(HEAD);
     let mut crates_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for package in metadata["packages"].as_array().into_iter().flatten() {
         let field = |name: &str| package[name].as_str().unwrap_or_default();

@@ -21,7 +21,7 @@ const INSTALLED: [&str; 7] = [
     "share/doc/tasklock/LICENSE-MIT",
     "share/doc/tasklock/THIRD-PARTY-LICENSES",
     "share/fish/vendor_completions.d/tasklock.fish",
-    "share/man/man1",
+    "share/man/man1/tasklock.1.gz",
 ];
 
 pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
@@ -37,6 +37,10 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
         let mut check = Command::new("sha256sum");
         cargo::run(check.arg("--check").arg(checksum_of(package)).current_dir(package.with_file_name("")))?;
     }
+    let depends = cargo::output(Command::new("dpkg-deb").arg("--field").arg(&deb).arg("Depends"))?;
+    if !depends.contains("libc6 (>= ") {
+        return Err(format!("the package demands no version of glibc: {depends:?}").into());
+    }
     let home = Home::new()?;
     let redis = Redis::start(&home)?;
 
@@ -50,9 +54,8 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     let used = use_installation(Path::new("/usr"), &home, &redis);
     cargo::run(Command::new("dpkg").args(["--remove", "tasklock"]))?;
     used?;
-    let leftovers = ["/usr/bin/tasklock", "/usr/share/doc/tasklock", "/usr/share/man/man1/tasklock.1.gz"];
-    match leftovers.into_iter().find(|file| Path::new(file).exists()) {
-        Some(file) => Err(format!("the removal has left {file}").into()),
+    match INSTALLED.iter().map(|path| Path::new("/usr").join(path)).find(|file| file.exists()) {
+        Some(file) => Err(format!("the removal has left {}", file.display()).into()),
         None => Ok(()),
     }
 }
