@@ -141,7 +141,7 @@ fn encode(label: &str, der: &[u8]) -> String {
     pem::encode_string(label, pem::LineEnding::LF, der).unwrap_or_default()
 }
 
-/// Reads the file as authorities, certificate and key. The authorities that we write for a driver are a valid file again.
+/// Reads the file as CAs, certificate and key. The CAs that we write for a driver are a valid file again.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(file: &Path) {
     _ = identity(file, file);

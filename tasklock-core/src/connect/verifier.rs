@@ -193,7 +193,7 @@ fn is_current(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
     }
 }
 
-/// Checks a certificate of a server that is also the only authority, so that the checks of names are reached.
+/// Checks a certificate of a server that is also the only CA, so that the checks of names are reached.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(der: &[u8]) {
     let server = CertificateDer::from(der.to_vec());
