@@ -149,10 +149,12 @@ pub fn fuzz(bytes: &[u8]) {
     assert_eq!(Record::decode(record.encode().as_bytes()).ok().as_ref(), Some(&record));
 
     let now = Now { mono: Mono::from_nanos(0), earliest: MICROS, latest: MICROS + 1, is_of_store: true };
-    let (options, observations) = (RecordOptions::default(), super::observations::Observations::default());
+    let options = RecordOptions::default();
+    let observations = super::observations::Observations::default();
     let mut draft = Draft::new(&record, now, &options, &observations);
     _ = (draft.inspect(), draft.is_idle(), draft.value());
-    let (lease_id, owner) = (LeaseId::from_u128(1), Owner::recorded("name", "host", 1, "application"));
+    let lease_id = LeaseId::from_u128(1);
+    let owner = Owner::recorded("name", "host", 1, "application");
     let request = Request::new(stored_key(record.key()), lease_id, IDLE.into(), Intent::Try, owner, now.mono);
     _ = draft.acquire(&request);
     _ = draft.renew(&Claim::of(&request));

@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn a_deeply_nested_filter_does_not_overflow_the_stack() {
-        let (opening, closing) = ("<And>".repeat(50_000), "</And>".repeat(50_000));
+        let opening = "<And>".repeat(50_000);
+        let closing = "</And>".repeat(50_000);
         let xml = format!("<L><Rule><Status>Enabled</Status><Filter>{opening}{closing}</Filter></Rule></L>");
         let Lifecycle { rule: rules } = quick_xml::de::from_reader(xml.as_bytes()).unwrap();
         assert!(rules[0].applies_in("locks/"));

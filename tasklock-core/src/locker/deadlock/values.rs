@@ -136,7 +136,8 @@ fn decode(line: &str, held: &Key, prefix: &Prefix) -> Option<Edge> {
 /// An edge stays the same if it is written again, except for the name of its holder, which is shortened.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
-    let (held, Ok(prefix)) = (Key::stored("held"), Prefix::new("")) else { return };
+    let held = Key::stored("held");
+    let Ok(prefix) = Prefix::new("") else { return };
     let Some(edge) = decode(text, &held, &prefix) else { return };
     let pages = encode([&edge].into_iter());
     let again = pages.iter().flat_map(|page| page.lines()).find_map(|line| decode(line, &held, &prefix));
