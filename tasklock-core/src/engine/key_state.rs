@@ -209,6 +209,10 @@ impl KeyState {
 
     fn expire(&mut self, cx: &mut Context<'_>) {
         let now = cx.now;
+        // First, so that the end of a minimum hold serves no task whose wait is over.
+        if self.queue.gives_up() <= now {
+            self.give_up(cx);
+        }
         for lease in &mut self.leases {
             if let Some(reason) = lease.expired(now) {
                 lease.lose(cx, reason);
@@ -220,9 +224,6 @@ impl KeyState {
                 }
                 _ => {}
             }
-        }
-        if self.queue.gives_up() <= now {
-            self.give_up(cx);
         }
     }
 

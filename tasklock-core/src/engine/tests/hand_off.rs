@@ -24,6 +24,23 @@ fn served_before_release(others: impl Fn(u64) -> u32) -> u64 {
 }
 
 #[test]
+fn a_minimum_hold_does_not_end_in_a_hand_off_to_a_task_whose_wait_is_over() {
+    let mut process = Process::holding(|_| ());
+    let kept = process.waiter_with(2, |options| options.min_hold = Some(S(1)));
+    process.step(Input::Acquire(kept));
+    let late = process.waiter_with(3, |options| options.wait = Wait::For(S(2)));
+    process.step(Input::Acquire(late));
+    let renewal = call(&process.release(1));
+    let with_tokens = Renewal { validity: Validity::Session, waiters: 0, reserved: reserved(8, 2) };
+    assert_eq!(granted_to(&process.answer(&renewal, Answer::Renewed(with_tokens))), Some(2));
+    assert_eq!(outcome(&process.release(2)), Some(Ok(ReleaseOutcome::Deferred)));
+    // The process has been paused.
+    let effects = process.wake_after(S(3));
+    assert_eq!(failed(&effects), Some(AcquireError::Timeout { waited: S(3) }), "{effects:?}");
+    assert!(matches!(call(&effects).call, Call::Release { .. }));
+}
+
+#[test]
 fn other_processes_wait_for_one_round() {
     assert_eq!(served_before_release(|_| 0), 200, "no other process waits");
     assert_eq!(served_before_release(|_| 1), 1 + 64, "one round");
