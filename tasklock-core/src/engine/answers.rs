@@ -75,7 +75,9 @@ impl KeyState {
             }
             (Phase::Leaving { until }, answer) => lease.leaving(cx, until, ended, answer),
             (Phase::Releasing { .. }, answer) if matches!(ended.call, Call::Release { .. }) => {
+                let was_in_the_way = lease.is_being_released();
                 lease.release_answered(cx, answer);
+                self.leases.iter_mut().for_each(|other| other.overlaps_release |= was_in_the_way);
                 if let (Answer::Failed(failure), true) = (answer, self.queue.has_only_tries()) {
                     // These tasks wait for the release.
                     self.store_failed(cx, ended.sent, *failure);

@@ -305,12 +305,16 @@ impl KeyState {
 
     /// Makes requests for the waiters in front, and withdraws the requests that no waiter needs.
     fn match_requests_to_queue(&mut self, cx: &mut Context<'_>) {
-        if self.queue.has_only_tries() {
+        let has_only_tries = self.queue.has_only_tries();
+        if has_only_tries {
             // The waiters of a hand-off have all left. No task has the lock, so a try must not find it held.
             self.leases.iter_mut().for_each(|lease| lease.cancel_hand_off(cx));
         }
         let waits_for_release = self.waits_for_release();
-        if self.leases.iter().any(|lease| lease.excludes_all() || lease.is_busy() && !waits_for_release) {
+        // The attempt may have found a lease that this process releases. Tries then get a new request.
+        let found_release =
+            |lease: &StoreLease| has_only_tries && lease.is_busy() && (waits_for_release || lease.overlaps_release);
+        if self.leases.iter().any(|lease| lease.excludes_all() || lease.is_busy() && !found_release(lease)) {
             self.queue.fail_tries(cx);
         }
         let front = self.queue.front().map(|waiter| &waiter.options);
@@ -323,9 +327,8 @@ impl KeyState {
         // The requests that fit the waiters in front stay. The others are withdrawn.
         let mut missing = if is_served { 0 } else { self.queue.requests() };
         for lease in self.leases.iter_mut().filter(|lease| lease.is_requested()) {
-            let found_release = lease.is_busy() && waits_for_release;
             let fits = front.is_some_and(|front| front.are_served_with(&lease.options));
-            if missing > 0 && !found_release && fits {
+            if missing > 0 && !found_release(lease) && fits {
                 missing -= 1;
             } else {
                 lease.release(cx, None);

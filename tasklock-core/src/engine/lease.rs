@@ -54,6 +54,8 @@ pub(super) struct StoreLease {
     pub(super) only_polls: bool,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store.
     pub(super) in_doubt: bool,
+    /// A release of this process has ended since the last attempt was sent. That attempt may have reached the store first.
+    pub(super) overlaps_release: bool,
     /// The attempts that found the lock held.
     pub(super) found_held: Option<Box<FoundHeld>>,
     /// If the store has no wait queue: until then, other tasks of this process do not poll for the lock.
@@ -167,6 +169,7 @@ impl StoreLease {
             was_notified: false,
             only_polls: false,
             in_doubt: false,
+            overlaps_release: false,
             found_held: None,
             polls_from: Mono::from_nanos(0),
             is_queued: false,

@@ -36,6 +36,7 @@ impl StoreLease {
                 if self.calls == 0 {
                     self.requested_at = cx.now;
                 }
+                self.overlaps_release = false;
                 let intent = match self.calls {
                     _ if queue.has_only_tries() => Intent::Try,
                     0 => Intent::Wait,

@@ -27,6 +27,20 @@ fn a_task_that_does_not_wait_never_finds_a_release_of_its_own_process() {
 }
 
 #[test]
+fn a_refusal_from_before_a_release_of_its_own_process_does_not_fail_a_try() {
+    let mut process = Process::holding(|_| ());
+    let release = call(&process.release(1));
+    let attempt = call(&process.acquire(2));
+    process.try_acquire(3);
+    process.answer(&release, Answer::Released);
+    process.cancel(2);
+    let effects = process.answer(&attempt, busy(7));
+    assert_eq!(failed(&effects), None);
+    // Another process has taken the lock since.
+    assert_eq!(failed(&process.answer(&call(&effects), busy(8))), Some(AcquireError::Held));
+}
+
+#[test]
 fn a_renewal_under_way_prolongs_the_release() {
     let mut process = Process::holding(|options| options.renew = Renew::Off);
     let extension = call(&process.extend(TTL));
