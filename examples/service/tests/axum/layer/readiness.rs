@@ -65,7 +65,7 @@ async fn errors_of_the_inner_service_pass_through_and_release_the_lock() {
     let lockers = Lockers::new();
     let locked = LockLayer::new(lockers.server.clone(), |_| Some(KEY));
     let unlocked = LockLayer::new(lockers.server.clone(), |_| None::<&str>);
-    let failing = service_fn(async |_: Request<()>| Err::<Response<String>, _>("failed"));
+    let failing = service_fn(|_: Request<()>| async { Err::<Response<String>, _>("failed") });
     let failing = ConcurrencyLimitLayer::new(1).layer(failing);
     for layer in [unlocked, locked.clone(), locked.clone().detach(), locked.hold_until_response_ends()] {
         let outcome = in_time(layer.layer(Broken).oneshot(Request::new(()))).await;

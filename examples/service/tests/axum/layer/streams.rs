@@ -73,7 +73,8 @@ async fn begin(layer: LockLayer) -> Begun {
 
 /// Calls the layer without a server, so that the test sees the body as a server does.
 async fn body_of(layer: LockLayer, response: Response<Body>) -> LockBody {
-    let echo = service_fn(async |request: Request<Body>| Ok::<_, Infallible>(Response::new(request.into_body())));
+    // No async closure: it can crash an incremental build (rust-lang/rust#154857).
+    let echo = service_fn(|request: Request<Body>| async { Ok::<_, Infallible>(Response::new(request.into_body())) });
     let Ok(response) = in_time(layer.layer(echo).oneshot(Request::new(response.into_body()))).await;
     response.into_body()
 }

@@ -27,7 +27,7 @@ async fn web(lockers: &Lockers) -> Web {
 
 /// Sends this body to a service that describes what it has received.
 async fn describe(layer: BufferedLockLayer, body: Body) -> String {
-    let inner = service_fn(async |request: Request<LockBody>| {
+    let inner = service_fn(|request: Request<LockBody>| async {
         let size = request.body().size_hint().exact();
         let all = request.into_body().collect().await.expect("a body");
         let trailers = all.trailers().cloned();
