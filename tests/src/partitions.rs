@@ -28,7 +28,7 @@ pub use self::fault::{Fault, Kind};
 use crate::{
     Random,
     processes::{TWO_HOLDERS, Violation, contender::SHORT_KEY, now},
-    servers::{Network, PATIENCE, Process},
+    servers::{HOSTS, Network, PATIENCE, Process},
 };
 
 /// The ttl of all leases. It is longer than a failover, so that a lease which the store forgets is still valid afterwards.
@@ -37,6 +37,7 @@ pub const TTL: Duration = Duration::from_secs(6);
 const FAILOVER: Duration = Duration::from_secs(8);
 /// A client that gets no lock for this time has met a fault.
 const STALL: Duration = Duration::from_secs(2);
+const LOG_LINES: usize = 100;
 
 /// A store with a part on each host of a [`Network`].
 pub trait Cluster {
@@ -45,6 +46,11 @@ pub trait Cluster {
 
     /// The servers of this host, which a fault kills or pauses.
     fn servers(&self, host: usize) -> Vec<&Process>;
+
+    /// What the servers of this host have logged.
+    fn log(&self, host: usize) -> String {
+        self.servers(host).into_iter().map(Process::log).collect()
+    }
 
     /// The host that decides about the first of [`LONG_KEYS`](crate::processes::contender::LONG_KEYS). `None` until all nodes work.
     async fn leader(&self, network: &Network) -> Option<usize>;
@@ -137,9 +143,20 @@ async fn whole(network: &Network, cluster: &impl Cluster) -> usize {
         if let Some(leader) = cluster.leader(network).await {
             return leader;
         }
-        assert!(Instant::now() < limit, "the cluster does not become whole");
+        assert!(Instant::now() < limit, "the cluster does not become whole{}", last_logs(cluster));
         sleep(Duration::from_millis(200)).await;
     }
+}
+
+/// The end of each host's log. The files are deleted with the cluster.
+fn last_logs(cluster: &impl Cluster) -> String {
+    let of_host = |host| {
+        let log = cluster.log(host);
+        let skipped = log.lines().count().saturating_sub(LOG_LINES);
+        let lines: Vec<_> = log.lines().skip(skipped).collect();
+        format!("\n\nhost {host}:\n{}", lines.join("\n"))
+    };
+    HOSTS.map(of_host).concat()
 }
 
 fn judge(episodes: &[Episode], expected: TwoHolders) {

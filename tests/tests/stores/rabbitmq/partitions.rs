@@ -38,6 +38,10 @@ impl Cluster for Nodes {
         vec![&self.0[host]]
     }
 
+    fn log(&self, host: usize) -> String {
+        self.0[host].log()
+    }
+
     async fn leader(&self, network: &Network) -> Option<usize> {
         // After a partition, the cluster restarts the nodes of one side.
         if network.on_each_host(|host| accepts(self.0[host].port())).contains(&false) {
