@@ -20,7 +20,7 @@ use std::{panic::resume_unwind, thread, time::Duration};
 use tasklock::{backend::Mono, testing::seeds};
 use tokio::{
     runtime::Builder,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep, sleep_until, timeout},
 };
 
 use self::clients::Clients;
@@ -60,6 +60,9 @@ pub trait Cluster {
 
     /// What an operator does after a fault has healed.
     fn clean_up(&mut self) {}
+
+    /// What an operator does if the cluster has not become whole within [`PATIENCE`].
+    fn repair(&self, _network: &Network) {}
 }
 
 /// What the manual says about two holders in a set-up.
@@ -138,14 +141,18 @@ async fn suffer(network: &Network, mut cluster: impl Cluster, mut random: Random
 
 /// Waits until all nodes work, and returns the leader.
 async fn whole(network: &Network, cluster: &impl Cluster) -> usize {
-    let limit = Instant::now() + 2 * PATIENCE;
-    loop {
+    let leader = async || loop {
         if let Some(leader) = cluster.leader(network).await {
             return leader;
         }
-        assert!(Instant::now() < limit, "the cluster does not become whole{}", last_logs(cluster));
         sleep(Duration::from_millis(200)).await;
+    };
+    if let Ok(leader) = timeout(PATIENCE, leader()).await {
+        return leader;
     }
+    cluster.repair(network);
+    let leader = timeout(PATIENCE, leader()).await;
+    leader.unwrap_or_else(|_| panic!("the cluster does not become whole{}", last_logs(cluster)))
 }
 
 /// The end of each host's log. The files are deleted with the cluster.

@@ -152,6 +152,15 @@ impl Broker {
         fs::read_to_string(self.folder().file(&format!("logs/{}.log", self.node))).unwrap_or_default()
     }
 
+    /// Lets the next start go on without the other nodes of the cluster, as `rabbitmqctl force_boot` does.
+    ///
+    /// # Panics
+    ///
+    /// If the broker has never run.
+    pub fn force_boot(&self) {
+        fs::write(self.folder().file(&format!("data/{}/force_load", self.node)), "").expect("the broker's data");
+    }
+
     /// An OAuth 2 token with all permissions that expires after this time.
     ///
     /// # Panics

@@ -59,4 +59,12 @@ impl Cluster for Nodes {
         // Before the clients start, there is no queue.
         Some(HOSTS.into_iter().find(|host| leaders.contains(&Network::address(*host))).unwrap_or(0))
     }
+
+    /// `autoheal` is not reliable: for example, a node that it restarts can hang before it listens. The clients keep running.
+    fn repair(&self, network: &Network) {
+        println!("    autoheal has not finished, so all nodes restart");
+        self.0.iter().for_each(|node| node.kill());
+        self.0[0].force_boot();
+        network.on_each_host(|host| self.0[host].restart());
+    }
 }
