@@ -30,6 +30,7 @@ use tasklock_core::{
 use tokio::{
     runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore},
+    task::JoinHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -41,19 +42,22 @@ use crate::{
     layout,
 };
 
-/// The number of unused channels that stay open for later acquisitions.
+/// The number of new channels that are opened in advance, for later acquisitions.
 const MAX_IDLE_CHANNELS: usize = 64;
 /// Channels that no lock can use: the control channel, the spare ones, and channels that the driver is closing.
 const RESERVED_CHANNELS: usize = 8;
 /// Channels for publications beside the channels of locks.
 const SPARE_CHANNELS: usize = 2;
 
+/// The task that closes a used channel, and then opens another one in its place.
+type IdleChannel = JoinHandle<StepResult<Channel>>;
+
 /// A connection to the broker. If it ends, all its locks are lost.
 pub(crate) struct Session {
     connection: Connection,
     /// Only for requests that check the connection. The broker never refuses them. A refusal would close the channel.
     control: Channel,
-    idle: Mutex<VecDeque<Channel>>,
+    idle: Mutex<VecDeque<IdleChannel>>,
     permits: Arc<Semaphore>,
     limit: usize,
     spare_permits: Arc<Semaphore>,
@@ -161,7 +165,7 @@ impl Session {
         message: (BasicProperties, &[u8]),
     ) -> StepResult<()> {
         let channel = self.spare_channel().await?;
-        let published = channel.publish(queue, message).await.inspect(|()| channel.allow_reuse());
+        let published = channel.publish(queue, message).await.inspect(|()| channel.set_done());
         self.may_publish.store(!published.as_ref().is_err_and(|error| !error.is_retryable()), Ordering::Relaxed);
         published
     }
@@ -190,24 +194,33 @@ impl Session {
     }
 
     async fn channel_with(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> StepResult<LockChannel> {
-        let lock_channel = |channel| LockChannel {
-            channel,
-            session: self.clone(),
-            is_reusable: AtomicBool::new(false),
-            permit: Some(permit),
+        let channel = match self.take_idle_channel().await {
+            Some(channel) => channel,
+            None => self.open_channel().await?,
         };
-        while let Some(channel) = self.idle().pop_front() {
-            if channel.status().connected() {
-                return Ok(lock_channel(channel));
-            }
-        }
+        Ok(LockChannel { channel, session: self.clone(), is_done: AtomicBool::new(false), permit: Some(permit) })
+    }
+
+    async fn take_idle_channel(&self) -> Option<Channel> {
+        let replacing = self.idle().pop_front()?;
+        let channel = replacing.await.ok()?.ok()?;
+        channel.status().connected().then_some(channel)
+    }
+
+    /// If the future is dropped, the driver closes the channel.
+    async fn open_channel(&self) -> StepResult<Channel> {
         let opening = async {
-            let channel = lock_channel(self.connection.create_channel().await?);
+            let channel = self.connection.create_channel().await?;
             let prefetch = channel.basic_qos(1, BasicQosOptions::default());
             let (prefetch, confirms) = join(prefetch, channel.confirm_select(ConfirmSelectOptions::default())).await;
             prefetch.and(confirms).map(|()| channel)
         };
         self.wait_for_reply("opening a channel", opening).await
+    }
+
+    async fn replace_channel(self: Arc<Self>, used: Channel) -> StepResult<Channel> {
+        self.wait_for_reply("closing a channel", used.close(200, "done".into())).await?;
+        self.open_channel().await
     }
 
     /// Ends the session. All its locks are lost.
@@ -225,7 +238,7 @@ impl Session {
         self.end();
     }
 
-    fn idle(&self) -> MutexGuard<'_, VecDeque<Channel>> {
+    fn idle(&self) -> MutexGuard<'_, VecDeque<IdleChannel>> {
         lock(&self.idle)
     }
 }
@@ -244,11 +257,13 @@ impl fmt::Debug for Session {
 }
 
 /// A channel for one lock or one check. When it is dropped, it is closed, and the broker puts its message back into the queue.
-/// With [`allow_reuse`](LockChannel::allow_reuse), it stays open for the next lock.
+///
+/// No channel serves a second lock. After a failover, the queue may have a consumer that the channel has cancelled, and that would
+/// keep the lock until the channel is closed.
 pub(crate) struct LockChannel {
     channel: Channel,
     session: Arc<Session>,
-    is_reusable: AtomicBool,
+    is_done: AtomicBool,
     /// `None` only while this value is dropped.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -258,9 +273,9 @@ impl LockChannel {
         &self.session
     }
 
-    /// Keeps the channel for another lock. Call this only if the channel has neither a consumer nor a message.
-    pub(crate) fn allow_reuse(&self) {
-        self.is_reusable.store(true, Ordering::Release);
+    /// The broker has answered all requests, so the channel will close quickly. The next lock may wait for its replacement.
+    pub(crate) fn set_done(&self) {
+        self.is_done.store(true, Ordering::Release);
     }
 
     /// Publishes a message, and returns when the broker has stored it on disk. A refusal closes only this channel.
@@ -300,10 +315,10 @@ impl Drop for LockChannel {
         if !session.is_alive() || !channel.status().connected() {
             return;
         }
-        if *self.is_reusable.get_mut() {
+        if *self.is_done.get_mut() {
             let mut idle = session.idle();
             if idle.len() < MAX_IDLE_CHANNELS {
-                return idle.push_back(channel);
+                return idle.push_back(session.runtime.spawn(session.clone().replace_channel(channel)));
             }
         }
         // The driver leaves a channel open if the broker confirms its consumer late. That consumer would keep the lock.

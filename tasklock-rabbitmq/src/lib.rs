@@ -24,7 +24,9 @@
 //!    when it subscribed. If there is another message, the client clears the queue, publishes a lock message with a
 //!    higher header, and removes the message that it received.
 //! 4. *Release.* The client cancels its consumer, then returns the lock message with `nack`. In the other order, the
-//!    client could receive the message again.
+//!    client could receive the message again. It then closes the channel, and opens another one for the next lock. If the
+//!    leader of a queue fails during a subscription, RabbitMQ 3 may register that consumer twice. Only the end of its channel
+//!    removes the second one, which would keep the lock.
 //! 5. *Try.* The broker does not report whether a lock is held. So the client subscribes to the queue. If the lock
 //!    message does not arrive within `grace` after the broker's reply, the lock counts as held, and the client cancels
 //!    its subscription.
@@ -49,6 +51,7 @@
 //! |---|---|
 //! | acquire | 2; for the first use of a key 3 |
 //! | release | 1 |
+//! | replace the channel after a release or a try, in the background | 3 |
 //! | renew all locks | 1 |
 //! | replace the lock message, once in 128 deliveries | 3 |
 //! | try a lock of another process | 4, and `grace` |

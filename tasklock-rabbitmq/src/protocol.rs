@@ -179,10 +179,10 @@ impl Subscription {
         let reader = self.reader().take();
         match (&result, reader) {
             (Err(_), _) => self.set_ended(),
-            // The next lock can use the channel after the reader has ended.
+            // The channel is closed after the reader has ended.
             (Ok(()), Some(reader)) => {
                 if matches!(tokio::time::timeout(self.session().timeout(), reader).await, Ok(Ok(()))) {
-                    self.channel.allow_reuse();
+                    self.channel.set_done();
                 }
             }
             (Ok(()), None) => {}

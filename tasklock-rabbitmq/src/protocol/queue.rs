@@ -37,7 +37,7 @@ pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepR
     });
     let is_held = request.await?;
     if is_held.is_some() {
-        channel.allow_reuse();
+        channel.set_done();
     }
     Ok(is_held)
 }

@@ -6,7 +6,7 @@ use std::{error::Error, sync::Arc, time::Duration};
 use futures_util::future::{Either, join, join_all, select};
 use tasklock::{
     Demand, Fencing, LockError, LossReason, Renew, Ttl,
-    backend::{AcquireReply, AsyncLock as _, BackendError, Clock, Intent, LeaseId, Request},
+    backend::{AcquireReply, AsyncLock as _, BackendError, Claim, Clock, Intent, LeaseId, Request},
     errors::ChannelsInUse,
     inspect::Owner,
     keys::Key,
@@ -316,6 +316,31 @@ async fn a_deleted_queue_ends_the_lease() {
     assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
     let next = soon("the next holder", waiter).await.unwrap().unwrap();
     assert!(next.fencing_token() > held.fencing_token());
+}
+
+/// If the leader of a queue fails during a subscription, the broker repeats that step. RabbitMQ 3 then has the waiter twice, and a
+/// cancellation removes only one of them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscription_that_the_broker_has_repeated_does_not_keep_the_lock() {
+    let broker = Broker::shared().await;
+    let key = name("repeated");
+    let first = locker(&broker.url()).await;
+    let held = first.acquire(&key).await.unwrap();
+    let waiter = client(&broker.url()).await;
+    let request = request(&key);
+    assert!(matches!(waiter.try_acquire(&request).await.unwrap(), AcquireReply::Busy(_)));
+    let repeat = format!(
+        r#"[Entry] = [Entry || Entry <- rabbit_amqqueue:consumers_all(<<"/">>), lists:member({{consumer_tag, <<"{tag}">>}}, Entry)],
+        {{ok, Queue}} = rabbit_amqqueue:lookup(proplists:get_value(queue_name, Entry)),
+        Consumer = {{<<"{tag}">>, proplists:get_value(channel_pid, Entry)}},
+        {{ok, _, _}} = ra:process_command(amqqueue:get_pid(Queue), rabbit_fifo:make_checkout(Consumer, {{auto, 1, simple_prefetch}}, #{{}}))."#,
+        tag = request.lease_id
+    );
+    broker.control(&["eval", &repeat]).await;
+
+    waiter.release(&Claim::of(&request)).await.unwrap();
+    held.release().await.unwrap();
+    drop(soon("the lock", first.acquire(&key)).await.unwrap());
 }
 
 /// Each held lock needs a channel. If all channels are in use, the error says so by its type. After a release, the next
