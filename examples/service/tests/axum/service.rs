@@ -84,8 +84,9 @@ impl Service {
     }
 
     pub(crate) fn signal(&self, name: &str) {
-        let mut kill = tasklock_tests::servers::program("kill");
-        let status = kill.arg(format!("-{name}")).arg(self.process.id().to_string()).status().expect("kill runs");
+        // The shell's own `kill`, because plain `cargo test` installs no program.
+        let kill = format!("kill -{name} {}", self.process.id());
+        let status = Command::new("sh").args(["-c", &kill]).status().expect("sh runs");
         assert!(status.success(), "{status}");
     }
 
