@@ -31,8 +31,8 @@
 //! 5. **Release.** The client repeats the release at unavailable nodes while their votes could last. A release ends its ballot
 //!    and all lower ballots of its lease ID, so a request that arrives later has no effect.
 //! 6. **Renew.** Lease ID and ballot are the condition. A node that missed the acquisition votes now.
-//!    - With a majority, the client *mends* nodes that have lost their vote. They vote below their counter, unless the ballot
-//!      has ended.
+//!    - With a majority, the client *mends* nodes that have lost their vote. It first checks that the majority still exists, after
+//!      these nodes have reported their counters. They then vote below their counter, unless that has risen or the ballot has ended.
 //!    - Without a majority, the lease is lost if another client could have one. If nodes are silent, the deadline decides.
 //! 7. **Quarantine.** A node may have lost votes if its boot mark is missing or has another `run_id`. It then votes again after
 //!    `max_ttl`, and its counters start at its clock. Until then, it cannot say whether a released lease had its vote.

@@ -82,8 +82,10 @@ pub(crate) enum StepKind {
     /// As `Wait`, but the waiter may already be in the list.
     Poll,
     Renew,
-    /// Restores the vote for a lease that a majority has confirmed.
-    Mend,
+    /// Restores the vote for a lease that a majority has confirmed, unless the node's counter has risen above this one.
+    Mend {
+        counter: u64,
+    },
     /// Ends the vote for a ballot that got no majority.
     Withdraw,
     /// Ends the vote for a lease.
@@ -104,7 +106,7 @@ impl StepKind {
             StepKind::Wait => "wait",
             StepKind::Poll => "poll",
             StepKind::Renew => "renew",
-            StepKind::Mend => "mend",
+            StepKind::Mend { .. } => "mend",
             StepKind::Withdraw => "drop",
             StepKind::Release => "leave",
             StepKind::Revoke => "revoke",
@@ -187,13 +189,14 @@ impl ScriptStep for NodeStep {
         for step in steps {
             let lease_id = step.lease_id.map(|lease_id| lease_id.to_string()).unwrap_or_default();
             let (client, first_ballot) = step.waiter.as_ref().map_or(("", 0), |(client, first)| (client, *first));
+            let last = if let StepKind::Mend { counter } = step.kind { counter } else { first_ballot };
             cmd.arg(step.kind.name())
                 .arg(lease_id)
                 .arg(step.ballot)
                 .arg(step.ttl)
                 .arg(&*step.names)
                 .arg(client)
-                .arg(first_ballot);
+                .arg(last);
         }
         cmd
     }

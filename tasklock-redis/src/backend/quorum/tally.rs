@@ -10,7 +10,7 @@ use tasklock_core::{
 
 use crate::{
     layout::Record,
-    protocol::quorum::{NodeAnswer, VoteState},
+    protocol::quorum::{NodeAnswer, NodeStep, VoteState},
 };
 
 /// The longest pause after a split vote, in milliseconds. The pauses are random. Otherwise, the clients would split the votes
@@ -111,9 +111,20 @@ impl Tally {
         Err(self.outage())
     }
 
-    /// Returns the nodes whose vote is free. After a renewal, they should vote for the holder again.
-    pub(super) fn free_nodes(&self) -> Vec<usize> {
-        self.nodes(|answer| matches!(answer, Some(Ok(NodeAnswer::State(state))) if state.record.is_empty()))
+    /// Returns the nodes whose vote is free, each with its counter. After a renewal, they should vote for the holder again.
+    pub(super) fn free_nodes(&self) -> Vec<(usize, u64)> {
+        let free = |(node, answer): (usize, &Option<_>)| match answer {
+            Some(Ok(NodeAnswer::State(state))) if state.record.is_empty() => Some((node, state.counter)),
+            _ => None,
+        };
+        self.answers.iter().enumerate().filter_map(free).collect()
+    }
+
+    /// Returns whether the answers to an inspection show a majority for the lease ID and the ballot of this step.
+    pub(super) fn shows_majority_for(&self, step: &NodeStep) -> bool {
+        let candidate = step.lease_id.map(|lease_id| format!("{lease_id} {}", step.ballot));
+        let is_vote = |state: &&VoteState| candidate.is_some() && state.candidate() == candidate.as_deref();
+        self.states().filter(is_vote).count() >= self.majority
     }
 
     /// Returns whether further answers cannot change the outcome of a release. Either a majority has released its votes, or a
@@ -426,7 +437,7 @@ mod tests {
         assert!(matches!(outcome([yes(), yes(), low(99), held(HELD, 5), low(99)]), Ok(RenewReply::NotHeld)));
         assert!(outcome([yes(), yes(), quarantined(), low(99), low(99)]).is_err(), "the restarted node does not vote");
         assert!(outcome([yes(), yes(), down(), low(99), low(99)]).is_err(), "a node that is down may still have voted");
-        assert_eq!(tally([yes(), yes(), yes(), low(99), held(HELD, 5)]).free_nodes(), [3]);
+        assert_eq!(tally([yes(), yes(), yes(), low(99), held(HELD, 5)]).free_nodes(), [(3, 99)]);
     }
 
     #[test]

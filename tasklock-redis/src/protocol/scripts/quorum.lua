@@ -4,7 +4,7 @@
 -- KEYS: for each step the key of the vote. The other keys of the lock differ from it in their ends.
 -- ARGV: `max_ttl` in ms; 1 if the node loses no data in a restart; then seven for each step:
 --   what to do; lease ID; ballot; ttl in ms; the owner's names; for a waiter the ID of its client, and its first ballot
---   (0: it no longer waits)
+--   (0: it no longer waits). For `mend`, the last one is the counter that the client has seen.
 --
 -- Answers:
 --   1                                yes
@@ -193,11 +193,14 @@ function steps.renew(record)
   return 1
 end
 
--- Restores the vote for a lease that a majority has just confirmed. Its ballot may be below the counter, because no other
--- ballot can have had a majority meanwhile.
+-- Restores the vote for a lease, although its ballot may be below the counter. The client has seen this counter, and then
+-- a majority for the lease. So no ballot up to that counter has had a majority since. A higher one may have, because this request
+-- may be late.
 function steps.mend(record)
   if has_vote(record) then return extend_vote() end
+  local seen_counter = first_ballot
   local counter, ended = read_counters()
+  if tonumber(counter) > tonumber(seen_counter) then return 0 end
   if record or quarantine_left() > 0 or tonumber(ballot) <= tonumber(ended) then return 0 end
   return vote(counter, ended)
 end

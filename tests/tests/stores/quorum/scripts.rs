@@ -68,6 +68,9 @@ impl Node {
         let (what, client, since) = match what {
             "wait" | "poll" | "leave" => (what, CLIENT, ballot),
             "forgo" => ("drop", CLIENT, 0),
+            // The client has seen the counter 50, or any counter.
+            "mend after 50" => ("mend", "", self.start + 50),
+            "mend" => (what, "", i64::MAX.unsigned_abs()),
             what => (what, "", 0),
         };
         call.arg(what).arg(lease_id).arg(ballot).arg(ttl).arg("1 host app me").arg(client).arg(since);
@@ -263,6 +266,18 @@ async fn a_confirmed_holder_regains_a_vote_below_the_counter() {
     assert_eq!(node.step("try", B, 60).await, Said::Yes);
     assert_eq!(node.step("leave", B, 60).await, Said::Yes);
     assert_eq!(node.step("mend", A, 20).await, Said::No, "another client has held the lock since");
+}
+
+/// A vote that has expired leaves only its counter behind, but may have belonged to a holder.
+#[tokio::test]
+async fn a_mend_is_refused_if_the_counter_has_risen() {
+    let node = Node::new().await;
+    assert_eq!(node.step("drop", B, 50).await, Said::No);
+    assert_eq!(node.step("mend after 50", A, 10).await, Said::Yes);
+    node.set_ttl(0).await;
+    assert_eq!(node.step("try", C, 51).await, Said::Yes);
+    node.set_ttl(0).await;
+    assert_eq!(node.step("mend after 50", A, 10).await, Said::No);
 }
 
 /// A node without its data may have voted for any lease. So it does not vote for the longest ttl, not even for a
