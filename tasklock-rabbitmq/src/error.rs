@@ -17,6 +17,9 @@ use tasklock_core::{
 /// How to give a user the permissions that locks need.
 pub(crate) const PERMISSIONS: &str = r"add these patterns to the user's permissions, in the management UI or with `rabbitmqctl set_permissions -p VHOST USER '^tasklock\.1' '^tasklock\.1|^amq\.default$' '^tasklock\.1'`";
 
+/// What to do if the broker refuses a channel or a connection because of a limit.
+const LIMITS: &str = "raise `max-channels` or `max-connections` of the user, or the limit of the virtual host or node";
+
 /// An acquisition failed because all channels of the connection are in use.
 ///
 /// Each lock that is held or waited for needs a channel. Raise [`channels`](crate::RabbitConfig::channels()) and the
@@ -44,6 +47,7 @@ impl ChannelsInUse {
 pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError {
     let text = format!("rabbitmq: {action}: {error}");
     let backend = match error.kind() {
+        _ if is_over_a_limit(&error) => BackendError::transient(format!("{text} ({LIMITS})")),
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) if !is_consumer_timeout(&error) => {
                 BackendError::fatal(format!(
@@ -69,6 +73,9 @@ pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError 
 pub(crate) fn unreachable(address: &Shown, has_tls: bool, error: lapin::Error) -> BackendError {
     let message = address.quote(&error);
     let backend = match error.kind() {
+        _ if is_over_a_limit(&error) => {
+            BackendError::transient(format!("rabbitmq at {address} is at a limit: {message} ({LIMITS})"))
+        }
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => {
                 BackendError::fatal(format!("rabbitmq at {address} refuses this user or password: {message}"))
@@ -121,6 +128,15 @@ pub(crate) fn is_consumer_timeout(error: &lapin::Error) -> bool {
     matches!(error.kind(), ErrorKind::ProtocolError(reply)
         if *reply.kind() == AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED)
             && reply.get_message().as_str().contains("delivery acknowledgement"))
+}
+
+/// Returns whether the broker has ended the connection because of a limit on channels or connections. Other clients may free some.
+/// A missing virtual host has the same code, so only the message distinguishes the two.
+fn is_over_a_limit(error: &lapin::Error) -> bool {
+    let ErrorKind::ProtocolError(reply) = error.kind() else { return false };
+    let names_a_limit = |words| reply.get_message().as_str().contains(words);
+    *reply.kind() == AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED)
+        && ["has reached the maximum allowed", "connection limit ("].into_iter().any(names_a_limit)
 }
 
 /// Returns whether the server has ended the connection without a reason.

@@ -382,6 +382,22 @@ async fn fewer_channels_than_the_client_wants() {
     assert!(held.iter().all(|guard| guard.is_held()));
 }
 
+/// The broker has one code for a limit and for a missing virtual host, but only a limit passes by itself.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_limit_of_the_user_is_named_and_can_be_retried() {
+    let broker = Broker::shared().await;
+    let set_up = r#"rabbit_auth_backend_internal:add_user(<<"limited">>, <<"p">>, <<"test">>),
+        rabbit_auth_backend_internal:set_permissions(<<"limited">>, <<"/">>, <<".*">>, <<".*">>, <<".*">>, <<"test">>)."#;
+    broker.control(&["eval", set_up]).await;
+    for (limits, words) in
+        [(r#"{"max-channels": 0}"#, "channels opened"), (r#"{"max-connections": 0}"#, "connection limit")]
+    {
+        broker.control(&["set_user_limits", "limited", limits]).await;
+        let error = tasklock::connect(broker.url().replace("//", "//limited:p@")).await.unwrap_err();
+        assert!(error.is_retryable() && error.to_string().contains(words), "{limits}: {error}");
+    }
+}
+
 /// A waiter whose task is not polled does not accept its grant. The next waiter then gets the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_waiter_that_is_not_polled_loses_its_grant() {
