@@ -11,7 +11,7 @@
 
 DO $migration$
 DECLARE
-    revision        CONSTANT integer := 4;
+    revision        CONSTANT integer := 5;
     callers_role    CONSTANT text := current_setting('role');
     callers_timeout CONSTANT text := current_setting('lock_timeout');
     installed       integer; -- the revision before this script; 0: none
@@ -316,6 +316,7 @@ DECLARE
     busy    boolean;
     soonest timestamptz; -- the first end of a lease
     granted boolean := false; -- to others that rely on this commit
+    entered boolean := false; -- this call has added the caller's row
     scanned bigint; -- rows of the index, including deleted ones
     synced  text := tasklock.sync(true);
 BEGIN
@@ -376,6 +377,7 @@ BEGIN
             END IF;
             INSERT INTO tasklock.entry VALUES (a_key, tasklock.next_token(), holder.ticket, NULL, a_lease_id, a_mode, started,
                                                started, started + silence, a_inbox, a_owner, true);
+            entered := true;
         END IF;
         IF token IS NULL THEN
             granted := tasklock.grant_next(a_key, holder.ticket, a_lease_id, ends);
@@ -385,7 +387,8 @@ BEGIN
         IF token IS NOT NULL THEN
             RETURN;
         END IF;
-        IF NOT a_wait THEN
+        -- A late copy of a try leaves the position that a later call has got.
+        IF entered AND NOT a_wait THEN
             DELETE FROM tasklock.entry e
              WHERE e.key = a_key AND e.ticket >= holder.ticket AND e.lease_id = a_lease_id AND e.token IS NULL;
         END IF;
@@ -415,6 +418,7 @@ BEGIN
 END $$;
 
 -- Grants all of these locks or none. Returns a token for each lock, and null for those that are not free.
+-- A refused call changes nothing. It may be a late copy, whose caller relies on the locks that its lease IDs already have.
 CREATE OR REPLACE FUNCTION tasklock.acquire_all(
     a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttl bigint, a_inbox bigint, a_owner text[]
 ) RETURNS bigint[] LANGUAGE plpgsql AS $$
@@ -423,21 +427,23 @@ DECLARE
 BEGIN
     -- One order for all callers prevents deadlocks.
     PERFORM tasklock.begin_step(k) FROM (SELECT k FROM unnest(a_keys) k ORDER BY tasklock.mutex(k)) sorted;
-    FOR i IN 1..cardinality(a_keys) LOOP
-        tokens[i] := (tasklock.acquire(a_keys[i], a_lease_ids[i], a_modes[i], a_ttl, false, a_inbox, a_owner)).token;
-    END LOOP;
-    IF array_position(tokens, NULL) IS NOT NULL OR 0 = ANY (tokens) THEN
+    BEGIN
         FOR i IN 1..cardinality(a_keys) LOOP
-            PERFORM tasklock.release(a_keys[i], a_lease_ids[i], false);
+            tokens[i] := (tasklock.acquire(a_keys[i], a_lease_ids[i], a_modes[i], a_ttl, false, a_inbox, a_owner)).token;
         END LOOP;
-    END IF;
-    PERFORM tasklock.sync(true);
+        IF array_position(tokens, NULL) IS NOT NULL OR 0 = ANY (tokens) THEN
+            RAISE SQLSTATE 'TL000'; -- rolls this block back; the variable keeps its value
+        END IF;
+        PERFORM tasklock.sync(true);
+    EXCEPTION WHEN SQLSTATE 'TL000' THEN
+        PERFORM tasklock.sync(false);
+    END;
     RETURN tokens;
 END $$;
 
 -- Carries out simple steps of many keys with one commit: 'a' acquires a free lock, 'c' confirms or renews a lease, and 'r' releases
--- a lock without waiters. a_owners has four texts for each step. Returns the token of each step that is done. Null means that
--- nothing has changed: the client then sends that step alone.
+-- a lock without waiters. a_owners has four texts for each step: the owner for 'a', and for 'c' first the token of the grant, or null.
+-- Returns the token of each step that is done. Null means that nothing has changed: the client then sends that step alone.
 -- A batch waits for no key and no row, so it needs no order of keys. It sends no notification, because such a commit holds a lock of
 -- the whole server. It does not call `acquire` or `release`, which may do both.
 CREATE OR REPLACE FUNCTION tasklock.batch(
@@ -468,7 +474,8 @@ BEGIN
             UPDATE tasklock.entry e SET expires = ends, renewed = now
               FROM (SELECT ticket FROM tasklock.entry
                      WHERE key = a_keys[i] AND ticket >= newest.floor AND lease_id = a_lease_ids[i] AND mode = a_modes[i]
-                       AND token IS NOT NULL AND expires > '-infinity' FOR NO KEY UPDATE SKIP LOCKED) mine
+                       AND token = coalesce(a_owners[4 * i - 3]::bigint, token)
+                       AND expires > '-infinity' FOR NO KEY UPDATE SKIP LOCKED) mine
              WHERE e.key = a_keys[i] AND e.ticket = mine.ticket
             RETURNING e.token INTO fresh;
             tokens[i] := fresh;
@@ -529,8 +536,11 @@ END $$;
 
 -- Renews leases. Returns the token of each lease, and null for those that are lost. Sorted keys prevent deadlocks. A writer whose
 -- lease is renewed as shared becomes a reader.
-CREATE OR REPLACE FUNCTION tasklock.renew(a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[]) RETURNS bigint[]
-LANGUAGE plpgsql AS $$
+-- A *grant* is a lease ID with its token. A late copy of `acquire` can get a second grant for its ID, after other holders, so the ID
+-- alone is not enough. A null in a_tokens stands for any grant.
+CREATE OR REPLACE FUNCTION tasklock.renew_grants(
+    a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[], a_tokens bigint[]
+) RETURNS bigint[] LANGUAGE plpgsql AS $$
 DECLARE
     held   bigint;
     kind   integer;
@@ -545,8 +555,9 @@ BEGIN
     FOR i IN 1..cardinality(a_keys) LOOP
         UPDATE tasklock.entry
            SET expires = coalesce(clock_timestamp() + a_ttls[i] * interval '1 ms', 'infinity'), renewed = clock_timestamp()
-         WHERE key = a_keys[i] AND lease_id = a_lease_ids[i] AND token IS NOT NULL AND expires > '-infinity' AND ticket >=
-               (SELECT n.floor FROM tasklock.entry n WHERE n.key = a_keys[i] ORDER BY n.ticket DESC LIMIT 1)
+         WHERE key = a_keys[i] AND lease_id = a_lease_ids[i] AND expires > '-infinity'
+           AND token = coalesce(a_tokens[i], token)
+           AND ticket >= (SELECT n.floor FROM tasklock.entry n WHERE n.key = a_keys[i] ORDER BY n.ticket DESC LIMIT 1)
         RETURNING token, mode INTO held, kind;
         tokens[i] := held;
         IF kind = 0 AND a_modes[i] = -1 THEN
@@ -556,9 +567,9 @@ BEGIN
     RETURN tokens;
 END $$;
 
--- Removes everything that this lease ID has, and grants the lock to the next waiter. Returns whether the ID had the lock. With
+-- Removes everything that this lease ID has, and grants the lock to the next waiter. Returns the token, if the ID had the lock. With
 -- a_withdraw, a request of this ID that arrives later gets nothing.
-CREATE OR REPLACE FUNCTION tasklock.release(a_key text, a_lease_id uuid, a_withdraw boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION tasklock.release_grant(a_key text, a_lease_id uuid, a_withdraw boolean) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     in_step CONSTANT boolean := tasklock.begin_step(a_key); -- before anything is read
     newest  tasklock.entry;
@@ -599,7 +610,7 @@ BEGIN
     END IF;
     -- If a crash undoes the release of a short lease, the next holder only waits a little longer.
     synced := tasklock.sync(a_withdraw OR granted OR mine.expires > clock_timestamp() + interval '1 min');
-    RETURN coalesce(mine.token IS NOT NULL AND mine.expires > '-infinity', false);
+    RETURN CASE WHEN mine.expires > '-infinity' THEN mine.token END;
 END $$;
 
 -- For operators: ends the leases of a lock, or only the lease with the ID a_seen. The former holders are notified.
@@ -664,19 +675,39 @@ BEGIN
     RETURN true;
 END $$;
 
--- Renews a lease and sets the text beside the lock. Returns the token, or null if the lease is lost. Then nothing changes.
-CREATE OR REPLACE FUNCTION tasklock.renew_with_value(
-    a_key text, a_lease_id uuid, a_mode integer, a_ttl bigint, a_value text, a_keep bigint
+-- Renews a grant and sets the text beside the lock. Returns the token, or null if the grant is lost. Then nothing changes.
+CREATE OR REPLACE FUNCTION tasklock.renew_grant_with_value(
+    a_key text, a_lease_id uuid, a_mode integer, a_ttl bigint, a_value text, a_keep bigint, a_token bigint
 ) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
     held bigint;
 BEGIN
     PERFORM tasklock.begin_step(a_key);
-    held := (tasklock.renew(ARRAY[a_key], ARRAY[a_lease_id], ARRAY[a_mode], ARRAY[a_ttl]))[1];
+    held := (tasklock.renew_grants(ARRAY[a_key], ARRAY[a_lease_id], ARRAY[a_mode], ARRAY[a_ttl], ARRAY[a_token]))[1];
     IF held IS NOT NULL THEN
         PERFORM tasklock.set_value(a_key, true, NULL, a_value, a_keep);
     END IF;
     RETURN held;
+END $$;
+
+-- Three functions of clients before 0.1.2, which know a lease only by its ID. The new ones have other names, because a GRANT without
+-- a list of arguments fails for a name that two functions have.
+CREATE OR REPLACE FUNCTION tasklock.renew(a_keys text[], a_lease_ids uuid[], a_modes integer[], a_ttls bigint[]) RETURNS bigint[]
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tasklock.renew_grants(a_keys, a_lease_ids, a_modes, a_ttls, NULL);
+END $$;
+
+CREATE OR REPLACE FUNCTION tasklock.renew_with_value(
+    a_key text, a_lease_id uuid, a_mode integer, a_ttl bigint, a_value text, a_keep bigint
+) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tasklock.renew_grant_with_value(a_key, a_lease_id, a_mode, a_ttl, a_value, a_keep, NULL);
+END $$;
+
+CREATE OR REPLACE FUNCTION tasklock.release(a_key text, a_lease_id uuid, a_withdraw boolean) RETURNS boolean LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN tasklock.release_grant(a_key, a_lease_id, a_withdraw) IS NOT NULL;
 END $$;
 
 -- Removes up to 500 rows of locks that nobody has used for a minute. Each client calls it once a minute, and again at once if
@@ -727,7 +758,8 @@ END $$;
 -- the index.
 FOR routine IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace
                AND proname IN ('acquire', 'acquire_all', 'batch', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
-                               'set_value', 'renew_with_value', 'sweep', 'check') LOOP
+                               'set_value', 'renew_with_value', 'sweep', 'check', 'renew_grants', 'renew_grant_with_value',
+                               'release_grant') LOOP
     EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path = pg_catalog, pg_temp', routine);
     EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off', routine);
     EXECUTE format('ALTER FUNCTION %s SET enable_bitmapscan = off', routine);

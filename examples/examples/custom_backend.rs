@@ -22,7 +22,8 @@
 //!    expired, the transaction stores the new lease with a higher token. If the lease ID already has the lock, its token stays.
 //! 2. **Wait.** This backend does not implement `wait`, so core repeats step 1 with pauses. PostgreSQL's `NOTIFY`
 //!    could wake the waiters earlier.
-//! 3. **Renew and release** change the row only if it has this lease ID.
+//! 3. **Renew and release** change the row only if it has this lease ID. A late copy of an attempt can get a second grant for its ID,
+//!    after other holders. So a renewal also needs the token of its grant, and a release compares that token for its reply.
 //! 4. **Withdraw.** If an attempt may still be on its way, the release stores its lease ID in `withdrawn`. The release locks the
 //!    same row as step 1. So the attempt either comes later and is refused, or came earlier and is released.
 //!
@@ -182,14 +183,15 @@ impl AsyncLock for TableLock {
 
     /// ```sql
     /// UPDATE locks SET expires = clock_timestamp() + $ttl
-    ///   WHERE key = $key AND lease_id = $lease_id AND expires > clock_timestamp()
+    ///   WHERE key = $key AND lease_id = $lease_id AND token = coalesce($token, token) AND expires > clock_timestamp()
+    ///   RETURNING token
     /// ```
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let (mut tables, now) = self.begin();
         let mut renew = |claim: &Claim| {
             let row = tables.locks.get_mut(&claim.key)?;
             let token = FencingToken::new(row.token);
-            let held = row.held_by(claim.lease_id, now)?;
+            let held = row.held_by(claim.lease_id, now).filter(|_| claim.matches_token(token))?;
             held.expires = claim.ttl.duration().map_or(Mono::NEVER, |ttl| now.after(ttl));
             Some(RenewReply::held(Validity::Until(held.expires), Some(token)))
         };
@@ -204,7 +206,7 @@ impl AsyncLock for TableLock {
     /// INSERT INTO withdrawn VALUES ($lease_id, clock_timestamp() + interval '1 minute') ON CONFLICT DO NOTHING;
     /// -- Always:
     /// UPDATE locks SET lease_id = NULL, expires = clock_timestamp()
-    ///   WHERE key = $key AND lease_id = $lease_id AND expires > clock_timestamp();
+    ///   WHERE key = $key AND lease_id = $lease_id AND expires > clock_timestamp() RETURNING token;
     /// COMMIT;
     /// ```
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
@@ -218,7 +220,7 @@ impl AsyncLock for TableLock {
             return Ok(ReleaseReply::NotHeld);
         }
         row.held = None;
-        Ok(ReleaseReply::Released)
+        Ok(ReleaseReply::of(claim, Some(FencingToken::new(row.token))))
     }
 
     /// ```sql

@@ -157,7 +157,8 @@ async fn schema(cli: &Cli) -> Option<Finding> {
         Ok(revision) if revision < SCHEMA_REVISION => Finding::good(
             "schema",
             format!(
-                "revision {revision}; for revision {SCHEMA_REVISION}, run `tasklock schema --apply` as the owner of the schema"
+                "revision {revision}; for revision {SCHEMA_REVISION}, run `tasklock schema --apply` as the owner of the schema. \
+                 Until then, a late request can give a lock two holders if a client before 0.1.2 uses `all`"
             ),
         ),
         Ok(revision) => Finding::good("schema", crate::schema::describe(revision)),

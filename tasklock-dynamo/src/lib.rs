@@ -52,7 +52,8 @@
 //!    only tells core that an observation is worth its time.
 //! 4. *Renew.* Condition: `own` is the lease ID, and `tok` is the token of the grant. The write raises `hb`. The ID alone is not
 //!    enough, because a late copy of an attempt can get the lock again after other holders.
-//! 5. *Release.* Condition: `own` is the lease ID. The write removes `own`.
+//! 5. *Release.* The condition is that of step 4, and the write removes `own`. If the lease ID has a later grant, a second write ends
+//!    that one, and the release reports a lost lock.
 //! 6. *Repeat after a lost reply.* The condition fails, and the reply shows the caller's own lease ID. The lease counts
 //!    from before the first attempt.
 //! 7. *Withdraw an attempt that may still arrive.* The first write adds its lease ID to `gone`. It fails if the
@@ -72,7 +73,7 @@
 //! | open | as in steps 1 and 3; no writer waits | as in step 1, with a new stand-in and one member |
 //! | join | the group exists, has the mode, and has room; no writer waits; the lease ID is new and not withdrawn | adds the member; raises `tok` and `hb` |
 //! | renew | the lease ID is a member, with the token of its grant | raises its `b`, and `hb` |
-//! | leave | the lease ID is a member, and it is or is not the last one | removes the member, or else `own` and the group |
+//! | leave | the lease ID is a member with this token, as in step 5, and it is or is not the last one | removes the member, or else `own` and the group |
 //! | downgrade | `own` is the lease ID | a new stand-in, with this one member; raises `hb` |
 //! | wait as a writer | the group exists | sets `ww` to 4 s from now |
 //! | note | the group exists; `b` and the token of each silent member are unchanged | sets `nt` for up to 25 members; `hb` stays |

@@ -116,16 +116,25 @@ impl Locks {
             seen = Some(self.withdraw(claim).await?);
         }
         for _ in 0..MOST_WRITES {
-            let change = match seen.as_ref().map(|seen| &seen.lock) {
-                None if claim.mode == Mode::Exclusive => Change::release(claim.lease_id),
-                None => Change::leave(claim.lease_id, true),
-                Some(lock) if lock.holder(claim.lease_id).is_none() => return self.without_lease(claim, lock).await,
-                Some(lock) if lock.group.is_none() => Change::release(claim.lease_id),
-                Some(lock) => Change::leave(claim.lease_id, lock.holders().len() == 1),
+            let lock = seen.as_ref().map(|seen| &seen.lock);
+            let stored =
+                lock.and_then(|lock| lock.holder(claim.lease_id)).map(|holder| FencingToken::new(holder.token));
+            // The write requires this token, so its success shows which grant has ended.
+            let token = stored.or(claim.token);
+            let change = match lock {
+                None if claim.mode == Mode::Exclusive => Change::release(claim.lease_id, token),
+                None => Change::leave(claim.lease_id, token, true),
+                Some(lock) if stored.is_none() => return self.without_lease(claim, lock).await,
+                Some(lock) if lock.group.is_none() => Change::release(claim.lease_id, token),
+                Some(lock) => Change::leave(claim.lease_id, token, lock.holders().len() == 1),
             };
             let reply = if claim.mode == Mode::Exclusive { ReturnValue::None } else { ReturnValue::AllNew };
             match self.connection.write(claim.key.as_str(), change, reply).await? {
-                Written::Done(item) => return self.observe(&claim.key, item.as_ref()).map(|_| ReleaseReply::Released),
+                Written::Done(item) => {
+                    self.observe(&claim.key, item.as_ref())?;
+                    let is_claimed = token.is_none_or(|token| claim.matches_token(token));
+                    return Ok(if is_claimed { ReleaseReply::Released } else { ReleaseReply::NotHeld });
+                }
                 Written::Refused(item) => seen = self.refusal(claim, item).await?,
             }
             if seen.is_none() {
@@ -213,7 +222,7 @@ fn renewal(claim: &Claim, seen: &Observation) -> Option<Change> {
     let (lease_id, ttl) = (claim.lease_id, claim.ttl.duration());
     let holder = seen.lock.holder(lease_id)?;
     // The lease has ended, and a late copy of its attempt has got a new one. Others may have held the lock in between.
-    if claim.token.is_some_and(|token| token.get() != holder.token) {
+    if !claim.matches_token(FencingToken::new(holder.token)) {
         return None;
     }
     Some(match &seen.lock.group {

@@ -36,6 +36,10 @@
 //!    other commits do not, because their loss only costs time.
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts, confirmations, and
 //!    releases. The batch skips each key that is busy, and the client sends that step alone.
+//! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token that it has
+//!     ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements add these rules to the old functions.
+//!     There, only two things remain: a renewal can extend a second grant of its lease ID until the release, and a late try can
+//!     cost a waiter its position.
 //!
 //! # Cost
 //!

@@ -290,7 +290,8 @@ impl AsyncLock for RabbitLock {
         let held = |claim: &Claim| {
             let entry = self.find_entry(claim.lease_id)?;
             let subscription = lock(&entry.subscription_copy).clone()?;
-            subscription.held_lock().map(|lock| (subscription, lock.token))
+            let token = subscription.held_lock()?.token;
+            claim.matches_token(token).then_some((subscription, token))
         };
         let before: Vec<_> = claims.iter().map(held).collect();
         let Some(session) = before.iter().flatten().map(|(subscription, _)| subscription.session().clone()).next()
@@ -314,10 +315,10 @@ impl AsyncLock for RabbitLock {
         let mut current = entry.subscription.lock().await;
         let result = match current.take() {
             Some(subscription) => subscription.end().await,
-            None => Ok(false),
+            None => Ok(None),
         };
         self.forget(claim.lease_id);
-        result.map(|was_held| if was_held { ReleaseReply::Released } else { ReleaseReply::NotHeld })
+        result.map(|token| ReleaseReply::of(claim, token))
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {

@@ -165,15 +165,15 @@ impl Subscription {
             .await
     }
 
-    /// Releases the lock, or stops waiting for it. Returns whether the lock was held.
-    pub(crate) async fn end(&self) -> StepResult<bool> {
+    /// Releases the lock, or stops waiting for it. Returns the token, if the lock was held.
+    pub(crate) async fn end(&self) -> StepResult<Option<FencingToken>> {
         let mut before = Phase::Ended;
         self.change_phase(|phase| {
             before = phase;
             (phase != Phase::Ended).then_some(Phase::Ending)
         });
         if before == Phase::Ended {
-            return Ok(false);
+            return Ok(None);
         }
         let result = self.session().wait_for_reply("releasing a lock", self.unsubscribe()).await;
         let reader = self.reader().take();
@@ -187,7 +187,7 @@ impl Subscription {
             }
             (Ok(()), None) => {}
         }
-        result.map(|()| matches!(before, Phase::Held(_)))
+        result.map(|()| if let Phase::Held(lock) = before { Some(lock.token) } else { None })
     }
 
     /// Cancels the consumer, and then returns the lock message. In the other order, the broker could deliver the

@@ -58,6 +58,22 @@ use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
 ///    background on what core does not know of: it may connect again, or repair the store. For example, the Redis backend
 ///    repeats recent releases after a change of master, because the new master may lack them.
 ///
+/// # Late requests
+///
+/// A copy of any request may reach the store at any later time, and must then harm no holder. For example, an operator breaks a lock,
+/// another holder comes and goes, and then a late copy of the first attempt gets the lock again. Its lease ID now has a second grant,
+/// with a higher token.
+///
+/// 1. **A write under a lock needs the grant**, which is the lease ID with its stored token: see [`Claim::matches_token`]. For another
+///    grant, `renew` and [`ValueStore::update`] change nothing, and return `NotHeld`. `release` removes the lease by its ID alone, but
+///    returns `Released` only if the token matches: see [`ReleaseReply::of`].
+/// 2. **A request that fails undoes only what that same request did.** If [`try_acquire_all`](AcquireAll::try_acquire_all) finds one
+///    lock held, it keeps the locks that its lease IDs had before. Their holder may rely on them.
+/// 3. **No repair restores a grant over a later one.** This concerns work in the background, such as that of rule 8.
+///
+/// The test suite checks the first two of these rules. Core works without them, but a late request can then cause a false `Released`,
+/// overwrite a later holder's value, or give a lock two holders.
+///
 /// # Errors
 ///
 /// A held lock is not an error, but [`Busy`]. For failures, return a [`BackendError`](crate::backend::BackendError):
@@ -167,13 +183,13 @@ pub trait AsyncLock: Send + Sync + 'static {
     }
 
     /// Sets the end of each lease to one [`ttl`](Claim::ttl) from now, even if that is earlier than before. Returns one result
-    /// for each claim, in the same order.
+    /// for each claim, in the same order. A lease with [another token](Claim::matches_token) stays as it is.
     ///
     /// Core puts up to 512 leases into one call. All of them share the time limit of the call, so send the renewals together.
     fn renew(&self, claims: &[Claim]) -> impl Future<Output = Vec<StepResult<RenewReply>>> + Send;
 
     /// Removes everything that this lease ID has at the store: its lease, its position in the wait queue, or a grant that has
-    /// not reached the waiter yet.
+    /// not reached the waiter yet. [`ReleaseReply::of`] makes the reply.
     ///
     /// If [`claim.in_doubt`](Claim::in_doubt) is set, an attempt of this lease ID may still arrive. The store must refuse it.
     /// Core repeats a release until the store answers, the error is `fatal`, or the lease has expired.
@@ -305,6 +321,7 @@ pub trait AcquireAll: Send + Sync {
     /// Grants all of these locks, or none of them. No request enters a wait queue.
     ///
     /// Each request has its own key and its own lease ID. If the requests are repeated, the reply is the same grants again. Core
-    /// renews and releases each lock separately, also after an attempt with an unknown outcome.
+    /// renews and releases each lock separately, also after an attempt with an unknown outcome. So a late copy of this call may find
+    /// only some of its locks free, and must then keep the leases of the earlier call.
     fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>>;
 }

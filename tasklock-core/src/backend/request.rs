@@ -75,7 +75,7 @@ impl Request {
     }
 }
 
-/// Names the lease to renew or to release. The key and the lease ID identify the lease.
+/// Names the lease to renew or to release. The key and the lease ID find the lease, and the token says which grant of that ID is meant.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Claim {
@@ -88,8 +88,8 @@ pub struct Claim {
     pub mode: Mode,
     /// The new length of the lease, from this renewal on.
     pub ttl: Ttl,
-    /// The fencing token of the grant, or `None` before a grant. If a renewal returns another token, core treats the lease as
-    /// lost.
+    /// The fencing token that the store has granted, also after a hand-off, or `None` before a grant. If a renewal returns another
+    /// token, core treats the lease as lost.
     pub token: Option<FencingToken>,
     /// The granted member, if the key names a pool.
     pub member: Option<Arc<str>>,
@@ -114,6 +114,15 @@ impl Claim {
     pub fn for_release(key: Key, lease_id: LeaseId) -> Self {
         let (mode, ttl) = (Mode::Exclusive, Ttl::Never);
         Claim { key, lease_id, mode, ttl, token: None, member: None, in_doubt: false, reserve: None }
+    }
+
+    /// Returns whether the lease with this claim's ID is the claimed grant, if the store has this token for it.
+    ///
+    /// A late copy of an attempt can get a second grant for its lease ID, after other holders. Only the token distinguishes the two
+    /// grants. A claim without a token matches any grant.
+    #[must_use]
+    pub fn matches_token(&self, stored: FencingToken) -> bool {
+        self.token.is_none_or(|token| token == stored)
     }
 }
 
@@ -275,7 +284,7 @@ pub enum RenewReply {
         /// ones.
         reserved: Option<ReservedTokens>,
     },
-    /// The lease ID does not have the lock. Core treats the lease as lost.
+    /// The claimed grant does not have the lock. Core treats the lease as lost.
     NotHeld,
 }
 
@@ -312,10 +321,18 @@ impl RenewReply {
 /// The reply to [`release`](crate::backend::AsyncLock::release).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReleaseReply {
-    /// The lease ID had the lock until now.
+    /// The claimed grant had the lock until now.
     Released,
-    /// The lease ID did not have the lock. If it was in the wait queue, it no longer is.
+    /// The claimed grant did not have the lock. If its lease ID was in the wait queue, or had a later grant, that has ended.
     NotHeld,
+}
+
+impl ReleaseReply {
+    /// The reply to the release of `claim`. `removed` is the stored token of the lease that the release has ended, if there was one.
+    #[must_use]
+    pub fn of(claim: &Claim, removed: Option<FencingToken>) -> Self {
+        if removed.is_some_and(|token| claim.matches_token(token)) { Self::Released } else { Self::NotHeld }
+    }
 }
 
 /// A report that a backend makes without a request: see [`AsyncLock::event`](crate::backend::AsyncLock::event).

@@ -18,8 +18,8 @@ pub trait ValueStore: Send + Sync {
     /// value was changed. To delete a value that does not exist is no change.
     fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>>;
 
-    /// Renews the lease and sets the value for `keep`, in one atomic step. If the claim no longer has the lock, nothing
-    /// changes, and the reply is [`RenewReply::NotHeld`].
+    /// Renews the lease and sets the value for `keep`, in one atomic step. If the lease ID no longer has the lock, or has it
+    /// with [another token](Claim::matches_token), nothing changes, and the reply is [`RenewReply::NotHeld`].
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>>;
 
     /// Whether the store frees the space of a value that has expired or was deleted. If not, core writes no short-lived values of

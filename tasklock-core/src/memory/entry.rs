@@ -13,6 +13,7 @@ use crate::{
     lease_id::LeaseId,
     mode::{Choice, Mode},
     options::Ttl,
+    token::FencingToken,
 };
 
 /// How long a provisional grant lasts.
@@ -79,8 +80,8 @@ impl LockEntry {
         downgrades
     }
 
-    /// Ends the lease with this ID. Returns whether there was one.
-    pub(super) fn remove(&mut self, lease_id: LeaseId) -> bool {
+    /// Ends the lease with this ID. Returns its token, if there was one.
+    pub(super) fn remove(&mut self, lease_id: LeaseId) -> Option<FencingToken> {
         if let Some(members) = &mut self.members {
             members.give_back(lease_id);
         }

@@ -96,17 +96,16 @@ impl Holders {
         *self = Holders::Several(several);
     }
 
-    /// Returns whether this lease ID was a holder.
-    pub(super) fn remove(&mut self, lease_id: LeaseId) -> bool {
-        let was_held = self.get(lease_id).is_some();
+    /// Returns the token of the removed lease, if this lease ID was a holder.
+    pub(super) fn remove(&mut self, lease_id: LeaseId) -> Option<FencingToken> {
+        let removed = self.get(lease_id)?.token;
         match self {
-            _ if !was_held => {}
             Holders::Several(several) if several.tokens.len() > 1 => {
                 several.tokens.remove(&lease_id).and_then(|token| several.by_token.remove(&token));
             }
             _ => *self = Holders::None,
         }
-        was_held
+        Some(removed)
     }
 
     /// A lease now expires at this time.

@@ -224,18 +224,17 @@ impl MemoryLock {
         if claim.in_doubt {
             self.store.withdrawn.note(claim.lease_id, self.now());
         }
-        self.free_in(stripe, &claim.key, claim.lease_id)
+        ReleaseReply::of(claim, self.free_in(stripe, &claim.key, claim.lease_id))
     }
 
-    fn free_in(&self, mut stripe: MutexGuard<'_, LockTable>, key: &Key, lease_id: LeaseId) -> ReleaseReply {
+    /// Returns the token of the lease that has ended.
+    fn free_in(&self, mut stripe: MutexGuard<'_, LockTable>, key: &Key, lease_id: LeaseId) -> Option<FencingToken> {
         let LockTable { slots, token } = &mut *stripe;
-        let Ok(mut found) = slots.find_entry(key.hash64(), |slot| slot.key == *key) else {
-            return ReleaseReply::NotHeld;
-        };
+        let mut found = slots.find_entry(key.hash64(), |slot| slot.key == *key).ok()?;
         let entry = &mut found.get_mut().entry;
         let released = entry.remove(lease_id);
         let after = (!entry.waiters.is_empty()).then(|| {
-            let left = if released { None } else { entry.remove_waiter(lease_id) };
+            let left = if released.is_some() { None } else { entry.remove_waiter(lease_id) };
             let mut after = entry.settle(token, None, self.now());
             after.gone.extend(left);
             after
@@ -246,7 +245,7 @@ impl MemoryLock {
         }
         drop(stripe);
         after.into_iter().for_each(After::run);
-        if released { ReleaseReply::Released } else { ReleaseReply::NotHeld }
+        released
     }
 
     fn extend(&self, claim: &Claim) -> RenewReply {
@@ -256,7 +255,8 @@ impl MemoryLock {
         let slot = slots.find_mut(claim.key.hash64(), |slot| slot.key == claim.key);
         let Some(KeyEntry { entry, .. }) = slot else { return RenewReply::NotHeld };
         let waiters = u32::try_from(entry.waiters.len()).unwrap_or(u32::MAX);
-        let Some(held) = entry.held_by(claim.lease_id, now) else { return RenewReply::NotHeld };
+        let held = entry.held_by(claim.lease_id, now).filter(|held| claim.matches_token(held.token));
+        let Some(held) = held else { return RenewReply::NotHeld };
         held.heard = now;
         held.expires = claim.ttl.duration().map_or(Mono::NEVER, |ttl| now.after(ttl));
         let (expires, held) = (held.expires, held.token);

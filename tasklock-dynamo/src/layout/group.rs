@@ -9,6 +9,7 @@ use std::{collections::HashMap, time::Duration};
 use aws_sdk_dynamodb::types::AttributeValue;
 use tasklock_core::{
     __private::ceil_millis,
+    FencingToken,
     backend::{Claim, LeaseId, Mode, Request, wall_micros},
     inspect::Owner,
 };
@@ -148,13 +149,9 @@ impl Change {
         draft
             .set("hb = hb + :one")
             .set(format!("hs.{me}.b = hs.{me}.b + :one, hs.{me}.ld = :ttl, hs.{me}.wt = :written"));
-        draft.require(EXISTS).require(format!("attribute_exists(hs.{me})"));
+        draft.require_member(claim.lease_id, claim.token);
         draft.value(":one", number(1)).value(":ttl", number(ttl.map_or(0, ceil_millis)));
         draft.value(":written", number(wall_micros() / 1_000_000)).cover(ttl, seen.map(|(group, _)| group));
-        if let Some(token) = claim.token {
-            draft.require(format!("(ht.{me} = :token OR (ht.{me} = :zero AND gt = :token))"));
-            draft.value(":token", number(token.get())).value(":zero", number(0));
-        }
         if let Some((group, dead)) = seen {
             draft.remove_dead(group, dead);
         }
@@ -162,9 +159,9 @@ impl Change {
     }
 
     /// Removes a member. The last member frees the lock.
-    pub(crate) fn leave(lease_id: LeaseId, is_last: bool) -> Self {
+    pub(crate) fn leave(lease_id: LeaseId, token: Option<FencingToken>, is_last: bool) -> Self {
         let (mut draft, me) = (Draft::default(), name_of(lease_id));
-        draft.require(EXISTS).require(format!("attribute_exists(hs.{me})")).value(":one", number(1));
+        draft.require_member(lease_id, token).value(":one", number(1));
         if is_last {
             draft.require("size(hs) = :one").remove("own").remove(GROUP);
             draft.set(format!("{PURGE_AT} = :purge")).value(":purge", purge_at());
@@ -219,6 +216,17 @@ impl Draft {
         self.value(":mode", mode_name(matches!(mode, Mode::Permit { .. })));
         // An update cannot calculate a field of a new map, so 0 stands for `gt`.
         self.value(":entries", only(entry)).value(":tokens", only(number(0)))
+    }
+
+    /// Requires that this grant is a member of the group.
+    fn require_member(&mut self, lease_id: LeaseId, token: Option<FencingToken>) -> &mut Self {
+        let me = name_of(lease_id);
+        self.require(EXISTS).require(format!("attribute_exists(hs.{me})"));
+        if let Some(token) = token {
+            self.require(format!("(ht.{me} = :token OR (ht.{me} = :zero AND gt = :token))"));
+            self.value(":token", number(token.get())).value(":zero", number(0));
+        }
+        self
     }
 
     fn pass_no_writer(&mut self) -> &mut Self {

@@ -47,19 +47,17 @@ impl Change {
     /// Renews a lease. Waiters see the new heartbeat, and count the ttl anew.
     pub(crate) fn renew(claim: &Claim) -> Self {
         let mut draft = Draft::default();
-        draft.set("hb = hb + :one").store_ttl(claim.ttl.duration()).require("own = :me");
-        draft.value(":me", text(claim.lease_id.to_string())).value(":one", number(1));
-        if let Some(token) = claim.token {
-            draft.require("tok = :token").value(":token", number(token.get()));
-        }
+        draft.set("hb = hb + :one").value(":one", number(1)).store_ttl(claim.ttl.duration());
+        draft.require_holder(claim.lease_id, claim.token);
         draft.finish()
     }
 
     /// Releases the lock. The item keeps the last token.
-    pub(crate) fn release(lease_id: LeaseId) -> Self {
-        let values = values([(":me", text(lease_id.to_string())), (":purge", purge_at())]);
-        let update = format!("SET {PURGE_AT} = :purge REMOVE own");
-        Change { update, condition: "own = :me".to_owned(), values }
+    pub(crate) fn release(lease_id: LeaseId, token: Option<FencingToken>) -> Self {
+        let mut draft = Draft::default();
+        draft.set(format!("{PURGE_AT} = :purge")).value(":purge", purge_at()).remove("own");
+        draft.require_holder(lease_id, token);
+        draft.finish()
     }
 
     /// Withdraws a lease ID, if no other one was withdrawn in this period. Keeps the lease IDs of the last period that
@@ -87,7 +85,7 @@ impl Change {
 
     /// A write whose condition is false for an item that does not exist.
     pub(crate) fn nothing() -> Self {
-        Change::release(LeaseId::from_u128(0))
+        Change::release(LeaseId::from_u128(0), None)
     }
 
     /// Ends the lease with the ID `seen`, or any lease if it is `None`.
@@ -99,6 +97,16 @@ impl Change {
             condition.push_str(" AND own = :seen");
         }
         Change { update: format!("SET {PURGE_AT} = :purge REMOVE own, {GROUP}"), condition, values }
+    }
+}
+
+impl Draft {
+    /// Requires that this grant is the only holder.
+    fn require_holder(&mut self, lease_id: LeaseId, token: Option<FencingToken>) {
+        self.require("own = :me").value(":me", text(lease_id.to_string()));
+        if let Some(token) = token {
+            self.require("tok = :token").value(":token", number(token.get()));
+        }
     }
 }
 

@@ -147,11 +147,12 @@ impl Store {
             leases.remove(&claim.lease_id)
         };
         let Some(lease) = removed.filter(Lease::is_of_this_process) else { return ReleaseReply::NotHeld };
-        let released = self.locks.release(lease);
+        let token = lease.record.token;
+        let was_held = self.locks.release(lease);
         if let Some(notifier) = &self.notifier {
             notifier.notify(claim.lease_id);
         }
-        if released { ReleaseReply::Released } else { ReleaseReply::NotHeld }
+        ReleaseReply::of(claim, was_held.then_some(token))
     }
 
     pub(crate) fn renew(&self, claim: &Claim) -> StepResult<RenewReply> {
@@ -161,7 +162,8 @@ impl Store {
     /// Calls `step` and renews the lease, if this process still holds the lock. Meanwhile, no thread can release it.
     fn renew_after(&self, claim: &Claim, step: impl FnOnce() -> Result<(), LocalError>) -> StepResult<RenewReply> {
         let mut leases = self.lock_shard(claim.lease_id);
-        let Some(lease) = leases.get_mut(&claim.lease_id) else { return Ok(RenewReply::NotHeld) };
+        let lease = leases.get_mut(&claim.lease_id).filter(|lease| claim.matches_token(lease.record.token));
+        let Some(lease) = lease else { return Ok(RenewReply::NotHeld) };
         if !lease.is_held()? {
             // If the directory is missing, it may have been renamed. If it is renamed back, the lease is valid again.
             if self.directory().check_writable().is_ok() {

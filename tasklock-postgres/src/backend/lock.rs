@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use tasklock_core::{
     __private::connect::{CallContext, pool_size},
-    Fencing, LockError, Locker, Reach, Ttl, When,
+    Fencing, FencingToken, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
         Checkup, Claim, Clock, Event, Expiry, Extensions, Findings, Grant, Intent, Keys, LeaseId, LockList, Mono,
@@ -31,7 +31,7 @@ use crate::{
         isolation::ReadCommitted,
         ordered::Ordered,
         pool::Pool,
-        statement::{self, Entry, Step, read_token, single},
+        statement::{self, Entry, Functions, Step, read_token, single},
     },
 };
 
@@ -52,16 +52,24 @@ const SWEEP: Duration = Duration::from_secs(60);
 const SHARES_THE_LISTENER: u32 = 3;
 /// From this revision on, the schema has `tasklock.batch`.
 const HAS_BATCHES: u32 = 4;
+/// From this revision on, a refused `tasklock.acquire_all` changes nothing.
+const ROLLS_BACK_SETS: u32 = 5;
 /// The acquisitions under way for each connection, with batches and without.
 const IN_FLIGHT: (usize, usize) = (24, 4);
 /// A removal of this many rows has left some.
 const SWEPT: u64 = 500;
+
+/// Writes the statement that acquires several locks.
+type SetStatement = fn(&[Request], Option<i64>) -> StepResult<String>;
 
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
     pool: Arc<dyn Pool>,
     dialer: Arc<Dialer>,
     batches: Option<Arc<Batches>>,
+    functions: Functions,
+    /// `None` if no statement is safe for this role and this schema. Core then acquires the locks one by one.
+    acquire_all: Option<SetStatement>,
     max_in_flight: usize,
     inbox: Arc<Inbox>,
     listener: Arc<Listener>,
@@ -92,8 +100,8 @@ impl PostgresConfig {
         if self.migrate {
             schema::migrate(&*pool).await?;
         }
-        let default_level = requirements::check(&*pool).await?;
-        let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &default_level)), connections));
+        let setup = requirements::check(&*pool).await?;
+        let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &setup.default_isolation)), connections));
         let revision = schema::installed(&*pool).await?.unwrap_or_default();
         if !self.migrate {
             schema::warn_of(revision, None);
@@ -107,11 +115,18 @@ impl PostgresConfig {
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
         let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
+        let acquire_all: Option<SetStatement> = match revision {
+            ROLLS_BACK_SETS.. => Some(statement::acquire_all),
+            _ if setup.may_run_blocks => Some(statement::acquire_all_or_roll_back),
+            _ => None,
+        };
         Ok(PostgresLock {
             pool,
             dialer,
             max_in_flight: connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
             batches,
+            functions: setup.functions,
+            acquire_all,
             inbox,
             listener,
             events: AsyncMutex::new(events),
@@ -195,9 +210,11 @@ async fn sweep_once(pool: &dyn Pool) -> StepResult<u64> {
     }
 }
 
-/// The end of a lease that was renewed at this moment.
-fn until(ttl: Ttl, sent: Mono) -> Validity {
-    Validity::Until(ttl.duration().map_or(Mono::NEVER, |ttl| sent.after(ttl)))
+/// The reply to a renewal that was sent at this moment, and has returned this token.
+fn renew_reply(claim: &Claim, sent: Mono, token: Option<FencingToken>) -> RenewReply {
+    let until = Validity::Until(claim.ttl.duration().map_or(Mono::NEVER, |ttl| sent.after(ttl)));
+    let token = token.filter(|token| claim.matches_token(*token));
+    token.map_or(RenewReply::NotHeld, |token| RenewReply::held(until, Some(token)))
 }
 
 impl AsyncLock for PostgresLock {
@@ -235,28 +252,29 @@ impl AsyncLock for PostgresLock {
         let sent = self.clock.now();
         // A batch has the time limit of the address, and a patient renewal has none.
         let can_share = claims.len() == 1 && !CallContext::current().is_patient();
-        let rows = match self.send(&statement::renew(&sorted), can_share, || Step::Confirm(claims[0].clone())).await {
-            Ok(Outcome::Done(token)) => return vec![Ok(RenewReply::held(until(claims[0].ttl, sent), Some(token)))],
+        let alone = statement::renew(&sorted, self.functions);
+        let rows = match self.send(&alone, can_share, || Step::Confirm(claims[0].clone())).await {
+            Ok(Outcome::Done(token)) => return vec![Ok(renew_reply(&claims[0], sent, Some(token)))],
             Ok(Outcome::Alone(rows)) => rows,
             Err(error) => return claims.iter().map(|_| Err(error.clone())).collect(),
         };
         let mut replies = vec![Ok(RenewReply::NotHeld); claims.len()];
         for (index, row) in order.into_iter().zip(rows) {
-            if let Some(token) = read_token(row.first().and_then(Option::as_deref)) {
-                replies[index] = Ok(RenewReply::held(until(claims[index].ttl, sent), Some(token)));
-            }
+            let token = read_token(row.first().and_then(Option::as_deref));
+            replies[index] = Ok(renew_reply(&claims[index], sent, token));
         }
         replies
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
         let can_share = claim.token.is_some() && !claim.in_doubt;
-        let was_held = match self.send(&statement::release(claim), can_share, || Step::Release(claim.clone())).await? {
-            Outcome::Done(_) => true,
-            Outcome::Alone(rows) => single(rows)?.as_deref() == Some("t"),
+        let alone = statement::release(claim, self.functions);
+        let removed = match self.send(&alone, can_share, || Step::Release(claim.clone())).await? {
+            Outcome::Done(token) => Some(token),
+            Outcome::Alone(rows) => read_token(single(rows)?.as_deref()),
         };
         self.inbox.forget(claim.lease_id);
-        Ok(if was_held { ReleaseReply::Released } else { ReleaseReply::NotHeld })
+        Ok(ReleaseReply::of(claim, removed))
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {
@@ -279,13 +297,9 @@ impl AsyncLock for PostgresLock {
     }
 
     fn extensions(&self) -> Extensions<'_> {
-        Extensions::default()
-            .with_revoke(self)
-            .with_acquire_all(self)
-            .with_values(self)
-            .with_list(self)
-            .with_checkup(self)
-            .with_sweep(self)
+        let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self);
+        let extensions = extensions.with_checkup(self).with_sweep(self);
+        if self.acquire_all.is_some() { extensions.with_acquire_all(self) } else { extensions }
     }
 }
 
@@ -306,7 +320,8 @@ impl AcquireAll for PostgresLock {
     fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>> {
         Box::pin(async move {
             let sent = self.clock.now();
-            let rows = self.pool.query(&statement::acquire_all(requests, self.inbox.address())?).await?;
+            let statement = self.acquire_all.unwrap_or(statement::acquire_all_or_roll_back);
+            let rows = self.pool.query(&statement(requests, self.inbox.address())?).await?;
             let tokens: Vec<_> = rows.iter().map(|row| row.first().and_then(Option::as_deref)).collect();
             if tokens.len() != requests.len() {
                 return Err(BackendError::unknown("postgres: the answer does not have one row for each lock"));
@@ -354,9 +369,8 @@ impl ValueStore for PostgresLock {
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
         Box::pin(async move {
             let sent = self.clock.now();
-            let token = single(self.pool.query(&statement::renew_with_value(claim, value, keep)?).await?)?;
-            let token = read_token(token.as_deref());
-            Ok(token.map_or(RenewReply::NotHeld, |token| RenewReply::held(until(claim.ttl, sent), Some(token))))
+            let rows = self.pool.query(&statement::renew_with_value(claim, value, keep, self.functions)?).await?;
+            Ok(renew_reply(claim, sent, read_token(single(rows)?.as_deref())))
         })
     }
 }

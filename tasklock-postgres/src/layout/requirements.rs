@@ -6,24 +6,36 @@ use crate::{
     error::{GRANT, MIGRATE},
     protocol::{
         pool::Pool,
-        statement::{is_true, single},
+        statement::{Functions, is_true, single},
     },
 };
 
 /// The oldest supported server: 13.
 const OLDEST: u32 = 130_000;
 
-/// Finds out what a service would otherwise find at its first lock. Returns the default isolation level.
-pub(crate) async fn check(pool: &dyn Pool) -> StepResult<String> {
+/// What the statements of a client depend on.
+pub(crate) struct Setup {
+    pub(crate) default_isolation: String,
+    pub(crate) functions: Functions,
+    /// Every role may execute `DO`, unless an administrator has revoked that.
+    pub(crate) may_run_blocks: bool,
+}
+
+/// Finds out what a service would otherwise find at its first lock.
+pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
     let rows = pool
         .query(
             "SELECT current_setting('server_version_num'), current_setting('transaction_isolation'), \
              to_regnamespace('tasklock') IS NOT NULL, \
-             has_schema_privilege(to_regnamespace('tasklock')::oid, 'USAGE'), pg_is_in_recovery()",
+             has_schema_privilege(to_regnamespace('tasklock')::oid, 'USAGE'), pg_is_in_recovery(), \
+             (SELECT count(*) = 3 FROM pg_proc WHERE pronamespace = to_regnamespace('tasklock') \
+               AND proname IN ('renew_grants', 'renew_grant_with_value', 'release_grant') \
+               AND has_function_privilege(oid, 'EXECUTE')), \
+             has_language_privilege('plpgsql', 'USAGE')",
         )
         .await?;
     let row = rows.first().map_or(&[][..], Vec::as_slice);
-    let [version, isolation, exists, usage, replica] = row else {
+    let [version, isolation, exists, usage, replica, has_grants, may_run_blocks] = row else {
         return Err(BackendError::unknown("postgres: no answer"));
     };
     let version = version.as_deref().and_then(|version| version.parse::<u32>().ok()).unwrap_or_default();
@@ -45,7 +57,11 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<String> {
         ));
     }
     refuse_later_format(single(pool.query("SELECT tasklock.version()").await?)?)?;
-    Ok(isolation.clone().unwrap_or_default())
+    Ok(Setup {
+        default_isolation: isolation.clone().unwrap_or_default(),
+        functions: if is_true(has_grants) { Functions::ByGrant } else { Functions::ByLeaseId },
+        may_run_blocks: is_true(may_run_blocks),
+    })
 }
 
 /// Checks the result of `tasklock.version()`.

@@ -18,7 +18,7 @@ use crate::{
 pub const SCHEMA: &str = include_str!("../../schema.sql");
 
 /// The revision of the schema that [`SCHEMA`] installs. Locks also work on older and later revisions.
-pub const SCHEMA_REVISION: u32 = 4;
+pub const SCHEMA_REVISION: u32 = 5;
 
 /// Reads the revision as part 1 of `schema.sql` does.
 const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL THEN 0 \
@@ -78,7 +78,7 @@ pub(crate) fn warn_of(revision: u32, failed_upgrade: Option<&BackendError>) {
             target: "tasklock",
             backend = "postgres",
             "the schema has revision {revision}, and revision {SCHEMA_REVISION} is available: run `tasklock schema --apply` as \
-             the owner of the schema{cause}"
+             the owner of the schema{cause}. Until then, a late request can give a lock two holders if a client before 0.1.2 uses `all`"
         );
     }
 }
@@ -124,9 +124,13 @@ fn with_advice(error: BackendError) -> BackendError {
 mod tests {
     use super::*;
 
-    /// The checksum of the script at each revision from 2 on. A released line never changes.
-    const CHECKSUMS: &[(u32, u64)] =
-        &[(2, 0xd6b5_e1f3_e468_5fd5), (3, 0x6cfb_2cfa_7efa_aa96), (4, 0x7fe6_5262_0969_108a)];
+    /// The checksum of the script at each revision from 2 on. The line of a released revision never changes.
+    const CHECKSUMS: &[(u32, u64)] = &[
+        (2, 0xd6b5_e1f3_e468_5fd5),
+        (3, 0x6cfb_2cfa_7efa_aa96),
+        (4, 0x7fe6_5262_0969_108a),
+        (5, 0x8064_84e0_5c47_ceaa),
+    ];
 
     #[test]
     fn a_lock_timeout_gets_advice_in_any_language() {
@@ -147,7 +151,7 @@ mod tests {
         let (sum, next) = (checksum(SCHEMA), SCHEMA_REVISION + 1);
         assert!(
             CHECKSUMS.last() == Some(&(SCHEMA_REVISION, sum)),
-            "schema.sql has changed. If revision {SCHEMA_REVISION} has its checksum already, set `revision` in schema.sql and \
+            "schema.sql has changed. If revision {SCHEMA_REVISION} is released, set `revision` in schema.sql and \
              `SCHEMA_REVISION` to {next}. Then add ({SCHEMA_REVISION}, {sum:#x}) to `CHECKSUMS`, as this test prints it."
         );
         assert!(CHECKSUMS.iter().map(|(revision, _)| *revision).eq(2..=SCHEMA_REVISION), "one line for each revision");

@@ -11,6 +11,18 @@ use tasklock_core::{
 
 use crate::protocol::pool::Rows;
 
+/// The functions with which a client renews and releases leases.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Functions {
+    /// Those of revision 5, which distinguish two grants of one lease ID by their tokens.
+    ByGrant,
+    /// The schema is older, or the role has a list of functions that lacks the new ones. The statements then compare the tokens.
+    ByLeaseId,
+}
+
+/// No acquisition has this ID. A call with it changes nothing, but begins the step on its key.
+const NO_LEASE_ID: LeaseId = LeaseId::from_u128(0);
+
 /// Quotes a text, whatever the settings of the server are. PostgreSQL has no character 0.
 pub(crate) fn literal(text: &str) -> String {
     let escape = if text.contains('\\') { "E" } else { "" };
@@ -23,6 +35,10 @@ pub(crate) fn optional(number: Option<i64>) -> String {
 
 fn id(lease_id: LeaseId) -> String {
     format!("'{:032x}'", lease_id.as_u128())
+}
+
+fn token(claim: &Claim) -> String {
+    claim.token.map_or_else(|| "NULL".to_owned(), |token| token.get().to_string())
 }
 
 fn ms(ttl: Ttl) -> String {
@@ -69,10 +85,27 @@ pub(crate) fn acquire(request: &Request, inbox: Option<i64>) -> StepResult<Strin
 }
 
 pub(crate) fn acquire_all(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
+    Ok(format!("SELECT unnest({})", call_of_acquire_all(requests, inbox)?))
+}
+
+/// Before revision 5, a refused `acquire_all` releases all its lease IDs, even if an earlier call has granted them. So this statement
+/// rolls a refused call back. A block has no result, so it leaves the tokens in a setting of its transaction.
+pub(crate) fn acquire_all_or_roll_back(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
+    let block = format!(
+        "DECLARE tokens bigint[]; BEGIN \
+         BEGIN tokens := {}; IF array_position(tokens, NULL) IS NOT NULL OR 0 = ANY (tokens) THEN RAISE SQLSTATE 'TL000'; END IF; \
+         EXCEPTION WHEN SQLSTATE 'TL000' THEN END; \
+         PERFORM set_config('tasklock.tokens', tokens::text, true); END",
+        call_of_acquire_all(requests, inbox)?
+    );
+    Ok(format!("DO {}; SELECT unnest(current_setting('tasklock.tokens')::bigint[])", literal(&block)))
+}
+
+fn call_of_acquire_all(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
     let modes = requests.iter().map(|request| mode(request.mode)).collect::<StepResult<Vec<_>>>()?;
     let (ttl, owner) = requests.first().map_or((Ttl::Never, String::new()), |first| (first.ttl, owner(&first.owner)));
     Ok(format!(
-        "SELECT unnest(tasklock.acquire_all({}, {}, {}, {}, {}, {owner}))",
+        "tasklock.acquire_all({}, {}, {}, {}, {}, {owner})",
         array("text", requests, |request| literal(request.key.as_str())),
         array("uuid", requests, |request| id(request.lease_id)),
         array("integer", modes, |mode| mode.to_string()),
@@ -95,12 +128,13 @@ pub(crate) fn batch(steps: &[Step], inbox: Option<i64>) -> String {
         Step::Release(claim) => ("'r'", claim, None),
     });
     let claims = parts.clone().map(|(_, claim, _)| claim);
+    let token_as_texts = |claim| format!("{}::text,NULL,NULL,NULL", token(claim));
     format!(
         "SELECT unnest(tasklock.batch({}, {}, {}, {}))",
         array("text", parts.clone(), |(kind, ..)| kind.to_owned()),
         arrays_of(claims),
         optional(inbox),
-        array("text", parts, |(.., owner)| owner.map_or_else(|| "NULL,NULL,NULL,NULL".to_owned(), texts_of)),
+        array("text", parts, |(_, claim, owner)| owner.map_or_else(|| token_as_texts(claim), texts_of)),
     )
 }
 
@@ -115,21 +149,57 @@ fn arrays_of<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> String {
     )
 }
 
-/// The claims must be sorted by key.
-pub(crate) fn renew(claims: &[&Claim]) -> String {
-    format!("SELECT unnest(tasklock.renew({}))", arrays_of(claims.iter().copied()))
+/// The claims must be sorted by key. Each row has the token of the renewed lease, which the caller must compare.
+pub(crate) fn renew(claims: &[&Claim], functions: Functions) -> String {
+    let arrays = arrays_of(claims.iter().copied());
+    match functions {
+        Functions::ByGrant => {
+            format!("SELECT unnest(tasklock.renew_grants({arrays}, {}))", array("bigint", claims, |claim| token(claim)))
+        }
+        Functions::ByLeaseId => format!("SELECT unnest(tasklock.renew({arrays}))"),
+    }
 }
 
-pub(crate) fn renew_with_value(claim: &Claim, value: &str, keep: Ttl) -> StepResult<String> {
-    let (key, lease_id, mode, ttl) =
-        (literal(claim.key.as_str()), id(claim.lease_id), mode(claim.mode)?, ms(claim.ttl));
-    let (value, keep) = (literal(value), ms(keep));
-    Ok(format!("SELECT tasklock.renew_with_value({key}, {lease_id}, {mode}, {ttl}, {value}, {keep})"))
+pub(crate) fn renew_with_value(claim: &Claim, value: &str, keep: Ttl, functions: Functions) -> StepResult<String> {
+    let key = literal(claim.key.as_str());
+    let lease = format!("{key}, {}, {}, {}", id(claim.lease_id), mode(claim.mode)?, ms(claim.ttl));
+    let arguments = format!("{lease}, {}, {}", literal(value), ms(keep));
+    Ok(match functions {
+        Functions::ByGrant => format!("SELECT tasklock.renew_grant_with_value({arguments}, {})", token(claim)),
+        // Only CASE fixes the order of calls. The step comes first, because each function takes it before it locks a row.
+        Functions::ByLeaseId => format!(
+            "SELECT CASE WHEN tasklock.renew_with_value({key}, {}, 0, NULL, NULL, NULL) IS NOT NULL THEN NULL \
+             WHEN {} THEN NULL ELSE tasklock.renew_with_value({arguments}) END",
+            id(NO_LEASE_ID),
+            has_other_token(claim),
+        ),
+    })
 }
 
-pub(crate) fn release(claim: &Claim) -> String {
-    let (key, lease_id) = (literal(claim.key.as_str()), id(claim.lease_id));
-    format!("SELECT tasklock.release({key}, {lease_id}, {})", claim.in_doubt)
+/// The result is the token of the lease that has ended, which the caller must compare.
+pub(crate) fn release(claim: &Claim, functions: Functions) -> String {
+    let key = literal(claim.key.as_str());
+    let arguments = format!("{key}, {}, {}", id(claim.lease_id), claim.in_doubt);
+    // Without a token, the claim matches any.
+    let claimed = claim.token.map_or(1, FencingToken::get);
+    match functions {
+        Functions::ByGrant => format!("SELECT tasklock.release_grant({arguments})"),
+        // Only an attempt in doubt can have got a second grant, so other releases save the two calls.
+        Functions::ByLeaseId if claim.in_doubt && claim.token.is_some() => format!(
+            "SELECT CASE WHEN tasklock.release({key}, {}, false) THEN NULL \
+             WHEN {} THEN CASE WHEN tasklock.release({arguments}) THEN 0 END \
+             WHEN tasklock.release({arguments}) THEN {claimed} END",
+            id(NO_LEASE_ID),
+            has_other_token(claim),
+        ),
+        Functions::ByLeaseId => format!("SELECT CASE WHEN tasklock.release({arguments}) THEN {claimed} END"),
+    }
+}
+
+/// The condition that the lease ID has another grant than the claimed one. Only a renewal reads the present token, because `inspect` has
+/// the snapshot from before the step.
+fn has_other_token(claim: &Claim) -> String {
+    format!("(tasklock.renew({}))[1] <> {}", arrays_of([claim].into_iter()), token(claim))
 }
 
 pub(crate) fn revoke(key: &str, seen: Option<LeaseId>) -> String {

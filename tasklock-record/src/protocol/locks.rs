@@ -43,7 +43,8 @@ impl Draft<'_> {
     /// A lease that has expired, but is still in the record, has had no successor. So it can be renewed.
     pub(crate) fn renew(&mut self, claim: &Claim) -> RenewReply {
         let id = Id(claim.lease_id);
-        if self.index_of(id).is_none() {
+        let stored = self.index_of(id).map(|index| FencingToken::new(self.record.holders[index].token));
+        if !stored.is_some_and(|token| claim.matches_token(token)) {
             return RenewReply::NotHeld;
         }
         self.settle(Some(id));
@@ -71,7 +72,7 @@ impl Draft<'_> {
         self.settle(Some(id));
         let lease = self.index_of(id).map(|index| self.record.holders.remove(index));
         self.settle(None);
-        if lease.is_some() { ReleaseReply::Released } else { ReleaseReply::NotHeld }
+        ReleaseReply::of(claim, lease.map(|lease| FencingToken::new(lease.token)))
     }
 
     pub(crate) fn revoke(&mut self, seen: Option<LeaseId>) -> bool {

@@ -9,7 +9,7 @@ use std::{
 
 use tasklock_core::{
     __private::{ceil_millis, connect::Shown, lock},
-    LockError, Ttl,
+    FencingToken, LockError, Ttl,
     backend::{
         AcquireReply, Applied, AsyncLock, BackendError, Capabilities, Claim, Clock, Event, Extensions, Intent, Mode,
         ReleaseReply, RenewReply, Request, StepResult, WaitReply,
@@ -99,9 +99,9 @@ impl RedisLock {
 
     pub(crate) async fn renew_locks(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let step = |claim: &Claim| {
-            let member = self.client.member(claim.lease_id);
+            let grant = self.client.grant(claim);
             let ttl = millis(claim.ttl);
-            self.new_step(&claim.key, Action::Renew { member, mode: claim.mode, ttl, reserve: claim.reserve })
+            self.new_step(&claim.key, Action::Renew { grant, mode: claim.mode, ttl, reserve: claim.reserve })
         };
         let sent = self.clock.now();
         let answers = self.nodes.submit_all(claims.iter().map(step).collect()).await;
@@ -200,7 +200,7 @@ impl AsyncLock for RedisLock {
             if claim.in_doubt { Action::Withdraw { member } } else { Action::Leave { member, mode: claim.mode } };
         let step = self.new_step(&claim.key, action);
         match self.releases.send(claim, step.slot, self.nodes.submit(step)).await? {
-            LockAnswer::Yes { .. } => Ok(ReleaseReply::Released),
+            LockAnswer::Yes { token } => Ok(ReleaseReply::of(claim, Some(FencingToken::new(token)))),
             _ => Ok(ReleaseReply::NotHeld),
         }
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use redis::Value;
 use tasklock_core::{
+    FencingToken,
     backend::{
         BackendError, BoxFuture, Claim, LeaseId, Mode, Mono, Page, PoolChange, PoolStore, ReleaseReply, RenewReply,
         Request, StepResult,
@@ -57,18 +58,15 @@ impl RedisLock {
     pub(crate) async fn release_member(&self, claim: &Claim) -> StepResult<ReleaseReply> {
         let name = if claim.in_doubt { "withdraw" } else { "leave" };
         let step = self.new_pool_step(&claim.key, name, vec![self.client.member(claim.lease_id).to_string()]);
-        match self.releases.send(claim, step.slot, self.nodes.call(&step)).await? {
-            Value::Int(1) => Ok(ReleaseReply::Released),
-            Value::Int(_) => Ok(ReleaseReply::NotHeld),
-            _ => Err(unexpected_answer()),
-        }
+        let answer = self.releases.send(claim, step.slot, self.nodes.call(&step)).await?;
+        Ok(ReleaseReply::of(claim, token_in(&answer)?.map(FencingToken::new)))
     }
 
     /// Renews these members, and returns the replies in order. Consecutive members of one pool share calls. The calls run in
     /// parallel.
     async fn renew_members(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let step = |claim: &Claim| {
-            let arguments = vec![self.client.member(claim.lease_id).to_string(), millis(claim.ttl).to_string()];
+            let arguments = vec![self.client.grant(claim).to_string(), millis(claim.ttl).to_string()];
             self.new_pool_step(&claim.key, "renew", arguments)
         };
         let parts = claims.chunk_by(|a, b| a.key == b.key).flat_map(|of_pool| of_pool.chunks(MAX_RENEWALS));
@@ -79,11 +77,7 @@ impl RedisLock {
     }
 
     fn member_reply(&self, claim: &Claim, sent: Mono, answer: &Value) -> StepResult<RenewReply> {
-        let answer = match *answer {
-            Value::Int(0) => LockAnswer::No,
-            Value::Int(token) => LockAnswer::Yes { token: u64::try_from(token).map_err(|_| unexpected_answer())? },
-            _ => return Err(unexpected_answer()),
-        };
+        let answer = token_in(answer)?.map_or(LockAnswer::No, |token| LockAnswer::Yes { token });
         Ok(self.renew_reply(claim, sent, &answer))
     }
 
@@ -187,6 +181,15 @@ fn lock_state(record: &str, left: i64, now: u64) -> LockState {
 
 fn array(answer: Value) -> StepResult<Vec<Value>> {
     if let Value::Array(parts) = answer { Ok(parts) } else { Err(unexpected_answer()) }
+}
+
+/// Reads the answer to a renewal or a release. `None`: there was no lease.
+fn token_in(answer: &Value) -> StepResult<Option<u64>> {
+    match *answer {
+        Value::Int(0) => Ok(None),
+        Value::Int(token) => u64::try_from(token).map(Some).map_err(|_| unexpected_answer()),
+        _ => Err(unexpected_answer()),
+    }
 }
 
 fn unexpected_answer() -> BackendError {

@@ -149,9 +149,10 @@ pub fn fuzz(reply: &[u8]) {
     };
 
     let Ok(value) = redis::parse_redis_value(reply) else { return };
-    let member = Client::new().member(tasklock_core::backend::LeaseId::from_u128(1));
-    let renewal = Action::Renew { member, mode: tasklock_core::backend::Mode::Exclusive, ttl: 1, reserve: None };
-    let owner = OwnerKey::of(&tasklock_core::__private::stored_key("key"));
+    let claim =
+        Claim::for_release(tasklock_core::__private::stored_key("key"), tasklock_core::backend::LeaseId::from_u128(1));
+    let renewal = Action::Renew { grant: Client::new().grant(&claim), mode: claim.mode, ttl: 1, reserve: None };
+    let owner = OwnerKey::of(&claim.key);
     let steps = [renewal, Action::Inspect, Action::Value, Action::Revoke { lease_id: None }].map(|action| Step {
         owner: owner.clone(),
         slot: None,

@@ -37,9 +37,9 @@ impl ValueStore for RedisLock {
 
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, ttl: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
         Box::pin(async move {
-            let member = self.client.member(claim.lease_id);
+            let grant = self.client.grant(claim);
             let value = value.to_owned();
-            let update = Action::Update { member, ttl: millis(claim.ttl), value_ttl: millis(ttl), value };
+            let update = Action::Update { grant, ttl: millis(claim.ttl), value_ttl: millis(ttl), value };
             let step = self.new_step(&claim.key, update);
             self.releases.in_use.may_last(claim.lease_id, claim.ttl);
             let sent = self.clock.now();

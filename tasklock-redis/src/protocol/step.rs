@@ -7,7 +7,7 @@ use tasklock_core::backend::{Mode, StepResult};
 
 use crate::{
     error,
-    layout::{MemberId, OwnerKey, fence_of, slot::Slot},
+    layout::{GrantId, MemberId, OwnerKey, fence_of, slot::Slot},
     protocol::{
         call::{Needs, Script, ScriptForm, ScriptStep},
         reply::{failure, text},
@@ -39,7 +39,7 @@ pub(crate) enum Action {
     },
     /// `reserve` is the number of tokens to reserve for hand-offs.
     Renew {
-        member: MemberId,
+        grant: GrantId,
         mode: Mode,
         ttl: u64,
         reserve: Option<NonZeroU32>,
@@ -69,7 +69,7 @@ pub(crate) enum Action {
     },
     /// Renews the lease and sets the value.
     Update {
-        member: MemberId,
+        grant: GrantId,
         ttl: u64,
         value_ttl: u64,
         value: String,
@@ -114,9 +114,9 @@ impl Action {
             Action::Acquire { attempt, member, mode, ttl, names } => {
                 cmd.arg(&*with_mode(attempt.name(), *mode)).arg(member).arg(ttl).arg(&**names)
             }
-            Action::Renew { member, mode, ttl, reserve } => {
+            Action::Renew { grant, mode, ttl, reserve } => {
                 let reserve = reserve.map(|count| count.to_string()).unwrap_or_default();
-                cmd.arg(&*with_mode("renew", *mode)).arg(member).arg(ttl).arg(reserve)
+                cmd.arg(&*with_mode("renew", *mode)).arg(grant).arg(ttl).arg(reserve)
             }
             Action::Leave { member, mode } => cmd.arg(&*with_mode("leave", *mode)).arg(member).arg(0).arg(""),
             Action::Withdraw { member } => cmd.arg("withdraw").arg(member).arg(0).arg(""),
@@ -127,8 +127,8 @@ impl Action {
                 cmd.arg(format!("change {}", when.name)).arg(&when.operand).arg(ttl).arg(value)
             }
             Action::Remove { when } => cmd.arg(format!("remove {}", when.name)).arg(&when.operand).arg(0).arg(""),
-            Action::Update { member, ttl, value_ttl, value } => {
-                cmd.arg("update").arg(member).arg(ttl).arg(format!("{value_ttl} {value}"))
+            Action::Update { grant, ttl, value_ttl, value } => {
+                cmd.arg("update").arg(grant).arg(ttl).arg(format!("{value_ttl} {value}"))
             }
         };
     }
@@ -146,7 +146,7 @@ fn with_mode(name: &'static str, mode: Mode) -> Cow<'static, str> {
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum LockAnswer {
     No,
-    /// Success, with the token of a grant or renewal.
+    /// Success, with the token of the lease that was granted, renewed or released.
     Yes {
         token: u64,
     },

@@ -12,6 +12,7 @@
 mod admin;
 mod exclusive;
 mod handoff;
+mod late;
 mod lockers;
 mod members;
 mod modes;
@@ -82,6 +83,9 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
         a_renewed_lease_outlasts_its_ttl
         a_repeated_request_gets_the_first_grant
         a_late_repeat_does_not_shorten_an_extended_lease
+        a_write_needs_the_token_of_its_grant
+        a_release_reports_only_its_own_grant
+        a_refused_set_keeps_its_earlier_grants
         a_try_leaves_no_waiter
         tokens_rise
         only_the_holder_releases_or_renews

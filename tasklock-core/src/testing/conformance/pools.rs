@@ -378,7 +378,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.cleared(&[&here, &there], &pool).await;
     }
 
-    fn pool_key(&self, case: &str) -> Key {
+    pub(super) fn pool_key(&self, case: &str) -> Key {
         self.key(case).for_pool()
     }
 
@@ -386,7 +386,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         locker.pool(self.name(case))
     }
 
-    async fn empty(&self, store: &B, key: &Key) {
+    pub(super) async fn empty(&self, store: &B, key: &Key) {
         let power = store.extensions().pools.expect("the power");
         change(power, key, PoolChange::Assign(Vec::new())).await;
     }

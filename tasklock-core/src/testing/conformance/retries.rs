@@ -5,7 +5,9 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Suite;
-use crate::backend::{AcquireReply, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult};
+use crate::backend::{
+    AcquireAll, AcquireAllReply, AcquireReply, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult,
+};
 
 /// The pause before a retry.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -14,6 +16,20 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     pub(super) async fn attempt(&self, store: &B, request: &Request) -> StepResult<AcquireReply> {
         loop {
             match store.try_acquire(request).await {
+                Err(error) if error.is_retryable() => self.errors.count(&error),
+                outcome => return outcome,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) async fn attempt_all(
+        &self,
+        store: &dyn AcquireAll,
+        requests: &[Request],
+    ) -> StepResult<AcquireAllReply> {
+        loop {
+            match store.try_acquire_all(requests).await {
                 Err(error) if error.is_retryable() => self.errors.count(&error),
                 outcome => return outcome,
             }

@@ -337,7 +337,7 @@ impl AsyncLock for QuorumLock {
         if !claim.in_doubt {
             self.acquisitions.forget(claim.lease_id);
         }
-        Ok(reply)
+        Ok(if claim.matches_token(FencingToken::new(ballot)) { reply } else { ReleaseReply::NotHeld })
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {

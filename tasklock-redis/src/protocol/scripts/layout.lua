@@ -33,8 +33,11 @@ local function new_record(member, token, since, lease, names)
   return member .. ' ' .. token .. ' ' .. since .. ' ' .. lease .. ' ' .. names
 end
 
+-- A *claim* is a member, or a member and the token of its grant: `c1….a7… 1798236000123456`. A late copy of an attempt can get
+-- a second grant for its member, after other holders. So each write under a lock names the token, too.
+--
 -- `record` may be false, or the word of a group.
-local function is_record_of(record, member) return record and record:find(member .. ' ', 1, true) == 1 end
+local function is_record_of(record, claim) return record and record:find(claim .. ' ', 1, true) == 1 end
 
 local function token_of(record) return tonumber(record:match('^%S+ (%d+)')) end
 

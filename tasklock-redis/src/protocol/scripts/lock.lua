@@ -4,7 +4,8 @@
 -- Two clients never hold one lock, because of three rules:
 --
 --   1. A grant writes the key `owner` only if that key is missing. A group admits a member only if its mode fits (`is_free_for`).
---   2. Only the member in a record can extend or end its lease. The exceptions are expiry and `revoke`.
+--   2. Only the member in a record can end its lease, and only with its token can it extend the lease or write under it. The
+--      exceptions are expiry and `revoke`.
 --   3. A lease lasts its ttl from this call, and its holder counts from before it sent the call. A waiter that is notified
 --      of a grant has sent no such call. So the waiter must first confirm the grant with a renewal, and counts from that call.
 --
@@ -27,7 +28,7 @@
 --             SET fence token GET PX month   stores the token, and returns the last one
 --             SET owner record NX PX ttl     grants the lock
 --   release   EXISTS leases                  0: no waiter needs a notification
---             GET owner                      the record must name this member
+--             GET owner                      the record must name this member; the answer is its token
 --             DEL owner                      frees the lock
 --
 -- `../scripts.rs` joins the files in this order, and adds the functions around them. A file sees the locals of the files above
@@ -53,13 +54,17 @@
 -- Returns another key of the lock with this key `owner`.
 local function key_beside(owner_key, name) return owner_key:sub(1, -1 - #'owner') .. name end
 
--- Returns nothing if the general path has to carry out the release. `is_quiet` says that the lock has no key `leases`, so neither
--- waiters nor withdrawn members.
+-- Returns the token, or nothing if the general path has to carry out the release. `is_quiet` says that the lock has no key
+-- `leases`, so neither waiters nor withdrawn members.
 local function release_without_waiters(owner_key, member, is_quiet)
   if not is_quiet and call('EXISTS', key_beside(owner_key, 'leases')) == 1 then return end
-  if is_record_of(call('GET', owner_key), member) then return call('DEL', owner_key) end
+  local record = call('GET', owner_key)
+  if not is_record_of(record, member) then return end
+  call('DEL', owner_key)
+  return token_of(record)
 end
 
 -- Lua creates each function anew in every call. A single release ends here, before the functions that it does not need.
 local is_single_release = #ARGV < 8 and ARGV[1] == 'leave'
-if is_single_release and release_without_waiters(KEYS[1], ARGV[2]) then return 1 end
+local released_token = is_single_release and release_without_waiters(KEYS[1], ARGV[2])
+if released_token then return released_token end

@@ -106,7 +106,7 @@ local function lease_end_in_group(member)
   return member_end and member_end >= now and member_end
 end
 
--- Extends the lease of a member, and returns its token. Returns nothing if the member has no lease. Only a renewal may shorten
+-- Extends the lease of a claim, and returns its token. Returns nothing if the claim has no lease. Only a renewal may shorten
 -- the lease, because an attempt may arrive late.
 --
 -- A renewal may arrive late, too, and undo a later extension with a longer ttl. The holder allows for that: it relies only on
@@ -114,8 +114,9 @@ end
 --
 -- A full server refuses commands that may need memory, until the script has written something. So `PEXPIRE` and `ZREM` come
 -- first.
-local function extend_lease(member, ttl, may_shorten)
-  if is_record_of(record, member) then
+local function extend_lease(claim, ttl, may_shorten)
+  local member = claim:match('^%S*')
+  if is_record_of(record, claim) then
     if may_shorten or lease_end(ttl) > owner_key_end() then
       if ttl == '0' then call('PERSIST', owner_key) else call('PEXPIRE', owner_key, ttl) end
       local renewed = with_lease(record, lease_text(ttl))
@@ -126,6 +127,7 @@ local function extend_lease(member, ttl, may_shorten)
   local old_end = lease_end_in_group(member)
   if not old_end then return end
   local old_record = record_in_group(member)
+  if not is_record_of(old_record, claim) then return end
   if may_shorten or lease_end(ttl) > old_end then
     call('ZREM', holders_key, '')
     call('ZADD', holders_key, lease_end(ttl), member)
@@ -136,15 +138,17 @@ local function extend_lease(member, ttl, may_shorten)
   return token_of(old_record)
 end
 
--- Ends the lease of a member. Returns whether the member had a lease.
+-- Ends the lease of a member, and returns its token. Returns nothing if the member has no lease.
 local function end_lease(member)
   if is_record_of(record, member) then
+    local token = token_of(record)
     call('DEL', owner_key)
     record = false
-    return true
+    return token
   end
   local old_end = lease_end_in_group(member)
-  if not old_end then return false end
+  if not old_end then return end
+  local token = token_of(record_in_group(member))
   if holder_count == 1 then
     remove_group()
   else
@@ -154,7 +158,7 @@ local function end_lease(member)
     -- The keys must not outlast the other holders by a long lease. For 10 minutes or less, a new expiry is not worth its cost.
     if old_end > now + 600000 then keep_group() end
   end
-  return true
+  return token
 end
 
 -- Returns the record and the ttl left of each holder, in the order in which they expire. A free lock has one empty record.

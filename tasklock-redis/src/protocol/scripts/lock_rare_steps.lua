@@ -89,8 +89,8 @@ function steps.remove(operand, _, _, condition)
 end
 
 -- Renews a lease and sets the value. Answers with the token.
-function steps.update(member, ttl, value_ttl_and_value)
-  local token = extend_lease(member, ttl, true)
+function steps.update(claim, ttl, value_ttl_and_value)
+  local token = extend_lease(claim, ttl, true)
   if not token then return 0 end
   local value_ttl, value = value_ttl_and_value:match('^(%S*) (.*)$')
   set_with_ttl(key_beside(owner_key, 'value'), value, value_ttl)

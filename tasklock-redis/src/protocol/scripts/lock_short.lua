@@ -41,7 +41,8 @@ local function run_short_path(step, is_quiet)
     if call('SET', owner_key, record, 'NX', 'PX', ttl) then return number end
   elseif name == 'renew' then
     local record, tokens_to_reserve = call('GET', owner_key), tonumber(ARGV[step * 4])
-    if not is_record_of(record, member) then return end
+    local claim = member
+    if not is_record_of(record, claim) then return end
     call('PEXPIRE', owner_key, ttl) -- may shorten the lease; `extend_lease` in `lock_holders.lua` says why that is safe
     local renewed = with_lease(record, ttl)
     if renewed ~= record then call('SET', owner_key, renewed, 'KEEPTTL') end

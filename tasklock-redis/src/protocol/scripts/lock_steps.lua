@@ -35,14 +35,14 @@ function steps.try(member, ttl, names, mode) return acquire(member, ttl, names, 
 function steps.wait(member, ttl, names, mode) return acquire(member, ttl, names, mode, true, true) end
 function steps.poll(member, ttl, names, mode) return acquire(member, ttl, names, mode, true, false) end
 
--- Releases the lock, or leaves the queue. Answers 1 if the member had a lease.
+-- Releases the lock, or leaves the queue. Answers with the token, if the member had a lease.
 function steps.leave(member)
-  local had_lease = end_lease(member)
+  local token = end_lease(member)
   if call('EXISTS', leases_key) == 1 then
-    if not had_lease then dequeue(member) end
+    if not token then dequeue(member) end
     grant_to_waiters({})
   end
-  return had_lease and 1 or 0
+  return token or 0
 end
 
 function steps.withdraw(member)
@@ -51,13 +51,13 @@ function steps.withdraw(member)
 end
 
 -- Answers with the token, or as `reserve_tokens`. With the mode `shared`, a writer becomes a reader.
-function steps.renew(member, ttl, tokens_to_reserve, mode)
-  local token = extend_lease(member, ttl, true)
+function steps.renew(claim, ttl, tokens_to_reserve, mode)
+  local token = extend_lease(claim, ttl, true)
   if not token or group then return token or 0 end
   if mode == 'shared' then
     local own_record = record
     record = false
-    add_holder(member, mode, ttl, own_record)
+    add_holder(claim:match('^%S*'), mode, ttl, own_record)
     -- In a cluster, this call has too few keys to grant the lock to waiting readers.
     delegate()
     notify_next_client()

@@ -99,11 +99,11 @@ local function grant(member, holder, ttl, choice, names)
   return { number, member }
 end
 
--- Returns the member that a holder has, and the record of the member.
-local function find_held_member(holder)
+-- Returns the member that a holder has, and the record of the member. With `claim`, the token must match, too.
+local function find_held_member(holder, claim)
   local member = call('GET', hold_key_of(holder))
   local record = member and call('GET', lock_key_of(member))
-  if is_record_of(record, holder) then return member, record end
+  if is_record_of(record, claim or holder) then return member, record end
 end
 
 -- Returns the choice of a waiter, and the names of its owner.

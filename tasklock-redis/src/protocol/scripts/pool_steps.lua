@@ -50,10 +50,10 @@ function steps.try(holder, ttl, choice, names) return acquire(holder, ttl, choic
 function steps.wait(holder, ttl, choice, names) return acquire(holder, ttl, choice, names, true, true) end
 function steps.poll(holder, ttl, choice, names) return acquire(holder, ttl, choice, names, true, false) end
 
--- Releases a member, or leaves the queue. Answers 1 if the holder had a member, and otherwise 0.
+-- Releases a member, or leaves the queue. Answers with the token if the holder had a member, and otherwise 0.
 function steps.leave(holder)
   dequeue_dead(queue_of)
-  local member = find_held_member(holder)
+  local member, record = find_held_member(holder)
   if member then
     call('DEL', lock_key_of(member), hold_key_of(holder))
     mark_free(member)
@@ -65,7 +65,7 @@ function steps.leave(holder)
   if call('EXISTS', wishes_key) == 1 then
     if member then grant_freed_member(member) else grant_to_waiters({}) end
   end
-  return member and 1 or 0
+  return member and token_of(record) or 0
 end
 
 function steps.withdraw(holder)
@@ -73,12 +73,13 @@ function steps.withdraw(holder)
   return steps.leave(holder)
 end
 
--- Gets a holder and a ttl for each lease. Answers with a token for each, or 0 if the holder has no member.
+-- Gets a claim and a ttl for each lease. Answers with a token for each, or 0 if the claim has no member.
 function steps.renew(...)
   local leases, answers = { ... }, {}
   for i = 1, #leases, 2 do
-    local holder, ttl = leases[i], leases[i + 1]
-    local member, record = find_held_member(holder)
+    local claim, ttl = leases[i], leases[i + 1]
+    local holder = claim:match('^%S*')
+    local member, record = find_held_member(holder, claim)
     if member then renew_lease(member, holder, record, ttl) end
     answers[#answers + 1] = member and token_of(record) or 0
   end
