@@ -34,6 +34,12 @@ impl<'a> Scene<'a> {
         self
     }
 
+    /// The prefix of all keys.
+    #[must_use]
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
     /// A new client.
     pub async fn backend(&self) -> AnyLock {
         self.server.backend(&self.url).await

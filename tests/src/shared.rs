@@ -13,6 +13,7 @@ pub mod faults;
 pub mod holding;
 pub mod jobs;
 pub mod keeping;
+pub mod late;
 pub mod permissions;
 pub mod processes;
 pub mod race;
@@ -95,6 +96,7 @@ macro_rules! shared_tests {
                     shards::work_that_ends_stays_on_its_process
                 }
                 $crate::shared_tests! { @if [$processes] $server $type: race::the_race_finds_no_violation }
+                $crate::shared_tests! { @if [$remote $ttl] $server $type: late::no_late_request_harms_a_holder }
                 $crate::shared_tests! { @if [$durable] own $type: race::a_restart_during_the_race_is_an_outage }
                 $crate::shared_tests! { @long [true] $server $type: $processes $ttl $queue $readers $jobs $remote }
             }

@@ -8,6 +8,7 @@ pub mod dynamodb;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 mod folder;
+mod holdback;
 #[cfg(feature = "kubernetes")]
 pub mod kubernetes;
 #[cfg(feature = "mysql")]
@@ -39,6 +40,7 @@ mod server;
 pub use self::{
     certificates::{make_certificates, make_own_authority, make_signed},
     folder::Folder,
+    holdback::Holdback,
     network::{HOSTS, Network},
     ports::{accepts, first_line, free_port, http_status},
     process::{Process, is_alive},

@@ -10,6 +10,7 @@ mod failover;
 mod faults;
 mod growth;
 mod keeping;
+mod late;
 mod late_writes;
 mod migration;
 mod notifications;

@@ -3,6 +3,7 @@
 mod conformance;
 mod faults;
 mod input;
+mod late;
 mod long;
 mod scripts;
 mod votes;

@@ -9,6 +9,7 @@ mod faults;
 mod format;
 mod handoff;
 mod input;
+mod late;
 mod load;
 mod logins;
 mod long;
