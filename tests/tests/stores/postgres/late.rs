@@ -48,7 +48,7 @@ async fn a_batch_confirms_only_the_grant_with_its_token() {
     for (token, confirmed) in [("token - 1", 0), ("token", 1), ("NULL", 1)] {
         let batch = format!(
             "SELECT FROM tasklock.entry, unnest(tasklock.batch('{{c}}', '{{job}}', ARRAY[lease_id], '{{0}}', '{{60000}}', NULL, \
-             ARRAY[({token})::text, NULL, NULL, NULL])) renewed WHERE renewed > 0"
+             ARRAY[({token})::text, NULL, NULL, NULL])) result WHERE result > 0"
         );
         assert_eq!(server.count(&batch).await, confirmed, "{token}");
     }

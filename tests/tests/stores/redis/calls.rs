@@ -94,7 +94,7 @@ async fn a_reader_takes_two_calls() {
     assert!(!work(&server).await.contains_key("pexpire"), "the keys already last long enough for the second reader");
     server.reset_counts().await;
     two.release().await.unwrap();
-    let leaving = [("evalsha", 1), ("time", 1), ("exists", 1), ("get", 1), ("zcount", 1), ("zscore", 1)];
+    let leaving = [("evalsha", 1), ("time", 1), ("exists", 1), ("get", 1), ("zcount", 1), ("zscore", 1), ("hget", 1)];
     let mut expected = counts(&leaving);
     expected.extend(counts(&[("zrem", 1), ("hdel", 1)]));
     assert_eq!(work(&server).await, expected);

@@ -256,7 +256,8 @@ async fn a_waiter_is_set_aside_only_once() {
     let mut both = redis::cmd("EVALSHA");
     both.arg(&sender.hash).arg(2).arg(&sender.owner).arg(lock.key("owner"));
     both.arg("leave").arg(&first.member).arg(0).arg("").arg("leave").arg(&second.member).arg(0).arg("");
-    assert_eq!(both.query_async::<Vec<i64>>(&mut sender.connection).await.unwrap(), [1, 1]);
+    let tokens = both.query_async::<Vec<i64>>(&mut sender.connection).await.unwrap();
+    assert!(matches!(tokens[..], [one, other] if one > 0 && other > 0), "both had a lease: {tokens:?}");
     assert!(matches!(lock.try_to(&third).await, Said::Granted(_)));
     let mut inbox = Client::open(lock.server.url()).unwrap().get_async_pubsub().await.unwrap();
     inbox.subscribe(format!("tasklock:1:inbox:{}", &away.member[..32])).await.unwrap();
