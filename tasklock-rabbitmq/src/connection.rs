@@ -42,15 +42,31 @@ use crate::{
     layout,
 };
 
-/// The number of new channels that are opened in advance, for later acquisitions.
+/// The number of channels that are kept open for later acquisitions.
 const MAX_IDLE_CHANNELS: usize = 64;
 /// Channels that no lock can use: the control channel, the spare ones, and channels that the driver is closing.
 const RESERVED_CHANNELS: usize = 8;
 /// Channels for publications beside the channels of locks.
 const SPARE_CHANNELS: usize = 2;
 
-/// The task that closes a used channel, and then opens another one in its place.
-type IdleChannel = JoinHandle<StepResult<Channel>>;
+/// A channel for a later lock or check.
+enum IdleChannel {
+    Open(Channel),
+    /// The task closes a used channel, and then opens another one in its place.
+    Replacing(JoinHandle<StepResult<Channel>>),
+}
+
+/// What becomes of a [`LockChannel`] when it is dropped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Afterwards {
+    /// A request may still be in flight.
+    Close,
+    /// The channel has had a consumer. After a failover, the queue may list that consumer twice, which the client cannot see. The
+    /// second entry would keep the lock until the channel is closed.
+    Replace,
+    /// The channel has never had a consumer.
+    Reuse,
+}
 
 /// A connection to the broker. If it ends, all its locks are lost.
 pub(crate) struct Session {
@@ -165,7 +181,7 @@ impl Session {
         message: (BasicProperties, &[u8]),
     ) -> StepResult<()> {
         let channel = self.spare_channel().await?;
-        let published = channel.publish(queue, message).await.inspect(|()| channel.set_done());
+        let published = channel.publish(queue, message).await.inspect(|()| channel.set_done(Afterwards::Reuse));
         self.may_publish.store(!published.as_ref().is_err_and(|error| !error.is_retryable()), Ordering::Relaxed);
         published
     }
@@ -198,12 +214,20 @@ impl Session {
             Some(channel) => channel,
             None => self.open_channel().await?,
         };
-        Ok(LockChannel { channel, session: self.clone(), is_done: AtomicBool::new(false), permit: Some(permit) })
+        Ok(LockChannel {
+            channel,
+            session: self.clone(),
+            afterwards: Mutex::new(Afterwards::Close),
+            permit: Some(permit),
+        })
     }
 
     async fn take_idle_channel(&self) -> Option<Channel> {
-        let replacing = self.idle().pop_front()?;
-        let channel = replacing.await.ok()?.ok()?;
+        let idle = self.idle().pop_front()?;
+        let channel = match idle {
+            IdleChannel::Open(channel) => channel,
+            IdleChannel::Replacing(task) => task.await.ok()?.ok()?,
+        };
         channel.status().connected().then_some(channel)
     }
 
@@ -256,14 +280,11 @@ impl fmt::Debug for Session {
     }
 }
 
-/// A channel for one lock or one check. When it is dropped, it is closed, and the broker puts its message back into the queue.
-///
-/// No channel serves a second lock. After a failover, the queue may have a consumer that the channel has cancelled, and that would
-/// keep the lock until the channel is closed.
+/// A channel for one lock or one check. If it is dropped in use, it is closed, and the broker puts its message back into the queue.
 pub(crate) struct LockChannel {
     channel: Channel,
     session: Arc<Session>,
-    is_done: AtomicBool,
+    afterwards: Mutex<Afterwards>,
     /// `None` only while this value is dropped.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -273,9 +294,9 @@ impl LockChannel {
         &self.session
     }
 
-    /// The broker has answered all requests, so the channel will close quickly. The next lock may wait for its replacement.
-    pub(crate) fn set_done(&self) {
-        self.is_done.store(true, Ordering::Release);
+    /// The broker has answered all requests. So the next lock may wait for this channel, or for its replacement.
+    pub(crate) fn set_done(&self, afterwards: Afterwards) {
+        *lock(&self.afterwards) = afterwards;
     }
 
     /// Publishes a message, and returns when the broker has stored it on disk. A refusal closes only this channel.
@@ -315,11 +336,16 @@ impl Drop for LockChannel {
         if !session.is_alive() || !channel.status().connected() {
             return;
         }
-        if *self.is_done.get_mut() {
-            let mut idle = session.idle();
-            if idle.len() < MAX_IDLE_CHANNELS {
-                return idle.push_back(session.runtime.spawn(session.clone().replace_channel(channel)));
+        let afterwards = *lock(&self.afterwards);
+        let mut idle = session.idle();
+        let has_room = idle.len() < MAX_IDLE_CHANNELS;
+        match afterwards {
+            Afterwards::Reuse if has_room => return idle.push_back(IdleChannel::Open(channel)),
+            Afterwards::Replace if has_room => {
+                let replacing = session.runtime.spawn(session.clone().replace_channel(channel));
+                return idle.push_back(IdleChannel::Replacing(replacing));
             }
+            _ => drop(idle),
         }
         // The driver leaves a channel open if the broker confirms its consumer late. That consumer would keep the lock.
         let permit = self.permit.take();

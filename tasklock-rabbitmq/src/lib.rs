@@ -26,7 +26,8 @@
 //! 4. *Release.* The client cancels its consumer, then returns the lock message with `nack`. In the other order, the
 //!    client could receive the message again. It then closes the channel, and opens another one for the next lock. If the
 //!    leader of a queue fails during a subscription, RabbitMQ 3 may register that consumer twice. Only the end of its channel
-//!    removes the second one, which would keep the lock.
+//!    removes the second one, which would keep the lock. No reply shows whether that has happened, and a former leader may
+//!    answer a count of the consumers. So only a channel that has never subscribed is used again.
 //! 5. *Try.* The broker does not report whether a lock is held. So the client subscribes to the queue. If the lock
 //!    message does not arrive within `grace` after the broker's reply, the lock counts as held, and the client cancels
 //!    its subscription.

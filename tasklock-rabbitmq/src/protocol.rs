@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use crate::{
-    connection::{LockChannel, Session},
+    connection::{Afterwards, LockChannel, Session},
     layout,
 };
 
@@ -182,7 +182,7 @@ impl Subscription {
             // The channel is closed after the reader has ended.
             (Ok(()), Some(reader)) => {
                 if matches!(tokio::time::timeout(self.session().timeout(), reader).await, Ok(Ok(()))) {
-                    self.channel.set_done();
+                    self.channel.set_done(Afterwards::Replace);
                 }
             }
             (Ok(()), None) => {}

@@ -6,7 +6,7 @@ use lapin::{Channel, options::QueueDeclareOptions, types::ShortString};
 use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::{
-    connection::{LockChannel, Session},
+    connection::{Afterwards, LockChannel, Session},
     error::is_not_found,
     layout::{self, MARKER},
 };
@@ -26,7 +26,7 @@ pub(super) async fn declare(channel: &Channel, queue: &ShortString, passive: boo
     Ok(QueueState { ready: queue.message_count(), consumers: queue.consumer_count() })
 }
 
-/// Returns whether the lock of this queue seems to be held, or `None` if there is no such queue.
+/// Returns whether the lock of this queue seems to be held, or `None` if there is no such queue. The channel must have no consumer.
 pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepResult<Option<bool>> {
     let request = channel.session().wait_for_reply("checking a queue", async {
         match declare(channel, queue, true).await {
@@ -37,7 +37,7 @@ pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepR
     });
     let is_held = request.await?;
     if is_held.is_some() {
-        channel.set_done();
+        channel.set_done(Afterwards::Reuse);
     }
     Ok(is_held)
 }

@@ -1,5 +1,6 @@
 //! RabbitMQ.
 
+mod channels;
 mod connecting;
 mod format;
 mod input;

@@ -1,13 +1,12 @@
 //! Holders and waiters when the broker, the connection or the queue fails.
 
 use std::sync::OnceLock;
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{Either, join, join_all, select};
 use tasklock::{
     Demand, Fencing, LockError, LossReason, Renew, Ttl,
     backend::{AcquireReply, AsyncLock as _, BackendError, Claim, Clock, Intent, LeaseId, Request},
-    errors::ChannelsInUse,
     inspect::Owner,
     keys::Key,
     locks::ReleaseOutcome,
@@ -343,27 +342,6 @@ async fn a_subscription_that_the_broker_has_repeated_does_not_keep_the_lock() {
     drop(soon("the lock", first.acquire(&key)).await.unwrap());
 }
 
-/// Each held lock needs a channel. If all channels are in use, the error says so by its type. After a release, the next
-/// acquisition succeeds.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn more_locks_than_channels() {
-    let url = format!("{}?channels=3", Broker::shared().await.url());
-    let lock = builder(&url).await.patience(Duration::ZERO).build().unwrap();
-    let mut held = Vec::new();
-    for _ in 0..3 {
-        held.push(lock.acquire(name("channel")).await.unwrap());
-    }
-    let error = lock.acquire(name("channel")).await.unwrap_err();
-    assert!(error.is_retryable() && !error.is_contended(), "{error}");
-    assert!(error.to_string().contains("all 3 channels"), "{error}");
-    let LockError::Backend(backend) = &error else { panic!("{error:?}") };
-    let source = backend.source().and_then(|source| source.downcast_ref::<ChannelsInUse>());
-    assert_eq!(source.map(|source| source.limit), Some(3));
-    held.pop().unwrap().release().await.unwrap();
-    drop(lock.acquire(name("channel")).await.unwrap());
-    assert!(held.iter().all(|guard| guard.is_held()));
-}
-
 /// If the broker allows fewer channels than the client wants, the client stays below the broker's limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fewer_channels_than_the_client_wants() {
@@ -380,22 +358,6 @@ async fn fewer_channels_than_the_client_wants() {
     assert_eq!(held.len(), 4);
     assert!(error.to_string().contains("all 4 channels"), "{error}");
     assert!(held.iter().all(|guard| guard.is_held()));
-}
-
-/// The broker has one code for a limit and for a missing virtual host, but only a limit passes by itself.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_limit_of_the_user_is_named_and_can_be_retried() {
-    let broker = Broker::shared().await;
-    let set_up = r#"rabbit_auth_backend_internal:add_user(<<"limited">>, <<"p">>, <<"test">>),
-        rabbit_auth_backend_internal:set_permissions(<<"limited">>, <<"/">>, <<".*">>, <<".*">>, <<".*">>, <<"test">>)."#;
-    broker.control(&["eval", set_up]).await;
-    for (limits, words) in
-        [(r#"{"max-channels": 0}"#, "channels opened"), (r#"{"max-connections": 0}"#, "connection limit")]
-    {
-        broker.control(&["set_user_limits", "limited", limits]).await;
-        let error = tasklock::connect(broker.url().replace("//", "//limited:p@")).await.unwrap_err();
-        assert!(error.is_retryable() && error.to_string().contains(words), "{limits}: {error}");
-    }
 }
 
 /// A waiter whose task is not polled does not accept its grant. The next waiter then gets the lock.
