@@ -7,15 +7,16 @@ use tasklock_tests::{
     shared::late,
 };
 
+/// Only the functions that released clients call.
+const OLD_GRANTS: &str = "GRANT USAGE ON SCHEMA tasklock TO service;
+    GRANT EXECUTE ON FUNCTION tasklock.version, tasklock.acquire, tasklock.acquire_all, tasklock.renew, tasklock.release,
+    tasklock.revoke, tasklock.inspect, tasklock.get_value, tasklock.renew_with_value TO service";
+
 async fn with_revision(revision: u32) -> Postgres {
     let script = fs::read_to_string(format!("{}/revisions/{revision}.sql", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let server = own_server().await;
     server.admin(&format!("DROP SCHEMA tasklock CASCADE; {script}")).await;
-    // Only the functions that released clients call.
-    let grants = "GRANT USAGE ON SCHEMA tasklock TO service;
-        GRANT EXECUTE ON FUNCTION tasklock.version, tasklock.acquire, tasklock.acquire_all, tasklock.renew, tasklock.release,
-        tasklock.revoke, tasklock.inspect, tasklock.get_value, tasklock.renew_with_value TO service";
-    server.admin(grants).await;
+    server.admin(OLD_GRANTS).await;
     server
 }
 
@@ -27,6 +28,23 @@ async fn a_late_acquisition_harms_nobody() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_acquisition_harms_nobody_on_revision_4() {
     late::a_late_acquisition_harms_nobody(&with_revision(4).await).await;
+}
+
+/// Without `DO`, no statement is safe for `all`, so the client acquires the keys one by one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_acquisition_harms_nobody_on_revision_4_without_blocks() {
+    let server = with_revision(4).await;
+    server.admin("REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC").await;
+    late::a_late_acquisition_harms_nobody(&server).await;
+}
+
+/// A script that lists the functions of 0.1.1 may set up a new database.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_acquisition_harms_nobody_without_the_new_functions() {
+    let server = own_server().await;
+    server.admin("REVOKE EXECUTE ON ALL FUNCTIONS IN SCHEMA tasklock FROM service").await;
+    server.admin(OLD_GRANTS).await;
+    late::a_late_acquisition_harms_nobody(&server).await;
 }
 
 #[tokio::test]
