@@ -6,7 +6,7 @@ use tokio::runtime::Handle;
 
 use super::{
     background::Background,
-    park::{block_on, may_block},
+    block_on::{block_on, may_block},
 };
 use crate::{ending::ReleaseOutcome, error::LockError, locker::lease::Lease, locks};
 

@@ -6,8 +6,8 @@ use tokio::runtime::Handle;
 
 use super::{
     background::Background,
+    block_on::{block_on, may_block},
     guards::{Guard, Guards, ReentrantGuard},
-    park::{block_on, may_block},
 };
 use crate::{
     backend::value_store::When,

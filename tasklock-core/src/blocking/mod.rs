@@ -13,15 +13,15 @@
 
 mod admin;
 mod background;
+mod block_on;
 mod guards;
 mod locks;
-mod park;
 
 use std::{future::Future, sync::Arc};
 
 use self::{
     background::Background,
-    park::{block_on, may_block},
+    block_on::{block_on, may_block},
 };
 
 pub use self::{

@@ -126,7 +126,7 @@ impl KeyState {
         let mode = lease.options.mode;
         // This grant proves that older leases which exclude it have ended.
         if mode == Mode::Exclusive {
-            self.unpark_all();
+            self.recall_all();
         }
         for other in self.leases.iter_mut().filter(|other| other.token < token && other.excludes(mode)) {
             other.lose(cx, cx.policy.not_held);

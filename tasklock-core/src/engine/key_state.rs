@@ -4,17 +4,17 @@ use std::{iter, mem};
 
 use super::{
     call::Failure,
+    dormant::Dormant,
     effect::{AcquireError, Context, Effect, ExtendError},
     ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
     lease::{HeldBy, Phase, StoreLease},
-    parked::Parked,
     policy::{LONGEST_TURN, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
 use crate::{clock::Mono, ending::ReleaseOutcome, lease_id::LeaseId, token::FencingToken};
 
-/// With more leases than these, a key parks those that it can.
+/// With more leases than these, a key lets those lie dormant that can.
 const FEW_LEASES: usize = 2;
 
 /// Everything that one process knows about one lock.
@@ -22,7 +22,7 @@ const FEW_LEASES: usize = 2;
 pub struct KeyState {
     pub(super) queue: WaitQueue,
     pub(super) leases: Vec<StoreLease>,
-    parked: Option<Box<Parked>>,
+    dormant: Option<Box<Dormant>>,
     /// From the first failed attempt to the next answer.
     pub(super) outage: Option<Box<FailedAttempts>>,
     /// Since when tasks of this process get the lock one after the other, or [`Mono::NEVER`].
@@ -50,7 +50,7 @@ impl KeyState {
             queue: WaitQueue::new(),
             // Most locks have one lease at a time.
             leases: Vec::with_capacity(1),
-            parked: None,
+            dormant: None,
             outage: None,
             turn: Mono::NEVER,
             missed_grant: false,
@@ -64,8 +64,8 @@ impl KeyState {
     pub fn step(&mut self, cx: &mut Context<'_>, input: Input) {
         // A task that leaves must not receive a lease in this step.
         let has_left = matches!(input, Input::Cancelled(task) if self.queue.remove(task).is_some());
-        if self.parked.is_some() {
-            self.unpark_for(&input, cx.now);
+        if self.dormant.is_some() {
+            self.recall_for(&input, cx.now);
         }
         // Before the input, so that a late answer cannot revive a lease.
         if self.wake_at <= cx.now {
@@ -168,41 +168,41 @@ impl KeyState {
 
     /// Whether the driver may drop this state, or use it for another key.
     pub fn is_idle(&self) -> bool {
-        self.leases.is_empty() && self.queue.is_empty() && self.parked.is_none()
+        self.leases.is_empty() && self.queue.is_empty() && self.dormant.is_none()
     }
 
-    // ── Parked leases ───────────────────────────────────────────────────────────────────────────────────────────────
+    // ── Dormant leases ──────────────────────────────────────────────────────────────────────────────────────────────
 
     fn all_leases(&self) -> impl Iterator<Item = &StoreLease> {
-        self.leases.iter().chain(self.parked.iter().flat_map(|parked| parked.iter()))
+        self.leases.iter().chain(self.dormant.iter().flat_map(|dormant| dormant.iter()))
     }
 
-    fn unpark_for(&mut self, input: &Input, now: Mono) {
-        let Some(parked) = &mut self.parked else { return };
+    fn recall_for(&mut self, input: &Input, now: Mono) {
+        let Some(dormant) = &mut self.dormant else { return };
         self.leases.extend(match *input {
-            Input::Recheck | Input::ShutDown { .. } | Input::Abandon => return self.unpark_all(),
-            Input::Cancelled(task) | Input::Done(task) | Input::Extend { task, .. } => parked.take_of(task),
+            Input::Recheck | Input::ShutDown { .. } | Input::Abandon => return self.recall_all(),
+            Input::Cancelled(task) | Input::Done(task) | Input::Extend { task, .. } => dormant.take_of(task),
             Input::Answered(CallId { lease, .. }, _) | Input::RenewedLate { lease, .. } | Input::Lost(lease, _) => {
-                parked.take(lease.as_u128())
+                dormant.take(lease.as_u128())
             }
             _ => None,
         });
-        self.leases.extend(iter::from_fn(|| parked.take_due(now)));
-        self.parked.take_if(|parked| parked.is_empty());
+        self.leases.extend(iter::from_fn(|| dormant.take_due(now)));
+        self.dormant.take_if(|dormant| dormant.is_empty());
     }
 
-    pub(super) fn unpark_all(&mut self) {
-        self.leases.extend(self.parked.take().into_iter().flat_map(|parked| parked.into_leases()));
+    pub(super) fn recall_all(&mut self) {
+        self.leases.extend(self.dormant.take().into_iter().flat_map(|dormant| dormant.into_leases()));
     }
 
-    fn park(&mut self) {
+    fn set_aside(&mut self) {
         for lease in mem::take(&mut self.leases) {
-            match Parked::accepts(&lease) {
-                true => self.parked.get_or_insert_default().insert(lease),
+            match Dormant::accepts(&lease) {
+                true => self.dormant.get_or_insert_default().insert(lease),
                 false => self.leases.push(lease),
             }
         }
-        self.wake_at = self.parked.as_ref().map_or(self.wake_at, |parked| parked.wake_at().min(self.wake_at));
+        self.wake_at = self.dormant.as_ref().map_or(self.wake_at, |dormant| dormant.wake_at().min(self.wake_at));
     }
 
     // ── Time ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -366,11 +366,11 @@ impl KeyState {
             || self.leases.iter().any(|lease| lease.will_serve(&front.options, cx.policy))
     }
 
-    /// Computes when the next step is due, and parks the leases that it does not need.
+    /// Computes when the next step is due, and sets aside the leases that it does not need.
     fn rest(&mut self, now: Mono) {
         self.wake_at = self.leases.iter().map(StoreLease::wake_at).fold(self.queue.gives_up(), Mono::min);
-        if self.leases.len() > FEW_LEASES || self.parked.is_some() {
-            self.park();
+        if self.leases.len() > FEW_LEASES || self.dormant.is_some() {
+            self.set_aside();
         }
         if self.queue.front().is_some() {
             self.wake_at = self.wake_at.min(self.no_polls_until(now).unwrap_or(Mono::NEVER));

@@ -1,4 +1,4 @@
-//! [`Parked`]: the leases of readers, permits and pool members that a step does not need.
+//! [`Dormant`]: the leases of readers, permits and pool members that a step does not need.
 //!
 //! A step visits all leases of its key, and a process may hold thousands under one key. But such a lease affects no other lease
 //! and no waiter. So it rests here, until an input names it or its time has come.
@@ -12,14 +12,14 @@ use super::{
 use crate::{clock::Mono, mode::Mode};
 
 #[derive(Debug, Default)]
-pub(super) struct Parked {
+pub(super) struct Dormant {
     /// By their IDs.
     leases: BTreeMap<u128, StoreLease>,
     holders: BTreeMap<TaskId, u128>,
     timers: BTreeSet<(Mono, u128)>,
 }
 
-impl Parked {
+impl Dormant {
     pub(super) fn accepts(lease: &StoreLease) -> bool {
         lease.options.mode != Mode::Exclusive && !lease.is_requested()
     }
