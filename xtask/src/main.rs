@@ -29,7 +29,8 @@ usage: cargo xtask <task>
 
   test           installs the programs the tests need, and runs the tests of all
                  parts, and the examples that end by themselves; names the parts
-                 that this machine cannot run, and fails for them if CI is set
+                 that this machine cannot run, and fails for them if CI is set;
+                 --after-cargo-test leaves out the tests that plain cargo test runs
   test PART      runs the tests of one part, and needs only its servers: core,
                  macros, local, redis, postgres, dynamodb, rabbitmq, record,
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;

@@ -4,7 +4,7 @@ mod gaps;
 mod parts;
 pub(crate) mod runner;
 
-use std::{env, path::Path, process::Command, thread};
+use std::{collections::HashSet, env, path::Path, process::Command, thread};
 
 use self::{
     gaps::Gaps,
@@ -33,6 +33,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if arguments == ["--no-run"] {
         return part.build().map(drop);
     }
+    let (done, arguments) = match arguments {
+        [flag] if flag == "--after-cargo-test" => (tests_of_plain_cargo()?, &[][..]),
+        _ => (HashSet::new(), arguments),
+    };
     let (built, gaps) = thread::scope(|scope| {
         let installing = scope.spawn(|| Gaps::after_installing(part));
         (part.build(), installing.join())
@@ -41,7 +45,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     if gaps.prevent(part) {
         return Err(gaps.to_string().into());
     }
-    let tested = test(part, &built, &gaps, arguments);
+    let tested = test(part, &built, &gaps, arguments, &done);
     let reported = gaps.report();
     match (tested, reported) {
         (Err(failure), Err(gaps)) => Err(format!("{failure}\n{gaps}").into()),
@@ -54,13 +58,33 @@ pub(crate) fn build_all() -> Result<Vec<Artifact>, Failure> {
     ALL.build()
 }
 
+/// Returns the full name of each test that plain `cargo test` runs.
+fn tests_of_plain_cargo() -> Result<HashSet<String>, Failure> {
+    let mut tests = HashSet::new();
+    for program in cargo::artifacts(cargo::command("test").arg("--no-run"))?.iter().filter(|program| program.is_test) {
+        tests.extend(list(program, &[])?.iter().map(|test| full_name(program, test)));
+    }
+    Ok(tests)
+}
+
+fn full_name(program: &Artifact, test: &str) -> String {
+    format!("{} {} {test}", program.package, program.name)
+}
+
 fn find(name: &str) -> Result<&'static Part, Failure> {
     let parts = || PARTS.iter().chain([&ALL]);
     let names = parts().map(|part| part.name).collect::<Vec<_>>().join(", ");
     Ok(parts().find(|part| part.name == name).ok_or(format!("there is no part {name}: choose one of {names}"))?)
 }
 
-fn test(part: &Part, built: &[Artifact], gaps: &Gaps, arguments: &[String]) -> Result<(), Failure> {
+/// Leaves out the tests whose full names are `done`.
+fn test(
+    part: &Part,
+    built: &[Artifact],
+    gaps: &Gaps,
+    arguments: &[String],
+    done: &HashSet<String>,
+) -> Result<(), Failure> {
     let arguments: Vec<_> = arguments.iter().filter(|word| *word != "--").collect();
     let mut jobs = Vec::new();
     if part.doctests {
@@ -78,7 +102,12 @@ fn test(part: &Part, built: &[Artifact], gaps: &Gaps, arguments: &[String]) -> R
             let is_wanted = |module: &str| part.modules.is_none_or(|own| own.contains(&module));
             words.extend(skips(program, |module| is_wanted(module) && !gaps.leave_out(module))?);
         }
-        let count = list(program, &words)?.len();
+        let mut wanted = list(program, &words)?;
+        wanted.retain(|test| !done.contains(&full_name(program, test)));
+        let count = wanted.len();
+        if !done.is_empty() {
+            words = ["--exact".to_owned()].into_iter().chain(wanted).collect();
+        }
         selected += count;
         if count > 0 {
             let mut tests = command(program);
