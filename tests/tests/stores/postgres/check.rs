@@ -10,7 +10,7 @@ use tasklock_tests::{
 };
 use tokio::time::timeout;
 
-const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
+pub(super) const LEVELS: [&str; 3] = ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"];
 
 /// Acquires a lock whose lease expires soon.
 async fn short(lock: &Locker, key: &str) -> Guard {
@@ -60,6 +60,18 @@ async fn the_next_holder_waits_for_the_transaction() {
         drop(late);
         next.release().await.unwrap();
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_token_of_a_released_lease_is_refused() {
+    let server = shared().await;
+    let (key, client) = (name("released"), server.client().await);
+    let guard = locker(&server.url()).await.acquire(&key).await.unwrap();
+    let check = format!("SELECT tasklock.check('{key}', {})", guard.fencing_token());
+    // As for a lock that is used often, the row stays after the release.
+    server.admin(&format!("UPDATE tasklock.entry SET keep = true WHERE key = '{key}'")).await;
+    guard.release().await.unwrap();
+    assert_eq!(client.batch_execute(&check).await.unwrap_err().code().unwrap().code(), "TL001");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -12,7 +12,7 @@ const OLD_GRANTS: &str = "GRANT USAGE ON SCHEMA tasklock TO service;
     GRANT EXECUTE ON FUNCTION tasklock.version, tasklock.acquire, tasklock.acquire_all, tasklock.renew, tasklock.release,
     tasklock.revoke, tasklock.inspect, tasklock.get_value, tasklock.renew_with_value TO service";
 
-async fn with_revision(revision: u32) -> Postgres {
+pub(super) async fn with_revision(revision: u32) -> Postgres {
     let script = fs::read_to_string(format!("{}/revisions/{revision}.sql", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let server = own_server().await;
     server.admin(&format!("DROP SCHEMA tasklock CASCADE; {script}")).await;
@@ -57,6 +57,21 @@ async fn a_late_try_keeps_the_position_of_its_waiter() {
         server.admin(&call).await;
     }
     assert_eq!(server.count("SELECT FROM tasklock.entry WHERE token IS NULL").await, 1);
+}
+
+/// The row of a lock that is used often stays after its release.
+#[tokio::test]
+async fn a_late_renewal_or_transfer_revives_no_released_lease() {
+    let server = own_server().await;
+    let released = "SELECT tasklock.acquire('job', md5('a')::uuid, 0, 60000, false, NULL, '{a,b,1,c}');
+        UPDATE tasklock.entry SET keep = true;
+        SELECT tasklock.release('job', md5('a')::uuid, false)";
+    server.admin(released).await;
+    server.admin("SELECT tasklock.renew('{job}', ARRAY[md5('a')::uuid], '{0}', '{60000}')").await;
+    server
+        .admin("SELECT tasklock.transfer('job', md5('a')::uuid, NULL, md5('b')::uuid, 60000, NULL, '{a,b,1,c}')")
+        .await;
+    assert_eq!(server.count("SELECT FROM tasklock.entry WHERE expires = '-infinity'").await, 1);
 }
 
 #[tokio::test]

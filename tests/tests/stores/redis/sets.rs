@@ -69,6 +69,13 @@ async fn several_locks_are_acquired_together_or_not_at_all() {
     }
 }
 
+#[tokio::test]
+async fn a_set_with_a_withdrawn_member_gets_no_lock() {
+    let (mut lock, mine) = (Lock::new().await, three());
+    one(&mut lock, "withdraw", NAMES[1], &mine[1]).await;
+    assert_eq!(all(&mut lock, "all", &mine).await, [Said::No, Said::Withdrawn, Said::No]);
+}
+
 /// An acquisition of several locks does not overtake a waiter for one of them.
 #[tokio::test]
 async fn a_set_of_locks_overtakes_no_waiter() {
