@@ -613,12 +613,51 @@ BEGIN
     RETURN CASE WHEN mine.expires > '-infinity' THEN mine.token END;
 END $$;
 
+-- Replaces the exclusive grant a_from by a lease of a_lease_id, with a new token. Returns that token, also if a_lease_id has the lock
+-- already. Returns null if neither has it, and 0 if the caller must try again.
+CREATE OR REPLACE FUNCTION tasklock.transfer(
+    a_key text, a_from uuid, a_token bigint, a_lease_id uuid, a_ttl bigint, a_inbox bigint, a_owner text[]
+) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    in_step CONSTANT boolean := tasklock.begin_step(a_key); -- before anything is read
+    synced  CONSTANT text := tasklock.sync(true);
+    now     CONSTANT timestamptz := clock_timestamp();
+    ends    CONSTANT timestamptz := coalesce(now + a_ttl * interval '1 ms', 'infinity');
+    held    tasklock.entry;
+    fresh   bigint;
+BEGIN
+    SELECT * INTO held FROM tasklock.entry
+     WHERE key = a_key AND ticket >= (SELECT n.floor FROM tasklock.entry n WHERE n.key = a_key ORDER BY n.ticket DESC LIMIT 1)
+       AND mode = 0 AND expires > '-infinity'
+       AND (lease_id = a_lease_id OR lease_id = a_from AND token = coalesce(a_token, token));
+    IF NOT FOUND THEN
+        RETURN NULL;
+    ELSIF held.lease_id = a_lease_id THEN
+        -- Only a write makes this commit wait for the standbys, which may still lack the first one.
+        UPDATE tasklock.entry SET renewed = now WHERE key = a_key AND ticket = held.ticket;
+        RETURN held.token;
+    END IF;
+    -- A new row, so that a concurrent `check` of the old token fails. It keeps the position before the waiters.
+    DELETE FROM tasklock.entry e
+     USING (SELECT FROM tasklock.entry WHERE key = a_key AND ticket = held.ticket FOR UPDATE SKIP LOCKED) unchecked
+     WHERE e.key = a_key AND e.ticket = held.ticket;
+    IF NOT FOUND THEN
+        -- A transaction that has checked the old token is still open. The caller no longer renews its lease, and tries again within 2 s.
+        UPDATE tasklock.entry SET expires = greatest(expires, now + interval '5 s') WHERE key = a_key AND ticket = held.ticket;
+        RETURN 0;
+    END IF;
+    fresh := tasklock.next_token();
+    INSERT INTO tasklock.entry VALUES (a_key, held.ticket, held.floor, fresh, a_lease_id, 0, now, now, ends, a_inbox, a_owner, held.keep);
+    RETURN fresh;
+END $$;
+
 -- For operators: ends the leases of a lock, or only the lease with the ID a_seen. The former holders are notified.
 CREATE OR REPLACE FUNCTION tasklock.revoke(a_key text, a_seen uuid DEFAULT NULL) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
     held    tasklock.entry;
     revoked boolean := false;
 BEGIN
+    PERFORM tasklock.begin_step(a_key); -- a transfer could otherwise replace the lease that this loop has found
     FOR held IN SELECT * FROM tasklock.entry WHERE key = a_key AND token IS NOT NULL AND expires > clock_timestamp()
                    AND lease_id = coalesce(a_seen, lease_id) ORDER BY ticket LOOP
         IF tasklock.release(a_key, held.lease_id, false) THEN
@@ -759,7 +798,7 @@ END $$;
 FOR routine IN SELECT oid FROM pg_proc WHERE pronamespace = 'tasklock'::regnamespace
                AND proname IN ('acquire', 'acquire_all', 'batch', 'renew', 'release', 'revoke', 'inspect', 'list', 'get_value',
                                'set_value', 'renew_with_value', 'sweep', 'check', 'renew_grants', 'renew_grant_with_value',
-                               'release_grant') LOOP
+                               'release_grant', 'transfer') LOOP
     EXECUTE format('ALTER FUNCTION %s SECURITY DEFINER SET search_path = pg_catalog, pg_temp', routine);
     EXECUTE format('ALTER FUNCTION %s SET enable_seqscan = off', routine);
     EXECUTE format('ALTER FUNCTION %s SET enable_bitmapscan = off', routine);

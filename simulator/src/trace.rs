@@ -66,6 +66,7 @@ pub(crate) fn input(input: &Input, clock: Clock) -> String {
         }
         Input::Cancelled(task) => format!("{} is cancelled", task_name(*task)),
         Input::Done(task) => format!("{} is done", task_name(*task)),
+        Input::Disown(task) => format!("{} parks its lock", task_name(*task)),
         Input::Extend { task, change: Change::Ttl(ttl) } => {
             format!("{} extends its lease to {ttl:?}", task_name(*task))
         }

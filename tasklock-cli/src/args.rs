@@ -31,6 +31,19 @@ The exit status is that of the child process, or one of these:
   126  the program is not executable
   127  the program does not exist";
 
+/// Ends the long help and the manual page of each command for tickets.
+const TICKETS: &str = "\
+Example:
+  T=$(tasklock acquire deploy --ttl 1h --name 'release 42')
+  tasklock run deploy --ticket \"$T\" -- ./deploy.sh
+  tasklock release deploy --ticket \"$T\"
+
+The exit status is 0, or one of these:
+   64  the arguments or settings are wrong, or the store has no tickets
+   69  the store failed, or did not answer
+   75  the lock was held, or the ticket is in use
+   79  the ticket has ended; `release` then gives 0";
+
 fn with_reference(example: &str) -> String {
     format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
 }
@@ -81,6 +94,15 @@ pub(crate) enum Task {
     /// Run one child process per shard, and spread the shards over all machines
     #[command(after_long_help = with_reference("shards outbox --count 16 -- ./drain"))]
     Shards(Shards),
+    /// Acquire a lock that stays taken after this command, and print its ticket
+    #[command(after_long_help = TICKETS)]
+    Acquire(Acquire),
+    /// Let the ttl of a ticket begin anew
+    #[command(after_long_help = TICKETS)]
+    Renew(Ticketed),
+    /// Release the lock of a ticket
+    #[command(after_long_help = TICKETS)]
+    Release(Ticketed),
     /// In a locked script, start a daemon that keeps running when tasklock ends the script
     Spare {
         /// The program that starts the daemon, and its arguments, optionally after `--`
@@ -152,10 +174,39 @@ pub(crate) struct Run {
     /// Use a semaphore: N holders can run concurrently. Give all of them the same N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
+    /// Resume the lock of this ticket from `tasklock acquire`, and park it again afterwards. Status 75: the ticket is in use, and
+    /// --wait is missing or over. Status 79: it has ended
+    #[arg(long, value_name = "TICKET", conflicts_with_all = ["shared", "permits", "name"])]
+    pub(crate) ticket: Option<String>,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
     pub(crate) guarded: Guarded,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Acquire {
+    /// Key of the lock
+    pub(crate) key: String,
+    /// How long the lock stays taken after each use of the ticket: up to 24h, or `never`
+    #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
+    pub(crate) ttl: Ttl,
+    /// The message that waiters and `tasklock who` show. Default: tasklock@HOST:PID
+    #[arg(long, value_name = "TEXT", value_parser = parse_name)]
+    pub(crate) name: Option<String>,
+    #[command(flatten)]
+    pub(crate) wait: Wait,
+}
+
+/// A parked lock.
+#[derive(Args, Debug)]
+pub(crate) struct Ticketed {
+    /// Key of the lock
+    pub(crate) key: String,
+    /// The ticket that `tasklock acquire` has printed
+    // Not parsed here, because the parser would repeat a damaged ticket in its message.
+    #[arg(long, value_name = "TICKET")]
+    pub(crate) ticket: String,
 }
 
 #[derive(Args, Debug)]
@@ -408,6 +459,16 @@ impl Task {
             | Task::Schedule(Schedule { key, guarded, .. })
             | Task::Shards(Shards { key, guarded, .. })
             | Task::Leader(Leader { key, guarded }) => Some((key, guarded)),
+            _ => None,
+        }
+    }
+
+    /// Returns what to do if the lock is held, if this task waits for it by default. A ticket in use is awaited only with `--wait`.
+    pub(crate) fn wait(&mut self) -> Option<&mut Wait> {
+        match self {
+            Task::Run(Run { wait, ticket: None, .. })
+            | Task::Once(Once { wait, .. })
+            | Task::Acquire(Acquire { wait, .. }) => Some(wait),
             _ => None,
         }
     }

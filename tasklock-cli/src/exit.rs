@@ -8,7 +8,9 @@ use tasklock::LockError;
 pub(crate) const STORE: u8 = 69;
 /// The arguments are wrong (`EX_USAGE`).
 pub(crate) const USAGE: u8 = 64;
-/// The lock was lost while the command ran.
+/// The lock is held, or the ticket is in use (`EX_TEMPFAIL`).
+pub(crate) const HELD: u8 = 75;
+/// The lock was lost while the command ran, or the ticket has ended.
 pub(crate) const LOST: u8 = 79;
 /// The command was ended after `--max-hold`. `timeout` has this status, too.
 pub(crate) const TOO_LONG: u8 = 124;
@@ -57,7 +59,7 @@ impl From<LockError> for Failure {
     fn from(error: LockError) -> Self {
         let code = match &error {
             LockError::Backend(_) => STORE,
-            LockError::Lost { .. } => LOST,
+            LockError::Lost { .. } | LockError::TicketEnded { .. } => LOST,
             _ => USAGE,
         };
         let message = match &error {

@@ -4,8 +4,8 @@ use std::{sync::OnceLock, time::Duration};
 
 use tasklock::{
     __private::jobs::{RetryRule, run_leader},
-    LockError, Locker, OnLost, ReleaseMode, Wait,
-    locks::Term,
+    Guard, LockError, Locker, OnLost, ReleaseMode, Wait,
+    locks::{KeyLock, Term},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -28,19 +28,22 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
         None if run.shared => (lock.rw(&run.key).reader(), must_not_wait(lock, &run.key, wait, None).await),
         None => (lock.key(&run.key), check_parents(lock, &run.key, wait).await.map(|()| false)?),
     };
-    let key = key.ttl(Limits::of(&run.guarded).ttl).wait(if is_nested { Wait::Try } else { wait }).take_over(true);
-    let failure = |error: LockError| match error.is_contended() {
-        true if is_nested => never_free(&run.key),
-        true => run.wait.conflict(error),
-        false => error.into(),
+    let key = key.ttl(Limits::of(&run.guarded).ttl).wait(if is_nested { Wait::Try } else { wait });
+    let failure = |error: LockError| {
+        if is_nested && error.is_contended() { never_free(&run.key) } else { run.wait.failure(error) }
     };
-    let warn = |text| say!("warning: {:?}: {text}", run.key);
-    let mut retries = RetryRule::at_start(&warn).for_outage(run.wait.patience()).announcing(&announce);
-    let guard = retries.acquire(&key).await.map_err(failure)?;
+    let guard = acquire(key, &run.key, &run.wait).await.map_err(failure)?;
     if verbose {
         say!("has {:?} with token {}", run.key, guard.fencing_token());
     }
     Ok(status(link.run(&run.guarded, guard.lease(), None).await?, link))
+}
+
+/// Acquires a lock, and outlasts an outage for as long as the command may wait.
+pub(crate) async fn acquire(lock: KeyLock, key: &str, wait: &args::Wait) -> Result<Guard, LockError> {
+    let warn = |text| say!("warning: {key:?}: {text}");
+    let mut retries = RetryRule::at_start(&warn).for_outage(wait.patience()).announcing(&announce);
+    retries.acquire(&lock.take_over(true)).await
 }
 
 /// `tasklock leader`.
@@ -69,7 +72,7 @@ pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verb
     ending.into_inner().unwrap_or_else(|| Err(LockError::ShutDown.into()))
 }
 
-fn status(outcome: Outcome, link: &Link) -> u8 {
+pub(crate) fn status(outcome: Outcome, link: &Link) -> u8 {
     match outcome {
         Outcome::Status(status) => status,
         Outcome::TooLong => TOO_LONG,
@@ -90,6 +93,11 @@ impl args::Wait {
 
     pub(crate) fn limit(&self) -> Wait {
         if self.r#try { Wait::Try } else { self.wait.unwrap_or(Wait::Forever) }
+    }
+
+    /// The failure of an acquisition.
+    pub(crate) fn failure(&self, error: LockError) -> Failure {
+        if error.is_contended() { self.conflict(error) } else { error.into() }
     }
 
     pub(crate) fn conflict(&self, message: impl std::fmt::Display) -> Failure {

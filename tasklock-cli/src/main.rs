@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `args` | the arguments |
 //! | `guarded` | runs a command under a lock: `run` and `leader` |
+//! | `tickets` | locks that outlive the command: `acquire`, `renew`, `release` and `run --ticket` |
 //! | `jobs` | runs a command once for each tick: `once` and `schedule` |
 //! | `input` | gives a retry the same standard input |
 //! | `shards` | runs one command for each shard of this machine: `shards` |
@@ -56,6 +57,7 @@ mod sweep;
 mod table;
 mod terminal;
 mod tick;
+mod tickets;
 mod warnings;
 
 use std::{
@@ -64,12 +66,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use clap::Parser as _;
+use clap::{Parser as _, error::ContextKind};
 use tasklock::{__private::with_owner, LockError, Locker, locks::Cron};
 use tokio::select;
 
 use crate::{
-    args::{Cli, Guarded, Task},
+    args::{Cli, Guarded, Run, Task},
     exit::{Failure, USAGE},
     supervisor::{Deferred, Link, Signals, Supervisor, first_process},
 };
@@ -102,6 +104,21 @@ fn print_without_addresses(error: &clap::Error) {
     }
 }
 
+/// Other tools have the commands `lock` and `unlock`.
+fn hint_for(error: &clap::Error) -> Option<&'static str> {
+    Some(match error.get(ContextKind::InvalidSubcommand)?.to_string().as_str() {
+        "lock" => {
+            "there is no command `lock`: `tasklock run KEY -- CMD` locks while a program runs, and `tasklock acquire KEY --ttl 1h` \
+             until you release its ticket"
+        }
+        "unlock" => {
+            "there is no command `unlock`: `tasklock release KEY --ticket TICKET` ends your own lock, and `tasklock break KEY` that \
+             of any holder"
+        }
+        _ => return None,
+    })
+}
+
 /// In `once --every 1d -- nice backup`, the key is `nice`. All such lines would be one job, and only one of them would run.
 fn warn_of_forgotten_key(key: &str, guarded: &Guarded) {
     let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
@@ -122,7 +139,10 @@ async fn perform(deferred: Deferred) -> Result<u8, Failure> {
         Ok(cli) => cli,
         Err(error) => {
             drop(deferred);
-            print_without_addresses(&error);
+            match hint_for(&error) {
+                Some(hint) => say!("{hint}"),
+                None => print_without_addresses(&error),
+            }
             return Ok(if error.use_stderr() { USAGE } else { 0 });
         }
     };
@@ -176,6 +196,10 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
         guarded.store.clone_from(&cli.url);
         awaited = cli.verbose.then(|| key.to_owned());
     }
+    if let Task::Acquire(wanted) = &cli.task {
+        lock = with_owner(&lock, holders::this(wanted.name.as_deref(), None));
+        awaited = cli.verbose.then(|| wanted.key.clone());
+    }
     if let Task::Shards(wanted) = &cli.task {
         let ended = shards::run(&lock, wanted, supervisor.signals(), cli.verbose).await;
         store::leave(&lock).await;
@@ -194,7 +218,13 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
 /// `due` is the tick of `once`, or the start of `schedule`.
 async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Result<u8, Failure> {
     match &cli.task {
-        Task::Run(run) => guarded::run(lock, run, link, cli.verbose).await,
+        Task::Run(run) => match &run.ticket {
+            Some(ticket) => tickets::run(lock, run, ticket, link, cli.verbose).await,
+            None => guarded::run(lock, run, link, cli.verbose).await,
+        },
+        Task::Acquire(wanted) => tickets::acquire_and_park(lock, wanted, cli.verbose).await,
+        Task::Renew(ticketed) => tickets::renew(lock, ticketed).await,
+        Task::Release(ticketed) => tickets::release(lock, ticketed).await,
         Task::Once(once) => jobs::once(lock, once, due, link, cli.verbose).await,
         Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, link, cli.verbose).await,
         Task::Leader(leader) => guarded::lead(lock, leader, link, cli.verbose).await,
@@ -225,7 +255,10 @@ impl Task {
     /// How long to wait for a store that fails.
     fn patience(&self) -> Duration {
         match self {
+            // A parked lock waits for its next step, so a short outage should not fail that step.
+            Task::Run(Run { ticket: Some(_), .. }) | Task::Renew(_) | Task::Release(_) => Duration::from_secs(10),
             Task::Run(run) => run.wait.patience(),
+            Task::Acquire(acquire) => acquire.wait.patience(),
             Task::Once(once) => once.wait.patience(),
             Task::Leader(_) | Task::Schedule(_) | Task::Shards(_) => Duration::MAX,
             _ => Duration::ZERO,

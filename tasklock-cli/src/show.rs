@@ -146,6 +146,7 @@ pub(crate) fn holder_object(holder: &Holder) -> Value {
         "expires_in_ms": holder.remaining.map(ms),
         "overdue": holder.overdue,
         "permits": permits,
+        "parked": holder.owner.is_parked(),
     })
 }
 
@@ -160,9 +161,14 @@ fn table(locks: &[(Key, LockState)]) -> String {
         let mut add =
             |held, expires, holder| table.add([key.name().to_owned(), held, expires, waiting.clone(), holder], []);
         for holder in state.holders() {
-            // For an overdue holder, `remaining` is the time that this process would have to observe it, and not an expiry.
-            let expires = if holder.overdue { "overdue".to_owned() } else { time(holder.remaining) };
-            add(time(holder.held), expires, holder.owner.name().to_owned());
+            let expires = match holder.remaining {
+                None if holder.owner.is_parked_for_ever() => "never".to_owned(),
+                // Then `remaining` is the time that this process would have to observe the holder, and not an expiry.
+                _ if holder.overdue => "overdue".to_owned(),
+                remaining => time(remaining),
+            };
+            let state = if holder.owner.is_parked() { "parked: " } else { "" };
+            add(time(holder.held), expires, format!("{state}{}", holder.owner.name()));
         }
         if state.is_free() {
             add("-".to_owned(), "-".to_owned(), "free".to_owned());

@@ -15,7 +15,7 @@ use tasklock::{
 use tokio::time::timeout;
 
 use crate::{
-    args::{Cli, Once, Run, Task, parse_ttl, parse_wait},
+    args::{Cli, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
 };
 
@@ -59,15 +59,19 @@ pub(crate) async fn leave(lock: &Locker) {
 pub(crate) fn complete(cli: &mut Cli) {
     // `connect` reports an invalid address or value.
     let Ok((address, _)) = address(cli) else { return };
-    let Some((_, guarded)) = cli.task.guarded() else { return };
+    if cli.task.guarded().is_none() && cli.task.wait().is_none() {
+        return;
+    }
     let (default_wait, default_ttl) = times_in_environment().unwrap_or_else(|error| {
         if cli.url.is_some() {
             say!("warning: {error}; tasklock ignores the defaults in the environment");
         }
         (None, None)
     });
-    guarded.ttl = guarded.ttl.or_else(|| parse_ttl(address.peek("ttl")?).ok()).or(default_ttl.map(Into::into));
-    if let Task::Run(Run { wait, .. }) | Task::Once(Once { wait, .. }) = &mut cli.task {
+    if let Some((_, guarded)) = cli.task.guarded() {
+        guarded.ttl = guarded.ttl.or_else(|| parse_ttl(address.peek("ttl")?).ok()).or(default_ttl.map(Into::into));
+    }
+    if let Some(wait) = cli.task.wait() {
         wait.wait = wait.wait.or_else(|| parse_wait(address.peek("wait")?).ok()).or(default_wait.map(Into::into));
     }
 }

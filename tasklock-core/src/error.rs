@@ -20,6 +20,8 @@ pub(crate) mod missing {
     pub(crate) const LIST: &str = "a list of its locks";
     pub(crate) const DOWNGRADE: &str = "a downgrade of a semaphore or a pool";
     pub(crate) const VALUE_OF_MEMBER: &str = "a value beside a member of a pool";
+    pub(crate) const TICKETS: &str = "tickets";
+    pub(crate) const SHARED_TICKET: &str = "a ticket for a lock with several holders or guards";
 }
 
 /// Names the nearest thing that works.
@@ -34,6 +36,11 @@ fn instead(what: &str) -> &'static str {
         missing::LIST => "use `inspect_all` with the keys that you know, or choose another store",
         missing::DOWNGRADE => "only the writer of `rw` can become a reader",
         missing::VALUE_OF_MEMBER => "use `Locker::value` with a key of its own",
+        missing::TICKETS => {
+            "choose Redis without a quorum, PostgreSQL from revision 5 of its schema (`tasklock schema --apply`), DynamoDB, \
+             Kubernetes, S3, MySQL or etcd"
+        }
+        missing::SHARED_TICKET => "park the only guard of an exclusive lock",
         _ => "choose another store",
     }
 }
@@ -139,6 +146,16 @@ pub enum LockError {
         /// The asynchronous call to use instead.
         instead: &'static str,
     },
+    /// The [ticket](crate::Ticket) does not have this lock, and never gets it back.
+    #[error("the ticket for {:?} has ended: it has expired, was released or broken, or belongs to another lock", key.name())]
+    #[non_exhaustive]
+    TicketEnded {
+        /// The lock.
+        key: Key,
+    },
+    /// The text is no ticket.
+    #[error(transparent)]
+    InvalidTicket(#[from] InvalidTicket),
 }
 
 impl LockError {
@@ -194,6 +211,11 @@ impl LockError {
         self
     }
 
+    /// Whether the failed call may have taken effect at the store.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        matches!(self, LockError::Backend(error) if error.applied() == Applied::Unknown)
+    }
+
     pub(crate) fn has_overdue_holder(&self) -> bool {
         self.holder().is_some_and(|holder| holder.overdue)
     }
@@ -220,6 +242,15 @@ impl InvalidUrl {
     pub fn new(url: impl Into<String>, reason: impl Into<String>) -> Self {
         InvalidUrl { url: url.into(), reason: reason.into() }
     }
+}
+
+/// A text is no [`Ticket`](crate::Ticket). The message does not show the text, which may be a ticket with a typing error.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "this text of {bytes} bytes is no ticket: pass the ticket unchanged; it has 32 hexadecimal digits, `-` and its ttl"
+)]
+pub struct InvalidTicket {
+    pub(crate) bytes: usize,
 }
 
 /// A call to the store that failed. Core repeats the call, or not, according to [`is_retryable`](BackendError::is_retryable) and

@@ -26,6 +26,12 @@ struct Details {
     application: String,
 }
 
+/// The `application` of a ticket's lease is one of these words, followed by the ticket. Released clients show it as any other.
+pub(crate) const PARKED: &str = "ticket:parked:";
+pub(crate) const RESUMED: &str = "ticket:resumed:";
+/// The end of a ticket without expiry.
+pub(crate) const NEVER: &str = "-never";
+
 static PROCESS: LazyLock<Details> = LazyLock::new(|| {
     let executable = std::env::current_exe().ok();
     let application = executable
@@ -85,6 +91,19 @@ impl Owner {
         &self.details().application
     }
 
+    /// Whether the lock is [parked](crate::Guard::park), so that no process renews it. The name is then the message of the lock.
+    #[must_use]
+    pub fn is_parked(&self) -> bool {
+        self.application().starts_with(PARKED)
+    }
+
+    /// Whether the lock is parked under a ticket without expiry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_parked_for_ever(&self) -> bool {
+        self.is_parked() && self.application().ends_with(NEVER)
+    }
+
     /// Returns the same process with another name.
     pub(crate) fn renamed(&self, name: impl Into<String>) -> Self {
         Owner(Some(Arc::new(Details { name: name.into(), ..self.details().clone() })))
@@ -113,11 +132,14 @@ impl fmt::Display for Owner {
 impl fmt::Debug for Owner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Details { name, host, pid, application } = self.details();
+        // Errors contain their holder, and reach logs. A ticket must not.
+        let application =
+            [PARKED, RESUMED].into_iter().find(|state| application.starts_with(state)).unwrap_or(application);
         f.debug_struct("Owner")
             .field("name", name)
             .field("host", host)
             .field("pid", pid)
-            .field("application", application)
+            .field("application", &application)
             .finish()
     }
 }
@@ -211,10 +233,14 @@ impl Holder {
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.owner)?;
-        if let Some(held) = self.held {
-            write!(f, " for {held:.1?}")?;
+        match self.held {
+            // Each heartbeat begins a new lease, so its age says little.
+            _ if self.owner.is_parked() => f.write_str(" (parked)")?,
+            Some(held) => write!(f, " for {held:.1?}")?,
+            None => {}
         }
         match self.remaining {
+            None if self.owner.is_parked_for_ever() => f.write_str(", without expiry"),
             Some(remaining) if self.overdue => write!(f, ", seems dead: replaced after a wait of {remaining:.1?}"),
             Some(remaining) => write!(f, ", {remaining:.1?} left unless renewed"),
             None => Ok(()),

@@ -13,8 +13,9 @@ use crate::error::LockError;
 /// |---|---|---|
 /// | 409 Conflict | another holder has the lock, and the call did not wait | yes |
 /// | 503 Service Unavailable | the wait timed out or ended a deadlock, the lock was lost, the store does not answer, or the locker is shut down | yes |
-/// | 400 Bad Request | the key is invalid | no |
+/// | 400 Bad Request | the key or the ticket is invalid | no |
 /// | 404 Not Found | the pool has no such member | no |
+/// | 410 Gone | the ticket has ended | no |
 /// | 500 Internal Server Error | wrong code or settings; the log has the error | no |
 ///
 /// `Retry-After` is one second, because most locks are released long before their leases would expire. The body contains neither
@@ -51,7 +52,7 @@ pub(crate) fn grpc_response(status: StatusCode, text: &'static str) -> Response<
 
     let code = match status {
         StatusCode::BAD_REQUEST => INVALID_ARGUMENT,
-        StatusCode::NOT_FOUND => NOT_FOUND,
+        StatusCode::NOT_FOUND | StatusCode::GONE => NOT_FOUND,
         StatusCode::PAYLOAD_TOO_LARGE => RESOURCE_EXHAUSTED,
         StatusCode::CONFLICT => ABORTED,
         StatusCode::SERVICE_UNAVAILABLE => UNAVAILABLE,
@@ -70,6 +71,8 @@ pub(crate) fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
     match error {
         LockError::Held { .. } => (StatusCode::CONFLICT, "locked"),
         LockError::InvalidKey(_) => (StatusCode::BAD_REQUEST, "not a name for a lock"),
+        LockError::InvalidTicket(_) => (StatusCode::BAD_REQUEST, "not a ticket"),
+        LockError::TicketEnded { .. } => (StatusCode::GONE, "the ticket has ended"),
         LockError::NoMember { .. } => (StatusCode::NOT_FOUND, "not a member of the pool"),
         LockError::ShutDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting down"),
         LockError::Timeout { .. } | LockError::Deadlock { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
@@ -113,6 +116,8 @@ mod tests {
         assert_eq!(answer(LockError::ShutDown), (503, Some("1".to_owned())));
         assert_eq!(answer(crate::key::name::InvalidKey::Empty.into()), (400, None));
         assert_eq!(answer(LockError::NoMember { pool: key.clone(), member: "x".into() }), (404, None));
+        assert_eq!(answer("x".parse::<crate::Ticket>().unwrap_err().into()), (400, None));
+        assert_eq!(answer(LockError::TicketEnded { key: key.clone() }), (410, None));
         assert_eq!(answer(BackendError::fatal("wrong password").into()), (500, None));
         assert_eq!(answer(LockError::WouldDeadlock { key }), (500, None));
     }

@@ -6,7 +6,7 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-/// Identifies one acquisition at the store: 128 random bits that are never used twice.
+/// Identifies one acquisition at the store: 128 bits that are never used twice. It is no secret, and the next one is easy to guess.
 ///
 /// Core chooses the lease ID before it sends the first request. The store keeps it with the lease, or with the waiter. A
 /// renewal or release takes effect only for this lease ID. So core can safely repeat these calls if the reply is lost.

@@ -59,6 +59,7 @@ mod retry;
 mod stripes;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod tickets;
 mod time_limits;
 mod token;
 #[cfg(feature = "tower")]
@@ -85,6 +86,7 @@ pub use crate::{
     options::{Fairness, OnDeadlock, OnLost, ReleaseMode, Renew, Ttl, Wait},
     report::observer::{Observed, Observer},
     retry::RetryPolicy,
+    tickets::ticket::Ticket,
     token::{Fence, FencingToken},
 };
 
@@ -125,7 +127,7 @@ pub mod auth {
 /// The details of a [`LockError`].
 pub mod errors {
     pub use crate::{
-        error::{InvalidOption, InvalidUrl},
+        error::{InvalidOption, InvalidTicket, InvalidUrl},
         key::name::InvalidKey,
         token::StaleToken,
     };

@@ -65,6 +65,11 @@ pub fn with_owner(locker: &Locker, owner: crate::holder::Owner) -> Locker {
     locker.with_owner(owner)
 }
 
+/// Fails if the store cannot park a lock under this ticket. The CLI checks that before it waits for the lock.
+pub fn check_ticket(locker: &Locker, ticket: &crate::tickets::ticket::Ticket) -> Result<(), LockError> {
+    crate::tickets::calls::check_store(locker.driver(), ticket)
+}
+
 /// The variable `IS_DEBUG`.
 pub fn log_events(builder: LockerBuilder) -> LockerBuilder {
     builder.log_events()

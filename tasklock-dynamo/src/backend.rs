@@ -12,7 +12,7 @@ use tasklock_core::{
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup,
         Claim, Expiry, Extensions, Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke,
-        StepResult, ValueChange, ValueStore,
+        StepResult, Transfer, TransferReply, ValueChange, ValueStore,
     },
     inspect::LockState,
     keys::Key,
@@ -165,12 +165,19 @@ impl AsyncLock for DynamoLock {
             .with_values(self)
             .with_list(self)
             .with_checkup(self)
+            .with_transfer(self)
     }
 }
 
 impl Revoke for DynamoLock {
     fn revoke<'a>(&'a self, key: &'a Key, seen: Option<LeaseId>) -> BoxFuture<'a, StepResult<bool>> {
         Box::pin(async move { self.locks.revoke(key, seen).await.map_err(|error| self.backend_error(error)) })
+    }
+}
+
+impl Transfer for DynamoLock {
+    fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
+        Box::pin(async move { self.locks.transfer(from, to).await.map_err(|error| self.backend_error(error)) })
     }
 }
 

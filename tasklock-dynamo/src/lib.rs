@@ -13,7 +13,7 @@
 //! | `tok` (N) | last fencing token |
 //! | `gone`, `gone_before` (SS) | withdrawn lease IDs: those of the quarter-hour `gone_at`, and earlier ones |
 //! | `gone_at` (N) | quarter-hour of the last withdrawal |
-//! | `holder` (M) | name, host, pid, application and time of the last holder, for operators |
+//! | `holder` (M) | name, host, pid, application and time of the last holder; after a transfer also a note `nt`, as for a member below |
 //! | `fmt` (N) | format: 1 |
 //! | `purge_at` (N) | time of deletion by DynamoDB: 30 days after the last use; the year 9999 if the lease never expires |
 //!
@@ -65,6 +65,9 @@
 //!    write requires that `rev` has not changed since the read. Otherwise, the client repeats both.
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
+//! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are unchanged. The write sets
+//!     `own`, `ld` and `holder`, and raises `hb` and `tok`. Its note has the new `hb` as `b`, and ends the lease by rule 3 of notes below.
+//!     Clients before 0.1.2 ignore that note, and observe a parked lock for its whole ttl.
 //!
 //! A member of a group chooses its write by the last item that its client has seen. A refusal returns the item, and it chooses again.
 //!
@@ -98,6 +101,7 @@
 //! | the same as a member of a group | 1 write each; 2 or more if another client has changed the group |
 //! | note silent members | 1 write for 25 members, once for each silence |
 //! | poll a lock of another process | 1 read; the first attempt is a rejected write |
+//! | transfer | 1 read, 1 write |
 //! | withdraw | 1 to 3 writes |
 //! | acquire *n* locks together | *n* writes at double price, *n* reads |
 //! | read a value | 1 read |

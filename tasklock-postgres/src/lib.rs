@@ -40,6 +40,8 @@
 //!     ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements add these rules to the old functions.
 //!     There, only two things remain: a renewal can extend a second grant of its lease ID until the release, and a late try can
 //!     cost a waiter its position.
+//! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. Like a grant, it does not pass the row lock
+//!     of a check. It then keeps the old lease for 5 s, and the client tries again. Only revision 5 has this step.
 //!
 //! # Cost
 //!

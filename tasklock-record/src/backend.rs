@@ -16,8 +16,8 @@ use tasklock_core::{
     Fencing, Reach, Ttl,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions,
-        Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, ValueChange,
-        ValueStore, WaitReply, Withdrawn,
+        Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Transfer,
+        TransferReply, ValueChange, ValueStore, WaitReply, Withdrawn,
     },
     inspect::LockState,
     keys::Key,
@@ -160,6 +160,7 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
 
     fn extensions(&self) -> Extensions<'_> {
         let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self).with_checkup(self);
+        let extensions = extensions.with_transfer(self);
         if S::DELETES { extensions.with_sweep(self) } else { extensions }
     }
 }
@@ -167,6 +168,13 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
 impl<S: RecordStore> Revoke for RecordLock<S> {
     fn revoke<'a>(&'a self, key: &'a Key, seen: Option<LeaseId>) -> BoxFuture<'a, StepResult<bool>> {
         Box::pin(async move { self.writer.run(key.as_str(), move |draft| Ok(draft.revoke(seen))).await })
+    }
+}
+
+impl<S: RecordStore> Transfer for RecordLock<S> {
+    fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
+        let (old, new) = (from.clone(), to.clone());
+        Box::pin(async move { self.writer.run(from.key.as_str(), move |draft| Ok(draft.transfer(&old, &new))).await })
     }
 }
 

@@ -44,7 +44,7 @@
 //! | operation | requests |
 //! |---|---|
 //! | acquire a free lock | 1 write with a current cached record; otherwise 1 read more; for a new key 1 create more |
-//! | renew, release, set a value | 1 write, if no other process has written since |
+//! | renew, transfer, release, set a value | 1 write, if no other process has written since |
 //! | poll, inspect, read a value | 1 read |
 //!
 //! # Failure modes

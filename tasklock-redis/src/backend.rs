@@ -16,4 +16,5 @@ pub(crate) mod replies;
 mod revoke;
 mod several;
 mod sweep;
+mod transfer;
 mod values;

@@ -127,7 +127,7 @@ pub use tasklock_macros::{LockKey, synchronized};
 
 // What a lock gives, and what can go wrong.
 #[doc(inline)]
-pub use tasklock_core::{Fence, FencingToken, Guard, Lease, LockError, LossReason};
+pub use tasklock_core::{Fence, FencingToken, Guard, Lease, LockError, LossReason, Ticket};
 
 // Options and requirements.
 #[doc(inline)]

@@ -19,6 +19,7 @@ pub mod processes;
 pub mod race;
 pub mod shards;
 pub mod suites;
+pub mod tickets;
 
 use std::time::Duration;
 
@@ -80,6 +81,7 @@ macro_rules! shared_tests {
                 command::leader_passes_to_the_standby
                 command::doctor_finds_that_locks_work
                 command::sweep_leaves_a_held_lock
+                tickets::a_ticket_passes_through_shell_steps_or_is_refused
             }
             #[cfg(feature = "cli")]
             $crate::shared_tests! { @if [$processes $jobs] $server $type: command::schedule_runs_each_tick_once }
@@ -138,6 +140,11 @@ macro_rules! shared_tests {
         $crate::shared_tests! { @if [$processes $readers] $server $type:
             shards::shards_spread_over_the_living_processes
             command::a_killed_command_frees_its_permit
+        }
+        // The stores with a ttl and values are those with tickets.
+        $crate::shared_tests! { @if [$processes $ttl $jobs] $server $type:
+            tickets::twenty_processes_resume_one_ticket
+            tickets::heartbeats_of_many_clients_cause_no_loss
         }
         $crate::shared_tests! { @if [$processes $ttl] $server $type: processes::a_fenced_database_loses_no_update }
         $crate::shared_tests! { @if [$processes $queue] $server $type:

@@ -4,6 +4,10 @@
 #[doc = include_str!("../../../docs/operations.md")]
 pub mod operations {}
 
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/tickets.md")]
+pub mod tickets {}
+
 #[cfg(all(doctest, unix, feature = "tower-tests"))]
 #[doc = include_str!("../../../docs/production.md")]
 pub mod production {}

@@ -10,7 +10,7 @@ use super::documents::{root, rust_files};
 
 /// The modules of the core. Each module imports only from modules before it.
 const CORE: &str = "workers mutex ending key token replay clock stripes lease_id mode escape holder error http retry connect options \
-                    part time_limits report backend engine driver memory locker locks jobs race tower blocking testing private";
+                    part time_limits report backend engine driver memory locker locks tickets jobs race tower blocking testing private";
 
 /// Every other published crate is the backend of a store.
 const WITHOUT_STORE: [&str; 6] =
@@ -94,8 +94,10 @@ fn between_modules(files: &Imports) -> Imports {
     let module = |file: &str| file.split(['/', '.']).next().expect("a module").to_owned();
     let mut modules = Imports::new();
     for (file, imports) in files {
-        // The public paths of jobs begin with `locks`.
-        let imports = imports.iter().filter(|import| !(file == "locks/mod.rs" && import.starts_with("jobs/")));
+        // The public paths of jobs and tickets begin with `locks`.
+        let is_export =
+            |import: &str| file == "locks/mod.rs" && ["jobs/", "tickets/"].iter().any(|it| import.starts_with(it));
+        let imports = imports.iter().filter(|import| !is_export(import));
         let others = imports.map(|import| module(import)).filter(|other| *other != module(file));
         modules.entry(module(file)).or_default().extend(others);
     }

@@ -100,7 +100,9 @@ impl World {
                 let states: Vec<_> = self.processes[process].states.keys().copied().collect();
                 states.into_iter().try_for_each(|state| self.step(process, state, input.clone()))
             }
-            Input::Acquire(_) | Input::Attempted { .. } | Input::Wake => unreachable!("not scheduled"),
+            Input::Acquire(_) | Input::Attempted { .. } | Input::Disown(_) | Input::Wake => {
+                unreachable!("not scheduled")
+            }
             Input::Admitted { .. } | Input::Outage { .. } | Input::Slow { .. } => {
                 unreachable!("all attempts are admitted")
             }

@@ -22,6 +22,7 @@ mod show;
 mod spare;
 mod sweep;
 mod terminal;
+mod tickets;
 mod usage;
 mod watcher;
 

@@ -12,6 +12,7 @@ use super::{
         WaitReply,
     },
     sweep::Sweep,
+    transfer::Transfer,
     value_store::ValueStore,
 };
 use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
@@ -33,7 +34,7 @@ use crate::{holder::LockState, key::name::Key, lease_id::LeaseId};
 ///
 /// What the store grants is a *lease*: ownership that ends by itself if the holder dies. [`Expiry`] says when.
 ///
-/// Each lease has a random [`LeaseId`], which core creates before the first request. All four steps use it, and the store keeps
+/// Each lease has a unique [`LeaseId`], which core creates before the first request. All four steps use it, and the store keeps
 /// it with the lease. If the backend declares [`fair`](Capabilities::fair) and
 /// [`reserves_tokens`](Capabilities::reserves_tokens), a process may pass its lease to its next waiting task. The lease then
 /// keeps its ID, and the store receives no release.
@@ -243,6 +244,8 @@ pub struct Extensions<'a> {
     pub checkup: Option<&'a dyn Checkup>,
     /// For `Locker::sweep`: deletes idle records.
     pub sweep: Option<&'a dyn Sweep>,
+    /// For `Guard::park` and `Locker::ticket`: passes a lock to another lease ID.
+    pub transfer: Option<&'a dyn Transfer>,
 }
 
 impl<'a> Extensions<'a> {
@@ -292,6 +295,13 @@ impl<'a> Extensions<'a> {
     #[must_use]
     pub fn with_sweep(mut self, power: &'a dyn Sweep) -> Self {
         self.sweep = Some(power);
+        self
+    }
+
+    /// Adds [`Transfer`].
+    #[must_use]
+    pub fn with_transfer(mut self, power: &'a dyn Transfer) -> Self {
+        self.transfer = Some(power);
         self
     }
 }

@@ -9,6 +9,7 @@ pub(crate) mod losses;
 pub(crate) mod pool_store;
 pub(crate) mod request;
 pub(crate) mod sweep;
+pub(crate) mod transfer;
 pub(crate) mod value_store;
 pub(crate) mod withdrawn;
 
@@ -24,6 +25,7 @@ pub use self::{
         ReservedTokens, StepResult, Validity, WaitReply,
     },
     sweep::Sweep,
+    transfer::{Transfer, TransferReply},
     value_store::{ValueChange, ValueStore},
     withdrawn::Withdrawn,
 };

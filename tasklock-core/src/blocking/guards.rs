@@ -8,7 +8,7 @@ use super::{
     background::Background,
     block_on::{block_on, may_block},
 };
-use crate::{ending::ReleaseOutcome, error::LockError, locker::lease::Lease, locks};
+use crate::{ending::ReleaseOutcome, error::LockError, locker::lease::Lease, locks, tickets::ticket::Ticket};
 
 macro_rules! guard {
     ($(#[$doc:meta])* $name:ident of $guard:ty, $view:ty, $shown:expr, $outcome:ty) => {
@@ -90,6 +90,20 @@ guard! {
     /// One of the guards that an owner has on a reentrant lock. The last one releases the lock. The release of any other one
     /// returns `None`.
     ReentrantGuard of locks::ReentrantGuard, locks::ReentrantGuard, std::convert::identity, Option<ReleaseOutcome>
+}
+
+impl Guard {
+    /// Leaves the lock taken under a new ticket, even if this process ends: see [`Guard::park`](crate::Guard::park).
+    ///
+    /// # Errors
+    ///
+    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the lock is released
+    /// in the background.
+    pub fn park(self, ticket: &Ticket, message: impl Into<String> + Send) -> Result<(), LockError> {
+        may_block("guard.park(ticket, message)")?;
+        let _until_done = self.runtime;
+        block_on(&self.handle, self.guard.park(ticket, message))
+    }
 }
 
 impl Guards {

@@ -16,6 +16,7 @@ mod background;
 mod block_on;
 mod guards;
 mod locks;
+mod tickets;
 
 use std::{future::Future, sync::Arc};
 
@@ -27,8 +28,9 @@ use self::{
 pub use self::{
     guards::{Guard, Guards, ReentrantGuard},
     locks::{AllKeys, AnyKey, KeyLock, LockValue, Pool, PoolMember, ReentrantKey, RwKey},
+    tickets::{ParkedLock, ResumedGuard},
 };
-use crate::{error::LockError, key::name::IntoKey};
+use crate::{error::LockError, key::name::IntoKey, tickets::ticket::Ticket};
 
 /// A [`crate::Locker`] for synchronous code. Cheap to clone.
 ///
@@ -140,6 +142,11 @@ impl Locker {
     /// Returns the value beside the lock of `key`: see [`crate::Locker::value`].
     pub fn value(&self, key: impl IntoKey) -> LockValue {
         LockValue::new(self.locker.value(key), self.runtime.clone())
+    }
+
+    /// Returns the lock that was parked on `key` under `ticket`: see [`crate::Locker::ticket`].
+    pub fn ticket(&self, key: impl IntoKey, ticket: &Ticket) -> ParkedLock {
+        ParkedLock { lock: self.locker.ticket(key, ticket), runtime: self.runtime.clone() }
     }
 
     /// Returns the pool `name`: see [`crate::Locker::pool`].

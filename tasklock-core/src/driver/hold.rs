@@ -89,6 +89,10 @@ impl Hold {
         &self.options.owner
     }
 
+    pub(crate) fn patience(&self) -> Duration {
+        self.options.patience
+    }
+
     pub(crate) fn member(&self) -> Option<&Member> {
         self.member.as_ref()
     }
@@ -134,6 +138,11 @@ impl Hold {
     /// Returns whether this was the last guard.
     pub(super) fn remove_guard(&self) -> bool {
         self.guards.fetch_sub(1, Ordering::AcqRel) == 1
+    }
+
+    /// Removes the guard, unless there are others. Returns whether it did.
+    pub(super) fn remove_only_guard(&self) -> bool {
+        self.guards.compare_exchange(1, 0, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     pub(crate) fn within_its_time(&self) -> bool {

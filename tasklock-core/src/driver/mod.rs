@@ -46,5 +46,6 @@ pub(crate) mod store;
 mod task_timers;
 mod tasks;
 mod timed_call;
+mod transfers;
 pub(crate) mod waiting;
 mod watchdog;

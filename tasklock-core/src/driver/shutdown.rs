@@ -5,7 +5,7 @@
 //! | 1/2 | holders have dropped their guards; detached bodies have ended, or lose their locks now |
 //! | 3/5 | these bodies are cancelled |
 //! | 4/5 | locks under a minimum hold that end with this process are released |
-//! | 9/10 | the store has confirmed the releases; other releases are abandoned |
+//! | 9/10 | the store has confirmed the releases and the parked locks; other calls are abandoned |
 //! | all | the backend is closed |
 //!
 //! If a locker is dropped without a shutdown, there is no time limit. tasklock repeats each release until its lease is over.
@@ -39,8 +39,8 @@ pub struct Drained {
     pub dropped: usize,
     /// The number of locks that were released before their minimum hold was over, because they end with this process.
     pub cut_short: usize,
-    /// The number of calls that the store had not confirmed at the time limit: releases, withdrawn attempts, and minimum holds
-    /// left to the store. Each of these locks may stay taken until its lease expires.
+    /// The number of calls that the store had not confirmed at the time limit: releases, withdrawn attempts, minimum holds
+    /// left to the store, and locks that were to be parked. Each of these locks may stay taken until its lease expires.
     pub unconfirmed: usize,
 }
 
@@ -65,6 +65,11 @@ impl Driver {
     /// Whether the runtime of the locker has ended.
     pub(crate) fn has_stopped(&self) -> bool {
         self.services.closing.has_stopped()
+    }
+
+    /// Whether no call may follow, not even one that ends a lease.
+    pub(crate) fn is_closed_for_calls(&self) -> bool {
+        self.services.closing.is_closed_for_calls()
     }
 
     /// Completes when the locker shuts down.
@@ -132,6 +137,8 @@ impl Driver {
         if timeout_at(by(9), released).await.is_err() {
             self.services.closing.end();
             self.input_to_all(&Input::Abandon);
+            let in_background = self.services.closing.background.load(Ordering::Acquire);
+            self.services.closing.unconfirmed.fetch_add(in_background, Ordering::AcqRel);
             let backend = self.services.reporter.backend;
             let timeout = self.services.closing.time_limit;
             let unconfirmed = self.services.closing.unconfirmed.load(Ordering::Acquire);

@@ -205,6 +205,6 @@ pub(super) fn claim(key: &Key, call: &StoreCall) -> Claim {
     Claim { key, lease_id, mode, ttl, token, member, in_doubt, reserve }
 }
 
-fn ttl(ttl: Duration) -> Ttl {
+pub(super) fn ttl(ttl: Duration) -> Ttl {
     if ttl == Duration::MAX { Ttl::Never } else { Ttl::For(ttl) }
 }

@@ -40,12 +40,22 @@ impl Wanted<'_> {
     }
 }
 
-/// The first attempt, if it was made in one call for several keys.
+/// The first attempt, if it was made outside the engine.
 pub(crate) struct FirstAttempt {
     pub(crate) lease: LeaseId,
     pub(crate) sent: Mono,
     pub(crate) answer: Answer,
     pub(crate) in_doubt: bool,
+    pub(crate) source: Source,
+}
+
+/// The call that has made a first attempt.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// The engine receives the attempt even during a shutdown, to release its lease.
+    SeveralKeys,
+    /// A release would end the ticket, so a shutdown leaves the lease to the caller.
+    Transfer,
 }
 
 /// An acquisition after its first step.
@@ -66,8 +76,9 @@ impl Driver {
         let queue = options.queue_key(key);
         let mut followup = Followup::default();
         let (number, mut stripe) = self.stripes.numbered(&queue);
-        // A shutdown sets this mark before it locks the stripe. The engine still receives a finished attempt, to release its lease.
-        if attempt.is_none() && self.services.closing.is_closed() {
+        let needs_release = attempt.as_ref().is_some_and(|attempt| attempt.source == Source::SeveralKeys);
+        // A shutdown sets this mark before it locks the stripe.
+        if !needs_release && self.services.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { stripe: number as u16, slot: stripe.slot_for(&queue, key, self.strict) };
@@ -80,7 +91,7 @@ impl Driver {
         }
         let input = match attempt {
             None => Input::Acquire(waiter),
-            Some(FirstAttempt { lease, sent, answer, in_doubt }) => {
+            Some(FirstAttempt { lease, sent, answer, in_doubt, .. }) => {
                 Input::Attempted { waiter, lease, sent, answer, in_doubt }
             }
         };

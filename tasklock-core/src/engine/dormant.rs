@@ -5,10 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    ids::TaskId,
-    lease::{HeldBy, Phase, StoreLease},
-};
+use super::{ids::TaskId, lease::StoreLease};
 use crate::{clock::Mono, mode::Mode};
 
 #[derive(Debug, Default)]
@@ -26,14 +23,14 @@ impl Dormant {
 
     pub(super) fn insert(&mut self, lease: StoreLease) {
         let id = lease.id.as_u128();
-        self.holders.extend(holder(&lease).map(|task| (task, id)));
+        self.holders.extend(lease.task().map(|task| (task, id)));
         self.timers.insert((lease.wake_at(), id));
         self.leases.insert(id, lease);
     }
 
     pub(super) fn take(&mut self, id: u128) -> Option<StoreLease> {
         let lease = self.leases.remove(&id)?;
-        holder(&lease).and_then(|task| self.holders.remove(&task));
+        lease.task().and_then(|task| self.holders.remove(&task));
         self.timers.remove(&(lease.wake_at(), id));
         Some(lease)
     }
@@ -61,8 +58,4 @@ impl Dormant {
     pub(super) fn into_leases(self) -> impl Iterator<Item = StoreLease> {
         self.leases.into_values()
     }
-}
-
-fn holder(lease: &StoreLease) -> Option<TaskId> {
-    if let Phase::Held(HeldBy { task, .. }) | Phase::Lost { task, .. } = lease.phase { Some(task) } else { None }
 }

@@ -93,9 +93,9 @@ pub enum Effect {
     Extended { task: TaskId, result: Result<(), ExtendError> },
     /// The task has lost the lock. The process does not release the lease before the task is done, except after a maximum hold.
     Lost { task: TaskId, reason: LossReason },
-    /// The answer to [`Input::Done`](crate::engine::Input::Done), and to [`Input::Cancelled`](crate::engine::Input::Cancelled) if
-    /// the task does not wait any more: exactly one for each. After a failure, the
-    /// lease ends with its ttl.
+    /// The answer to [`Input::Done`](crate::engine::Input::Done) and [`Input::Disown`](crate::engine::Input::Disown), and to
+    /// [`Input::Cancelled`](crate::engine::Input::Cancelled) if the task does not wait any more: exactly one for each. After a failure,
+    /// the lease ends with its ttl.
     Released { task: TaskId, outcome: Result<ReleaseOutcome, Failure> },
     /// The store has not confirmed the end of this lease, which expires.
     Abandoned { lease: LeaseId, failure: Failure },

@@ -14,8 +14,8 @@ use crate::{
 pub enum Input {
     /// A task acquires the lock.
     Acquire(Waiter),
-    /// A task acquires the lock, and the driver has already made the first attempt, in one call for several keys. A grant
-    /// goes to this task and to no other waiter.
+    /// A task acquires the lock, and the driver has already made the first attempt, in one call for several keys or by a
+    /// transfer. A grant goes to this task and to no other waiter.
     Attempted {
         waiter: Waiter,
         lease: LeaseId,
@@ -28,6 +28,8 @@ pub enum Input {
     Cancelled(TaskId),
     /// A holder no longer needs the lock.
     Done(TaskId),
+    /// A holder takes its lease out of the engine, to transfer it. No renewal, hand-off or release follows.
+    Disown(TaskId),
     /// A holder renews its lease now, with this change.
     Extend { task: TaskId, change: Change },
     /// The runtime has not polled this waiter for long. Other waiters go first.

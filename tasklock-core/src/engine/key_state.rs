@@ -8,7 +8,7 @@ use super::{
     effect::{AcquireError, Context, Effect, ExtendError},
     ids::{CallId, TaskId},
     input::{Change, Input, Waiter},
-    lease::{HeldBy, Phase, StoreLease},
+    lease::{HeldBy, Phase, StoreLease, StoredGrant},
     policy::{LONGEST_TURN, TURN_PAUSE},
     wait_queue::WaitQueue,
 };
@@ -86,6 +86,7 @@ impl KeyState {
             }
             Input::Cancelled(task) => self.task_ended(cx, task, false),
             Input::Done(task) => self.task_ended(cx, task, true),
+            Input::Disown(task) => self.disown(cx, task),
             Input::Extend { task, change } => self.extend(cx, task, change),
             Input::Silent(task) => self.queue.set_silent(task),
             Input::Responsive(task) => self.queue.set_responsive(task),
@@ -132,6 +133,11 @@ impl KeyState {
             Phase::Held(HeldBy { task, .. }) => Some(task),
             _ => None,
         })
+    }
+
+    /// The grant under which this task holds the lock, or has lost it. After a hand-off, the task itself has a higher token.
+    pub fn grant_of(&self, task: TaskId) -> Option<StoredGrant> {
+        self.all_leases().find(|lease| lease.task() == Some(task)).map(StoreLease::stored_grant)
     }
 
     /// The lease IDs that the store may have.
@@ -181,7 +187,9 @@ impl KeyState {
         let Some(dormant) = &mut self.dormant else { return };
         self.leases.extend(match *input {
             Input::Recheck | Input::ShutDown { .. } | Input::Abandon => return self.recall_all(),
-            Input::Cancelled(task) | Input::Done(task) | Input::Extend { task, .. } => dormant.take_of(task),
+            Input::Cancelled(task) | Input::Done(task) | Input::Disown(task) | Input::Extend { task, .. } => {
+                dormant.take_of(task)
+            }
             Input::Answered(CallId { lease, .. }, _) | Input::RenewedLate { lease, .. } | Input::Lost(lease, _) => {
                 dormant.take(lease.as_u128())
             }
@@ -268,6 +276,14 @@ impl KeyState {
             // The lease has ended after the maximum hold.
             cx.released(Some(task), Ok(ReleaseOutcome::AlreadyLost));
         }
+    }
+
+    fn disown(&mut self, cx: &mut Context<'_>, task: TaskId) {
+        if let Some(lease) = self.leases.iter_mut().find(|lease| lease.task() == Some(task)) {
+            lease.end_extension(cx, Err(ExtendError::NotHeld));
+            lease.phase = Phase::Gone;
+        }
+        cx.released(Some(task), Ok(ReleaseOutcome::Released));
     }
 
     fn extend(&mut self, cx: &mut Context<'_>, task: TaskId, change: Change) {

@@ -70,6 +70,19 @@ pub(super) struct StoreLease {
     pub(super) patient_until: Mono,
 }
 
+/// What the store has of a lease that was granted.
+#[derive(Clone, Copy, Debug)]
+pub struct StoredGrant {
+    pub lease: LeaseId,
+    pub token: Option<FencingToken>,
+    /// Shared after a downgrade.
+    pub mode: Mode,
+    /// The longest ttl that the store may have.
+    pub ttl: Duration,
+    /// An attempt with this lease ID may still reach the store.
+    pub in_doubt: bool,
+}
+
 /// The attempts that found the lock held, while one task was the first waiter.
 #[derive(Debug)]
 pub(super) struct FoundHeld {
@@ -192,6 +205,16 @@ impl StoreLease {
     /// The ttl that the lease was requested for.
     pub(super) fn ttl(&self) -> Duration {
         self.options.ttl.length()
+    }
+
+    /// The task that has a guard for this lease.
+    pub(super) fn task(&self) -> Option<TaskId> {
+        if let Phase::Held(HeldBy { task, .. }) | Phase::Lost { task, .. } = self.phase { Some(task) } else { None }
+    }
+
+    pub(super) fn stored_grant(&self) -> StoredGrant {
+        let StoreLease { id: lease, token, in_doubt, .. } = *self;
+        StoredGrant { lease, token, mode: self.options.mode, ttl: self.ttls.longest(), in_doubt }
     }
 
     /// Whether this lease is on its way to a waiter.

@@ -4,7 +4,10 @@ use std::{fmt, ops::Deref, sync::Arc};
 
 use super::{current, lease::Lease};
 use crate::{
-    backend::value_store::{check_keep, check_value},
+    backend::{
+        Claim,
+        value_store::{check_keep, check_value},
+    },
     driver::{driver::Driver, handle::DriverHandle, hold::Hold, releasing::Releasing},
     ending::ReleaseOutcome,
     engine::Change,
@@ -43,7 +46,7 @@ impl Guard {
     }
 
     /// A shutdown spares all locks that a detached body has acquired, as it spares the lock of that body.
-    pub(super) fn spare_if_detached(&self) {
+    pub(crate) fn spare_if_detached(&self) {
         if current::is_detached() {
             self.lease.0.detach();
         }
@@ -91,6 +94,13 @@ impl Guard {
     pub(super) fn begin_release(mut self) -> Releasing {
         self.is_released = true;
         self.driver().release(&self.lease.0, self.is_used, ReleaseMode::Await)
+    }
+
+    /// Ends this guard without a release: see [`Driver::disown`].
+    pub(crate) fn disown(&mut self) -> Result<Claim, LockError> {
+        let grant = self.driver().disown(&self.lease.0)?;
+        self.is_released = true;
+        Ok(grant)
     }
 
     /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal.

@@ -100,6 +100,7 @@ impl Locker {
     /// - Drop your guards within half of the time limit. Otherwise their locks stay taken until the leases expire.
     /// - A lock with a [minimum hold](crate::LockerBuilder::min_hold) stays taken until the minimum is over. If its lease ends
     ///   only with this process, tasklock releases the lock within the time limit.
+    /// - A [resumed guard](crate::locks::ResumedGuard) that you drop in time is parked, and not released.
     /// - Releases that the store has not confirmed in time are abandoned. Their leases expire.
     ///
     /// [`Drained`] counts the locks and calls that did not end cleanly.

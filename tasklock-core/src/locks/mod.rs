@@ -10,6 +10,7 @@
 //! | a lock that one owner can acquire several times | [`Locker::reentrant`](crate::Locker::reentrant) | [`ReentrantKey`] | [`ReentrantGuard`] |
 //! | any free member of a pool, such as a licence | [`Locker::pool`](crate::Locker::pool) | [`Pool`] | [`PoolGuard`] |
 //! | one certain member of a pool | [`Pool::member`](Pool::member) | [`PoolMember`] | [`PoolGuard`] |
+//! | a lock that outlives its process | [`Locker::ticket`](crate::Locker::ticket) | [`ParkedLock`] | [`ResumedGuard`] |
 //! | a job that runs once, whichever process starts it | [`Locker::once`](crate::Locker::once) | [`OnceKey`] | none |
 //! | a job at the times of a cron expression | `Locker::schedule`, with the feature `cron` | `Schedule` | none |
 //! | the last run and the last failure of a job | [`Locker::job`](crate::Locker::job) | [`Job`] | none |
@@ -26,7 +27,7 @@ pub(crate) mod pool_member;
 pub(crate) mod reentrant;
 pub(crate) mod rw;
 mod several;
-mod target;
+pub(crate) mod target;
 pub(crate) mod value;
 
 pub use self::{
@@ -55,4 +56,5 @@ pub use crate::{
         tick::Tick,
     },
     locker::guards::Guards,
+    tickets::{parked::ParkedLock, resumed::ResumedGuard},
 };

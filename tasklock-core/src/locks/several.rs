@@ -15,7 +15,7 @@ use crate::{
         questions::QueueLimit,
         shutdown::InBackground,
         store::{caught, failure},
-        waiting::{Enqueued, FirstAttempt, Wanted},
+        waiting::{Enqueued, FirstAttempt, Source, Wanted},
     },
     engine::{
         AcquireError, Answer, Failure,
@@ -289,7 +289,7 @@ impl InOneStep {
         let in_doubt = self.attempts.in_doubt();
         let now = driver.now();
         let enqueue = |(request, answer): (&Request, Answer)| {
-            let attempt = FirstAttempt { lease: request.lease_id, sent, answer, in_doubt };
+            let attempt = FirstAttempt { lease: request.lease_id, sent, answer, in_doubt, source: Source::SeveralKeys };
             let wanted = Wanted { key: &request.key, options: &self.options, part, since: self.started };
             driver.enqueue(wanted, now, None, Some(attempt))
         };

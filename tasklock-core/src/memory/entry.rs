@@ -60,6 +60,14 @@ impl LockEntry {
         self.holders.get_mut(lease_id).filter(|held| held.expires > now)
     }
 
+    /// Returns the lease of an exclusive lock, unless it has expired.
+    pub(super) fn exclusive_holder(&mut self, now: Mono) -> Option<&mut MemoryLease> {
+        match &mut self.holders {
+            Holders::One(held) if self.mode == Mode::Exclusive && held.expires > now => Some(held),
+            _ => None,
+        }
+    }
+
     pub(super) fn grant(&self, lease_id: LeaseId) -> Option<Grant> {
         let grant = self.holders.get(lease_id)?.grant();
         let member = self.members.as_ref().and_then(|members| members.member_of(lease_id));

@@ -24,6 +24,7 @@
 //!    position.
 //! 7. **Break.** The leases of the key end, and the next waiter gets the lock. All clones of the store report the loss to their
 //!    lockers.
+//! 8. **Transfer.** A new lease replaces that of the exclusive holder. The queue stays as it is.
 //!
 //! # What it costs
 //!
@@ -38,6 +39,7 @@ mod entry;
 mod holders;
 mod members;
 mod pools;
+mod transfer;
 mod values;
 
 use std::{
@@ -377,7 +379,7 @@ impl AsyncLock for MemoryLock {
     }
 
     fn extensions(&self) -> Extensions<'_> {
-        Extensions::default().with_revoke(self).with_values(self).with_pools(self).with_list(self)
+        Extensions::default().with_revoke(self).with_values(self).with_pools(self).with_list(self).with_transfer(self)
     }
 }
 

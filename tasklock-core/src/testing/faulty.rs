@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 use crate::{
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, AsyncLock, BoxFuture, Capabilities, Claim, Event, Extensions, Page,
-        PoolChange, PoolStore, ReleaseReply, RenewReply, Request, StepResult, ValueChange, ValueStore, WaitReply,
-        pool_store::Health,
+        PoolChange, PoolStore, ReleaseReply, RenewReply, Request, StepResult, Transfer, TransferReply, ValueChange,
+        ValueStore, WaitReply, pool_store::Health,
     },
     ending::LossReason,
     error::BackendError,
@@ -57,7 +57,7 @@ pub enum Op {
     TryAcquireAll,
     /// [`AsyncLock::wait`]. Only [`Fault::Refuse`] and [`Fault::Hang`] have an effect.
     Wait,
-    /// [`AsyncLock::renew`] and [`ValueStore::update`].
+    /// [`AsyncLock::renew`], [`ValueStore::update`] and [`Transfer::transfer`].
     Renew,
     /// [`AsyncLock::release`].
     Release,
@@ -348,6 +348,7 @@ impl<B: AsyncLock> AsyncLock for Faulty<B> {
         extensions.acquire_all = extensions.acquire_all.map(|_| self as &dyn AcquireAll);
         extensions.values = extensions.values.map(|_| self as &dyn ValueStore);
         extensions.pools = extensions.pools.map(|_| self as &dyn PoolStore);
+        extensions.transfer = extensions.transfer.map(|_| self as &dyn Transfer);
         extensions
     }
 }
@@ -417,6 +418,20 @@ impl<B: AsyncLock> ValueStore for Faulty<B> {
                     Some(power) => power.update(&claim, &value, keep).await,
                     None => Err(gone()),
                 }
+            }
+        };
+        Box::pin(self.send(fault, call))
+    }
+}
+
+impl<B: AsyncLock> Transfer for Faulty<B> {
+    fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
+        let fault = self.faults.begin(Op::Renew, Some(from.lease_id));
+        let call = |inner: Arc<B>| {
+            let (from, to, faults) = (from.clone(), to.clone(), self.faults.clone());
+            async move {
+                faults.reach(Op::Renew, [from.lease_id]);
+                inner.extensions().transfer.ok_or_else(gone)?.transfer(&from, &to).await
             }
         };
         Box::pin(self.send(fault, call))

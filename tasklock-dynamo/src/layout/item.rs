@@ -85,7 +85,8 @@ impl StoredLease {
     /// machines.
     pub(crate) fn describe_holder(&self, left: Option<Duration>) -> Holder {
         let holder = Holder::new(self.owner.clone()).remaining(left).token(FencingToken::new(self.token));
-        let holder = holder.overdue(self.is_overdue());
+        let mut holder = holder.overdue(self.is_overdue());
+        holder.lease_id = Some(self.heartbeat.lease_id);
         match self.acquired_at {
             Some(start) => holder.held(Duration::from_secs((wall_micros() / 1_000_000).saturating_sub(start))),
             None => holder,

@@ -13,8 +13,9 @@ use super::{
     group::{GROUP, Group, WRITER, WaitingWriter},
     item::{
         Change, FORMAT, FORMAT_IS_KNOWN, Heartbeat, ITEM_LIFETIME, Item, PURGE_AT, StoredLease, check_format, damaged,
-        number, parse_lease_id, purge_at, read_number, read_owner, text, values,
+        details, number, parse_lease_id, purge_at, read_number, read_owner, text, values,
     },
+    note::{NOTE, Note},
 };
 use crate::error::DynamoError;
 
@@ -31,6 +32,8 @@ pub(crate) struct StoredLock {
     pub(crate) lease: Option<StoredLease>,
     pub(crate) group: Option<Group>,
     pub(crate) writer: Option<WaitingWriter>,
+    /// The note of a transfer, unless the only holder has written since.
+    note: Option<Note>,
     /// The token of the last grant.
     pub(crate) last_token: u64,
     withdrawn: Vec<String>,
@@ -49,6 +52,20 @@ impl Change {
         let mut draft = Draft::default();
         draft.set("hb = hb + :one").value(":one", number(1)).store_ttl(claim.ttl.duration());
         draft.require_holder(claim.lease_id, claim.token);
+        draft.finish()
+    }
+
+    /// Replaces this holder, if it has not written since. The note is part of `holder`, which each acquisition of any version replaces.
+    pub(crate) fn transfer(from: &StoredLease, to: &Request, note: Option<Note>) -> Self {
+        let Heartbeat { lease_id, count } = from.heartbeat;
+        let mut holder = details(&to.owner);
+        holder.extend(note.map(|note| (NOTE.to_owned(), note.stored(count + 1))));
+        let mut draft = Draft::default();
+        draft.set("own = :next, hb = hb + :one, tok = tok + :one, holder = :holder").store_ttl(to.ttl.duration());
+        draft.value(":next", text(to.lease_id.to_string())).value(":one", number(1));
+        draft.value(":holder", AttributeValue::M(holder));
+        draft.require("hb = :beat").value(":beat", number(count));
+        draft.require_holder(lease_id, Some(FencingToken::new(from.token)));
         draft.finish()
     }
 
@@ -122,7 +139,7 @@ impl StoredLock {
         // Only a check: with another type, the conditions of all withdrawals would fail.
         number("gone_at")?;
         let withdrawn = WITHDRAWN.iter().filter_map(|name| item.get(*name)?.as_ss().ok()).flatten().cloned().collect();
-        let free = StoredLock { lease: None, group: None, writer: WaitingWriter::read(item), last_token, withdrawn };
+        let free = StoredLock { writer: WaitingWriter::read(item), last_token, withdrawn, ..StoredLock::default() };
         let Some(own) = item.get("own") else { return Ok(free) };
         let lease_id = own.as_s().ok().and_then(|own| parse_lease_id(own));
         let lease_id = lease_id.ok_or_else(|| damaged("`own` is not 32 hexadecimal digits".to_owned()))?;
@@ -135,7 +152,13 @@ impl StoredLock {
         let written_at = number(PURGE_AT).ok().flatten().unwrap_or(0).saturating_sub(ITEM_LIFETIME.as_secs());
         let heartbeat = Heartbeat { lease_id, count };
         let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at };
-        Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, ..free })
+        let note = item.get("holder").and_then(|holder| Note::read(holder.as_m().ok()?, count));
+        Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, note, ..free })
+    }
+
+    /// Returns the note of this holder, if it has not written since.
+    pub(crate) fn note_of(&self, holder: &StoredLease) -> Option<Note> {
+        self.group.as_ref().map_or(self.note, |group| group.notes.get(&holder.heartbeat.lease_id).copied())
     }
 
     /// Returns the only holder, or the members of the group.
@@ -192,7 +215,7 @@ pub fn fuzz(text: &str) {
     let Ok(lock) = StoredLock::read("table", "key", Some(&item)) else { return };
     let now = super::note::ReplyTime::new(Duration::from_micros(wall_micros()), Duration::ZERO);
     for holder in lock.holders() {
-        let note = lock.group.as_ref().and_then(|group| group.notes.get(&holder.heartbeat.lease_id));
+        let note = lock.note_of(holder);
         _ = (
             holder.describe_holder(note.and_then(|note| note.time_left(holder, now))).to_string(),
             now.suspects(holder),

@@ -3,6 +3,9 @@
 //! A note says that the member had made its write number `b` by a certain time. The member's deadline counts from before that
 //! write. So if `b` is unchanged one ttl after the time of the note, the member no longer relies on its lease.
 //!
+//! A transfer writes such a note for its new holder, so that no process has to observe a parked lock. The time is from just before that
+//! write, but from after the moment from which its caller counts.
+//!
 //! The time is measured twice: by DynamoDB's header `Date`, and by the wall clocks of the clients. Both must show that the ttl
 //! has passed. So neither a wrong clock of a client nor a proxy with a wrong `Date` can end a lease alone.
 
@@ -13,7 +16,7 @@ use tasklock_core::backend::wall_micros;
 
 use super::item::{Item, StoredLease, number, read_number, values};
 
-/// The attribute in the entry of a member. Every version removes the entry with its member, so no note is left over.
+/// The attribute in the entry of a member, or in `holder`. Every version removes the entry with its member, so no note is left over.
 pub(super) const NOTE: &str = "nt";
 /// The clocks of DynamoDB's servers may differ by this time.
 const MARGIN: Duration = Duration::from_secs(5);

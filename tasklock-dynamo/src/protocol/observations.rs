@@ -166,10 +166,9 @@ impl Silence {
     }
 }
 
-/// Returns the time from a reply until a member is dead by its note.
+/// Returns the time from a reply until a holder is dead by its note.
 fn left_by_note(item: &StoredLock, holder: &StoredLease, time: Option<ReplyTime>) -> Option<Duration> {
-    let note = item.group.as_ref()?.notes.get(&holder.heartbeat.lease_id)?;
-    note.time_left(holder, time?)
+    item.note_of(holder)?.time_left(holder, time?)
 }
 
 #[cfg(test)]

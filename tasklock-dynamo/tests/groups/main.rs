@@ -10,3 +10,4 @@ mod random;
 mod released;
 mod short_processes;
 mod table;
+mod tickets;

@@ -8,7 +8,8 @@ use tasklock_core::{
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
         Checkup, Claim, Clock, Event, Expiry, Extensions, Findings, Grant, Intent, Keys, LeaseId, LockList, Mono,
-        ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Validity, ValueChange, ValueStore, WaitReply,
+        ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Transfer, TransferReply, Validity, ValueChange,
+        ValueStore, WaitReply,
     },
     inspect::LockState,
     keys::Key,
@@ -70,6 +71,7 @@ pub struct PostgresLock {
     functions: Functions,
     /// `None` if no statement is safe for this role and this schema. Core then acquires the locks one by one.
     acquire_all: Option<SetStatement>,
+    may_transfer: bool,
     max_in_flight: usize,
     inbox: Arc<Inbox>,
     listener: Arc<Listener>,
@@ -127,6 +129,7 @@ impl PostgresConfig {
             batches,
             functions: setup.functions,
             acquire_all,
+            may_transfer: setup.may_transfer,
             inbox,
             listener,
             events: AsyncMutex::new(events),
@@ -299,6 +302,7 @@ impl AsyncLock for PostgresLock {
     fn extensions(&self) -> Extensions<'_> {
         let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self);
         let extensions = extensions.with_checkup(self).with_sweep(self);
+        let extensions = if self.may_transfer { extensions.with_transfer(self) } else { extensions };
         if self.acquire_all.is_some() { extensions.with_acquire_all(self) } else { extensions }
     }
 }
@@ -308,6 +312,22 @@ impl Revoke for PostgresLock {
         Box::pin(async move {
             let revoked = single(self.pool.query(&statement::revoke(key.as_str(), seen)).await?)?;
             Ok(revoked.as_deref() == Some("t"))
+        })
+    }
+}
+
+impl Transfer for PostgresLock {
+    fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
+        Box::pin(async move {
+            let inbox = self.inbox.address().filter(|_| !to.owner.is_parked());
+            let token = single(self.pool.query(&statement::transfer(from, to, inbox)).await?)?;
+            if token.as_deref() == Some("0") {
+                let open = "postgres: a transaction that has checked the lock's token is still open: commit it before you park";
+                return Err(BackendError::transient(open));
+            }
+            self.inbox.forget(from.lease_id);
+            Ok(read_token(token.as_deref())
+                .map_or(TransferReply::NotHeld, |token| TransferReply::Transferred(Some(token))))
         })
     }
 }

@@ -129,7 +129,7 @@ mod tests {
         (2, 0xd6b5_e1f3_e468_5fd5),
         (3, 0x6cfb_2cfa_7efa_aa96),
         (4, 0x7fe6_5262_0969_108a),
-        (5, 0x8064_84e0_5c47_ceaa),
+        (5, 0xf8f2_f74a_201f_3aa5),
     ];
 
     #[test]

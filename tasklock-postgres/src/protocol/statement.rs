@@ -202,6 +202,18 @@ fn has_other_token(claim: &Claim) -> String {
     format!("(tasklock.renew({}))[1] <> {}", arrays_of([claim].into_iter()), token(claim))
 }
 
+/// The result is the new token, 0 if a transaction relies on the old one, or `NULL`.
+pub(crate) fn transfer(from: &Claim, to: &Request, inbox: Option<i64>) -> String {
+    let old = format!("{}, {}, {}", literal(from.key.as_str()), id(from.lease_id), token(from));
+    format!(
+        "SELECT tasklock.transfer({old}, {}, {}, {}, {})",
+        id(to.lease_id),
+        ms(to.ttl),
+        optional(inbox),
+        owner(&to.owner)
+    )
+}
+
 pub(crate) fn revoke(key: &str, seen: Option<LeaseId>) -> String {
     format!("SELECT tasklock.revoke({}, {})", literal(key), seen.map_or_else(|| "NULL".to_owned(), id))
 }

@@ -1,4 +1,4 @@
-//! The steps that acquire, renew, release, break and inspect a lock.
+//! The steps that acquire, renew, transfer, release, break and inspect a lock.
 
 use std::{sync::Arc, time::Duration};
 
@@ -6,13 +6,13 @@ use tasklock_core::{
     FencingToken,
     backend::{
         AcquireReply, BackendError, Busy, Claim, Grant, Intent, LeaseId, Mode, ReleaseReply, RenewReply, Request,
-        ReservedTokens, StepResult, Validity,
+        ReservedTokens, StepResult, TransferReply, Validity,
     },
     inspect::LockState,
 };
 
 use super::{draft::Draft, queue::ATTEMPT_PAUSE};
-use crate::record::{Id, Kind, Process, Sharing, Waiter, micros};
+use crate::record::{Id, Kind, Lease, Process, Sharing, Waiter, micros};
 
 /// The sweep deletes a record after this time without use. It is longer than any request lives, and than any clocks of a store
 /// differ.
@@ -73,6 +73,24 @@ impl Draft<'_> {
         let lease = self.index_of(id).map(|index| self.record.holders.remove(index));
         self.settle(None);
         ReleaseReply::of(claim, lease.map(|lease| FencingToken::new(lease.token)))
+    }
+
+    /// As for a renewal, a lease that is still in the record has had no successor.
+    pub(crate) fn transfer(&mut self, from: &Claim, to: &Request) -> TransferReply {
+        let id = Id(to.lease_id);
+        let is_claimed = |lease: &Lease| {
+            let is_the_grant = lease.id == Id(from.lease_id) && from.matches_token(FencingToken::new(lease.token));
+            is_the_grant && lease.mode == Sharing::Exclusive
+        };
+        if let Some(index) = self.record.holders.iter().position(is_claimed) {
+            self.record.holders.remove(index);
+            let successor =
+                Waiter { id, owner: Process::of(&to.owner), mode: Sharing::Exclusive, seen: self.now.latest };
+            self.admit(successor, self.now.latest);
+        }
+        let Some(index) = self.index_of(id) else { return TransferReply::NotHeld };
+        self.has_renewal = true;
+        TransferReply::Transferred(Some(self.begin_ttl(index, to.ttl.duration())))
     }
 
     pub(crate) fn revoke(&mut self, seen: Option<LeaseId>) -> bool {

@@ -230,7 +230,7 @@ impl AsyncLock for RedisLock {
 
     fn extensions(&self) -> Extensions<'_> {
         let extensions = Extensions::default().with_revoke(self).with_values(self).with_pools(self);
-        let extensions = extensions.with_list(self).with_checkup(self);
+        let extensions = extensions.with_list(self).with_checkup(self).with_transfer(self);
         if self.nodes.has_all_keys_together() { extensions.with_acquire_all(self) } else { extensions }
     }
 }

@@ -3,7 +3,10 @@
 use std::{borrow::Cow, num::NonZeroU32, sync::Arc};
 
 use redis::{Cmd, RedisWrite, Value};
-use tasklock_core::backend::{Mode, StepResult};
+use tasklock_core::{
+    FencingToken,
+    backend::{LeaseId, Mode, StepResult},
+};
 
 use crate::{
     error,
@@ -74,6 +77,14 @@ pub(crate) enum Action {
         value_ttl: u64,
         value: String,
     },
+    /// Replaces the exclusive lease `from`, of any client, by one of `member`.
+    Transfer {
+        from: LeaseId,
+        token: Option<FencingToken>,
+        member: MemberId,
+        ttl: u64,
+        names: Arc<str>,
+    },
 }
 
 /// How a member tries to acquire a lock, or a member of a pool.
@@ -129,6 +140,10 @@ impl Action {
             Action::Remove { when } => cmd.arg(format!("remove {}", when.name)).arg(&when.operand).arg(0).arg(""),
             Action::Update { grant, ttl, value_ttl, value } => {
                 cmd.arg("update").arg(grant).arg(ttl).arg(format!("{value_ttl} {value}"))
+            }
+            Action::Transfer { from, token, member, ttl, names } => {
+                let grant = token.map_or_else(|| from.to_string(), |token| format!("{from} {}", token.get()));
+                cmd.arg("transfer").arg(grant).arg(ttl).arg(format!("{member} {names}"))
             }
         };
     }
@@ -214,6 +229,7 @@ impl ScriptStep for Step {
         match self.action {
             Action::Acquire { .. } => matches!(answer, LockAnswer::Yes { .. }),
             Action::Renew { .. } | Action::Update { .. } => *answer != LockAnswer::No,
+            Action::Transfer { .. } => *answer != LockAnswer::No,
             // A read or a failed condition may show an unconfirmed write, such as the mark of a job whose first call has failed.
             Action::Value | Action::Change { .. } | Action::Remove { .. } => true,
             // If there is no lease, an unconfirmed revocation may have ended it.

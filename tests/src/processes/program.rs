@@ -11,6 +11,8 @@
 //! | `take_over KEY` | like `try`, but replaces a holder that seems dead | as `try` |
 //! | `inspect KEY` | inspects the lock | `held PID` of the holder, or `free` |
 //! | `break KEY` | revokes the lease | `broken`, or `free` |
+//! | `resume KEY TICKET` | resumes a parked lock | `taken TOKEN`, or `in use` |
+//! | `park` | parks the resumed lock again | `parked` |
 //! | `member POOL` | acquires a member of the pool | `member TOKEN MEMBER` |
 //! | `drop KEY` | releases the lock | the outcome of the release |
 //! | `write KEY` | checks the guard, without a write | `write TOKEN HELD` |
@@ -41,7 +43,11 @@ use std::{
 
 use fork::Fork;
 use rustix::process::{Signal, set_parent_process_death_signal};
-use tasklock::{Guard, LockError, Locker, Ttl, When, locks::PoolGuard, testing::poll_times};
+use tasklock::{
+    Guard, LockError, Locker, Ttl, When,
+    locks::{PoolGuard, ResumedGuard},
+    testing::poll_times,
+};
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader, stdin},
     runtime::Builder,
@@ -87,6 +93,7 @@ async fn serve() -> Result<ExitCode, Failure> {
         lock,
         guards: HashMap::new(),
         members: Vec::new(),
+        resumed: None,
         adding: JoinSet::new(),
         end: watch::channel(false).0,
     };
@@ -113,6 +120,7 @@ struct Process {
     lock: Locker,
     guards: HashMap<String, Guard>,
     members: Vec<PoolGuard>,
+    resumed: Option<ResumedGuard>,
     adding: JoinSet<Result<(), Failure>>,
     end: watch::Sender<bool>,
 }
@@ -137,6 +145,12 @@ impl Process {
                     Err(error) => failed(&error),
                 }
             }
+            ["resume", key, ticket] => match self.lock.ticket(*key, &ticket.parse()?).resume().await {
+                Ok(guard) => format!("taken {}", self.resumed.insert(guard).fencing_token()),
+                Err(LockError::Held { .. }) => "in use".to_owned(),
+                Err(error) => failed(&error),
+            },
+            ["park"] => self.resumed.take().ok_or(NO_GUARD)?.park().await.map(|()| "parked".to_owned())?,
             ["inspect", key] => match self.lock.inspect(*key).await {
                 Ok(state) => state.holder.map_or("free".to_owned(), |holder| format!("held {}", holder.owner.pid())),
                 Err(error) => failed(&error),

@@ -9,12 +9,14 @@
 //! | `programs.rs` | the programs, and their steps |
 //! | `run.rs` | runs one case |
 //! | `history.rs` | the checks, which hold whenever a request arrives |
+//! | `tickets.rs` | the steps of a ticket, and their checks |
 //! | `client.rs` | A's backend, which can withhold notifications |
 
 mod client;
 mod history;
 mod programs;
 mod run;
+mod tickets;
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 

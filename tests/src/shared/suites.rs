@@ -128,7 +128,7 @@ pub async fn run_twice<B: AsyncLock>(twice: Fault, make: impl AsyncFn() -> B) {
     run_all(make).await;
 }
 
-fn declared(backend: &impl AsyncLock) -> [(&'static str, &'static str); 12] {
+fn declared(backend: &impl AsyncLock) -> [(&'static str, &'static str); 13] {
     let (capabilities, extensions) = (backend.capabilities(), backend.extensions());
     let yes = |supported| if supported { "yes" } else { "no" };
     let tokens = match capabilities.fencing {
@@ -151,6 +151,7 @@ fn declared(backend: &impl AsyncLock) -> [(&'static str, &'static str); 12] {
         ("`semaphore`", yes(capabilities.permits)),
         ("`pool`", yes(extensions.pools.is_some())),
         ("`value` and jobs", yes(extensions.values.is_some())),
+        ("tickets", yes(extensions.transfer.is_some())),
         ("`list`", yes(extensions.list.is_some())),
         ("`break_lock`", yes(extensions.revoke.is_some())),
         ("`break_if_stale`", yes(capabilities.signs_of_life && extensions.revoke.is_some())),

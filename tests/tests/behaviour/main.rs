@@ -50,6 +50,7 @@ mod slots;
 mod slow_stores;
 mod spans;
 mod sweep;
+mod tickets;
 mod traffic;
 mod unused_guards;
 mod values;

@@ -10,6 +10,7 @@ mod jobs;
 mod leaders;
 mod network;
 mod stores;
+mod tickets;
 
 use std::time::Duration;
 

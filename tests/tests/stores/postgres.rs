@@ -21,6 +21,7 @@ mod processes;
 mod psql;
 mod server;
 mod setup;
+mod tickets;
 
 use tasklock_tests::{servers::postgres::Postgres, shared_tests};
 

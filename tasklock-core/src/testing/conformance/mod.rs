@@ -19,6 +19,7 @@ mod modes;
 mod pools;
 mod retries;
 mod several;
+mod tickets;
 mod transient;
 mod waiting;
 
@@ -86,6 +87,11 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
         a_write_needs_the_token_of_its_grant
         a_release_reports_only_its_own_grant
         a_refused_set_keeps_its_earlier_grants
+        a_parked_lock_lasts_as_long_as_its_ticket
+        a_transfer_replaces_the_whole_grant
+        a_transfer_needs_the_exclusive_grant
+        one_of_many_transfers_wins
+        a_ticket_keeps_its_lock_from_a_waiter
         a_try_leaves_no_waiter
         tokens_rise
         only_the_holder_releases_or_renews

@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use super::Suite;
 use crate::backend::{
     AcquireAll, AcquireAllReply, AcquireReply, AsyncLock, Claim, ReleaseReply, RenewReply, Request, StepResult,
+    TransferReply,
 };
 
 /// The pause before a retry.
@@ -43,6 +44,17 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             match outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).find(|error| error.is_retryable()) {
                 Some(error) => self.errors.count(error),
                 None => return outcomes,
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    pub(super) async fn transfer(&self, store: &B, from: &Claim, to: &Request) -> TransferReply {
+        let transfers = store.extensions().transfer.expect("the extension");
+        loop {
+            match transfers.transfer(from, to).await {
+                Err(error) if error.is_retryable() => self.errors.count(&error),
+                outcome => return outcome.expect("a transfer is answered"),
             }
             sleep(PAUSE).await;
         }

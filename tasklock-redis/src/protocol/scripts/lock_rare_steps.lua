@@ -1,5 +1,5 @@
 
--- The rare steps on locks: several locks at once, administration, and the value beside a lock.
+-- The rare steps on locks: several locks at once, transfers, administration, and the value beside a lock.
 
 -- Acquires the locks of all steps, or none. Answers for each step as `acquire`, or with 0 if only another lock was not free.
 --
@@ -29,6 +29,16 @@ function steps.all()
     answers[step] = answers[step] or are_free and tokens[step] or 0
   end
   return answers
+end
+
+-- Replaces the exclusive lease of any client by one of this member. `old_grant` is a claim without the ID of its client. Answers
+-- with the token, also if the member has the lock already.
+function steps.transfer(old_grant, ttl, member_and_names)
+  local member, names = member_and_names:match('^(%S*) (.*)$')
+  if is_record_of(record, member) then return token_of(record) end
+  if not record or group or not is_record_of(record, client_of(record) .. '.' .. old_grant) then return 0 end
+  call('ZREM', holders_key, '') -- a full server accepts `SET` only after a write that needs no memory
+  return grant({ member = member, ttl = ttl, names = names })
 end
 
 -- Answers {record, ttl left, waiters, time, ...}. For each further holder, {record, ttl left} follows.

@@ -9,7 +9,7 @@ local function is_token(answer) return type(answer) == 'number' and answer > 0 e
 local function needs_confirmation(name, answer)
   if name == 'all' then return is_token(answer[1]) end
   if is_acquisition(name) then return is_token(answer) end
-  if name == 'renew' or name == 'update' then return answer ~= 0 end
+  if name == 'renew' or name == 'update' or name == 'transfer' then return answer ~= 0 end
   return name ~= 'leave' and name ~= 'withdraw' and name ~= 'inspect'
 end
 

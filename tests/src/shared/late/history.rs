@@ -36,11 +36,7 @@ pub(super) enum Condition {
 impl History {
     /// Tokens rise, and the new holder excludes no lease that its holder still relies on.
     pub(super) fn granted(&mut self, task: Task, kind: Kind, guard: Guard) -> Check {
-        let token = guard.fencing_token();
-        if let Some(last) = self.last_token(kind).filter(|last| *last >= token) {
-            return Err(format!("{task:?} gets the token {token} after {last}"));
-        }
-        self.grants.push((kind, token));
+        self.note_token(task, kind, guard.fencing_token())?;
         for (other, holder) in &mut self.holders {
             let has_same_member = guard.member().is_some() && guard.member() == holder.guard.member();
             if kind.excludes(holder.kind) || has_same_member {
@@ -51,6 +47,14 @@ impl History {
             }
         }
         self.holders.insert(task, Holder { guard, kind, is_displaced: false });
+        Ok(())
+    }
+
+    pub(super) fn note_token(&mut self, task: Task, kind: Kind, token: FencingToken) -> Check {
+        if let Some(last) = self.last_token(kind).filter(|last| *last >= token) {
+            return Err(format!("{task:?} gets the token {token} after {last}"));
+        }
+        self.grants.push((kind, token));
         Ok(())
     }
 

@@ -7,10 +7,11 @@ use tasklock::{Wait, backend::AsyncLock};
 use self::{
     Kind::{Brief, Member, Permit, Reader, Second, Writer},
     Step::{
-        Acquire, AddMember, BeginWait, Both, Break, ChangeValue, Downgrade, EndWait, Extend, GiveUp, OverwriteValue,
-        Release, SetValue, Try,
+        Acquire, AddMember, Bear, BeginWait, Both, Break, ChangeValue, Downgrade, EndWait, Extend, GiveUp,
+        OverwriteValue, Park, Release, SetValue, Try,
     },
     Task::{A, A2, B},
+    Use::{End, ParkAgain, Renew, Resume},
 };
 use crate::shared::LONG;
 
@@ -72,6 +73,20 @@ pub(super) enum Step {
     OverwriteValue,
     /// Client A adds a member to the pool.
     AddMember,
+    /// The task parks the lock of its guard.
+    Park(Task),
+    /// The client of the task uses the ticket.
+    Bear(Task, Use),
+}
+
+/// A call with the ticket, or on its resumed guard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Use {
+    Renew,
+    Resume,
+    ParkAgain,
+    /// Through the resumed guard, if there is one.
+    End,
 }
 
 const SHORTER: Duration = Duration::from_secs(LONG.as_secs() / 2);
@@ -132,6 +147,17 @@ pub(super) const PROGRAMS: &[Program] = &[
     Program { name: "values", is_short: false, steps: &[
         ChangeValue, Try(B, Writer), SetValue(B), ChangeValue, SetValue(B), OverwriteValue, SetValue(B), Release(B),
     ] },
+    Program { name: "a parked lock", is_short: false, steps: &[
+        Acquire(A, Writer), Park(A), Bear(A, Renew), Try(B, Writer), Bear(B, Resume), Bear(B, ParkAgain), Bear(A, End),
+        Try(B, Writer), Bear(A, End), Release(B),
+    ] },
+    Program { name: "a resumed lock", is_short: false, steps: &[
+        Try(B, Writer), Park(B), Bear(A, Resume), Bear(A, ParkAgain), Bear(B, Renew), Bear(A, Resume), Bear(A, End),
+        Try(B, Writer), Release(B),
+    ] },
+    Program { name: "a displaced park", is_short: true, steps: &[
+        Acquire(A, Writer), Break(Writer), Try(B, Writer), Release(B), Park(A),
+    ] },
 ];
 
 impl Program {
@@ -142,6 +168,7 @@ impl Program {
             Try(_, Permit) => backend.capabilities().permits,
             Try(_, Member) => backend.extensions().pools.is_some(),
             ChangeValue => backend.extensions().values.is_some(),
+            Park(_) => backend.extensions().transfer.is_some(),
             _ => true,
         })
     }

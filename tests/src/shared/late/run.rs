@@ -23,6 +23,7 @@ use super::{
     client::{Client, Notifications},
     history::{Check, Condition, History},
     programs::{Kind, Program, Step, Task},
+    tickets::Bearer,
 };
 use crate::{
     Scene, eventually,
@@ -64,6 +65,8 @@ struct Run<'a> {
     has_values: bool,
     waiter: JoinSet<(Kind, Result<Guard, LockError>)>,
     history: History,
+    /// From the first step that parks.
+    bearer: Option<Bearer>,
 }
 
 /// Returns client B, which all cases share.
@@ -85,8 +88,17 @@ pub(super) async fn run(server: &dyn Remote, scene: &Scene<'_>, b: &Locker, case
     let client = Client { backend, notifications: case.notifications, was_busy: was_busy.clone() };
     let a = build(scene, Locker::builder(client), Task::A);
     let name = LeaseId::fresh();
-    let mut run =
-        Run { network, a, was_busy, b, name, has_values, waiter: JoinSet::new(), history: History::default() };
+    let mut run = Run {
+        network,
+        a,
+        was_busy,
+        b,
+        name,
+        has_values,
+        waiter: JoinSet::new(),
+        history: History::default(),
+        bearer: None,
+    };
     run.prepare(case.program).await.map_err(|error| format!("the preparation fails: {error}"))?;
 
     let mut packets = Vec::new();
@@ -162,6 +174,15 @@ impl Run<'_> {
             Step::ChangeValue => self.change_value(self.history.value.clone().map_or(When::Absent, When::Equal)).await,
             Step::OverwriteValue => self.change_value(When::Always).await,
             Step::AddMember => unless_it_fails(self.pool(Task::A).extend([MEMBERS[1]]).await).map(drop),
+            Step::Park(task) => {
+                let holder = self.history.holders.remove(&task).ok_or("the task has no guard")?;
+                self.bearer.insert(Bearer::new()).park(holder).await
+            }
+            Step::Bear(task, call) => {
+                let (locker, key) = (self.locker(task).clone(), self.key(Kind::Writer));
+                let token = self.bearer.as_mut().ok_or("no task has parked")?.call(&locker, &key, call).await?;
+                token.map_or(Ok(()), |token| self.history.note_token(task, Kind::Writer, token))
+            }
         }
     }
 
@@ -272,6 +293,9 @@ impl Run<'_> {
     async fn check(&mut self) -> Check {
         for (task, holder) in self.history.holders.iter().filter(|(_, holder)| !holder.is_displaced) {
             holder.check_lease(*task, &self.inspect(holder.kind, holder.guard.member()).await?)?;
+        }
+        if let Some(bearer) = &self.bearer {
+            bearer.check(&self.inspect(Kind::Writer, None).await?)?;
         }
         if self.has_values {
             let value = self.b.value(self.key(Kind::Writer)).get().await;

@@ -86,6 +86,11 @@ impl Network {
         self.state.lock().unwrap().plan.iter().all(|(call, _)| *call > 0)
     }
 
+    /// Whether all planned faults are of this kind.
+    pub(super) fn has_only(&self, is_of_kind: impl Fn(&Fault) -> bool) -> bool {
+        self.state.lock().unwrap().plan.iter().all(|(_, fault)| is_of_kind(fault))
+    }
+
     pub(super) fn has_died(&self) -> bool {
         self.death.is_cancelled()
     }

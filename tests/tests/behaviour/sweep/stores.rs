@@ -10,7 +10,7 @@ use tasklock::{
     Locker, MemoryLock, Ttl,
     backend::{
         AcquireReply, AsyncLock, BoxFuture, Claim, Extensions, LeaseId, ReleaseReply, RenewReply, Request, Revoke,
-        StepResult, ValueChange, ValueStore,
+        StepResult, Transfer, TransferReply, ValueChange, ValueStore,
     },
     inspect::LockState,
     keys::Key,
@@ -109,7 +109,7 @@ impl AsyncLock for Remote<MemoryLock> {
     }
 
     fn extensions(&self) -> Extensions<'_> {
-        Extensions::default().with_values(self).with_revoke(self)
+        Extensions::default().with_values(self).with_revoke(self).with_transfer(self)
     }
 }
 
@@ -130,6 +130,12 @@ impl ValueStore for Remote<MemoryLock> {
 impl Revoke for Remote<MemoryLock> {
     fn revoke<'a>(&'a self, key: &'a Key, seen: Option<LeaseId>) -> BoxFuture<'a, StepResult<bool>> {
         Box::pin(send!(self, |store, key| store.revoke(&key, seen).await))
+    }
+}
+
+impl Transfer for Remote<MemoryLock> {
+    fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
+        Box::pin(send!(self, |store, from, to| store.transfer(&from, &to).await))
     }
 }
 

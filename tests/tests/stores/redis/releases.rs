@@ -3,7 +3,7 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use tasklock::{
-    Locker, RedisConfig, RedisLock, Ttl,
+    Locker, RedisConfig, RedisLock, Ticket, Ttl,
     backend::{AcquireReply, AsyncLock, Claim, Intent},
     connect,
     redis::Value,
@@ -132,6 +132,27 @@ async fn leases_in_use_stay_beside_released_ones() {
     let _member = soon("a member is free", there.pool("licences").acquire()).await.unwrap();
     assert_eq!(tokens(&there, "job").await, [kept.fencing_token().get(), of_other.fencing_token().get()].into());
     kept_member.extend(LONG).await.unwrap();
+}
+
+/// The first process has released the key before, and so searches it for leases of its own.
+#[tokio::test]
+async fn the_first_process_frees_no_parked_or_resumed_lock() {
+    let pair = Pair::start().await;
+    let (here, ticket) = (connect(pair.url()).await.unwrap(), Ticket::new(LONG).unwrap());
+    for key in ["parked", "resumed"] {
+        here.acquire(key).await.unwrap().release().await.unwrap();
+        here.acquire(key).await.unwrap().park(&ticket, "").await.unwrap();
+    }
+    let resumed = here.ticket("resumed", &ticket).resume().await.unwrap();
+    let released = here.key("released").ttl(LONG).acquire().await.unwrap();
+    pair.promote().await;
+    released.release().await.unwrap();
+    pair.switch();
+    let there = connect(pair.replica.url()).await.unwrap();
+    // One call ends all leases that the sweep has found.
+    eventually("the sweep has run", async || there.inspect("released").await.unwrap().is_free()).await;
+    there.ticket("parked", &ticket).renew().await.unwrap();
+    resumed.park().await.unwrap();
 }
 
 #[tokio::test]

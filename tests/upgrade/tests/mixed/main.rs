@@ -7,6 +7,7 @@ mod migration;
 mod peer;
 mod scenarios;
 mod store;
+mod tickets;
 
 /// Runs scenarios on one kind of store: with each release that has them, and with both versions in both roles.
 macro_rules! on {

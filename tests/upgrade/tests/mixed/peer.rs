@@ -3,7 +3,7 @@
 use std::{
     env,
     ffi::OsString,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{Duration, Instant},
 };
 
@@ -77,18 +77,22 @@ impl Version {
         assert!(status.success(), "{self:?} {arguments:?}: {status}");
     }
 
-    /// The program sees no settings of this machine, and dummy credentials for the emulator of DynamoDB.
     fn command(&self) -> Command {
-        let mut command = Command::new(&self.program);
-        command.env_clear().kill_on_drop(true).envs([
-            ("AWS_ACCESS_KEY_ID", "test"),
-            ("AWS_SECRET_ACCESS_KEY", "test"),
-            ("AWS_EC2_METADATA_DISABLED", "true"),
-            ("AWS_CONFIG_FILE", "/nonexistent"),
-            ("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent"),
-        ]);
-        command
+        isolated(&self.program)
     }
+}
+
+/// The program sees no settings of this machine, and dummy credentials for the emulator of DynamoDB.
+pub(crate) fn isolated(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().kill_on_drop(true).envs([
+        ("AWS_ACCESS_KEY_ID", "test"),
+        ("AWS_SECRET_ACCESS_KEY", "test"),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+        ("AWS_CONFIG_FILE", "/nonexistent"),
+        ("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent"),
+    ]);
+    command
 }
 
 /// Sends a command, and checks the answer.

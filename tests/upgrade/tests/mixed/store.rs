@@ -48,7 +48,7 @@ impl Kind {
 pub(crate) struct Store {
     pub(crate) kind: Kind,
     pub(crate) folder: Folder,
-    url: String,
+    pub(crate) url: String,
     _servers: Vec<RedisServer>,
     _emulator: Option<Emulator>,
 }

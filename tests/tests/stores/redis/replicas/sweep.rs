@@ -4,11 +4,11 @@
 use std::{
     cell::{Cell, RefCell},
     future::pending,
-    time::{Duration, SystemTime},
+    time::{Duration, Instant, SystemTime},
 };
 
 use futures_util::future::{FutureExt as _, join_all};
-use tasklock::{FencingToken, Guard, LockError, Locker, Ttl, When, connect, locks::KeyLock};
+use tasklock::{FencingToken, Guard, LockError, Locker, Ticket, Ttl, When, connect, locks::KeyLock};
 use tasklock_tests::{
     servers::{Proxy, RedisPair, Server as _},
     soon,
@@ -26,6 +26,7 @@ enum Scenario {
     Permit,
     Value,
     Job,
+    Ticket,
 }
 
 /// What the clients have relied on.
@@ -36,6 +37,8 @@ struct Run {
     token: Cell<Option<FencingToken>>,
     has_seen_value: Cell<bool>,
     jobs: Cell<u32>,
+    /// A call has promised that the lock is parked until then.
+    parked_until: Cell<Option<Instant>>,
 }
 
 impl Run {
@@ -79,6 +82,18 @@ impl Run {
                 }
             }
             Scenario::Job => self.job(lock).await?,
+            Scenario::Ticket => {
+                let ticket = Ticket::new(TTL)?;
+                let (guard, parked) = (self.hold(lock).await?, lock.ticket("k", &ticket));
+                let before = Instant::now();
+                guard.park(&ticket, "").await?;
+                self.parked_until.set(Some(before + TTL));
+                let guard = parked.resume().await?;
+                self.token.set(Some(guard.fencing_token()));
+                let before = Instant::now();
+                guard.park().await?;
+                self.parked_until.set(Some(before + TTL));
+            }
         }
         Ok(())
     }
@@ -86,10 +101,11 @@ impl Run {
     /// Returns whether the second client has a conflict with the first one.
     async fn second(&self, lock: &Locker) -> Result<bool, LockError> {
         Ok(match self.scenario {
-            Scenario::Lock | Scenario::HandOff | Scenario::Permit => {
+            Scenario::Lock | Scenario::HandOff | Scenario::Permit | Scenario::Ticket => {
                 let guard = self.wanted(lock).acquire().await?;
                 let is_held_twice = self.guard.borrow().as_ref().is_some_and(|first| first.is_held());
-                is_held_twice || Some(guard.fencing_token()) <= self.token.get()
+                let is_parked = Some(Instant::now()) < self.parked_until.get();
+                is_held_twice || is_parked || Some(guard.fencing_token()) <= self.token.get()
             }
             Scenario::Value => lock.value("k").get().await?.is_none() && self.has_seen_value.get(),
             Scenario::Job => {
@@ -120,6 +136,7 @@ async fn run(RedisPair { master, replica }: RedisPair, scenario: Scenario, repli
         token: Cell::default(),
         has_seen_value: Cell::default(),
         jobs: Cell::default(),
+        parked_until: Cell::default(),
     };
     let first = run.first(&lock).map(drop).shared();
     let failover = async {
@@ -183,5 +200,10 @@ mod long {
     #[tokio::test]
     async fn a_job() {
         sweep(Scenario::Job).await;
+    }
+
+    #[tokio::test]
+    async fn a_ticket() {
+        sweep(Scenario::Ticket).await;
     }
 }

@@ -1,0 +1,101 @@
+//! `acquire`, `renew`, `release` and `run --ticket`. The tests of the stores let a ticket pass through these steps on each store.
+
+use std::process::Output;
+
+use rustix::process::Signal;
+use tasklock_tests::{Scene, processes::signal, servers::RedisServer, until_waiting};
+
+use super::{Shell, ended, status, text};
+
+/// Returns the arguments that name the parked lock.
+async fn park(shell: &Shell, flags: &str) -> String {
+    let acquired = shell.show(&format!("acquire deploy {flags}")).await;
+    assert_eq!(
+        (status(&acquired), text(&acquired.stderr), text(&acquired.stdout).lines().count()),
+        (0, String::new(), 1)
+    );
+    format!("deploy --ticket {}", text(&acquired.stdout).trim_end())
+}
+
+fn says(output: &Output, expected: i32, words: &str) -> bool {
+    status(output) == expected && text(&output.stderr).contains(words)
+}
+
+#[tokio::test]
+async fn a_ticket_in_use_gives_75_unless_the_step_waits() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server).at(format!("{}?wait=1h", server.url()));
+    let ticket = park(&scene, "--ttl 1h").await;
+    let first = scene.start(&format!("run {ticket}"), "echo $TASKLOCK_TOKEN >> tokens; exec sleep 1000");
+    scene.lines("tokens", 1).await;
+    for words in [format!("run {ticket} true"), format!("renew {ticket}"), format!("release {ticket}")] {
+        let refused = scene.show(&words).await;
+        assert!(says(&refused, 75, &format!("the ticket is in use by process {}", first.id().unwrap())), "{refused:?}");
+    }
+    let second = scene.start(&format!("run {ticket} --wait 1h"), "echo $TASKLOCK_TOKEN >> tokens");
+    // A cancelled step parks the lock again.
+    signal(first.id().unwrap(), Signal::TERM);
+    assert_eq!((status(&ended(second).await), ended(first).await.status.code()), (0, Some(143)));
+    assert!(scene.lines("tokens", 2).await.is_sorted_by(|a, b| a < b));
+}
+
+#[tokio::test]
+async fn a_freeze_is_shown_and_can_be_broken() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    let ticket = park(&scene, "--ttl never --name incident-12").await;
+    for words in ["who deploy", "ls"] {
+        let table = text(&scene.show(words).await.stdout);
+        let row: Vec<_> = table.lines().nth(1).unwrap().split_whitespace().collect();
+        assert_eq!(row[2..], ["never", "0", "parked:", "incident-12"], "{table}");
+    }
+    let refused = scene.show("acquire deploy --ttl 1h --try").await;
+    assert!(
+        says(&refused, 75, "held by incident-12 (parked), without expiry") && refused.stdout.is_empty(),
+        "{refused:?}"
+    );
+
+    let waiter = scene.command("acquire deploy --ttl 1h").spawn().unwrap();
+    until_waiting(&scene.locker().await, "deploy", 1).await;
+    assert_eq!((status(&scene.show("break deploy").await), status(&ended(waiter).await)), (0, 0));
+    assert!(says(&scene.show(&format!("renew {ticket}")).await, 79, "has ended"));
+    assert!(says(&scene.show(&format!("release {ticket}")).await, 0, "had already ended"));
+    assert_eq!(status(&scene.show("who deploy").await), 0, "the ended ticket has released the next one");
+}
+
+#[tokio::test]
+async fn a_command_that_succeeds_without_its_lock_is_no_success() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    let ticket = park(&scene, "--ttl 1h").await;
+    let ran = scene.run(&format!("run {ticket} --on-lost keep"), &format!("{} break deploy", super::TASKLOCK)).await;
+    assert!(says(&ran, 79, "is not parked again"), "{ran:?}");
+}
+
+#[tokio::test]
+async fn a_ticket_that_nobody_reads_is_not_parked() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    let (_, unread) = std::io::pipe().unwrap();
+    let failed = ended(scene.command("acquire deploy --ttl never").stdout(unread).spawn().unwrap()).await;
+    assert!(says(&failed, 1, "cannot print the ticket"), "{failed:?}");
+    assert_eq!(status(&scene.show("who deploy").await), 1);
+}
+
+#[tokio::test]
+async fn mistakes_get_advice() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    for (words, advice) in [
+        ("acquire deploy", "--ttl <TIME>"),
+        ("acquire deploy --ttl 2d", "24 h, or `--ttl never`"),
+        ("release deploy --ticket=", "0 bytes is no ticket"),
+        ("renew deploy --ticket SECRET", "6 bytes is no ticket"),
+        ("run deploy --ticket x --shared true", "cannot be used with"),
+        ("lock deploy", "`tasklock acquire KEY --ttl 1h`"),
+        ("unlock deploy", "`tasklock release KEY --ticket TICKET`"),
+    ] {
+        let failed = scene.show(words).await;
+        assert!(says(&failed, 64, advice) && !text(&failed.stderr).contains("SECRET"), "{words}: {failed:?}");
+    }
+}

@@ -1,0 +1,154 @@
+//! [`Calls`]: the calls of one operation on a ticket. The engine does not know of them, so they have their own retries.
+
+use std::{future::Future, sync::Arc, time::Duration};
+
+use tokio::time::sleep;
+
+use super::ticket::Ticket;
+use crate::{
+    backend::{
+        Claim, Intent, Request, StepResult, TransferReply,
+        erased::{DynLock, gone},
+    },
+    clock::Mono,
+    connect::Priority,
+    driver::{driver::Driver, questions::Asking},
+    error::{BackendError, LockError, missing},
+    holder::{LockState, Owner},
+    key::name::Key,
+    lease_id::LeaseId,
+    options::Ttl,
+    retry::{ERROR_PAUSES, RetryPolicy},
+    time_limits::QUESTION,
+};
+
+/// Concurrent heartbeats would otherwise collide again. Long pauses would let them starve a `resume`.
+const RACE_PAUSES: RetryPolicy = RetryPolicy::exponential(Duration::from_millis(1), Duration::from_millis(50));
+/// An operation may lose this many races even without patience. Each lost race is the success of another operation.
+const RACES: u32 = 256;
+
+/// Fails unless the store can keep a lock under this ticket.
+pub(crate) fn check_store(driver: &Driver, ticket: &Ticket) -> Result<(), LockError> {
+    let extensions = driver.backend().extensions();
+    if extensions.transfer.is_none() || extensions.revoke.is_none() {
+        return Err(driver.unsupported(missing::TICKETS));
+    }
+    Ok(driver.backend().capabilities().check_ttl(ticket.ttl())?)
+}
+
+pub(super) struct Calls {
+    driver: Arc<Driver>,
+    asking: Asking,
+    /// How long a call is repeated while the store fails.
+    pub(super) patience: Duration,
+    /// A write has had no reply. It may have taken effect, or may still do so.
+    pub(super) in_doubt: bool,
+    started: Mono,
+    lost_races: u32,
+}
+
+/// Whether a call changes the lock.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Access {
+    Read,
+    Write,
+}
+
+impl Calls {
+    /// For an operation that has no lease yet. A shutdown ends it.
+    pub(super) fn new(driver: &Arc<Driver>, patience: Duration) -> Self {
+        let asking = Asking::within(Priority::Begun, QUESTION);
+        Calls { driver: driver.clone(), asking, patience, in_doubt: false, started: driver.now(), lost_races: 0 }
+    }
+
+    /// For a lease that this process has, or may get. The calls come first, and continue during a shutdown.
+    pub(super) fn of_holder(driver: &Arc<Driver>, patience: Duration) -> Self {
+        let asking = Asking { is_of_holder: true, ..Asking::within(Priority::Held, QUESTION) };
+        Calls { asking, ..Calls::new(driver, patience) }
+    }
+
+    /// Returns the request for the next lease of this lock, with a new lease ID.
+    pub(super) fn successor(&self, key: &Key, owner: Owner, ttl: Ttl) -> Request {
+        Request::new(key.clone(), LeaseId::fresh(), ttl, Intent::Try, owner, self.driver.now())
+    }
+
+    pub(super) async fn inspect(&mut self, key: &Key) -> Result<LockState, LockError> {
+        let inspect = |store: Arc<dyn DynLock>| {
+            let key = key.clone();
+            async move { store.inspect(&key).await }
+        };
+        self.repeat(Access::Read, inspect).await
+    }
+
+    pub(super) async fn transfer(&mut self, from: &Claim, to: &Request) -> Result<TransferReply, LockError> {
+        let transfer = |store: Arc<dyn DynLock>| {
+            let (from, to) = (from.clone(), to.clone());
+            async move { store.extensions().transfer.ok_or_else(gone)?.transfer(&from, &to).await }
+        };
+        self.repeat(Access::Write, transfer).await
+    }
+
+    /// Ends a lease of any client. Returns whether the lock had it.
+    pub(super) async fn revoke(&mut self, lease: &Claim) -> Result<bool, LockError> {
+        let revoke = |store: Arc<dyn DynLock>| {
+            let Claim { key, lease_id, .. } = lease.clone();
+            async move { store.extensions().revoke.ok_or_else(gone)?.revoke(&key, Some(lease_id)).await }
+        };
+        self.repeat(Access::Write, revoke).await
+    }
+
+    /// Ends a lease of this client.
+    pub(super) async fn release(&mut self, lease: &Claim) -> Result<(), LockError> {
+        let release = |store: Arc<dyn DynLock>| {
+            let lease = lease.clone();
+            async move { store.release(&lease).await.map(drop) }
+        };
+        self.repeat(Access::Write, release).await
+    }
+
+    /// Pauses after another operation has replaced the lease that this one has seen.
+    pub(super) async fn lose_race(&mut self) -> Result<(), LockError> {
+        self.lost_races += 1;
+        if self.lost_races >= RACES && self.driver.now().since(self.started) >= self.patience {
+            let text =
+                format!("other calls with this ticket came first {} times: renew it less often", self.lost_races);
+            return Err(self.failure(BackendError::transient(text).into()));
+        }
+        sleep(RACE_PAUSES.pause(self.lost_races)).await;
+        Ok(())
+    }
+
+    /// Even without patience, a call is sent twice. So one lost reply ends no ticket.
+    async fn repeat<T, F>(
+        &mut self,
+        access: Access,
+        call: impl Fn(Arc<dyn DynLock>) -> F + Send + Sync,
+    ) -> Result<T, LockError>
+    where
+        T: Send + 'static,
+        F: Future<Output = StepResult<T>> + Send + 'static,
+    {
+        let first_sent = self.driver.now();
+        let mut failures = 0;
+        loop {
+            if self.driver.is_closed_for_calls() {
+                return Err(LockError::ShutDown);
+            }
+            let error = match self.driver.ask_as(self.asking, &call).await {
+                Ok(reply) => return Ok(reply),
+                Err(error) => error,
+            };
+            self.in_doubt |= access == Access::Write && error.is_in_doubt();
+            failures += 1;
+            let is_impatient = failures >= 2 && self.driver.now().since(first_sent) >= self.patience;
+            if is_impatient || !error.is_retryable() {
+                return Err(self.failure(error));
+            }
+            sleep(ERROR_PAUSES.pause(failures)).await;
+        }
+    }
+
+    fn failure(&self, error: LockError) -> LockError {
+        if self.in_doubt { error.in_doubt("the call may have taken effect") } else { error }
+    }
+}

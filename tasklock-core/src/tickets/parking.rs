@@ -1,0 +1,153 @@
+//! [`Parking`]: a guard leaves its lock to a ticket.
+
+use tokio::sync::oneshot;
+
+use super::{
+    calls::{Calls, check_store},
+    ticket::{State, Ticket},
+};
+use crate::{
+    backend::{Claim, Request, TransferReply},
+    clock::Mono,
+    driver::shutdown::InBackground,
+    error::{InvalidOption, LockError},
+    holder::Owner,
+    locker::{guard::Guard, lease::Lease},
+    report::reporter::Report,
+    workers::share_woken_task,
+};
+
+const LONGEST_MESSAGE: usize = 200;
+
+impl Guard {
+    /// Leaves the lock taken under a new [`Ticket`], even if this process ends. [`Locker::ticket`](crate::Locker::ticket) finds it again.
+    ///
+    /// After a success, no other holder gets the lock for the ttl of the ticket, counted from before this call. Waiters and operators see
+    /// `message` as the name of the holder; an empty one keeps that name. The options `min_hold` and `max_hold` end with this guard.
+    ///
+    /// # Errors
+    ///
+    /// After an error, tasklock releases the lock.
+    ///
+    /// | error | cause |
+    /// |---|---|
+    /// | [`LockError::Lost`] | the lock is no longer held |
+    /// | [`LockError::Unsupported`] | the store has no tickets, or this is not the only guard of an exclusive lock |
+    /// | [`LockError::InvalidOption`] | `message` is longer than 200 bytes |
+    /// | [`LockError::Backend`] | the store failed for longer than `patience`; the lock may be parked anyway, so release the ticket |
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped after its first poll, the lock is parked in the background.
+    pub async fn park(self, ticket: &Ticket, message: impl Into<String> + Send) -> Result<(), LockError> {
+        let message = message.into();
+        check_store(self.driver(), ticket)?;
+        if message.len() > LONGEST_MESSAGE {
+            let limit = format!("the message of a parked lock has at most {LONGEST_MESSAGE} bytes");
+            return Err(InvalidOption::new("message", format_args!("{} bytes", message.len()), limit).into());
+        }
+        self.check()?;
+        let process = self.lease().0.owner();
+        let owner = ticket.owner(State::Parked, if message.is_empty() { process.name() } else { &message }, process);
+        Parking::of(self, ticket, owner, Occasion::First)?.start().await
+    }
+}
+
+/// Decides what a failure does to the old lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// The lock has no ticket yet, and is released.
+    First,
+    /// Other processes rely on the ticket, so the lock stays taken. Attempts continue while its lease lasts.
+    Again,
+}
+
+/// A lease that the engine has forgotten, on its way to a ticket.
+pub(super) struct Parking {
+    /// Has ended, but keeps the locker running.
+    guard: Guard,
+    ticket: Ticket,
+    from: Claim,
+    to: Request,
+    occasion: Occasion,
+    calls: Calls,
+    _in_background: InBackground,
+}
+
+impl Parking {
+    /// Ends the guard. From now on, no task of this process relies on its lease, or gets it by a hand-off.
+    pub(super) fn of(mut guard: Guard, ticket: &Ticket, owner: Owner, occasion: Occasion) -> Result<Self, LockError> {
+        // First, so that a shutdown finds either the guard or this task.
+        let in_background = InBackground::new(guard.driver());
+        let from = guard.disown()?;
+        let calls = Calls::of_holder(guard.driver(), guard.lease().0.patience());
+        let to = calls.successor(&from.key, owner, ticket.ttl());
+        Ok(Parking { guard, ticket: ticket.clone(), from, to, occasion, calls, _in_background: in_background })
+    }
+
+    /// Parks in a task of its own. The future returns the outcome, and may be dropped.
+    pub(super) fn start(self) -> impl Future<Output = Result<(), LockError>> + Send + use<> {
+        let runtime = self.guard.driver().runtime().clone();
+        let (caller, outcome) = oneshot::channel();
+        runtime.spawn(self.run(caller));
+        // Code that blocks often follows the drop of a guard.
+        share_woken_task(&runtime);
+        async { outcome.await.unwrap_or(Err(LockError::ShutDown)) }
+    }
+
+    async fn run(mut self, caller: oneshot::Sender<Result<(), LockError>>) {
+        let mut outcome = self.park().await;
+        let is_heard = caller.send(outcome.clone()).is_ok();
+        let store_fails = matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable());
+        let tries_again = store_fails && self.occasion == Occasion::Again;
+        self.calls.patience = self.deadline().since(self.guard.driver().now());
+        if tries_again {
+            outcome = self.park().await;
+        }
+        if let (Err(error), true) = (&outcome, tries_again || !is_heard) {
+            self.warn(error);
+        }
+        // After a success, the release only withdraws an attempt of the old lease ID that may still arrive.
+        let needs_release = self.occasion == Occasion::First && (outcome.is_err() || self.from.in_doubt);
+        if needs_release {
+            if let Err(LockError::Backend(error)) = self.calls.release(&self.from).await {
+                self.guard.driver().report(&self.from.key, Report::NotReleased { error });
+            }
+        }
+    }
+
+    async fn park(&mut self) -> Result<(), LockError> {
+        if self.calls.transfer(&self.from, &self.to).await? != TransferReply::NotHeld {
+            return Ok(());
+        }
+        // A call without a reply may have parked the lock, and another process may have used the ticket since.
+        if self.calls.in_doubt {
+            let state = self.calls.inspect(&self.from.key).await?;
+            if state.holder.is_some_and(|holder| self.ticket.state_in(&holder.owner).is_some()) {
+                return Ok(());
+            }
+        }
+        Err(self.lost())
+    }
+
+    fn deadline(&self) -> Mono {
+        self.guard.lease().0.deadline()
+    }
+
+    fn lost(&self) -> LockError {
+        let Lease(hold) = self.guard.lease();
+        match hold.lost_error() {
+            LockError::Lost { key, token, .. } if hold.within_its_time() => {
+                LockError::Lost { key, token, reason: self.guard.driver().reason_if_gone() }
+            }
+            error => error,
+        }
+    }
+
+    fn warn(&self, error: &LockError) {
+        // The text of a loss has the key, which the log may have to hide.
+        let cause = if let LockError::Lost { reason, .. } = error { reason.to_string() } else { error.to_string() };
+        let text = format!("not parked, so its ticket may have ended: {cause}");
+        self.guard.driver().report(&self.from.key, Report::Job { text, is_problem: true });
+    }
+}

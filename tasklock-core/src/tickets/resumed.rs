@@ -1,0 +1,107 @@
+//! [`ResumedGuard`]: the guard of a lock that a ticket has resumed.
+
+use std::{fmt, ops::Deref};
+
+use super::{
+    parking::{Occasion, Parking},
+    ticket::{State, Ticket},
+};
+use crate::{
+    ending::ReleaseOutcome,
+    error::LockError,
+    locker::{guard::Guard, lease::Lease},
+};
+
+/// A lock that [`resume`](crate::locks::ParkedLock::resume) has taken up. **Dropping this guard parks the lock again**, in the
+/// background. So a handler that fails or is cancelled keeps the lock for its retry. [`shutdown`](crate::Locker::shutdown) waits for that.
+///
+/// Meanwhile, tasklock renews an ordinary lease. If the process dies, that lease expires, and the ticket ends with it. The methods of
+/// [`Lease`] show the fencing token, and whether the lock is still held.
+#[must_use = "without a name the guard is dropped at once, which parks the lock again: write `let _guard = …`"]
+pub struct ResumedGuard {
+    /// `None` after the end.
+    guard: Option<Guard>,
+    lease: Lease,
+    ticket: Ticket,
+}
+
+impl ResumedGuard {
+    pub(super) fn new(guard: Guard, ticket: Ticket) -> Self {
+        ResumedGuard { lease: guard.lease().clone(), guard: Some(guard), ticket }
+    }
+
+    /// Returns the lease. It remains usable after the guard is dropped, but does not hold the lock.
+    #[must_use]
+    pub fn lease(&self) -> &Lease {
+        &self.lease
+    }
+
+    /// Parks the lock again, with the same ticket and message. The ttl of the ticket begins anew. A failure never releases the lock.
+    ///
+    /// # Errors
+    ///
+    /// | error | cause |
+    /// |---|---|
+    /// | [`LockError::Lost`] | the lock is no longer held, or has reached its `max_hold`; the ticket has ended |
+    /// | [`LockError::Backend`] | the store failed for longer than `patience`; attempts continue in the background until the lease expires |
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped, the lock is parked in the background.
+    pub async fn park(mut self) -> Result<(), LockError> {
+        self.begin_parking()?.start().await
+    }
+
+    /// Releases the lock, which ends the ticket: see [`Guard::release`].
+    ///
+    /// # Errors
+    ///
+    /// As [`Guard::release`].
+    ///
+    /// # Cancel safety
+    ///
+    /// If this future is dropped after its first poll, the release continues in the background.
+    pub async fn release(mut self) -> Result<ReleaseOutcome, LockError> {
+        let Some(guard) = self.guard.take() else { return Ok(ReleaseOutcome::AlreadyLost) };
+        guard.release().await
+    }
+
+    pub(super) fn spare_if_detached(&self) {
+        self.guard.iter().for_each(Guard::spare_if_detached);
+    }
+
+    /// A guard that counts as lost tries, too, as in a shutdown: the transfer succeeds only if the lock has had no other holder.
+    fn begin_parking(&mut self) -> Result<Parking, LockError> {
+        let Lease(hold) = &self.lease;
+        // The user's own limit frees the lock.
+        let guard = self.guard.take().filter(|_| hold.clock.now() < hold.max_until());
+        let Some(guard) = guard else { return Err(hold.lost_error()) };
+        let owner = self.ticket.owner(State::Parked, hold.owner().name(), hold.owner());
+        Parking::of(guard, &self.ticket, owner, Occasion::Again)
+    }
+}
+
+impl Deref for ResumedGuard {
+    type Target = Lease;
+
+    fn deref(&self) -> &Lease {
+        &self.lease
+    }
+}
+
+impl Drop for ResumedGuard {
+    fn drop(&mut self) {
+        if self.guard.is_some() {
+            drop(self.begin_parking().map(Parking::start));
+        }
+    }
+}
+
+impl fmt::Debug for ResumedGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ResumedGuard")
+            .field("key", self.key())
+            .field("token", &self.fencing_token())
+            .finish_non_exhaustive()
+    }
+}

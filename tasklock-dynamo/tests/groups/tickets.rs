@@ -1,0 +1,84 @@
+//! The note of a parked lock. Each attempt comes from a new process.
+
+use std::time::Duration;
+
+use tasklock_core::{LockError, Locker, Ticket, backend::LeaseId};
+use tokio::time::sleep;
+
+use crate::{
+    clocks::Clocks,
+    released::Released,
+    table::{KEY, Table, seconds},
+};
+
+const PARKED_FOR: Duration = Duration::from_secs(3600);
+/// The margin, and the resolution of both clocks.
+const SLACK: Duration = Duration::from_secs(8);
+
+fn process(table: &Table, clocks: Clocks) -> Locker {
+    Locker::builder(table.process(clocks)).prefix("").build().unwrap()
+}
+
+async fn park(table: &Table, clocks: Clocks) -> Ticket {
+    let (ticket, guard) = (Ticket::new(PARKED_FOR).unwrap(), process(table, clocks).acquire(KEY).await.unwrap());
+    // The time of the acquisition would be too early for the note.
+    sleep(seconds(9)).await;
+    guard.park(&ticket, "").await.unwrap();
+    ticket
+}
+
+async fn is_free(table: &Table, clocks: Clocks) -> bool {
+    process(table, clocks).try_acquire(KEY).await.unwrap().is_some()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_process_ends_an_abandoned_ticket_at_once() {
+    let table = Table::new();
+    let ticket = park(&table, Clocks::RIGHT).await;
+    sleep(PARKED_FOR / 2).await;
+    process(&table, Clocks::RIGHT).ticket(KEY, &ticket).renew().await.unwrap();
+    sleep(PARKED_FOR).await;
+    assert!(!is_free(&table, Clocks::RIGHT).await);
+    sleep(SLACK).await;
+    let renewed = process(&table, Clocks::RIGHT).ticket(KEY, &ticket).renew().await;
+    assert!(matches!(renewed, Err(LockError::TicketEnded { .. })), "{renewed:?}");
+    assert!(is_free(&table, Clocks::RIGHT).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_wrong_clock_ends_no_ticket() {
+    let right = Clocks::RIGHT;
+    for (parker, taker) in [
+        (Clocks { client: -7_200, ..right }, right),
+        (Clocks { date: Some(-7_200), ..right }, right),
+        (Clocks { date: None, ..right }, right),
+        (right, Clocks { client: 7_200, ..right }),
+        (right, Clocks { date: Some(7_200), ..right }),
+    ] {
+        let table = Table::new();
+        park(&table, parker).await;
+        sleep(PARKED_FOR - seconds(1)).await;
+        assert!(!is_free(&table, taker).await, "{parker:?} {taker:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_renewals_of_a_resumed_lock_cancel_its_note() {
+    let table = Table::new();
+    let ticket = park(&table, Clocks::RIGHT).await;
+    let guard = process(&table, Clocks::RIGHT).ticket(KEY, &ticket).resume().await.unwrap();
+    sleep(seconds(100)).await;
+    assert!(!is_free(&table, Clocks::RIGHT).await && guard.is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_released_client_observes_a_parked_lock_and_inherits_no_note() {
+    let table = Table::new();
+    park(&table, Clocks::RIGHT).await;
+    sleep(PARKED_FOR + SLACK).await;
+    let mut released = Released::new(&table);
+    assert_eq!(released.try_acquire(LeaseId::fresh(), seconds(30)), None);
+    sleep(PARKED_FOR).await;
+    assert!(released.try_acquire(LeaseId::fresh(), seconds(30)).is_some());
+    assert!(!is_free(&table, Clocks::RIGHT).await);
+}
