@@ -174,7 +174,8 @@ pub(crate) struct Run {
     /// Use a semaphore: N holders can run concurrently. Give all of them the same N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
-    /// Resume the lock of this ticket from `tasklock acquire`, and park it again afterwards. Status 75: the ticket is in use, and
+    /// Resume the lock of this ticket from `tasklock acquire`, and park it again afterwards. It keeps its --name, and --ttl is that of the lease
+    /// meanwhile. Status 75: the ticket is in use, and
     /// --wait is missing or over. Status 79: it has ended
     #[arg(long, value_name = "TICKET", conflicts_with_all = ["shared", "permits", "name"])]
     pub(crate) ticket: Option<String>,
@@ -191,7 +192,7 @@ pub(crate) struct Acquire {
     /// How long the lock stays taken after each use of the ticket: up to 24h, or `never`
     #[arg(long, value_name = "TIME", value_parser = parse_ttl)]
     pub(crate) ttl: Ttl,
-    /// The message that waiters and `tasklock who` show. Default: tasklock@HOST:PID
+    /// The message that waiters and `tasklock who` show, up to 200 bytes. Default: tasklock@HOST:PID
     #[arg(long, value_name = "TEXT", value_parser = parse_name)]
     pub(crate) name: Option<String>,
     #[command(flatten)]

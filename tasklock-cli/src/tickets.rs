@@ -8,11 +8,11 @@ use tasklock::{
 
 use crate::{
     args::{self, Acquire, Ticketed},
-    exit::{Failure, HELD},
+    exit::{Failure, HELD, LOST, STORE},
     guarded::{acquire, status},
     nesting::check_parents,
     output,
-    supervisor::{Limits, Link},
+    supervisor::{Limits, Link, Outcome},
 };
 
 /// `tasklock acquire`. The ticket is printed first, so that no lock is ever parked under a ticket that nobody has.
@@ -25,7 +25,11 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
     if output::write(&format!("{ticket}\n")).is_err() {
         return Err(Failure::new(1, format!("cannot print the ticket, so {key:?} is released")));
     }
-    guard.park(&ticket, name.clone().unwrap_or_default()).await?;
+    guard.park(&ticket, name.clone().unwrap_or_default()).await.inspect_err(|error| {
+        if let LockError::Backend(_) = error {
+            say!("{key:?} may be parked despite this failure: release the ticket on stdout, or see `tasklock who`");
+        }
+    })?;
     if verbose {
         say!("has parked {key:?}");
     }
@@ -42,7 +46,7 @@ pub(crate) async fn renew(lock: &Locker, Ticketed { key, ticket }: &Ticketed) ->
 pub(crate) async fn release(lock: &Locker, Ticketed { key, ticket }: &Ticketed) -> Result<u8, Failure> {
     let released = parked(lock, key, ticket)?.release().await;
     if released.map_err(|error| failure(error, |text| Failure::new(HELD, text)))? == ReleaseOutcome::AlreadyLost {
-        say!("the ticket for {key:?} had already ended, so nothing is released");
+        say!("the ticket for {key:?} had already ended, or belongs to another key or store: nothing is released");
     }
     Ok(0)
 }
@@ -64,11 +68,20 @@ pub(crate) async fn run(
     }
     let ran = link.run(&run.guarded, guard.lease(), None).await;
     let parked_again = guard.park().await;
+    let is_lost = matches!(ran, Ok(Outcome::Lost));
     let status = ran.map_or_else(Failure::report, |outcome| status(outcome, link));
-    let Err(error) = parked_again else { return Ok(status) };
+    let key = &run.key;
+    let failure = match parked_again.map_err(Failure::from) {
+        // Status 79 would tell the script that no lock is left to release.
+        Ok(()) if is_lost => {
+            return Err(Failure::new(STORE, format!("the store answers again, and {key:?} is parked again")));
+        }
+        Ok(()) => return Ok(status),
+        Err(failure) => failure,
+    };
+    let verdict = if failure.code == LOST { "is not" } else { "may not be" };
+    say!("{key:?} {verdict} parked again: {}", failure.message.unwrap_or_default());
     // The next step must not take the success of the command for a lock that is still there.
-    let failure = Failure::from(error);
-    say!("{:?} is not parked again: {}", run.key, failure.message.as_deref().unwrap_or_default());
     Ok(if status == 0 { failure.code } else { status })
 }
 

@@ -247,7 +247,7 @@ impl InvalidUrl {
 /// A text is no [`Ticket`](crate::Ticket). The message does not show the text, which may be a ticket with a typing error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "this text of {bytes} bytes is no ticket: pass the ticket unchanged; it has 32 hexadecimal digits, `-` and its ttl"
+    "this text of {bytes} bytes is no ticket: pass the ticket unchanged; it has 32 lower-case hexadecimal digits, `-` and its ttl"
 )]
 pub struct InvalidTicket {
     pub(crate) bytes: usize,

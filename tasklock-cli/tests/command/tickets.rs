@@ -3,6 +3,7 @@
 use std::process::Output;
 
 use rustix::process::Signal;
+use tasklock::redis::Value;
 use tasklock_tests::{Scene, processes::signal, servers::RedisServer, until_waiting};
 
 use super::{Shell, ended, status, text};
@@ -70,6 +71,23 @@ async fn a_command_that_succeeds_without_its_lock_is_no_success() {
     let ticket = park(&scene, "--ttl 1h").await;
     let ran = scene.run(&format!("run {ticket} --on-lost keep"), &format!("{} break deploy", super::TASKLOCK)).await;
     assert!(says(&ran, 79, "is not parked again"), "{ran:?}");
+}
+
+/// The command is ended one grace period before the deadline, so the store still has the lease.
+#[tokio::test]
+async fn a_lock_that_outlasts_its_command_gives_no_79() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    let ticket = park(&scene, "--ttl never").await;
+    let script = "trap 'echo > ended; exit' TERM; echo > started; sleep 1000 & wait";
+    let step = scene.start(&format!("run {ticket} --ttl 6 --grace 3"), script);
+    scene.written("started").await;
+    let _: Value = server.ask(&["CLIENT", "PAUSE", "60000", "WRITE"]).await;
+    scene.written("ended").await;
+    let _: Value = server.ask(&["CLIENT", "UNPAUSE"]).await;
+    let ran = ended(step).await;
+    let expected = if status(&scene.show(&format!("renew {ticket}")).await) == 0 { 69 } else { 79 };
+    assert!(says(&ran, expected, "parked again"), "{ran:?}");
 }
 
 #[tokio::test]

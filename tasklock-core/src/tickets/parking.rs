@@ -23,7 +23,8 @@ impl Guard {
     /// Leaves the lock taken under a new [`Ticket`], even if this process ends. [`Locker::ticket`](crate::Locker::ticket) finds it again.
     ///
     /// After a success, no other holder gets the lock for the ttl of the ticket, counted from before this call. Waiters and operators see
-    /// `message` as the name of the holder; an empty one keeps that name. The options `min_hold` and `max_hold` end with this guard.
+    /// `message` as the name of the holder; an empty one keeps that name. The options `min_hold` and `max_hold` end with this guard,
+    /// and an [`Observer`](crate::Observer) sees a release.
     ///
     /// # Errors
     ///
