@@ -657,7 +657,9 @@ DECLARE
     held    tasklock.entry;
     revoked boolean := false;
 BEGIN
-    PERFORM tasklock.begin_step(a_key); -- a transfer could otherwise replace the lease that this loop has found
+    -- A transfer could otherwise replace the lease that the loop has found. `begin_step` would fail at other isolation levels, even for
+    -- a free lock.
+    PERFORM pg_advisory_xact_lock(tasklock.mutex(a_key));
     FOR held IN SELECT * FROM tasklock.entry WHERE key = a_key AND token IS NOT NULL AND expires > clock_timestamp()
                    AND lease_id = coalesce(a_seen, lease_id) ORDER BY ticket LOOP
         IF tasklock.release(a_key, held.lease_id, false) THEN

@@ -59,6 +59,16 @@ async fn an_older_snapshot_does_not_accept_the_token_of_a_parked_guard() {
     }
 }
 
+/// `revoke` waits for transfers, but an operator's script may call it at any isolation level.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_free_lock_can_be_revoked_at_each_isolation_level() {
+    let client = shared().await.client().await;
+    for level in LEVELS {
+        let revoke = format!("BEGIN ISOLATION LEVEL {level}; SELECT tasklock.revoke('{}'); COMMIT", name("free"));
+        client.batch_execute(&revoke).await.unwrap();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_older_revision_names_the_upgrade() {
     let server = with_revision(4).await;
