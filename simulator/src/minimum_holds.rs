@@ -2,7 +2,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use tasklock_core::backend::{LeaseId, Mono};
+use tasklock_core::{
+    backend::{LeaseId, Mono},
+    engine::CallId,
+};
 
 use crate::{
     clock::{Clock, TrueTime},
@@ -24,11 +27,13 @@ struct MinimumHold {
     until: Mono,
     /// A shutdown ends it earlier.
     is_cut: bool,
+    /// The number of the newest renewal that has reached the store since the shutdown of its process.
+    last_renewal: u32,
 }
 
 impl MinimumHolds {
     pub(crate) fn begin(&mut self, lease: LeaseId, until: Mono) {
-        self.leases.insert(lease, MinimumHold { until, is_cut: false });
+        self.leases.insert(lease, MinimumHold { until, is_cut: false, last_renewal: 0 });
     }
 
     /// A lock that is lost is not kept any longer.
@@ -42,6 +47,14 @@ impl MinimumHolds {
         }
     }
 
+    /// The store has renewed a lease of a process that has shut down. The last renewal leaves the rest of the minimum hold to the
+    /// store. An older one that arrives after it restores the ordinary ttl, and no process is left to notice that.
+    pub(crate) fn renewed_after_shutdown(&mut self, call: CallId) {
+        let Some(minimum) = self.leases.get_mut(&call.lease) else { return };
+        minimum.is_cut |= call.number < minimum.last_renewal;
+        minimum.last_renewal = minimum.last_renewal.max(call.number);
+    }
+
     pub(crate) fn until(&self, lease: LeaseId) -> Option<Mono> {
         self.leases.get(&lease).map(|minimum| minimum.until)
     }
@@ -53,7 +66,7 @@ impl MinimumHolds {
     /// The process ends this lease, or gives it to another task.
     pub(crate) fn end(&mut self, now: Mono, lease: LeaseId) -> Checked {
         match self.leases.remove(&lease) {
-            Some(MinimumHold { until, is_cut: false }) if now < until => {
+            Some(MinimumHold { until, is_cut: false, .. }) if now < until => {
                 let early = until.since(now);
                 Err(format!("{} ended {early:?} before the minimum hold was over", trace::lease(lease)))
             }

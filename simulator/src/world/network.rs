@@ -76,6 +76,9 @@ impl World {
         if changes_lease(call) && matches!(answer, Answer::Renewed(_)) {
             self.locks[key].checks.lease_changed(call.id.lease, holder)?;
         }
+        if self.processes[process].closed && matches!(answer, Answer::Renewed(_)) {
+            self.locks[key].checks.minimum_holds.renewed_after_shutdown(call.id);
+        }
         if let Some(member) = granted {
             self.store_granted(key, call.options.mode, member.as_ref())?;
         }
