@@ -11,10 +11,10 @@ macro_rules! say {
 
 // The CLI has no library.
 #[allow(dead_code)]
-#[path = "../../tasklock-cli/src/args.rs"]
-mod args;
+#[path = "../../tasklock-cli/src/args/values.rs"]
+mod values;
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
     tasklock_core::fuzz::key(text);
-    args::fuzz(text);
+    values::fuzz(text);
 });

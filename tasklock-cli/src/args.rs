@@ -1,5 +1,8 @@
 //! The arguments of the command line.
 
+mod help;
+mod values;
+
 use std::{
     ffi::OsString,
     path::PathBuf,
@@ -8,53 +11,13 @@ use std::{
 
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
-use humantime::DurationError;
-use jiff::Timestamp;
-use tasklock::{
-    __private::{
-        connect::{Scheme, Store},
-        is_built,
-    },
-    Ttl,
+use tasklock::Ttl;
+
+pub(crate) use self::values::{parse_ttl, parse_wait};
+use self::{
+    help::{TICKETS, built_stores, with_reference},
+    values::{parse_limit, parse_moment, parse_name, parse_period, parse_stress, parse_time, parse_without_months},
 };
-
-/// Ends the long help and the manual page of each command that runs a program.
-const REFERENCE: &str = "\
-The child process finds its key in TASKLOCK_KEY and its fencing token in TASKLOCK_TOKEN.
-
-The exit status is that of the child process, or one of these:
-   64  the arguments or settings are wrong
-   69  the store failed, or did not answer
-   75  the lock was held
-   79  the lock was lost, and the child process was ended
-  124  the child process was ended after --max-hold
-  126  the program is not executable
-  127  the program does not exist";
-
-/// Ends the long help and the manual page of each command for tickets.
-const TICKETS: &str = "\
-Example:
-  T=$(tasklock acquire deploy --ttl 1h --name 'release 42')
-  tasklock run deploy --ticket \"$T\" -- ./deploy.sh
-  tasklock release deploy --ticket \"$T\"
-
-The exit status is 0, or one of these:
-   64  the arguments or settings are wrong, or the store has no tickets
-   69  the store failed, or did not answer
-   75  the lock was held, or the ticket is in use
-   79  the ticket has ended; `release` then gives 0";
-
-fn with_reference(example: &str) -> String {
-    format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
-}
-
-/// Names the first scheme of each store that this program can use.
-fn built_stores() -> String {
-    let mut schemes: Vec<_> = Scheme::all().filter(|it| it.store != Store::Memory && is_built(it.store)).collect();
-    schemes.dedup_by_key(|scheme| scheme.store);
-    let names: Vec<_> = schemes.iter().map(|scheme| scheme.name).collect();
-    format!("Stores in this build, by the scheme of their address:\n  {}", names.join(", "))
-}
 
 /// Run programs under a distributed lock, like flock across machines.
 ///
@@ -479,71 +442,5 @@ impl Task {
             Task::Once(Once { job, .. }) | Task::Schedule(Schedule { job, .. }) => Some(job),
             _ => None,
         }
-    }
-}
-
-/// Reads a time with a unit, or a number of seconds as `flock` and `timeout` do.
-fn parse_time(text: &str) -> Result<Duration, DurationError> {
-    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    seconds.map_or_else(|| parse_with_unit(text), Ok)
-}
-
-fn parse_with_unit(text: &str) -> Result<Duration, DurationError> {
-    let time = humantime::parse_duration(text)?;
-    if text.contains('M') {
-        say!("warning: in {text:?}, `M` means months: for minutes, write {}", text.replace('M', "min"));
-    }
-    Ok(time)
-}
-
-/// Newer flags refuse what older ones only warn of.
-fn parse_without_months(text: &str) -> Result<Duration, String> {
-    if text.contains('M') {
-        return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
-    }
-    parse_time(text).map_err(|error| format!("{error}; write a time such as `30s` or `2min`"))
-}
-
-fn parse_limit(text: &str) -> Result<Duration, String> {
-    let limit = parse_without_months(text)?;
-    if limit.is_zero() { Err("a limit is more than 0; without this flag, there is none".to_owned()) } else { Ok(limit) }
-}
-
-fn parse_stress(text: &str) -> Result<Duration, String> {
-    let length = parse_without_months(text)?;
-    if length < Duration::from_secs(1) { Err("the shortest race takes 1s".to_owned()) } else { Ok(length) }
-}
-
-fn parse_name(text: &str) -> Result<String, &'static str> {
-    if (1..=200).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 200 bytes") }
-}
-
-fn parse_moment(text: &str) -> Result<SystemTime, &'static str> {
-    let moment = text.parse::<Timestamp>().ok().filter(|moment| moment.as_second() >= 0);
-    let moment = moment.and_then(|moment| SystemTime::try_from(moment).ok());
-    moment.ok_or("write a time since 1970 with its offset, such as 2027-03-28T03:00:00Z or 2027-03-28T04:00+01:00")
-}
-
-fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = parse_with_unit(text).map_err(|error| error.to_string())?;
-    if period < Duration::from_secs(1) { Err("the shortest period is 1s".to_owned()) } else { Ok(period) }
-}
-
-/// Reads a ttl as an address has it.
-pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, DurationError> {
-    if text == "never" { Ok(Ttl::Never) } else { parse_time(text).map(Ttl::from) }
-}
-
-/// Reads the longest wait as an address has it.
-pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, DurationError> {
-    if text == "forever" { Ok(tasklock::Wait::Forever) } else { parse_time(text).map(Into::into) }
-}
-
-/// Reads the text as each kind of time, for the target `argument` in `fuzz/`. A time stays the same if it is written again.
-#[cfg(fuzzing)]
-pub(crate) fn fuzz(text: &str) {
-    _ = (parse_limit(text), parse_moment(text), parse_period(text), parse_ttl(text), parse_wait(text));
-    if let Ok(time) = parse_time(text) {
-        assert_eq!(parse_time(&humantime::format_duration(time).to_string()), Ok(time));
     }
 }

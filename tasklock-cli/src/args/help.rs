@@ -1,0 +1,44 @@
+//! The texts that end the help and the manual pages.
+
+use tasklock::__private::{
+    connect::{Scheme, Store},
+    is_built,
+};
+
+/// Ends the long help and the manual page of each command that runs a program.
+const REFERENCE: &str = "\
+The child process finds its key in TASKLOCK_KEY and its fencing token in TASKLOCK_TOKEN.
+
+The exit status is that of the child process, or one of these:
+   64  the arguments or settings are wrong
+   69  the store failed, or did not answer
+   75  the lock was held
+   79  the lock was lost, and the child process was ended
+  124  the child process was ended after --max-hold
+  126  the program is not executable
+  127  the program does not exist";
+
+/// Ends the long help and the manual page of each command for tickets.
+pub(super) const TICKETS: &str = "\
+Example:
+  T=$(tasklock acquire deploy --ttl 1h --name 'release 42')
+  tasklock run deploy --ticket \"$T\" -- ./deploy.sh
+  tasklock release deploy --ticket \"$T\"
+
+The exit status is 0, or one of these:
+   64  the arguments or settings are wrong, or the store has no tickets
+   69  the store failed, or did not answer
+   75  the lock was held, or the ticket is in use
+   79  the ticket has ended; `release` then gives 0";
+
+pub(super) fn with_reference(example: &str) -> String {
+    format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
+}
+
+/// Names the first scheme of each store that this program can use.
+pub(super) fn built_stores() -> String {
+    let mut schemes: Vec<_> = Scheme::all().filter(|it| it.store != Store::Memory && is_built(it.store)).collect();
+    schemes.dedup_by_key(|scheme| scheme.store);
+    let names: Vec<_> = schemes.iter().map(|scheme| scheme.name).collect();
+    format!("Stores in this build, by the scheme of their address:\n  {}", names.join(", "))
+}

@@ -1,0 +1,73 @@
+//! Reads the values of options.
+
+use std::time::{Duration, SystemTime};
+
+use humantime::DurationError;
+use jiff::Timestamp;
+use tasklock::Ttl;
+
+/// Reads a time with a unit, or a number of seconds as `flock` and `timeout` do.
+pub(super) fn parse_time(text: &str) -> Result<Duration, DurationError> {
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    seconds.map_or_else(|| parse_with_unit(text), Ok)
+}
+
+fn parse_with_unit(text: &str) -> Result<Duration, DurationError> {
+    let time = humantime::parse_duration(text)?;
+    if text.contains('M') {
+        say!("warning: in {text:?}, `M` means months: for minutes, write {}", text.replace('M', "min"));
+    }
+    Ok(time)
+}
+
+/// Newer flags refuse what older ones only warn of.
+pub(super) fn parse_without_months(text: &str) -> Result<Duration, String> {
+    if text.contains('M') {
+        return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
+    }
+    parse_time(text).map_err(|error| format!("{error}; write a time such as `30s` or `2min`"))
+}
+
+pub(super) fn parse_limit(text: &str) -> Result<Duration, String> {
+    let limit = parse_without_months(text)?;
+    if limit.is_zero() { Err("a limit is more than 0; without this flag, there is none".to_owned()) } else { Ok(limit) }
+}
+
+pub(super) fn parse_stress(text: &str) -> Result<Duration, String> {
+    let length = parse_without_months(text)?;
+    if length < Duration::from_secs(1) { Err("the shortest race takes 1s".to_owned()) } else { Ok(length) }
+}
+
+pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
+    if (1..=200).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 200 bytes") }
+}
+
+pub(super) fn parse_moment(text: &str) -> Result<SystemTime, &'static str> {
+    let moment = text.parse::<Timestamp>().ok().filter(|moment| moment.as_second() >= 0);
+    let moment = moment.and_then(|moment| SystemTime::try_from(moment).ok());
+    moment.ok_or("write a time since 1970 with its offset, such as 2027-03-28T03:00:00Z or 2027-03-28T04:00+01:00")
+}
+
+pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
+    let period = parse_with_unit(text).map_err(|error| error.to_string())?;
+    if period < Duration::from_secs(1) { Err("the shortest period is 1s".to_owned()) } else { Ok(period) }
+}
+
+/// Reads a ttl as an address has it.
+pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, DurationError> {
+    if text == "never" { Ok(Ttl::Never) } else { parse_time(text).map(Ttl::from) }
+}
+
+/// Reads the longest wait as an address has it.
+pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, DurationError> {
+    if text == "forever" { Ok(tasklock::Wait::Forever) } else { parse_time(text).map(Into::into) }
+}
+
+/// Reads the text as each kind of time, for the target `argument` in `fuzz/`. A time stays the same if it is written again.
+#[cfg(fuzzing)]
+pub(crate) fn fuzz(text: &str) {
+    _ = (parse_limit(text), parse_moment(text), parse_period(text), parse_ttl(text), parse_wait(text));
+    if let Ok(time) = parse_time(text) {
+        assert_eq!(parse_time(&humantime::format_duration(time).to_string()), Ok(time));
+    }
+}
