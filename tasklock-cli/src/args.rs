@@ -353,6 +353,10 @@ pub(crate) struct Guarded {
     /// status 124
     #[arg(long, value_name = "TIME", value_parser = parse_limit)]
     pub(crate) max_hold: Option<Duration>,
+    /// Send TERM, INT and QUIT only to the child process, for a program that stops its own children. Processes that outlive it
+    /// get TERM, and KILL after the grace period
+    #[arg(long)]
+    pub(crate) signal_command_only: bool,
     /// The holder's name, as others see it. Default: tasklock@HOST:PID
     #[arg(long, value_parser = parse_name)]
     pub(crate) name: Option<String>,

@@ -97,10 +97,13 @@ impl Descendants {
         self.is_subreaper
     }
 
-    /// Returns the processes that remain if no signal can end them, because they belong to another user.
+    /// Returns the processes that remain after the command, if no signal can end them because they belong to another user.
     ///
     /// The children decide. Below them may be zombies, or new processes, that accept KILL for ever.
     pub(super) fn out_of_reach(&self) -> Option<Vec<Process>> {
+        if self.has_command() {
+            return None;
+        }
         let tree = Tree::now();
         let mut children = tree.children(getpid());
         children.retain(|id| Process::of(*id).name != KEEPER);
@@ -117,6 +120,16 @@ impl Descendants {
         _ = self.command.map(|command| kill(command, signal));
     }
 
+    /// Asks only the command to stop.
+    pub(super) fn stop_command(&self, signal: Signal) -> Signalled {
+        self.command.into_iter().for_each(|command| send(command, signal));
+        Signalled { refused: self.refusing_command().into_iter().collect(), in_background: Vec::new() }
+    }
+
+    fn refusing_command(&self) -> Option<Process> {
+        self.command.filter(|command| refuses_signals(*command)).map(Process::of)
+    }
+
     /// Sends TERM to all processes.
     pub(super) fn terminate(&self) -> Signalled {
         self.signal(Signal::SIGTERM, &[KEEPER])
@@ -130,18 +143,13 @@ impl Descendants {
     fn signal(&self, signal: Signal, except: &[&str]) -> Signalled {
         // The list comes first, so that a process which a handler starts to clean up receives no signal. A scan is too slow for that.
         let listed = Tree::without_scan().map(|tree| self.list(&tree, except));
-        let send = |target| {
-            _ = kill(target, signal);
-            // A stopped process does not handle TERM.
-            _ = (signal == Signal::SIGTERM).then(|| kill(target, Signal::SIGCONT));
-        };
         match (self.group, self.command) {
-            (Some(group), _) => send(Pid::from_raw(-group.as_raw())),
-            (None, Some(command)) => send(command),
+            (Some(group), _) => send(Pid::from_raw(-group.as_raw()), signal),
+            (None, Some(command)) => send(command, signal),
             (None, None) => {}
         }
         let (others, signalled) = listed.unwrap_or_else(|| self.list(&Tree::scan(), except));
-        others.into_iter().for_each(send);
+        others.into_iter().for_each(|other| send(other, signal));
         signalled
     }
 
@@ -159,7 +167,7 @@ impl Descendants {
         processes.retain(|process| Some(process.id) != self.command && process.name != WATCHER);
         processes.retain(|process| children.contains(&process.id) || has_own_session(process.id));
         let (mut refused, in_background): (Vec<_>, _) = processes.into_iter().partition(|it| refuses_signals(it.id));
-        refused.extend(self.command.filter(|command| refuses_signals(*command)).map(Process::of));
+        refused.extend(self.refusing_command());
         (others, Signalled { refused, in_background })
     }
 
@@ -169,6 +177,14 @@ impl Descendants {
         _ = self.group.map(|group| killpg(group, Signal::SIGKILL));
         self.command.into_iter().for_each(|command| kills.kill(Process::of(command)));
         Tree::now().below(getpid(), &[KEEPER]).into_iter().for_each(|process| kills.kill(process));
+    }
+}
+
+fn send(target: Pid, signal: Signal) {
+    _ = kill(target, signal);
+    // A stopped process does not handle TERM.
+    if signal == Signal::SIGTERM {
+        _ = kill(target, Signal::SIGCONT);
     }
 }
 

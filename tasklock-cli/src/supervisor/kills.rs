@@ -2,7 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    mem::take,
+    mem::{replace, take},
     time::{Duration, Instant},
 };
 
@@ -31,6 +31,9 @@ pub(super) struct Kills {
     killed: Vec<Process>,
     survivors: Vec<(Process, nix::Result<()>)>,
     named_survivors: HashSet<Pid>,
+    /// The processes of another user that keep the lock. The log names only the first ones, because a script may start many more.
+    awaited: Option<Vec<Process>>,
+    has_named_awaited: bool,
     /// The processes of another user that continue without the lock. Some systems cannot list them.
     abandoned: Option<Vec<Process>>,
 }
@@ -44,6 +47,9 @@ impl Kills {
         let now = Instant::now();
         self.first.get_or_insert(now);
         let sent = kill(process.id, Signal::SIGKILL);
+        if sent == Err(Errno::EPERM) && Some(process.id) != self.command {
+            return; // the caller decides whether to wait for it
+        }
         let is_new = !self.known.contains_key(&process.id);
         let survives = now - *self.known.entry(process.id).or_insert(now) >= KILLED && sent != Err(Errno::ESRCH);
         if is_new && sent != Err(Errno::EPERM) {
@@ -70,9 +76,17 @@ impl Kills {
         (elapsed / 4).clamp(Duration::from_millis(2), KILLED / 4)
     }
 
+    /// Only these processes remain, and the lock is kept for them.
+    pub(super) fn wait_for(&mut self, processes: Vec<Process>) {
+        if !replace(&mut self.has_named_awaited, true) {
+            self.awaited = Some(processes);
+        }
+    }
+
     /// Ends the last round: nobody waits for these processes any more.
     pub(super) fn give_up(&mut self, processes: Vec<Process>) {
         self.survivors.clear();
+        self.awaited = None;
         self.abandoned = Some(processes);
     }
 
@@ -82,19 +96,23 @@ impl Kills {
             say!("sent KILL to {processes} of {:?}, because {cause}", self.key);
         }
         for (process, sent) in take(&mut self.survivors) {
-            if sent.is_err() && Some(process.id) != self.command {
-                say!("cannot send KILL to process {process} of {:?}, which belongs to another user", self.key);
-                continue;
-            }
             let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
             say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
         }
-        let Some(abandoned) = self.abandoned.take() else { return };
-        for processes in lines(&abandoned).chain(abandoned.is_empty().then(|| "processes".to_owned())) {
+        for processes in self.awaited.take().iter().flat_map(|awaited| at_least_one_line(awaited)) {
+            let way_out = "end it as root, or send tasklock a further TERM to release the lock anyway";
+            say!("keeps {:?} locked until the end of {processes} of another user: {way_out}", self.key);
+        }
+        for processes in self.abandoned.take().iter().flat_map(|abandoned| at_least_one_line(abandoned)) {
             let cause = "only root can end the processes of another user";
             say!("leaves {processes} of {:?} running without the lock, because {cause}", self.key);
         }
     }
+}
+
+/// Some systems cannot list the processes of another user.
+fn at_least_one_line(processes: &[Process]) -> impl Iterator<Item = String> {
+    lines(processes).chain(processes.is_empty().then(|| "processes".to_owned()))
 }
 
 /// Returns texts such as `processes 17 (sh), 18 (sleep)`.

@@ -8,7 +8,7 @@ use tasklock::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::protocol::Times;
+use super::protocol::{Recipients, Times};
 use crate::args::{Guarded, OnLost};
 
 /// The ttl of a lock, unless the command line or the address has another one.
@@ -29,6 +29,7 @@ pub(crate) struct Limits {
     /// That time if the lock is lost. It is at most half of the ttl, because the rest is for the renewals.
     grace_after_loss: Duration,
     pub(super) max_hold: Option<Duration>,
+    pub(super) recipients: Recipients,
     margin: Duration,
 }
 
@@ -43,6 +44,7 @@ impl Limits {
             grace,
             grace_after_loss: ttl.duration().map_or(grace, |ttl| grace.min(ttl / 2)),
             max_hold: guarded.max_hold,
+            recipients: if guarded.signal_command_only { Recipients::Command } else { Recipients::All },
             margin: MARGIN.min(usual / 4),
         }
     }

@@ -56,6 +56,7 @@ pub(super) enum Action {
     Start,
     /// Does not start the command.
     Refuse,
+    /// With `--signal-command-only`, the watcher spares the children while the command runs.
     SignalAll(Signal),
     SignalCommand(Signal),
     /// Sends TERM and KILL to all processes.

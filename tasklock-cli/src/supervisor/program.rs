@@ -4,6 +4,7 @@ use std::{
     env,
     ffi::OsString,
     io,
+    mem::replace,
     os::unix::process::ExitStatusExt as _,
     process::ExitStatus,
     time::{Duration, SystemTime},
@@ -29,7 +30,7 @@ use tokio::{
 use super::{
     limits::{Limits, POLL},
     phase::{Event, Leftovers, Limit},
-    protocol::{Group, Launch, Order, Report, Times},
+    protocol::{Group, Launch, Order, Recipients, Report, Times},
     signals::forward,
     terminal::Terminal,
     watcher::Watcher,
@@ -71,6 +72,10 @@ pub(super) struct Program {
     command: Option<(Pid, Mono)>,
     /// The times that follow from the lease. They no longer change after `Limit::Lease`.
     deadline: Times,
+    /// The earliest time of KILL in an order to end the processes.
+    grace_ends: Mono,
+    /// Whether the watcher may leave processes of another user running.
+    has_given_up: bool,
     /// The limits that were reached, in their order.
     reached: Vec<Limit>,
     /// The limit that has ended the command.
@@ -99,6 +104,7 @@ impl Program {
             descriptors: guarded.descriptors,
             deadline,
             grace: limits.grace,
+            recipients: limits.recipients,
         };
         Ok(Program {
             watcher: Watcher::start(&launch, variables(guarded, &lease, tick))?,
@@ -111,6 +117,8 @@ impl Program {
             started: clock.now(),
             command: None,
             deadline,
+            grace_ends: Mono::NEVER,
+            has_given_up: false,
             reached: Vec::new(),
             cause: None,
             heard: None,
@@ -145,10 +153,15 @@ impl Program {
             if let Some(limit) = self.find_limit() {
                 return Event::Limit(limit);
             }
+            // A lease that was only nearly lost may be renewed, and then still protects the processes that remain.
+            if self.reached.contains(&Limit::Lease) && !self.lease.is_held() {
+                self.give_up();
+            }
             let pause = self.pause();
+            let follows_lease = !self.reached.contains(&Limit::Lease) || !self.has_given_up;
             select! {
                 () = self.watcher.changed() => {}
-                _ = self.lease.ended(), if !self.reached.contains(&Limit::Lease) => {}
+                _ = self.lease.ended(), if follows_lease => {}
                 () = sleep(pause) => {}
             }
         }
@@ -161,6 +174,9 @@ impl Program {
         let is_of_terminal = has_existed && self.terminal.as_ref().is_some_and(|it| it.reaches(self.running()));
         if matches!(signal, SIGHUP | SIGINT | SIGQUIT) && self.heard.is_none_or(|(earlier, _)| earlier != SIGTERM) {
             self.heard = Some((signal, now));
+        }
+        if matches!(signal, SIGTERM | SIGINT) && now >= self.grace_ends {
+            self.give_up();
         }
         match signal {
             SIGINT | SIGQUIT | SIGWINCH | SIGCONT if is_of_terminal => Event::Keyboard(signal),
@@ -189,10 +205,13 @@ impl Program {
         if self.status.is_none() {
             self.blame(limit);
         }
-        self.watcher.send(match limit {
-            Limit::MaxHold | Limit::Moved => Order::End(self.limits.with_grace(self.clock.now())),
-            Limit::Lease => Order::Deadline(self.deadline),
-        });
+        match limit {
+            Limit::MaxHold | Limit::Moved => self.end_at(self.limits.with_grace(self.clock.now())),
+            Limit::Lease => {
+                self.grace_ends = self.grace_ends.min(self.deadline.kill);
+                self.watcher.send(Order::Deadline(self.deadline));
+            }
+        }
     }
 
     /// Gives the processes that the command has left behind the grace period. Many programs take a second signal as an order to
@@ -202,13 +221,27 @@ impl Program {
         // A signal for the whole group can end the command before `tasklock` hears it.
         let fatal = self.status.and_then(|status| Signal::try_from(status.signal()?).ok());
         let term = match (self.heard.map(|(signal, _)| signal), fatal) {
+            // They have received no signal yet.
+            _ if self.limits.recipients == Recipients::Command => times.term,
             (Some(SIGTERM), _) => Mono::NEVER,
             (Some(SIGINT | SIGQUIT), _) | (_, Some(SIGINT | SIGQUIT | SIGTERM)) => {
                 times.term.after(self.limits.grace / 2)
             }
             _ => times.term,
         };
-        self.watcher.send(Order::End(Times { term, ..times }));
+        self.end_at(Times { term, ..times });
+    }
+
+    fn end_at(&mut self, times: Times) {
+        self.grace_ends = self.grace_ends.min(times.kill);
+        self.watcher.send(Order::End(times));
+    }
+
+    /// Stops waiting for processes of another user. They may then run concurrently with the next holder.
+    fn give_up(&mut self) {
+        if !replace(&mut self.has_given_up, true) {
+            self.watcher.send(Order::GiveUp);
+        }
     }
 
     /// Returns how the command has ended, and whether SIGINT has ended it.
@@ -285,7 +318,9 @@ impl Program {
         }
         if self.clock.now() >= self.max_hold() {
             self.reached.push(Limit::MaxHold);
-            return Some(Limit::MaxHold);
+            self.give_up();
+            // After the end of the command, its children have their times already.
+            return self.status.is_none().then_some(Limit::MaxHold);
         }
         None
     }
@@ -323,13 +358,14 @@ impl Program {
     }
 
     fn max_hold(&self) -> Mono {
-        let limit = self.limits.max_hold.filter(|_| self.status.is_none() && !self.reached.contains(&Limit::MaxHold));
+        let limit = self.limits.max_hold.filter(|_| !self.reached.contains(&Limit::MaxHold));
         limit.map_or(Mono::NEVER, |limit| self.started.after(limit))
     }
 
     fn pause(&self) -> Duration {
         let now = self.clock.now();
-        (self.deadline.first().since(now) / 8).clamp(POLL, LONGEST_PAUSE).min(self.max_hold().since(now))
+        let deadline = if self.reached.contains(&Limit::Lease) { Mono::NEVER } else { self.deadline.first() };
+        (deadline.since(now) / 8).clamp(POLL, LONGEST_PAUSE).min(self.max_hold().since(now))
     }
 }
 

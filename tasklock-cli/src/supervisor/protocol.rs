@@ -15,8 +15,17 @@ pub(super) struct Launch {
     /// The soft limit of descriptors before `tasklock` raised it.
     pub(super) descriptors: Option<u64>,
     pub(super) deadline: Times,
-    /// After the end of the command, the watcher waits this long for processes that refuse its signals.
+    /// After the end of the command, the watcher waits at least this long for processes that refuse its signals.
     pub(super) grace: Duration,
+    pub(super) recipients: Recipients,
+}
+
+/// The processes that receive TERM, INT and QUIT while the command runs. KILL always reaches all.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) enum Recipients {
+    All,
+    /// The command stops its own children.
+    Command,
 }
 
 /// The process group of a command.
@@ -34,10 +43,13 @@ pub(super) enum Order {
     Deadline(Times),
     /// Ends all processes at these times, or at the deadline if that comes first.
     End(Times),
+    /// Sends a signal to the [`Recipients`].
     SignalAll(i32),
     SignalCommand(i32),
     /// The command has ended by itself. The watcher exits, unless it has begun to end the processes.
     Leave,
+    /// The watcher may exit while processes of another user remain, once their grace period is over.
+    GiveUp,
 }
 
 /// A message from a watcher.

@@ -3,8 +3,8 @@
 //! The watcher needs no store and no terminal. So it keeps its times while `tasklock` is stopped or blocked. If its socket closes,
 //! `tasklock` has died, and the watcher kills all processes.
 //!
-//! The watcher waits for the command without a limit. Other processes that refuse its signals get the grace period after the end of
-//! the command, and then continue without the lock.
+//! The lock is held until the watcher exits, so the watcher also waits for processes of another user, which refuse its signals. It
+//! leaves them running only after [`Order::GiveUp`] or the death of `tasklock`. It always waits for the command itself.
 
 use std::{io, time::Duration};
 
@@ -24,7 +24,7 @@ use super::{
     descendants::{Descendants, Signalled},
     kills::{Kills, lines},
     limits::POLL,
-    protocol::{Group, Launch, Order, Report, Times},
+    protocol::{Group, Launch, Order, Recipients, Report, Times},
     role::{self, WATCHER},
     signals::{Deferred, HEARD, Signals},
 };
@@ -42,10 +42,13 @@ struct Watch {
     deadline: Times,
     /// The times of a clean stop.
     end: Times,
-    has_sent_term: bool,
+    recipients: Recipients,
+    /// The processes that have received TERM because of these times.
+    terminated: Option<Recipients>,
     grace: Duration,
-    /// From this time on, the watcher no longer waits for processes that refuse its signals.
-    gives_up: Mono,
+    /// The watcher waits at least until this time for processes that refuse its signals.
+    earliest_exit: Mono,
+    may_give_up: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,9 +117,11 @@ impl Watch {
             state: State::Watching,
             deadline: launch.deadline,
             end: Times::NEVER,
-            has_sent_term: false,
+            recipients: launch.recipients,
+            terminated: None,
             grace: launch.grace,
-            gives_up: Mono::NEVER,
+            earliest_exit: Mono::NEVER,
+            may_give_up: false,
         }))
     }
 
@@ -139,10 +144,11 @@ impl Watch {
         }
         if let Some(status) = self.descendants.reap(&mut self.kills) {
             self.channel.send(&Report::Exited(status.as_raw()));
-            self.gives_up = now.after(self.grace);
+            self.earliest_exit = now.after(self.grace);
         }
         if self.channel.is_closed() {
             self.obey(Order::End(Times { kill: now, ..Times::NEVER }));
+            self.obey(Order::GiveUp);
         }
         if now >= self.deadline.first() && self.state != State::Overdue {
             self.state = if self.descendants.has_command() { State::Overdue } else { State::Ending };
@@ -161,8 +167,13 @@ impl Watch {
             (State::Dismissed, _) => {}
             (_, Order::SignalAll(number)) => {
                 let Ok(signal) = Signal::try_from(number) else { return };
-                self.log_signal(signal, &self.descendants.pass_on(signal));
+                let signalled = match self.present_recipients() {
+                    Recipients::All => self.descendants.pass_on(signal),
+                    Recipients::Command => self.descendants.stop_command(signal),
+                };
+                self.log_signal(signal, &signalled);
             }
+            (_, Order::GiveUp) => self.may_give_up = true,
             (_, Order::SignalCommand(number)) => {
                 _ = Signal::try_from(number).map(|signal| self.descendants.signal_command(signal));
             }
@@ -180,21 +191,34 @@ impl Watch {
         let times = self.deadline.earliest(self.end);
         if now >= times.kill {
             self.descendants.kill(&mut self.kills);
-            if now >= self.gives_up
-                && let Some(processes) = self.descendants.out_of_reach()
-            {
-                self.kills.give_up(processes);
-                return None;
+            match self.descendants.out_of_reach() {
+                Some(processes) if !self.may_give_up => self.kills.wait_for(processes),
+                Some(processes) if now >= self.earliest_exit => {
+                    self.kills.give_up(processes);
+                    return None;
+                }
+                _ => {}
             }
             return Some(self.kills.end_round(self.cause()));
         }
-        if now >= times.term && !self.has_sent_term {
-            self.has_sent_term = true;
-            self.log_signal(Signal::SIGTERM, &self.descendants.terminate());
+        let recipients = self.present_recipients();
+        let has_sent_term = self.terminated == Some(recipients);
+        if now >= times.term && !has_sent_term {
+            self.terminated = Some(recipients);
+            let signalled = match recipients {
+                Recipients::All => self.descendants.terminate(),
+                Recipients::Command => self.descendants.stop_command(Signal::SIGTERM),
+            };
+            self.log_signal(Signal::SIGTERM, &signalled);
             return Some(Duration::ZERO); // that has taken some time
         }
-        let next = if self.has_sent_term { times.kill } else { times.first() };
+        let next = if has_sent_term { times.kill } else { times.first() };
         Some(next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL }))
+    }
+
+    /// A command that has ended no longer stops its children.
+    fn present_recipients(&self) -> Recipients {
+        if self.descendants.has_command() { self.recipients } else { Recipients::All }
     }
 
     fn cause(&self) -> &'static str {

@@ -7,23 +7,13 @@ use tasklock_tests::{
     eventually,
     processes::signal,
     servers::{RedisServer, program},
-    soon,
 };
-use tokio::{
-    io::{AsyncBufReadExt as _, BufReader},
-    process::Child,
-    time::sleep,
-};
+use tokio::{process::Child, time::sleep};
 
-use super::{MOMENT, Shell, children, ended, json, status, text};
+use super::{MOMENT, Shell, children, ended, json, status, text, until_said};
 
 const JOBS: [&str; 2] = ["once job --every 1w", "schedule job --cron @yearly --catch-up"];
 const UNTIL_GO: &str = "echo in >> in; while ! test -e go; do sleep 0.01; done";
-
-async fn until_said(command: &mut Child, text: &str) {
-    let mut said = BufReader::new(command.stderr.as_mut().unwrap()).lines();
-    while !soon(text, said.next_line()).await.unwrap().expect(text).contains(text) {}
-}
 
 /// Sends TERM to a job that runs [`UNTIL_GO`], and lets it finish later. Returns the exit status.
 async fn drained(shell: &Shell, mut command: Child, id: u32) -> i32 {

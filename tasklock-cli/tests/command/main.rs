@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod command_only;
+mod completions;
 mod deploys;
 mod descendants;
 mod doctor;
@@ -31,7 +33,10 @@ use std::{fs, process::Output, time::Duration};
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::Value;
 use tasklock_tests::{Shell, eventually, servers::is_alive, soon, status, text};
-use tokio::process::Child;
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    process::Child,
+};
 
 const TASKLOCK: &str = env!("CARGO_BIN_EXE_tasklock");
 /// Its child ignores the signals that end a program, and writes its ID to the file `child`.
@@ -71,6 +76,16 @@ async fn gone(pid: &str) {
 
 async fn ended(command: Child) -> Output {
     soon("the command ends", command.wait_with_output()).await.unwrap()
+}
+
+/// Waits for a line with this text on stderr, and returns all lines up to it. Later lines stay in the pipe.
+async fn until_said(command: &mut Child, text: &str) -> String {
+    let mut stderr = BufReader::with_capacity(1, command.stderr.as_mut().unwrap());
+    let mut said = String::new();
+    while !said.contains(text) {
+        assert_ne!(soon(text, stderr.read_line(&mut said)).await.unwrap(), 0, "{text:?} is not in {said:?}");
+    }
+    said
 }
 
 /// The ID and the name of each child of a process.

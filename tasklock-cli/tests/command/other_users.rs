@@ -5,59 +5,159 @@ use std::fs;
 use rustix::process::{Signal, geteuid};
 use tasklock_tests::{
     processes::{Stray, signal},
-    servers::is_alive,
+    servers::{RedisServer, is_alive},
 };
 use tokio::process::Child;
 
-use super::{Shell, TASKLOCK, ended, status, text};
+use super::{Shell, TASKLOCK, ended, status, text, until_said};
 
 /// Runs the program that follows as another user.
 const SUDO: &str = "setpriv --reuid 1";
+const KEEPS: &str = "keeps \"job\" locked until the end of";
 /// Prints its ID, and keeps no pipe of the test open.
 const SLEEPS: &str = "sh -c 'echo $$; exec sleep 1000 > /dev/null 2>&1'";
 
 /// `tasklock` may change its user, but not signal another one. A user who is not root needs subordinate IDs in `/etc/subuid` for that.
 /// The outer command only ends this one together with the test.
-fn start(shell: &Shell, flags: &str, script: &str) -> Child {
+fn start(shell: &Shell, words: &str, script: &str) -> Child {
     let mut command = shell.command("run outer --");
     command.args((!geteuid().is_root()).then_some(["unshare", "--map-root-user", "--map-auto"]).into_iter().flatten());
-    command.args(["setpriv", "--bounding-set=-kill", "--inh-caps=-kill", TASKLOCK, "run", "job"]);
-    command.args(flags.split(' ')).args(["--", "sh", "-c", script]).spawn().unwrap()
+    command.args(["setpriv", "--bounding-set=-kill", "--inh-caps=-kill", TASKLOCK]);
+    command.args(words.split(' ')).args(["--", "sh", "-c", script]).spawn().unwrap()
 }
 
 async fn stray(shell: &Shell) -> Stray {
     Stray(shell.written("other").await.parse().unwrap())
 }
 
+/// Starts a step of another user, and ends the command with TERM. Returns once the grace period is over.
+async fn outliving(shell: &Shell, words: &str, start_other: &str) -> (Child, Stray) {
+    let script = format!("{start_other} > other & echo $PPID > watcher; echo $$ >> command; exec sleep 1000");
+    let mut command = start(shell, &format!("{words} --grace 0.2"), &script);
+    let other = stray(shell).await;
+    signal(shell.written("command").await.parse().unwrap(), Signal::TERM);
+    let said = until_said(&mut command, KEEPS).await;
+    assert!(said.contains(&format!("{KEEPS} process {} (", other.0)), "{said}");
+    assert!(!said.lines().any(|line| line.contains(": sent ") && line.contains(&format!(" {} (", other.0))), "{said}");
+    (command, other)
+}
+
+/// Asserts that `tasklock` ends with this status, names the process, and leaves it running.
+async fn assert_leaves(command: Child, other: &Stray, code: i32) {
+    let ended = ended(command).await;
+    let leaves = format!("leaves process {} (sleep) of \"job\" running without the lock", other.0);
+    assert!(status(&ended) == code && text(&ended.stderr).contains(&leaves), "{ended:?}");
+    assert!(is_alive(&other.0.to_string()));
+}
+
 /// The last process has a child of our own user, which it never reaps.
 #[tokio::test]
-async fn the_wait_for_another_user_ends_after_the_grace_period() {
-    let ends = async |start_other: String| {
+async fn the_lock_outlasts_the_process_of_another_user() {
+    let outlasts = async |start_other: String| {
         let shell = Shell::of_files();
-        let command =
-            start(&shell, "--grace 1", &format!("{start_other} > other & echo $$ > command; exec sleep 1000"));
-        let other = stray(&shell).await;
-        signal(shell.written("command").await.parse().unwrap(), Signal::TERM);
+        let (command, other) = outliving(&shell, "run job", &start_other).await;
+        assert_eq!(status(&shell.run("run job --wait 0.6", "").await), 75);
+        drop(other);
         let ended = ended(command).await;
-        let (said, id) = (text(&ended.stderr), other.0);
-        assert!(said.contains(&format!("cannot send TERM to process {id} (")), "{said}");
-        assert!(said.contains(&format!("leaves process {id} (sleep) of \"job\" running without the lock")), "{said}");
-        assert!(!said.lines().any(|line| line.contains(": sent ") && line.contains(&format!(" {id} ("))), "{said}");
-        assert!(status(&ended) == 143 && is_alive(&id.to_string()), "{ended:?}");
+        let said = text(&ended.stderr);
+        assert!(status(&ended) == 143 && !said.contains("another user") && !said.contains("leaves"), "{ended:?}");
         assert_eq!(status(&shell.run("run job --try", "").await), 0);
     };
     tokio::join!(
-        ends(format!("{SUDO} setsid --fork {SLEEPS}")),
-        ends(format!("{SUDO} {SLEEPS}")),
-        ends(format!("(sleep 1000 & exec {SUDO} {SLEEPS})")),
+        outlasts(format!("{SUDO} setsid --fork {SLEEPS}")),
+        outlasts(format!("{SUDO} {SLEEPS}")),
+        outlasts(format!("(sleep 1000 & exec {SUDO} {SLEEPS})")),
     );
 }
 
 #[tokio::test]
-async fn the_lock_is_held_during_that_grace_period() {
+async fn no_retry_starts_while_it_remains() {
+    let shell = Shell::of_files();
+    let (_command, other) = outliving(&shell, "once job --every 1w --retries 1", &format!("{SUDO} {SLEEPS}")).await;
+    // The first retry would be due after 1 s.
+    assert_eq!(status(&shell.run("run job --wait 1.2", "").await), 75);
+    assert_eq!(shell.read("command").lines().count(), 1);
+    fs::remove_file(shell.folder.file("other")).unwrap();
+    drop(other);
+    shell.lines("command", 2).await;
+    drop(stray(&shell).await);
+}
+
+#[tokio::test]
+async fn a_further_signal_ends_the_wait() {
+    let ends = async |further| {
+        let shell = Shell::of_files();
+        let (command, other) = outliving(&shell, "run job", &format!("{SUDO} {SLEEPS}")).await;
+        // The watcher passes it to `tasklock`.
+        signal(shell.written("watcher").await.parse().unwrap(), further);
+        assert_leaves(command, &other, 143).await;
+    };
+    tokio::join!(ends(Signal::TERM), ends(Signal::INT));
+}
+
+#[tokio::test]
+async fn a_signal_within_the_grace_period_does_not_end_the_wait() {
+    let shell = Shell::of_files();
+    let script = format!("{SUDO} {SLEEPS} > other & echo $PPID > watcher; wait");
+    let mut command = start(&shell, "run job --grace 2", &script);
+    let other = stray(&shell).await;
+    let watcher = shell.written("watcher").await.parse().unwrap();
+    signal(watcher, Signal::TERM);
+    signal(watcher, Signal::INT);
+    until_said(&mut command, KEEPS).await;
+    drop(other);
+    assert!(!text(&ended(command).await.stderr).contains("leaves"));
+}
+
+#[tokio::test]
+async fn a_lost_lock_ends_the_wait() {
+    let ends = async |words| {
+        let server = RedisServer::start();
+        let shell = Shell::new(server.url());
+        let (command, other) = outliving(&shell, words, &format!("{SUDO} {SLEEPS}")).await;
+        assert_eq!(status(&shell.show("break job").await), 0);
+        assert_leaves(command, &other, 143).await;
+    };
+    tokio::join!(ends("run job"), ends("run job --on-lost keep"));
+}
+
+/// In the first case, a signal has ended the command before the limit.
+#[tokio::test]
+async fn the_maximum_hold_ends_the_wait() {
+    let ends = async |end_of_script, code| {
+        let shell = Shell::of_files();
+        let script = format!("{SUDO} {SLEEPS} > other & until test -s other; do sleep 0.01; done; {end_of_script}");
+        let command = start(&shell, "run job --max-hold 3 --grace 0.2", &script);
+        assert_leaves(command, &stray(&shell).await, code).await;
+    };
+    tokio::join!(ends("kill $$", 143), ends("wait", 124));
+}
+
+#[tokio::test]
+async fn the_death_of_tasklock_ends_the_wait() {
+    let shell = Shell::of_files();
+    let (mut command, other) = outliving(&shell, "run job", &format!("{SUDO} {SLEEPS}")).await;
+    let watcher = fs::read_to_string(format!("/proc/{}/status", shell.written("watcher").await)).unwrap();
+    let tasklock = watcher.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap();
+    signal(tasklock.trim().parse().unwrap(), Signal::KILL);
+    until_said(&mut command, &format!("leaves process {} (sleep) of \"job\"", other.0)).await;
+}
+
+#[tokio::test]
+async fn a_daemon_of_another_user_survives_a_normal_exit() {
+    let shell = Shell::of_files();
+    let command =
+        start(&shell, "run job", &format!("{SUDO} {SLEEPS} > other & until test -s other; do sleep 0.01; done"));
+    let other = stray(&shell).await;
+    let ended = ended(command).await;
+    assert!(status(&ended) == 0 && ended.stderr.is_empty() && is_alive(&other.0.to_string()), "{ended:?}");
+}
+
+#[tokio::test]
+async fn the_lock_is_held_during_the_grace_period() {
     let shell = Shell::of_files();
     let script = format!("{SUDO} {SLEEPS} > other & until test -e go; do sleep 0.01; done; kill -KILL $$");
-    let command = start(&shell, "--grace 1h", &script);
+    let command = start(&shell, "run job --grace 1h", &script);
     let other = stray(&shell).await;
     fs::write(shell.folder.file("go"), "").unwrap();
     assert_eq!(status(&shell.run("run job --wait 0.5", "").await), 75);
@@ -68,7 +168,7 @@ async fn the_lock_is_held_during_that_grace_period() {
 #[tokio::test]
 async fn the_wait_for_the_command_itself_has_no_limit() {
     let shell = Shell::of_files();
-    let command = start(&shell, "--max-hold 2 --grace 0.1", &format!("exec {SUDO} {SLEEPS} > other"));
+    let command = start(&shell, "run job --max-hold 2 --grace 0.1", &format!("exec {SUDO} {SLEEPS} > other"));
     let other = stray(&shell).await;
     assert_eq!(status(&shell.run("run job --wait 3.5", "").await), 75);
     drop(other);
@@ -78,7 +178,8 @@ async fn the_wait_for_the_command_itself_has_no_limit() {
 #[tokio::test]
 async fn the_wait_also_ends_without_a_watcher() {
     let shell = Shell::of_files();
-    let command = start(&shell, "--grace 0.2", &format!("{SUDO} {SLEEPS} > other & echo $PPID > watcher; wait"));
+    let command =
+        start(&shell, "run job --grace 0.2", &format!("{SUDO} {SLEEPS} > other & echo $PPID > watcher; wait"));
     let other = stray(&shell).await;
     signal(shell.written("watcher").await.parse().unwrap(), Signal::KILL);
     let ended = ended(command).await;
