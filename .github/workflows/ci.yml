@@ -48,7 +48,7 @@ jobs:
       - run: |
           sudo apt-get update
           sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
-      # For kube-apiserver, MinIO, and the programs that build the site.
+      # For kube-apiserver, MinIO, shells, and the programs that build the site.
       - uses: mamba-org/setup-micromamba@v2
       - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
       # Each part builds its dependencies with other features, so each has its own cache.

@@ -12,7 +12,23 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     // The generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "tasklock", &mut script);
-    write(&String::from_utf8_lossy(&script))
+    write(&with_programs(shell, &String::from_utf8_lossy(&script)))
+}
+
+/// The generated scripts do not know that another command line begins after `--`.
+fn with_programs(shell: Shell, script: &str) -> String {
+    const START: &str = "\n_tasklock() {\n";
+    let calling = |function: &str| format!("\n{function}{START}    _tasklock_program && return\n");
+    match shell {
+        Shell::Bash => format!("\n{script}").replacen(START, &calling(include_str!("completions/program.bash")), 1),
+        Shell::Zsh => {
+            let script = script.replacen(START, &calling(include_str!("completions/program.zsh")), 1);
+            // With two colons, zsh takes every word after the key for the program, and offers no option.
+            script.replace("'*::command -- ", "'*:command -- ")
+        }
+        Shell::Fish => format!("{script}\n{}", include_str!("completions/program.fish")),
+        _ => script.to_owned(),
+    }
 }
 
 /// `tasklock manpages`.

@@ -22,6 +22,7 @@ const NEEDED: &[Program] = &[
     Program::new("curl", Debian, "curl"),
     Program::new("etcd", DebianUnpacked, "etcd-server"),
     Program::new("etcdctl", DebianUnpacked, "etcd-client"),
+    Program::new("fish", CondaForge, "fish"),
     Program::new("kill", Debian, "procps"),
     Program::new("kube-apiserver", CondaForge, "kubernetes-server"),
     Program::new("kube-scheduler", CondaForge, "kubernetes-server"),
@@ -36,7 +37,9 @@ const NEEDED: &[Program] = &[
     Program::new("promtool", DebianUnpacked, "prometheus"),
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),
+    Program::new("shellcheck", CondaForge, "shellcheck"),
     Program::new("systemd-analyze", Debian, "systemd"),
+    Program::new("zsh", CondaForge, "zsh"),
 ];
 
 /// What only `cargo xtask stress partitions` needs.

@@ -70,15 +70,6 @@ async fn the_help_fits_the_terminal() {
 }
 
 #[tokio::test]
-async fn completions_are_printed() {
-    let shell = Shell::of_files();
-    assert!(text(&shell.show("completions bash").await.stdout).contains("_tasklock()"));
-    let (_, unread) = std::io::pipe().unwrap();
-    let ended = shell.command("completions bash").stdout(unread).spawn().unwrap().wait_with_output().await.unwrap();
-    assert_eq!((status(&ended), text(&ended.stderr)), (0, String::new()));
-}
-
-#[tokio::test]
 async fn each_command_has_a_manual_page() {
     let shell = Shell::of_files();
     assert_eq!(status(&shell.show("manpages man/man1").await), 0);

@@ -76,7 +76,7 @@ pub(super) const PARTS: &[Part] = &[
         ..Part::store("etcd", "-p tasklock-etcd -F etcd", &["etcd", "etcdctl", "openssl", "curl"])
     },
     Part {
-        programs: &["redis-server", "postgres", "kill", "systemd-analyze"],
+        programs: &["redis-server", "postgres", "kill", "systemd-analyze", "fish", "zsh", "shellcheck"],
         with_servers: &["command"],
         namespaces: true,
         ..Part::new("cli", "-p tasklock-cli")
