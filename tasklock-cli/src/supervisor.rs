@@ -14,6 +14,7 @@
 //! | `spare` | starts a daemon that the watcher leaves alone |
 //! | `terminal` | whether the keyboard reaches a command, and the settings that a killed one leaves |
 //! | `role` | starts this program as one of these processes |
+//! | `start_error` | explains why a program has not started |
 //! | `first_process` | reaps orphans in a container |
 
 mod channel;
@@ -28,6 +29,7 @@ mod protocol;
 mod role;
 mod signals;
 mod spare;
+mod start_error;
 mod terminal;
 mod watch;
 mod watcher;

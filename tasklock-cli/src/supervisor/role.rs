@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    ffi::{OsStr, OsString},
+    ffi::OsString,
     io,
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
@@ -14,6 +14,7 @@ use nix::{
     unistd::{Pid, getppid},
 };
 
+use super::start_error::cannot_run;
 use crate::exit::{LOST, USAGE};
 
 /// Becomes a command. The arguments are the ID of the watcher, and the command.
@@ -87,14 +88,4 @@ pub(super) fn execute(arguments: &[OsString]) -> u8 {
     }
     let error = Command::new(program).args(arguments).exec();
     cannot_run(program, &error, "-c 'CODE' instead of -- CMD")
-}
-
-/// Says why a program has not started, and returns the status that a shell has for it. `for_shell_code` is what to write
-/// if the program looks like a line of a script.
-pub(super) fn cannot_run(program: &OsStr, error: &io::Error, for_shell_code: &str) -> u8 {
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    let is_script = program.to_string_lossy().contains([' ', '\n', '=', '|', ';', '&', '<', '>', '$']);
-    let advice = (is_missing && is_script).then(|| format!("; to run a line of shell code, write {for_shell_code}"));
-    say!("cannot run {}: {error}{}", program.display(), advice.unwrap_or_default());
-    if is_missing { 127 } else { 126 }
 }

@@ -21,6 +21,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::{
     processes::MARKS,
     role::{self, KEEPER},
+    start_error::cannot_run,
 };
 use crate::{exit::USAGE, messages, nesting::TOKENS};
 
@@ -49,7 +50,7 @@ pub(super) fn keep(command: &[OsString]) -> u8 {
     let command = match Command::new(program).args(arguments).stdin(Stdio::null()).spawn() {
         Ok(command) => Pid::from_child(&command),
         Err(error) => {
-            let status = role::cannot_run(program, &error, "`tasklock spare sh -c 'CODE'`");
+            let status = cannot_run(program, &error, "`tasklock spare sh -c 'CODE'`");
             messages::flush();
             report(status);
             return status;
