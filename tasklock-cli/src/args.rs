@@ -90,14 +90,7 @@ pub(crate) enum Task {
     /// Forget that a job is done, so that it can run again
     Forget(Forget),
     /// Break a lock, so that the next waiter gets it even if the holder is still running
-    Break {
-        key: String,
-        /// Only if the holder has not renewed its lease for this long
-        #[arg(long, value_name = "TIME", value_parser = parse_time)]
-        if_silent: Option<Duration>,
-        #[command(flatten)]
-        output: Output,
-    },
+    Break(Break),
     /// Check the store's settings, let several clients race for a lock, and say what to change
     Doctor(Doctor),
     /// Delete the idle records of all prefixes now. Clients also do this automatically
@@ -398,6 +391,20 @@ pub(crate) struct List {
     /// Maximum number of locks to show. Default: 1000, and all with --json
     #[arg(long, value_name = "N")]
     pub(crate) limit: Option<usize>,
+    #[command(flatten)]
+    pub(crate) output: Output,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Break {
+    /// Key of the lock
+    pub(crate) key: String,
+    /// Only if the holder has not renewed its lease for this long
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    pub(crate) if_silent: Option<Duration>,
+    /// Only the holder with this token, as `tasklock who -v` shows it. Otherwise nothing changes, and the status is 1
+    #[arg(long, value_name = "N", conflicts_with = "if_silent")]
+    pub(crate) if_token: Option<u64>,
     #[command(flatten)]
     pub(crate) output: Output,
 }

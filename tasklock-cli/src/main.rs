@@ -15,7 +15,8 @@
 //! | `supervisor` | hears signals, and starts and ends commands |
 //! | `descriptors` | raises the limit of open files |
 //! | `terminal` | the size of the terminal |
-//! | `show` | shows and breaks locks: `ls`, `who` and `break` |
+//! | `show` | shows locks: `ls` and `who` |
+//! | `revoke` | breaks a lock: `break` |
 //! | `fleet` | shows the owners of shards: `fleet` |
 //! | `history` | shows and changes the history of jobs: `jobs` and `forget` |
 //! | `output`, `table` | write text, JSON and tables, without control characters |
@@ -48,6 +49,7 @@ mod jobs;
 mod messages;
 mod nesting;
 mod output;
+mod revoke;
 mod schema;
 mod shards;
 mod show;
@@ -229,11 +231,11 @@ async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Re
         Task::Schedule(schedule) => jobs::schedule(lock, schedule, due, link, cli.verbose).await,
         Task::Leader(leader) => guarded::lead(lock, leader, link, cli.verbose).await,
         Task::Ls(list) => show::list(lock, list).await,
-        Task::Who { keys, output } => show::holders(lock, keys, output.json).await,
+        Task::Who { keys, output } => show::holders(lock, keys, output.json, cli.verbose).await,
         Task::Jobs(jobs) => history::list(cli, lock, jobs).await,
         Task::Fleet(fleet) => fleet::show(lock, fleet).await,
         Task::Forget(forget) => history::forget(lock, forget).await,
-        Task::Break { key, if_silent, output } => show::end(lock, key, *if_silent, output.json).await,
+        Task::Break(wanted) => revoke::perform(lock, wanted).await,
         Task::Sweep { output } => sweep::perform(cli, lock, output.json).await,
         _ => Ok(0),
     }

@@ -1,8 +1,9 @@
-//! Shows and breaks locks: `ls`, `who` and `break`.
+//! Shows locks: `ls` and `who`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
+    io::{IsTerminal as _, stdout},
     time::Duration,
 };
 
@@ -27,6 +28,13 @@ use crate::{
 };
 
 const REFRESH: Duration = Duration::from_secs(2);
+const COLUMNS: [(&str, Column); 5] = [
+    ("KEY", Column::Name),
+    ("HELD", Column::Number),
+    ("EXPIRES", Column::Number),
+    ("WAITING", Column::Number),
+    ("HOLDER", Column::Name),
+];
 
 /// `tasklock ls`.
 pub(crate) async fn list(lock: &Locker, list: &List) -> Result<u8, Failure> {
@@ -72,7 +80,7 @@ fn first(text: &str, rows: usize) -> String {
 }
 
 /// `tasklock who`. The exit status is 1 if all locks are free.
-pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool) -> Result<u8, Failure> {
+pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool, verbose: bool) -> Result<u8, Failure> {
     let locks = lock.inspect_all(keys).await?;
     let jobs = statuses(lock, &locks).await;
     let line = |(key, state): &(Key, LockState)| {
@@ -80,10 +88,14 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool) -> Resul
         history::describe(&mut object, jobs.iter().find(|(job, _)| job == key).map(|(_, status)| status));
         format!("{object}\n")
     };
+    // Scripts may take the end of a line for the holder.
+    let table = if verbose || stdout().is_terminal() { table_with_tokens } else { table };
     print(&match (json, jobs.is_empty()) {
         (true, _) => locks.iter().map(line).collect(),
         (false, true) => table(&locks),
-        (false, false) => format!("{}\n{}", table(&locks), history::table(&jobs, history::Tolerance::DEFAULT)),
+        (false, false) => {
+            format!("{}\n{}", table(&locks), history::table(&jobs, history::Tolerance::DEFAULT))
+        }
     })?;
     for (key, state) in &locks {
         let permits: BTreeSet<_> = state.holders().filter_map(|holder| name_and_permits(&holder.owner).1).collect();
@@ -113,22 +125,6 @@ async fn statuses(lock: &Locker, locks: &[(Key, LockState)]) -> Vec<(Key, JobSta
     jobs
 }
 
-/// `tasklock break`. The exit status is 1 if the lock was not broken.
-pub(crate) async fn end(lock: &Locker, key: &str, if_silent: Option<Duration>, json: bool) -> Result<u8, Failure> {
-    let broken = match if_silent {
-        Some(time) => lock.break_if_stale(key, time).await?,
-        None => lock.break_lock(key).await?,
-    };
-    print(&match (json, broken) {
-        (true, _) => format!("{}\n", json!({ "key": key, "broken": broken })),
-        (false, true) => format!("{key} is broken\n"),
-        (false, false) => {
-            format!("{key} is {}\n", if if_silent.is_some() { "free, or its holder is alive" } else { "free" })
-        }
-    })?;
-    Ok(if broken { 0 } else { 1 })
-}
-
 fn object(key: &Key, state: &LockState) -> Value {
     let holders: Vec<Value> = state.holders().map(|one| holder_object(one)).collect();
     json!({ "key": key.name(), "holders": holders, "waiters": state.waiters })
@@ -152,29 +148,43 @@ pub(crate) fn holder_object(holder: &Holder) -> Value {
 
 /// One line for each holder.
 fn table(locks: &[(Key, LockState)]) -> String {
-    use Column::{Name, Number};
-    let mut table =
-        Table::new([("KEY", Name), ("HELD", Number), ("EXPIRES", Number), ("WAITING", Number), ("HOLDER", Name)]);
-    let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short);
-    for (key, state) in locks {
-        let waiting = state.waiters.map_or_else(|| "?".to_owned(), |waiters| waiters.to_string());
-        let mut add =
-            |held, expires, holder| table.add([key.name().to_owned(), held, expires, waiting.clone(), holder], []);
-        for holder in state.holders() {
-            let expires = match holder.remaining {
-                None if holder.owner.is_parked_for_ever() => "never".to_owned(),
-                // Then `remaining` is the time that this process would have to observe the holder, and not an expiry.
-                _ if holder.overdue => "overdue".to_owned(),
-                remaining => time(remaining),
-            };
-            let state = if holder.owner.is_parked() { "parked: " } else { "" };
-            add(time(holder.held), expires, format!("{state}{}", holder.owner.name()));
-        }
-        if state.is_free() {
-            add("-".to_owned(), "-".to_owned(), "free".to_owned());
-        }
+    let mut table = Table::new(COLUMNS);
+    for (cells, _) in locks.iter().flat_map(|(key, state)| rows_of(key, state)) {
+        table.add(cells, []);
     }
     table.to_string()
+}
+
+/// As [`table`], with the token that `break --if-token` needs.
+fn table_with_tokens(locks: &[(Key, LockState)]) -> String {
+    let [key, held, expires, waiting, holder] = COLUMNS;
+    let mut table = Table::new([key, held, expires, waiting, holder, ("TOKEN", Column::Text)]);
+    for ([key, held, expires, waiting, holder], token) in locks.iter().flat_map(|(key, state)| rows_of(key, state)) {
+        table.add([key, held, expires, waiting, holder, token], []);
+    }
+    table.to_string()
+}
+
+/// Returns the cells of the [`COLUMNS`], and the token.
+fn rows_of(key: &Key, state: &LockState) -> Vec<([String; 5], String)> {
+    let unknown = || "?".to_owned();
+    let waiting = state.waiters.map_or_else(unknown, |waiters| waiters.to_string());
+    let cells = |held, expires, holder| [key.name().to_owned(), held, expires, waiting.clone(), holder];
+    if state.is_free() {
+        return vec![(cells("-".to_owned(), "-".to_owned(), "free".to_owned()), String::new())];
+    }
+    let row = |holder: &Holder| {
+        let expires = match holder.remaining {
+            None if holder.owner.is_parked_for_ever() => "never".to_owned(),
+            // Then `remaining` is the time that this process would have to observe the holder, and not an expiry.
+            _ if holder.overdue => "overdue".to_owned(),
+            remaining => remaining.map_or_else(unknown, short),
+        };
+        let state = if holder.owner.is_parked() { "parked: " } else { "" };
+        let cells = cells(holder.held.map_or_else(unknown, short), expires, format!("{state}{}", holder.owner.name()));
+        (cells, holder.token.map_or_else(unknown, |token| token.to_string()))
+    };
+    state.holders().map(|holder| row(holder)).collect()
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ pub(crate) mod missing {
     pub(crate) const POOLS: &str = "pools";
     pub(crate) const SHARDS: &str = "shards";
     pub(crate) const SIGNS_OF_LIFE: &str = "signs of life of holders";
+    pub(crate) const BREAK_BY_TOKEN: &str = "breaking a lock by its token";
     pub(crate) const VALUES: &str = "values beside locks";
     pub(crate) const LIST: &str = "a list of its locks";
     pub(crate) const DOWNGRADE: &str = "a downgrade of a semaphore or a pool";
@@ -32,6 +33,7 @@ fn instead(what: &str) -> &'static str {
         missing::POOLS => "use `any` with one key for each member, or choose another store",
         missing::SHARDS => "use one `leader` for each shard, or choose another store",
         missing::SIGNS_OF_LIFE => "use `inspect` and `break_lock`, or choose another store",
+        missing::BREAK_BY_TOKEN => "leave out `--if-token`, or choose another store",
         missing::VALUES => "run jobs under a `leader` and keep their state in your database, or choose another store",
         missing::LIST => "use `inspect_all` with the keys that you know, or choose another store",
         missing::DOWNGRADE => "only the writer of `rw` can become a reader",

@@ -70,6 +70,16 @@ pub fn check_ticket(locker: &Locker, ticket: &crate::tickets::ticket::Ticket) ->
     crate::tickets::calls::check_store(locker.driver(), ticket)
 }
 
+/// `tasklock break --if-token`. `seen` is the result of `inspect` for this key.
+pub async fn break_if_token(
+    locker: &Locker,
+    key: &str,
+    seen: &crate::holder::LockState,
+    token: crate::token::FencingToken,
+) -> Result<bool, LockError> {
+    locker.break_if_token(key, seen, token).await
+}
+
 /// The variable `IS_DEBUG`.
 pub fn log_events(builder: LockerBuilder) -> LockerBuilder {
     builder.log_events()

@@ -17,6 +17,7 @@ mod jobs;
 mod loss;
 mod other_users;
 mod outage;
+mod revoke;
 #[cfg(feature = "postgres")]
 mod schema;
 mod shards;

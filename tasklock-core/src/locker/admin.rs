@@ -13,6 +13,7 @@ use crate::{
     key::name::{IntoKey, Key},
     lease_id::LeaseId,
     report::reporter::Report,
+    token::FencingToken,
 };
 
 /// The number of keys that are inspected at a time.
@@ -205,6 +206,27 @@ impl Locker {
         }
         said_broken(driver, &key, any);
         Ok(any)
+    }
+
+    /// Ends the lease that has `token` in `seen`, with the tasks that have got it by hand-off. Returns whether it was still there.
+    pub(crate) async fn break_if_token(
+        &self,
+        key: &str,
+        seen: &LockState,
+        token: FencingToken,
+    ) -> Result<bool, LockError> {
+        let key = key.into_key_in(self.prefix())?;
+        let driver = self.driver();
+        can_revoke(driver)?;
+        // Without an ID, the store would end whichever lease has the lock by then.
+        if seen.holders().any(|holder| holder.token.is_some() && holder.lease_id.is_none()) {
+            return Err(driver.unsupported(missing::BREAK_BY_TOKEN));
+        }
+        let holder = seen.holders().find(|holder| holder.token == Some(token));
+        let Some(lease_id) = holder.and_then(|holder| holder.lease_id) else { return Ok(false) };
+        let broken = end_leases(driver, &key, Some(lease_id)).await?;
+        said_broken(driver, &key, broken);
+        Ok(broken)
     }
 
     async fn look(&self, key: &Key) -> Result<LockState, LockError> {
