@@ -1,8 +1,14 @@
 //! Which replies of a service are permanent. After any other failure, the same request may succeed later.
 
-/// These codes come with the status 400.
-const TEMPORARY_CODES: [&str; 5] =
-    ["Throttling", "ThrottlingException", "RequestLimitExceeded", "RequestTimeout", "IDPCommunicationError"];
+/// These codes come with the status 400. STS also sends `InvalidIdentityToken` if it cannot fetch the keys of the token's issuer.
+const TEMPORARY_CODES: [&str; 6] = [
+    "Throttling",
+    "ThrottlingException",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "IDPCommunicationError",
+    "InvalidIdentityToken",
+];
 
 /// `code` is that of the reply's error document, or empty.
 #[must_use]

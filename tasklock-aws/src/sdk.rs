@@ -35,7 +35,7 @@ use aws_smithy_runtime_api::client::{
 };
 use aws_smithy_types::{byte_stream::ByteStream, config_bag::ConfigBag};
 use tasklock_core::{
-    __private::connect::{authorities_as_pem, skipped_system_authorities, tls_failure, warn},
+    __private::connect::{authorities_as_pem, missing_authorities, skipped_system_authorities, tls_failure, warn},
     backend::{BackendError, StepResult},
 };
 
@@ -154,7 +154,8 @@ pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
 /// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds CAs.
 #[must_use]
 pub fn authorities() -> TlsContext {
-    let mut trusted = TrustStore::default();
+    // A debug build of the SDK panics if it is to use the system's CAs, and there are none.
+    let mut trusted = TrustStore::default().with_native_roots(missing_authorities().is_none());
     if let Some(pem) = skipped_system_authorities() {
         trusted = trusted.with_pem_certificate(pem);
     }

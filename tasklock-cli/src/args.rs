@@ -21,16 +21,16 @@ use self::{
 
 /// Run programs under a distributed lock, like flock across machines.
 ///
-/// All machines must use the same store, such as a Redis or PostgreSQL server. Without a store, locks are files on this
-/// machine.
+/// All machines must use the same store, such as a Redis or PostgreSQL server. Write its address into
+/// /etc/tasklock/url, which also serves cron and sudo. Without a store, locks are files on this machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
 #[command(after_help = built_stores())]
 #[command(after_long_help = format!("{}\n\n{}", built_stores(), with_reference("run backup -- /usr/local/bin/backup.sh")))]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
-    /// REDIS_HOST, else files on this machine. Every user can read this flag in the process list, so put passwords
-    /// into TASKLOCK_URL
+    /// REDIS_HOST, else the address in /etc/tasklock/url, else files on this machine. Every user can read this flag in
+    /// the process list, so name a password with `?password_file=`
     #[arg(long, global = true, value_name = "ADDRESS", hide_env_values = true)]
     pub(crate) url: Option<String>,
     /// Print the store, the current holder while waiting, and what happens to the lock

@@ -30,6 +30,8 @@ const HELD: Duration = Duration::from_millis(300);
 /// How long a check waits for its lock. The `wait` of the address is meant for the service, and may be zero.
 const WAIT: Duration = Duration::from_secs(30);
 
+const UNREACHABLE: &str =
+    "start the server if it is down, or correct the address. Otherwise read the log of the server and of any proxy";
 const NOT_NOTIFIED: &str =
     "a waiter gets a free lock late. If no finding above names the cause, compare a run without any proxy";
 
@@ -47,7 +49,8 @@ async fn connect_and_check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
             status
         }
         Err(failure) if failure.code == STORE => {
-            print(&[Finding::failed("store", failure)], wanted.output.json)?;
+            let repair = failure.repair.or(failure.is_temporary.then_some(UNREACHABLE));
+            print(&[Finding::failed("store", Failure { repair, ..failure })], wanted.output.json)?;
             Ok(1)
         }
         Err(failure) => Err(failure),
@@ -145,7 +148,13 @@ fn clock(token: FencingToken, acquiring: Range<SystemTime>) -> Finding {
     let ahead = store.duration_since(acquiring.end).unwrap_or_default();
     let apart = behind.max(ahead);
     let advice = (apart > CLOCK_DIFFERENCE).then(|| "synchronize the clocks with NTP".to_owned());
-    Finding { advice, ..Finding::good("clock", format!("{apart:.1?} apart from this machine")) }
+    let result = if apart.is_zero() {
+        let precision = acquiring.end.duration_since(acquiring.start).unwrap_or_default();
+        format!("agrees with this machine, within {precision:.1?}")
+    } else {
+        format!("{apart:.1?} apart from this machine")
+    };
+    Finding { advice, ..Finding::good("clock", result) }
 }
 
 #[cfg(feature = "postgres")]

@@ -16,7 +16,8 @@ pub(crate) const LOST: u8 = 79;
 pub(crate) const TOO_LONG: u8 = 124;
 
 /// Parts of the library's messages, and what they mean on the command line.
-const OWN_WORDS: [(&str, &str); 6] = [
+const OWN_WORDS: [(&str, &str); 7] = [
+    (", `file:` or `memory:`", " or `file:`"),
     ("use `any` with one key for each permit, or choose", "leave out `--permits`, or choose"),
     ("use `inspect` and `break_lock`", "use `tasklock who`, and `tasklock break` without `--if-silent`"),
     ("use `inspect_all` with", "use `tasklock who` with"),
@@ -44,6 +45,11 @@ impl Failure {
     /// Ends with this exit status, without a message.
     pub(crate) fn silent(code: u8) -> Self {
         Failure { code, message: None, is_temporary: false, repair: None }
+    }
+
+    /// Adds a clause to the message.
+    pub(crate) fn followed_by(self, clause: impl fmt::Display) -> Self {
+        Failure { message: self.message.map(|message| format!("{message}; {clause}")), ..self }
     }
 
     /// Says what happened. Returns the exit status.

@@ -13,7 +13,7 @@ use crate::{
     args,
     exit::{Failure, LOST, TOO_LONG},
     nesting::{check_parents, must_not_wait, never_free},
-    store::announce,
+    outage::announce,
     supervisor::{Limits, Link, Outcome},
 };
 

@@ -16,10 +16,10 @@ use tasklock::{
 
 use crate::{
     args::{self, Guarded},
-    exit::{Failure, LOST, TOO_LONG},
+    exit::{Failure, LOST, STORE, TOO_LONG},
     input::{Caller, Input},
     nesting::check_parents,
-    store::announce,
+    outage::{self, announce},
     supervisor::{Limits, Link, Outcome},
     tick::{self, utc},
 };
@@ -99,7 +99,9 @@ pub(crate) async fn schedule(
             return say!("warning: {key:?}: {event}");
         }
         supervisor.waits();
-        if verbose || event.is_problem() {
+        if let ScheduleEvent::Interrupted { error: LockError::Backend(_), .. } = event {
+            outage::report(Failure::new(STORE, format!("{key:?}: {event}")), Duration::MAX);
+        } else if verbose || event.is_problem() {
             say!("{key:?}: {event}");
         }
     };

@@ -3,6 +3,7 @@
 //! | file | content |
 //! |---|---|
 //! | `args` | the arguments |
+//! | `usage` | explains mistakes in them |
 //! | `guarded` | runs a command under a lock: `run` and `leader` |
 //! | `tickets` | locks that outlive the command: `acquire`, `renew`, `release` and `run --ticket` |
 //! | `jobs` | runs a command once for each tick: `once` and `schedule` |
@@ -11,7 +12,9 @@
 //! | `tick` | the tick of `once`, and the coming ticks: `next` |
 //! | `nesting` | commands that would wait for the command that has started them |
 //! | `holders` | the name of this holder, and the holder that it waits for |
-//! | `store` | finds the store, and connects to it |
+//! | `address` | finds the address of the store |
+//! | `store` | connects to it |
+//! | `outage` | reports the retries while it fails |
 //! | `supervisor` | hears signals, and starts and ends commands |
 //! | `descriptors` | raises the limit of open files |
 //! | `terminal` | the size of the terminal |
@@ -35,6 +38,7 @@ macro_rules! say {
     };
 }
 
+mod address;
 mod args;
 mod descriptors;
 mod doctor;
@@ -48,6 +52,7 @@ mod input;
 mod jobs;
 mod messages;
 mod nesting;
+mod outage;
 mod output;
 mod revoke;
 mod schema;
@@ -60,21 +65,21 @@ mod table;
 mod terminal;
 mod tick;
 mod tickets;
+mod usage;
 mod warnings;
 
 use std::{
-    env,
     process::{self, ExitCode},
     time::{Duration, SystemTime},
 };
 
-use clap::{Parser as _, error::ContextKind};
+use clap::Parser as _;
 use tasklock::{__private::with_owner, LockError, Locker, locks::Cron};
 use tokio::select;
 
 use crate::{
-    args::{Cli, Guarded, Run, Task},
-    exit::{Failure, USAGE},
+    args::{Cli, Run, Task},
+    exit::Failure,
     supervisor::{Deferred, Link, Signals, Supervisor, first_process},
 };
 
@@ -91,48 +96,6 @@ fn run(deferred: Deferred) -> Result<u8, Failure> {
     ended
 }
 
-/// The parser repeats a wrong argument. That may be an address with its password, if the user has forgotten `--url`.
-fn print_without_addresses(error: &clap::Error) {
-    let (message, words) = (error.to_string(), env::args_os().map(|word| word.to_string_lossy().into_owned()));
-    let addresses = words.filter(|word| error.use_stderr() && (word.contains("://") || word.contains("password=")));
-    let hidden = addresses.fold(message.clone(), |message, word| {
-        let value = word.split_once('=').filter(|_| word.starts_with("--")).map_or(word.as_str(), |(_, value)| value);
-        message.replace(value, "…")
-    });
-    if hidden == message {
-        _ = error.print();
-    } else {
-        say!("{}\nThe address of a store belongs after --url, or in TASKLOCK_URL.", hidden.trim_end());
-    }
-}
-
-/// Other tools have the commands `lock` and `unlock`.
-fn hint_for(error: &clap::Error) -> Option<&'static str> {
-    Some(match error.get(ContextKind::InvalidSubcommand)?.to_string().as_str() {
-        "lock" => {
-            "there is no command `lock`: `tasklock run KEY -- CMD` locks while a program runs, and `tasklock acquire KEY --ttl 1h` \
-             until you release its ticket"
-        }
-        "unlock" => {
-            "there is no command `unlock`: `tasklock release KEY --ticket TICKET` ends your own lock, and `tasklock break KEY` that \
-             of any holder"
-        }
-        _ => return None,
-    })
-}
-
-/// In `once --every 1d -- nice backup`, the key is `nice`. All such lines would be one job, and only one of them would run.
-fn warn_of_forgotten_key(key: &str, guarded: &Guarded) {
-    let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
-    let is_after_dashes = after_dashes.len() > guarded.command.len() && after_dashes[0] == key;
-    // A key such as `-1` needs the dashes.
-    if is_after_dashes && !key.starts_with('-') {
-        say!(
-            "warning: the first word after `--`, {key:?}, is taken as the key: write the key before `--`, and the command after it"
-        );
-    }
-}
-
 async fn perform(deferred: Deferred) -> Result<u8, Failure> {
     if process::id() == 1 {
         return Ok(first_process::serve(Signals::listen(deferred)?).await?);
@@ -141,11 +104,7 @@ async fn perform(deferred: Deferred) -> Result<u8, Failure> {
         Ok(cli) => cli,
         Err(error) => {
             drop(deferred);
-            match hint_for(&error) {
-                Some(hint) => say!("{hint}"),
-                None => print_without_addresses(&error),
-            }
-            return Ok(if error.use_stderr() { USAGE } else { 0 });
+            return Ok(usage::explain(error));
         }
     };
     warnings::print(matches!(cli.task, Task::Shards(_)));
@@ -174,7 +133,7 @@ async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
 async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link) -> Result<u8, Failure> {
     store::complete(&mut cli);
     if let Some((key, guarded)) = cli.task.guarded() {
-        warn_of_forgotten_key(key, guarded);
+        usage::warn_of_forgotten_key(key, guarded);
     }
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();

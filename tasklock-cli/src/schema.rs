@@ -6,11 +6,11 @@ use tasklock::mysql::MySqlConfig;
 #[cfg(feature = "postgres")]
 use tasklock::postgres::{PostgresConfig, SCHEMA, SCHEMA_REVISION};
 
-use crate::{args::Cli, exit::Failure, store};
+use crate::{address::find, args::Cli, exit::Failure};
 
 /// Prints the script of PostgreSQL unless the address belongs to MySQL. That script needs no address, not even a valid one.
 pub(crate) async fn perform(cli: &Cli, apply: bool) -> Result<u8, Failure> {
-    let is_mysql = store::address(cli).is_ok_and(|(address, _)| belongs_to(&address, Store::MySql));
+    let is_mysql = find(cli).is_ok_and(|found| belongs_to(&found.address, Store::MySql));
     let output = match (is_mysql, apply) {
         (false, _) => postgres(cli, apply).await,
         (true, false) if cfg!(all(feature = "postgres", not(feature = "mysql"))) => {
@@ -39,7 +39,7 @@ async fn postgres(cli: &Cli, apply: bool) -> Result<String, Failure> {
 
 #[cfg(not(feature = "postgres"))]
 async fn postgres(_: &Cli, _: bool) -> Result<String, Failure> {
-    Err(store::not_built("postgres", "postgres"))
+    Err(crate::store::not_built("postgres", "postgres"))
 }
 
 #[cfg(feature = "mysql")]
@@ -53,13 +53,13 @@ async fn mysql(cli: &Cli, apply: bool) -> Result<String, Failure> {
 
 #[cfg(not(feature = "mysql"))]
 async fn mysql(_: &Cli, _: bool) -> Result<String, Failure> {
-    Err(store::not_built("mysql", "mysql"))
+    Err(crate::store::not_built("mysql", "mysql"))
 }
 
 /// Returns the revision in the database, or `None` if the store has no schema with revisions.
 #[cfg(feature = "postgres")]
 pub(crate) async fn revision(cli: &Cli) -> Result<Option<u32>, Failure> {
-    if !belongs_to(&store::address(cli)?.0, Store::Postgres) {
+    if !belongs_to(&find(cli)?.address, Store::Postgres) {
         return Ok(None);
     }
     Ok(Some(config(cli, Store::Postgres, PostgresConfig::from_address)?.schema_revision().await?))
@@ -80,7 +80,7 @@ fn config<C>(cli: &Cli, of: Store, read: fn(&mut Address) -> Result<C, tasklock:
     /// The parameters of an address that belong to the locker, not to the store.
     const OF_THE_LOCKER: [&str; 6] = ["max_in_flight", "on_deadlock", "prefix", "shutdown_timeout", "ttl", "wait"];
 
-    let (mut address, _) = store::address(cli)?;
+    let mut address = find(cli)?.address;
     if !belongs_to(&address, of) {
         let problem = "only PostgreSQL has a schema, and MySQL a table: set --url or TASKLOCK_URL to an address such as \
                        postgres://owner@host/database";

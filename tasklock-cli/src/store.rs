@@ -1,12 +1,11 @@
-//! Finds the store, and connects to it.
+//! Connects to the store.
 
 use std::time::{Duration, Instant};
 
 use tasklock::{
     __private::{
-        Origin, address_in_environment,
         connect::{Address, Description, Store, with_patience},
-        is_built,
+        from_env_with_warning, is_built,
         jobs::RetryRule,
         times_in_environment,
     },
@@ -15,37 +14,44 @@ use tasklock::{
 use tokio::time::timeout;
 
 use crate::{
-    args::{Cli, parse_ttl, parse_wait},
+    address::{Found, Source, find, warning_of_files},
+    args::{Cli, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
+    outage,
 };
 
 /// The longest time for the release of all locks.
 const RELEASE: Duration = Duration::from_secs(2);
 
-/// Uses the store that a service with the same environment uses.
+/// Waits for a store that fails as long as the task may wait.
 pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
-    check(&address(cli)?.0)?;
-    let patience = cli.task.patience();
-    let start = Instant::now();
-    let connect = async || match &cli.url {
-        Some(url) => tasklock::connect(url).await,
-        None => tasklock::from_env().await,
+    let Found { text, address, source } = find(cli)?;
+    let shows_source = cli.verbose || matches!(cli.task, Task::Doctor(_));
+    let explain = |failure| if shows_source { source.name_in(failure) } else { source.name_file(failure) };
+    check(&address).map_err(explain)?;
+    let warning = warning_of_files(&cli.task);
+    let connect = async || match source {
+        Source::Flag | Source::File => tasklock::connect(&text).await,
+        Source::Environment(_) => from_env_with_warning(warning.as_deref()).await,
     };
+    let patience = cli.task.patience();
     if patience.is_zero() {
-        return Ok(connect().await?);
+        return connect().await.map_err(|error| explain(error.into()));
     }
+    let start = Instant::now();
+    let announce = |error: &LockError, time_left| outage::report(explain(error.clone().into()), time_left);
     let mut retries = RetryRule::fail_fast().for_outage(patience).announcing(&announce);
     loop {
-        match with_patience(patience.saturating_sub(start.elapsed()), connect()).await {
-            Err(error) if start.elapsed() < patience => retries.pause_or_fail(error).await?,
-            connected => return Ok(connected?),
-        }
+        let retry = match with_patience(patience.saturating_sub(start.elapsed()), connect()).await {
+            Ok(lock) => {
+                outage::end();
+                return Ok(lock);
+            }
+            Err(error) if start.elapsed() < patience => retries.pause_or_fail(error).await,
+            Err(error) => Err(error),
+        };
+        retry.map_err(|error| explain(error.into()))?;
     }
-}
-
-/// Says why a call is retried.
-pub(crate) fn announce(error: &LockError) {
-    Failure::from(error.clone()).report();
 }
 
 /// Releases all locks.
@@ -58,12 +64,12 @@ pub(crate) async fn leave(lock: &Locker) {
 /// Takes `ttl` and `wait` from the address, or else from the environment, if the command line does not have them.
 pub(crate) fn complete(cli: &mut Cli) {
     // `connect` reports an invalid address or value.
-    let Ok((address, _)) = address(cli) else { return };
+    let Ok(Found { address, source, .. }) = find(cli) else { return };
     if cli.task.guarded().is_none() && cli.task.wait().is_none() {
         return;
     }
     let (default_wait, default_ttl) = times_in_environment().unwrap_or_else(|error| {
-        if cli.url.is_some() {
+        if matches!(source, Source::Flag | Source::File) {
             say!("warning: {error}; tasklock ignores the defaults in the environment");
         }
         (None, None)
@@ -74,19 +80,6 @@ pub(crate) fn complete(cli: &mut Cli) {
     if let Some(wait) = cli.task.wait() {
         wait.wait = wait.wait.or_else(|| parse_wait(address.peek("wait")?).ok()).or(default_wait.map(Into::into));
     }
-}
-
-/// Returns the address, and where it comes from.
-pub(crate) fn address(cli: &Cli) -> Result<(Address, &'static str), LockError> {
-    let (text, source) = match &cli.url {
-        Some(url) => (url.clone(), "--url"),
-        None => match address_in_environment()? {
-            (url, Origin::Url) => (url, "TASKLOCK_URL"),
-            (url, Origin::Redis) => (url, "REDIS_HOST and similar variables"),
-            (url, Origin::Default) => (url, "the default"),
-        },
-    };
-    Ok((Address::parse(&text)?, source))
 }
 
 /// Rejects a store that the command cannot use.
@@ -102,7 +95,7 @@ fn check(address: &Address) -> Result<(), Failure> {
 
 /// Returns whether the description of the store has this property.
 pub(crate) fn has(cli: &Cli, property: fn(&Description) -> bool) -> bool {
-    let scheme = address(cli).ok().and_then(|(address, _)| address.scheme());
+    let scheme = find(cli).ok().and_then(|found| found.address.scheme());
     scheme.is_some_and(|scheme| property(scheme.store.description()))
 }
 
@@ -115,7 +108,7 @@ pub(crate) fn not_built(scheme: &str, feature: &str) -> Failure {
 /// Describes the store without secrets.
 pub(crate) fn describe(cli: &Cli, lock: &Locker) -> String {
     let backend = lock.capabilities().backend;
-    let Ok((address, source)) = address(cli) else { return backend.to_owned() };
+    let Ok(Found { address, source, .. }) = find(cli) else { return backend.to_owned() };
     let place = match lock.capabilities().reach {
         _ if address.shown().is_hidden() => backend.to_owned(),
         Reach::Host => format!("{backend}, in {}", directory(address.url().path())),

@@ -64,7 +64,7 @@ use self::{
 use crate::{
     args::{Guarded, Job},
     exit::{Failure, LOST},
-    messages,
+    messages, outage,
 };
 
 /// How long the store has for the writes of a job after a signal.
@@ -278,6 +278,7 @@ impl Link {
         lease: &Lease,
         tick: Option<SystemTime>,
     ) -> Result<Outcome, Failure> {
+        outage::end();
         let (reply, outcome) = oneshot::channel();
         _ = self.requests.send(Request { guarded: guarded.clone(), lease: lease.clone(), tick, reply });
         outcome.await.unwrap_or(Ok(Outcome::NotStarted))

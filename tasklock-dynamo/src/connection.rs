@@ -4,6 +4,7 @@ mod checkup;
 pub(crate) mod client;
 mod credentials;
 mod date;
+mod endpoint;
 mod profile;
 mod repeat;
 
@@ -27,7 +28,7 @@ use tasklock_core::{
 };
 
 pub(crate) use self::date::{DateReader, Snapshot};
-use self::repeat::repeat_if;
+use self::{endpoint::Endpoint, repeat::repeat_if};
 use crate::{
     error::DynamoError,
     layout::{self, Change, Item},
@@ -46,6 +47,7 @@ pub(crate) struct Connection {
     pub(crate) repeats: bool,
     /// Whether AWS has accepted the credentials before.
     was_accepted: AtomicBool,
+    endpoint: Endpoint,
 }
 
 /// The result of a conditional write.
@@ -57,7 +59,9 @@ pub(crate) enum Written {
 
 impl Connection {
     pub(crate) fn new(client: Client, table: String) -> Self {
-        let client = Client::from_conf(client.config().to_builder().interceptor(MissingProvider).build());
+        let endpoint = Endpoint::default();
+        let config = client.config().to_builder().interceptor(MissingProvider).interceptor(endpoint.clone());
+        let client = Client::from_conf(config.build());
         let repeats = client.config().retry_config().is_none_or(|retry| retry.max_attempts() > 1);
         let writer = match client.config().timeout_config().filter(|_| !repeats) {
             Some(limits) => {
@@ -67,7 +71,15 @@ impl Connection {
             }
             None => (client.clone(), Duration::MAX),
         };
-        Connection { client, writer, table, repeats, was_accepted: AtomicBool::new(false) }
+        Connection { client, writer, table, repeats, was_accepted: AtomicBool::new(false), endpoint }
+    }
+
+    /// Classifies an error of the SDK.
+    pub(crate) fn failure<E>(&self, action: &'static str, error: &SdkError<E>) -> DynamoError
+    where
+        E: Error + ProvideErrorMetadata + 'static,
+    {
+        DynamoError::from_sdk(action, &self.table, self.endpoint.get(), error)
     }
 
     /// Repeats a request after temporary errors. The request must do no harm if it takes effect twice.
@@ -88,7 +100,7 @@ impl Connection {
         E: Error + ProvideErrorMetadata + 'static,
         F: Future<Output = Result<T, SdkError<E>>> + Send,
     {
-        self.repeat(|| async { send().await.map_err(|error| DynamoError::from_sdk(action, &self.table, &error)) }).await
+        self.repeat(|| async { send().await.map_err(|error| self.failure(action, &error)) }).await
     }
 
     /// Writes, and repeats the write after temporary errors that had no effect.
@@ -103,7 +115,7 @@ impl Connection {
     pub(crate) async fn check(&self) -> Result<(), DynamoError> {
         let Connection { client, table, .. } = self;
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(layout::UNUSED_KEY));
-        get.send().await.map_err(|error| DynamoError::from_sdk("GetItem", table, &error))?;
+        get.send().await.map_err(|error| self.failure("GetItem", &error))?;
         self.was_accepted.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -137,7 +149,7 @@ impl Connection {
                     _ => Ok(Written::Refused(None)),
                 }
             }
-            Err(error) => Err(self.name_damaged_item(key, DynamoError::from_sdk("UpdateItem", table, &error))),
+            Err(error) => Err(self.name_damaged_item(key, self.failure("UpdateItem", &error))),
         }
     }
 
@@ -146,7 +158,7 @@ impl Connection {
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(key)).consistent_read(true);
         let date = DateReader::start();
         let get = get.customize().interceptor(date.clone());
-        let output = get.send().await.map_err(|error| DynamoError::from_sdk("GetItem", table, &error))?;
+        let output = get.send().await.map_err(|error| self.failure("GetItem", &error))?;
         Ok(output.item.map(|item| date.snapshot(item)))
     }
 

@@ -138,13 +138,19 @@ pub enum DynamoError {
 
 impl DynamoError {
     /// Classifies an error of the SDK.
-    pub(crate) fn from_sdk<E>(action: &'static str, table: &str, error: &SdkError<E, HttpResponse>) -> Self
+    pub(crate) fn from_sdk<E>(
+        action: &'static str,
+        table: &str,
+        endpoint: Option<&str>,
+        error: &SdkError<E, HttpResponse>,
+    ) -> Self
     where
         E: Error + ProvideErrorMetadata + 'static,
     {
         if let Some(cause) = error_and_causes(error).find_map(|cause| cause.downcast_ref::<CredentialsError>()) {
             return Self::from_credentials(action, cause);
         }
+        let at = endpoint.map(|endpoint| format!(" (endpoint {endpoint})")).unwrap_or_default();
         match error {
             SdkError::ServiceError(service) => {
                 let (code, message) = (service.err().code(), service.err().message());
@@ -156,13 +162,14 @@ impl DynamoError {
             }
             SdkError::DispatchFailure(_) if tls_failure(error).is_some() => {
                 let why = tls_failure(error).unwrap_or_default();
-                let message = format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE");
+                let message =
+                    format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE{at}");
                 Self::NotSent { action, message, passing: false }
             }
             SdkError::DispatchFailure(_) if is_connection_refused(error) => {
-                Self::NotSent { action, message: with_causes(error), passing: true }
+                Self::NotSent { action, message: with_causes(error) + &at, passing: true }
             }
-            _ => Self::Unanswered { action, message: with_causes(error) },
+            _ => Self::Unanswered { action, message: with_causes(error) + &at },
         }
     }
 

@@ -139,8 +139,11 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
 /// Converts a failure of TLS that a retry does not repair. The result has no source, because that could show a hidden host.
 #[cfg(feature = "tls")]
 pub(crate) fn of_tls(address: &Shown, error: &io::Error) -> Option<BackendError> {
-    let cause = tasklock_core::__private::connect::tls_failure(error)?;
+    use tasklock_core::__private::connect::{NO_AUTHORITIES, tls_failure};
+
+    let cause = tls_failure(error)?;
     let repair = match cause.as_str() {
+        cause if cause.contains(NO_AUTHORITIES) => "name a private CA with `ca=`",
         cause if cause.contains("this client") => "check `cert=` and `key=`",
         cause if cause.contains("certificate") => "check the host and `ca=`, or turn the check off with `#insecure`",
         _ => "check the port, or write `redis://`",

@@ -12,7 +12,7 @@ use tasklock_core::{
     errors::InvalidOption,
 };
 
-pub use self::store::Origin;
+pub use self::store::{MACHINE_FILE, Origin};
 use self::variables::Variables;
 use crate::connect::{DEFAULT_PREFIX, connect_over};
 
@@ -31,6 +31,8 @@ use crate::connect::{DEFAULT_PREFIX, connect_over};
 /// - An empty variable counts as not set. Only an empty `TASKLOCK_URL` is an error.
 /// - If no variable names a store, the locks are files on this machine, as with `file:`. This needs the feature `local`. A warning
 ///   in the log names a variable that suggests a shared store, such as `REDIS_URL`, or that changes the directory.
+/// - This function does not read `/etc/tasklock/url`, which names the store of the CLI. It warns if it uses files although that
+///   file exists.
 ///
 /// # Errors
 ///
@@ -43,7 +45,7 @@ use crate::connect::{DEFAULT_PREFIX, connect_over};
 ///
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
-    connect_as_in_environment(Some(DEFAULT_PREFIX)).await?.build()
+    connect_as_in_environment(Some(DEFAULT_PREFIX), None).await?.build()
 }
 
 /// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an observer.
@@ -56,14 +58,21 @@ pub async fn from_env() -> Result<Locker, LockError> {
 ///
 /// As [`from_env`].
 pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
-    connect_as_in_environment(None).await
+    connect_as_in_environment(None, None).await
 }
 
-async fn connect_as_in_environment(prefix: Option<&str>) -> Result<LockerBuilder, LockError> {
+/// As [`from_env`], for a caller that knows better why files are the wrong store. If no variable names a store, its warning replaces
+/// the usual ones.
+pub async fn from_env_with_warning(of_files: Option<&str>) -> Result<Locker, LockError> {
+    connect_as_in_environment(Some(DEFAULT_PREFIX), of_files).await?.build()
+}
+
+async fn connect_as_in_environment(prefix: Option<&str>, of_files: Option<&str>) -> Result<LockerBuilder, LockError> {
     let variables = Variables::of(env::vars_os());
     let (url, origin) = store::address(&variables)?;
     let settings = Settings::read(&variables)?;
-    warnings::of(&variables, origin).into_iter().for_each(warn);
+    warnings::of_machine_file(origin).into_iter().for_each(warn);
+    warnings::of(&variables, origin, of_files).into_iter().for_each(warn);
     let connected = connect_over(&url, prefix, |builder| settings.apply(builder)).await;
     connected.map_err(|error| warnings::explain(error, &variables, &url, origin))
 }

@@ -184,7 +184,7 @@ pub mod __private {
 
     pub use crate::{
         connect::is_built,
-        env::{Origin, address_in_environment, times_in_environment},
+        env::{MACHINE_FILE, Origin, address_in_environment, from_env_with_warning, times_in_environment},
     };
 }
 

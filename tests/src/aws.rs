@@ -9,6 +9,7 @@ use std::{
     collections::{BTreeSet, VecDeque},
     fs,
     future::ready,
+    process::Stdio,
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -18,6 +19,7 @@ use std::{
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::{TcpListener, TcpStream},
+    process::Command,
     task::JoinSet,
 };
 
@@ -116,17 +118,22 @@ impl Machine {
 
     /// As [`run`](Self::run), with this program under the lock.
     pub async fn run_program(&self, variables: &str, program: &[&str]) -> Run {
+        let output =
+            soon("the command ends", self.command(variables, program).output()).await.expect("the command starts");
+        let keys = std::mem::take(&mut *self.used_keys.lock().unwrap());
+        let run = Run { status: status(&output), messages: text(&output.stderr), keys: keys.into_iter().collect() };
+        assert!(!run.messages.contains("hunter2"), "{run:?}");
+        run
+    }
+
+    fn command(&self, variables: &str, program: &[&str]) -> Command {
         let mut command = self.shell.program(built("tasklock"));
         command.args(["run", &name("job"), "--wait", "30", "--"]).args(program).env_clear();
         command.env("TASKLOCK_URL", &self.shell.url).env("HOME", self.shell.folder.path());
         command.env("AWS_EC2_METADATA_DISABLED", "true").env("AWS_ENDPOINT_URL_STS", &self.mock_url);
         let variables = variables.replace("MOCK", &self.mock_url);
         command.envs(variables.split(' ').filter_map(|pair| pair.split_once('=')));
-        let output = soon("the command ends", command.output()).await.expect("the command starts");
-        let keys = std::mem::take(&mut *self.used_keys.lock().unwrap());
-        let run = Run { status: status(&output), messages: text(&output.stderr), keys: keys.into_iter().collect() };
-        assert!(!run.messages.contains("hunter2"), "{run:?}");
-        run
+        command
     }
 
     /// Asserts that the CLI succeeds with the user's own keys, and returns its warnings.
@@ -253,6 +260,17 @@ pub async fn an_outage_of_a_container_is_retried(machine: &Machine, requests: us
         format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN={TOKEN}");
     machine.fail_sts(requests, status, "");
     machine.logs_in(&container).await;
+}
+
+/// STS gives this answer while it cannot fetch the keys of the token's issuer.
+pub async fn an_unverified_web_identity_is_retried(machine: &Machine) {
+    machine.save("token", TOKEN);
+    machine.fail_sts(1000, 400, "InvalidIdentityToken");
+    let mut command = machine.command("AWS_WEB_IDENTITY_TOKEN_FILE=token AWS_ROLE_ARN=arn", &["/bin/true"]);
+    let mut waiting = command.stderr(Stdio::piped()).spawn().expect("the command starts");
+    let mut lines = BufReader::new(waiting.stderr.take().expect("a pipe")).lines();
+    let said = soon("the first failure", lines.next_line()).await.expect("text").unwrap_or_default();
+    assert!(said.contains("InvalidIdentityToken") && said.contains("tasklock retries"), "{said}");
 }
 
 /// The errors have the words of an outage. A retry would succeed, or take the whole `--wait`.

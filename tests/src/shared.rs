@@ -81,6 +81,7 @@ macro_rules! shared_tests {
                 command::leader_passes_to_the_standby
                 command::doctor_finds_that_locks_work
                 command::sweep_leaves_a_held_lock
+                command::break_obeys_a_token_or_refuses_it
                 tickets::a_ticket_passes_through_shell_steps_or_is_refused
             }
             #[cfg(feature = "cli")]

@@ -7,13 +7,17 @@ use jiff::Timestamp;
 use tasklock::Ttl;
 
 /// Reads a time with a unit, or a number of seconds as `flock` and `timeout` do.
-pub(super) fn parse_time(text: &str) -> Result<Duration, DurationError> {
+pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    seconds.map_or_else(|| parse_with_unit(text), Ok)
+    seconds.map_or_else(|| parse_with_unit(text, "write a time such as `30s` or `2min`"), Ok)
 }
 
-fn parse_with_unit(text: &str) -> Result<Duration, DurationError> {
-    let time = humantime::parse_duration(text)?;
+fn parse_with_unit(text: &str, advice: &str) -> Result<Duration, String> {
+    let time = humantime::parse_duration(text).map_err(|error| match error {
+        // These only name a position in the text.
+        DurationError::NumberExpected(_) | DurationError::InvalidCharacter(_) => advice.to_owned(),
+        error => format!("{error}; {advice}"),
+    })?;
     if text.contains('M') {
         say!("warning: in {text:?}, `M` means months: for minutes, write {}", text.replace('M', "min"));
     }
@@ -25,7 +29,7 @@ pub(super) fn parse_without_months(text: &str) -> Result<Duration, String> {
     if text.contains('M') {
         return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
     }
-    parse_time(text).map_err(|error| format!("{error}; write a time such as `30s` or `2min`"))
+    parse_time(text)
 }
 
 pub(super) fn parse_limit(text: &str) -> Result<Duration, String> {
@@ -49,18 +53,24 @@ pub(super) fn parse_moment(text: &str) -> Result<SystemTime, &'static str> {
 }
 
 pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
-    let period = parse_with_unit(text).map_err(|error| error.to_string())?;
+    let period = parse_with_unit(text, "write a period such as `15min`, `1h` or `1d`")?;
     if period < Duration::from_secs(1) { Err("the shortest period is 1s".to_owned()) } else { Ok(period) }
 }
 
 /// Reads a ttl as an address has it.
-pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, DurationError> {
-    if text == "never" { Ok(Ttl::Never) } else { parse_time(text).map(Ttl::from) }
+pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, String> {
+    if text == "never" {
+        return Ok(Ttl::Never);
+    }
+    parse_time(text).map(Ttl::from).map_err(|problem| format!("{problem}, or `never`"))
 }
 
 /// Reads the longest wait as an address has it.
-pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, DurationError> {
-    if text == "forever" { Ok(tasklock::Wait::Forever) } else { parse_time(text).map(Into::into) }
+pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, String> {
+    if text == "forever" {
+        return Ok(tasklock::Wait::Forever);
+    }
+    parse_time(text).map(Into::into).map_err(|problem| format!("{problem}, or `forever`"))
 }
 
 /// Reads the text as each kind of time, for the target `argument` in `fuzz/`. A time stays the same if it is written again.

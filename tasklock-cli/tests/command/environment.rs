@@ -21,23 +21,6 @@ fn server_with(arguments: &[&str]) -> RedisServer {
 }
 
 #[tokio::test]
-async fn local_files_are_not_selected_in_silence() {
-    let shell = Shell::of_files();
-    let session = ("XDG_RUNTIME_DIR", shell.folder.path().to_str().unwrap());
-    let (status, said) = with(&shell, &[session, ("REDIS_URL", "redis://:hunter2@cache")], "run job -- true").await;
-    assert_eq!((status, said.lines().count()), (0, 1), "{said}");
-    assert!(said.starts_with("tasklock: warning: ") && said.contains("TASKLOCK_URL=\"$REDIS_URL\""), "{said}");
-    assert!(!has_mark(&said) && shell.folder.file("tasklock").is_dir(), "{said}");
-
-    // `doctor` connects twice.
-    let (_, said) = with(&shell, &[session], "doctor").await;
-    assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), 1, "{said}");
-
-    let variables = [session, ("REDIS_URL", "redis://cache"), ("TASKLOCK_URL", &shell.url)];
-    assert_eq!(with(&shell, &variables, "run job -- true").await, (0, String::new()));
-}
-
-#[tokio::test]
 async fn redis_variables_are_used_as_they_are() {
     let server = server_with(&["--requirepass", "other", "--user", "app", "on", ">hunter2%41", "~*", "&*", "+@all"]);
     let (shell, host) = (Shell::new(server.url()), format!("127.0.0.1:{}", server.port()));

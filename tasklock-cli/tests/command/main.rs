@@ -15,6 +15,7 @@ mod holders;
 mod input;
 mod jobs;
 mod loss;
+mod machine;
 mod other_users;
 mod outage;
 mod revoke;

@@ -12,7 +12,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{MOMENT, Shell, status, text};
+use super::{MOMENT, Shell, status, text, until_said};
 
 #[tokio::test]
 async fn a_store_that_is_down_is_awaited_no_longer_than_the_lock() {
@@ -59,4 +59,24 @@ async fn a_command_keeps_its_exit_status_if_the_store_is_dead() {
     assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
     assert_eq!(status(&ended), 3);
     assert!(text(&ended.stderr).contains("may stay taken until its ttl is over"), "{ended:?}");
+}
+
+#[tokio::test]
+async fn the_first_failure_says_how_long_the_retries_last() {
+    let shell = Shell::new("redis://127.0.0.1:1".to_owned());
+    for (words, limit) in [("run job", "for up to "), ("leader job", "until the store works")] {
+        let said = until_said(&mut shell.start(words, ""), "cannot be reached").await;
+        assert!(said.contains(&format!("; tasklock retries {limit}")), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_schedule_says_that_it_retries() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let mut schedule = shell.command("schedule job --cron");
+    let mut schedule = schedule.args(["* * * * * *", "-c", "echo >> ran"]).spawn().unwrap();
+    shell.written("ran").await;
+    let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+    until_said(&mut schedule, "; tasklock retries until the store works").await;
 }

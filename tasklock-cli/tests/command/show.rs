@@ -71,7 +71,7 @@ async fn a_store_is_checked() {
     for check in ["store", "reply", "lock", "clock"] {
         assert!(report.contains(&format!("ok  {check}")), "{report}");
     }
-    assert_eq!(status(&healthy), 0);
+    assert!(status(&healthy) == 0 && !report.contains("0.0ns"), "{report}");
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]).await;
     let sick = shell.show("doctor").await;
     assert_eq!(status(&sick), 1);
@@ -119,6 +119,12 @@ async fn a_failed_check_comes_with_advice() {
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     let full = text(&Shell::new(server.url()).show("doctor").await.stdout);
     assert!(full.contains("!!  lock      redis: OOM") && full.contains("ok  list"), "{full}");
+}
+
+#[tokio::test]
+async fn a_server_that_is_down_gets_advice() {
+    let report = text(&Shell::new("redis://127.0.0.1:1".to_owned()).show("doctor").await.stdout);
+    assert!(report.contains("the address is from TASKLOCK_URL") && report.contains("-> start the server"), "{report}");
 }
 
 #[tokio::test]

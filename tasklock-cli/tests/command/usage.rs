@@ -1,6 +1,9 @@
 //! Help, and the advice after a mistake on the command line.
 
-use std::fs;
+use std::{
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
+};
 
 use super::{Shell, status, text};
 
@@ -16,6 +19,45 @@ async fn a_key_after_the_dashes_causes_a_warning() {
     ] {
         let ran = shell.show(words).await;
         assert_eq!((status(&ran), text(&ran.stderr).contains("\"nice\", is taken as the key")), (0, warns), "{ran:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_mistake_gets_advice_that_works() {
+    let shell = Shell::of_files();
+    for (words, says, avoids) in [
+        ("run k --retries 3", "is an option of `once`, `schedule`", "-- --retries"),
+        ("run k --tyr", "'--try'", "-- --tyr"),
+        ("run k -z true", "unexpected argument '-z'", "-- -z"),
+        ("run -1 true", "-- -1", "option of"),
+        ("-n /run/job.lock true", "is an option of `run`", "-- -n"),
+        ("backup -- true", "tasklock run KEY -- CMD", "break"),
+        ("rnu k -- true", "'run'", "KEY -- CMD"),
+        ("--url foo://host ls", "or `file:`", "memory"),
+        ("once k --every daily true", "such as `15min`, `1h` or `1d`", "expected number"),
+        ("run k --ttl NEVER true", "or `never`", "expected number"),
+        ("run k --wait soon true", "or `forever`", "expected number"),
+        ("run k --grace long true", "such as `30s`", "expected number"),
+    ] {
+        let failed = shell.show(words).await;
+        let said = text(&failed.stderr);
+        assert!(status(&failed) == 64 && said.contains(says) && !said.contains(avoids), "{words}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn a_script_that_exists_is_not_called_missing() {
+    let shell = Shell::of_files();
+    for (script, says) in
+        [("#!/bin/sh\r\ntrue\r\n", "CRLF"), ("#! /no/python -u\n", "its interpreter /no/python does not")]
+    {
+        fs::write(shell.folder.file("job"), script).unwrap();
+        fs::set_permissions(shell.folder.file("job"), Permissions::from_mode(0o755)).unwrap();
+        let path = format!("{}:/usr/bin:/bin", shell.folder.path().display());
+        for words in ["run k ./job", "run k job", "spare ./job"] {
+            let failed = shell.command(words).env("PATH", &path).output().await.unwrap();
+            assert!(status(&failed) == 127 && text(&failed.stderr).contains(says), "{words}: {failed:?}");
+        }
     }
 }
 

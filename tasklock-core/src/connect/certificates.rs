@@ -22,6 +22,9 @@ use super::{
     files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file},
 };
 
+/// The start of the text of [`missing_authorities`].
+pub const NO_AUTHORITIES: &str = "this machine has no CAs";
+
 /// The content of the files.
 #[derive(Clone)]
 pub(super) struct Certificates {
@@ -79,6 +82,17 @@ pub fn system_authorities() -> Vec<CertificateDer<'static>> {
     let skipped = skipped_system_authorities().unwrap_or_default();
     authorities.extend(CertificateDer::pem_slice_iter(skipped.as_bytes()).flatten());
     authorities
+}
+
+/// Says so if the system has no CAs, as in a minimal container. No public certificate is valid then.
+#[must_use]
+pub fn missing_authorities() -> Option<String> {
+    if !system_authorities().is_empty() {
+        return None;
+    }
+    let variable = ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().find(|name| env::var_os(name).is_some());
+    let correction = variable.map(|name| format!("correct {name}, or "));
+    Some(format!("{NO_AUTHORITIES} ({}install the package `ca-certificates`)", correction.unwrap_or_default()))
 }
 
 /// Returns the CAs of `SSL_CERT_FILE` in PEM format, if a driver would skip some of them because of a BOM or UTF-16.

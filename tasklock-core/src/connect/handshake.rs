@@ -4,7 +4,11 @@ use std::{error::Error, io, sync::Arc};
 
 use rustls::{AlertDescription, CertificateError, ClientConfig, crypto::ring, sign::SingleCertAndKey};
 
-use super::{certificates::Certificates, tls::Tls, verifier::Verifier};
+use super::{
+    certificates::{Certificates, missing_authorities},
+    tls::Tls,
+    verifier::Verifier,
+};
 
 impl Tls {
     /// Returns the settings for one connection. If a file is invalid, the last valid certificates are used, with a warning. The
@@ -43,7 +47,8 @@ pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
     };
     Some(match failure {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "no trusted authority has signed the certificate of the server".to_owned()
+            let missing = missing_authorities().map(|missing| format!(", and {missing}"));
+            format!("no trusted authority has signed the certificate of the server{}", missing.unwrap_or_default())
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForName) => {
             "the certificate of the server is for another name".to_owned()

@@ -56,6 +56,7 @@ pub use self::{
     frugality::{pool_size, with_one_connection},
     hint::EXAMPLES,
     login::Login,
+    parameters::nearest_word,
     parts::Host,
     patience::{patience, with_patience},
     pauses::Pauses,
@@ -69,8 +70,8 @@ pub use self::{
 #[cfg(feature = "tls")]
 pub use self::{
     certificates::{
-        authorities_as_pem, certificates_as_pem, certificates_in, key_as_pem, skipped_system_authorities,
-        system_authorities,
+        NO_AUTHORITIES, authorities_as_pem, certificates_as_pem, certificates_in, key_as_pem, missing_authorities,
+        skipped_system_authorities, system_authorities,
     },
     handshake::tls_failure,
 };

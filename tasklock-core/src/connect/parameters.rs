@@ -68,9 +68,13 @@ fn list(given: impl Iterator<Item = (String, String, String)>) -> Vec<Parameter>
     given.map(parameter).collect()
 }
 
-/// Returns `, did you mean …?` if a known word differs by at most two letters, and by less than half of them.
+/// Returns `, did you mean …?` if there is a [`nearest_word`].
 pub(super) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    nearest_word(word, known).map_or_else(String::new, |near| format!(", did you mean `{near}`?"))
+}
+
+/// Returns a known word that differs by at most two letters, and by at most half of them.
+pub fn nearest_word<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = known.into_iter().map(|known| (strsim::osa_distance(word, known), known)).min();
-    near.filter(|(distance, near)| *distance <= 2 && *distance * 2 <= near.len())
-        .map_or_else(String::new, |(_, near)| format!(", did you mean `{near}`?"))
+    near.filter(|(distance, near)| *distance <= 2 && *distance * 2 <= near.len()).map(|(_, near)| near)
 }

@@ -23,7 +23,8 @@ const ANNOUNCED_PAUSE: Duration = Duration::from_secs(5);
 
 /// Receives a warning for the operator.
 pub(crate) type Warn<'a> = &'a (dyn Fn(String) + Sync);
-type Announce<'a> = &'a (dyn Fn(&LockError) + Sync);
+/// Receives an error that is retried, and the time left for retries. [`Duration::MAX`] is no limit.
+type Announce<'a> = &'a (dyn Fn(&LockError, Duration) + Sync);
 
 /// Decides whether a failed call is retried.
 pub struct RetryRule<'a> {
@@ -175,7 +176,7 @@ impl<'a> RetryRule<'a> {
         let mut pause = ERROR_PAUSES.pause(self.failures);
         if let Some(announce) = self.announce.filter(|_| !is_refusal) {
             if let Some(error) = error {
-                announce(error);
+                announce(error, self.outage_left());
             }
             pause = ANNOUNCED_PAUSE.min(self.outage_left());
         }

@@ -1,6 +1,6 @@
 //! Gives the SDK its credentials through a [`Loader`].
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use aws_credential_types::{
     Credentials,
@@ -51,9 +51,14 @@ impl ProvideCredentials for BackgroundCredentials {
 }
 
 async fn load(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> StepResult<Credentials> {
+    let first_permanent = OnceLock::new();
     let load_once = || async {
         token_file.iter().try_for_each(TokenFile::check).map_err(BackendError::fatal)?;
-        sdk::load(&provider).await
+        // The SDK names the fault of a profile only once. Afterwards, it says that its error is "already taken".
+        sdk::load(&provider).await.map_err(|error| match error.is_retryable() {
+            true => error,
+            false => first_permanent.get_or_init(|| error).clone(),
+        })
     };
     // A file may only be half-written, so even a permanent error gets a few attempts. The SDK has retried a failed handshake.
     let loaded = timeout(LOAD_TIMEOUT, repeat_if(|error: &BackendError| tls_failure(error).is_none(), load_once)).await;

@@ -64,7 +64,7 @@ impl Locks {
         {
             return Ok(Outcome::Cancelled(cancelled.cancellation_reasons().to_vec(), date));
         }
-        Err(DynamoError::from_sdk(ACTION, &self.connection.table, &error))
+        Err(self.connection.failure(ACTION, &error))
     }
 
     fn acquisition(&self, request: &Request) -> Result<TransactWriteItem, DynamoError> {

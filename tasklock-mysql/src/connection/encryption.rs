@@ -8,7 +8,9 @@ use rustls::{
     crypto::{CryptoProvider, ring},
 };
 use tasklock_core::__private::{
-    connect::{Tls, authorities_as_pem, certificates_as_pem, key_as_pem, system_authorities, warn},
+    connect::{
+        Tls, authorities_as_pem, certificates_as_pem, key_as_pem, missing_authorities, system_authorities, warn,
+    },
     lock,
 };
 
@@ -78,6 +80,9 @@ impl Encryption {
         let roots = match authorities {
             Some(path) => vec![authorities_as_pem(path)?.into_bytes().into()],
             None => {
+                if let Some(missing) = missing_authorities() {
+                    return Err(format!("{missing}; name a private CA with `ssl-ca`"));
+                }
                 // The driver would refuse all of them for one that is broken.
                 let system = system_authorities().into_iter();
                 let valid = system.filter(|root| RootCertStore::empty().add(root.clone()).is_ok());

@@ -9,7 +9,7 @@ use tasklock_core::{
 };
 
 use super::{
-    store::{self, Origin, PASSWORD, URL, USERNAME},
+    store::{self, MACHINE_FILE, Origin, PASSWORD, URL, USERNAME},
     variables::Variables,
 };
 
@@ -44,7 +44,7 @@ const SIGNS: [&str; 10] = [
 const MISSPELT: [&str; 5] = ["TASKLOCKURL", "TASKLOCKURI", "TASKLOCKDSN", "TASKLOCKADDRESS", "TASKLOCKHOST"];
 
 /// Returns the warnings. They name variables, and never their values.
-pub(super) fn of(variables: &Variables, origin: Origin) -> Vec<String> {
+pub(super) fn of(variables: &Variables, origin: Origin, of_files: Option<&str>) -> Vec<String> {
     let mut warnings = Vec::new();
     match origin {
         Origin::Url => {}
@@ -63,21 +63,40 @@ pub(super) fn of(variables: &Variables, origin: Origin) -> Vec<String> {
                 warnings.push(format!("{USERNAME} is not used without {PASSWORD}"));
             }
         }
-        Origin::Default => {
-            if let Some((name, advice)) = shared_store(variables, true) {
-                warnings.push(format!(
-                    "the locks are files that other machines do not see, although {name} is set: {advice}, or \
-                     {URL}=file:///directory to keep files"
-                ));
-            } else if let Some(name) = directory_variable(variables) {
-                warnings.push(format!(
-                    "the directory of the locks depends on {name}, so cron, services and terminals may not exclude each \
-                     other: give all of them {URL}=file:///directory"
-                ));
-            }
-        }
+        Origin::Default => warnings.extend(of_default(variables, of_files)),
     }
     warnings
+}
+
+/// Returns a warning if the CLI on this machine has another store than the default files.
+pub(super) fn of_machine_file(origin: Origin) -> Option<String> {
+    let is_ignored = origin == Origin::Default && cfg!(unix) && Path::new(MACHINE_FILE).exists();
+    is_ignored.then(|| {
+        format!(
+            "the locks are files on this machine, although {MACHINE_FILE} names a store. Only the CLI reads that file: set {URL} to \
+             its address, or this program and the CLI do not exclude each other"
+        )
+    })
+}
+
+/// Returns the most important reason why the default files may be the wrong store.
+fn of_default(variables: &Variables, of_caller: Option<&str>) -> Option<String> {
+    let shared = shared_store(variables, true);
+    if let Some(warning) = of_caller {
+        let hint = shared.map(|(name, advice)| format!(". {name} is set, but not used: {advice}"));
+        return Some(format!("{warning}{}", hint.unwrap_or_default()));
+    }
+    if let Some((name, advice)) = shared {
+        return Some(format!(
+            "the locks are files that other machines do not see, although {name} is set: {advice}, or \
+             {URL}=file:///directory to keep files"
+        ));
+    }
+    let name = directory_variable(variables)?;
+    Some(format!(
+        "the directory of the locks depends on {name}, so cron, services and terminals may not exclude each \
+         other: give all of them {URL}=file:///directory"
+    ))
 }
 
 /// Returns a variable that suggests a shared store, and what to set.
@@ -139,7 +158,7 @@ mod tests {
     use super::*;
 
     fn warnings(variables: &[(&str, &str)], origin: Origin) -> String {
-        of(&Variables::of(variables.iter().copied()), origin).join("\n")
+        of(&Variables::of(variables.iter().copied()), origin, None).join("\n")
     }
 
     #[test]

@@ -9,7 +9,7 @@ use tokio::{process::Child, time::sleep};
 
 use super::suites::Has;
 use crate::{
-    Scene,
+    Scene, Shell,
     processes::signal,
     servers::{Server, built},
     soon, status, text, until_waiting,
@@ -151,6 +151,33 @@ pub async fn sweep_leaves_a_held_lock(server: &dyn Server) {
     assert_eq!(deleted.ok(), Some(scene.backend().await.extensions().sweep.is_some()), "{output:?}");
     assert_eq!((status(&output), status(&scene.run("run job --try", "true").await)), (0, 75));
     drop(guard);
+}
+
+/// A store either ends exactly the holder with the token, or refuses the flag.
+pub async fn break_obeys_a_token_or_refuses_it(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let lock = scene.locker().await;
+    let guard = lock.acquire("job").await.unwrap();
+    let has_ids = !["file", "redis-quorum", "rabbitmq", "socket"].contains(&lock.capabilities().backend);
+    let token = guard.fencing_token().get();
+    let wrong = scene.show(&format!("break job --if-token {}", token + 1)).await;
+    assert_eq!(status(&wrong), if has_ids { 1 } else { 64 }, "{wrong:?}");
+    guard.extend(Duration::from_secs(30)).await.unwrap();
+    let right = scene.show(&format!("break job --if-token {token}")).await;
+    assert_eq!(status(&right), if has_ids { 0 } else { 64 }, "{right:?}");
+    assert_eq!(guard.extend(Duration::from_secs(30)).await.is_err(), has_ids);
+}
+
+/// Connects to a server with TLS, on a machine without CAs.
+pub async fn assert_missing_authorities_are_named(url: &str) {
+    let shell = Shell::new(url.to_owned());
+    let mut command = shell.command("ls");
+    command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", shell.folder.path()).env_remove("AWS_CA_BUNDLE");
+    command.envs([("AWS_ACCESS_KEY_ID", "test"), ("AWS_SECRET_ACCESS_KEY", "test"), ("AWS_REGION", "eu-west-1")]);
+    let failed = soon("the command ends", command.output()).await.unwrap();
+    let said = text(&failed.stderr);
+    assert!(said.contains("this machine has no CAs") && said.contains("`ca-certificates`"), "{url}: {said}");
+    assert!(status(&failed) == 69 && !said.contains("insecure"), "{url}: {failed:?}");
 }
 
 /// Without a queue, the store does not know of the waiter. The test then continues at once.

@@ -271,3 +271,26 @@ fn the_name_is_always_checked_for_the_authorities_of_the_system() {
     tls.system_roots = false;
     assert_says(&server.refusal(&tls, "localhost"), UNKNOWN, "without the system");
 }
+
+/// The handshake fails before any protocol begins, so one server stands for all stores that start with TLS.
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn a_machine_without_authorities_is_named() {
+    use tasklock_tests::{
+        servers::{RedisServer, RedisSettings},
+        shared::command::assert_missing_authorities_are_named,
+    };
+
+    let server = RedisServer::with(RedisSettings { tls: true, ..RedisSettings::default() });
+    let addresses = [
+        (true, "rediss://HOST"),
+        (cfg!(feature = "etcd"), "etcds://HOST"),
+        (cfg!(feature = "rabbitmq"), "amqps://HOST"),
+        (cfg!(feature = "s3"), "s3://locks?endpoint=https://HOST"),
+        (cfg!(feature = "dynamodb"), "dynamodb://locks?endpoint=https://HOST"),
+    ];
+    for (_, address) in addresses.into_iter().filter(|(is_built, _)| *is_built) {
+        assert_missing_authorities_are_named(&address.replace("HOST", &format!("localhost:{}", server.tls_port())))
+            .await;
+    }
+}

@@ -181,3 +181,12 @@ async fn requests_use_the_proxy_of_the_environment() {
     soon("the next step", proxy.accept()).await.unwrap().0.read_exact(&mut first).await.unwrap();
     assert_eq!(&first, b"CONNECT 127.0.0.1:1");
 }
+
+/// The endpoint may come from a variable that the operator has forgotten.
+#[tokio::test]
+async fn an_error_of_the_connection_names_the_endpoint() {
+    let mut command = worker(&format!("dynamodb://{TABLE}?region={REGION}"));
+    command.env("AWS_ENDPOINT_URL", "http://127.0.0.1:1");
+    let said = Worker::spawn(command).answer().await;
+    assert!(said.starts_with("failed true") && said.contains("(endpoint http://127.0.0.1:1)"), "{said}");
+}

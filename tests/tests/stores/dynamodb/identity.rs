@@ -53,6 +53,19 @@ async fn a_throttled_container_or_sts_is_retried() {
 }
 
 #[tokio::test]
+async fn an_unverified_web_identity_is_retried() {
+    let (_emulator, machine) = start().await;
+    aws::an_unverified_web_identity_is_retried(&machine).await;
+}
+
+#[tokio::test]
+async fn a_profile_without_its_secret_names_that_key() {
+    let (_emulator, machine) = start().await;
+    machine.save(".aws/credentials", "[default]\naws_access_key_id = own\n");
+    machine.fails("", &["aws_secret_access_key"]).await;
+}
+
+#[tokio::test]
 async fn a_refusal_or_a_broken_profile_is_not_retried() {
     let (_emulator, machine) = start().await;
     aws::a_refusal_or_a_broken_profile_is_not_retried(&machine).await;

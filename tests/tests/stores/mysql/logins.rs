@@ -97,13 +97,18 @@ async fn each_mode_of_tls_checks_what_the_client_mysql_checks() {
         (format!("{by_number}?ssl-mode=DISABLED"), "may also need `ssl-mode`"),
         (format!("{by_number}?ssl-ca={other}"), "no trusted authority"),
         (format!("{by_name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={other}"), "no trusted authority"),
-        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY"), "TLS: "),
+        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY"), "`ssl-ca`"),
         (format!("{by_number}?ssl-mode=VERIFY_IDENTITY&ssl-ca={ca}"), "not valid for name"),
         (format!("{by_number}?ssl-ca={ca}.missing"), "cannot read"),
         (format!("{by_number}?ssl-ca=/dev/zero"), "larger than the limit"),
     ] {
         assert_says(&refusal(&url).await, says);
     }
+    #[cfg(feature = "cli")]
+    tasklock_tests::shared::command::assert_missing_authorities_are_named(&format!(
+        "{by_name}?ssl-mode=VERIFY_IDENTITY"
+    ))
+    .await;
 }
 
 #[tokio::test]

@@ -94,6 +94,8 @@ async fn addresses_of_libpq_work() {
     }
     let unknown = format!("postgres://service@localhost:{}/postgres?sslmode=verify-full", server.port());
     assert!(refused(&unknown).await.to_lowercase().contains("certificate"));
+    #[cfg(feature = "cli")]
+    tasklock_tests::shared::command::assert_missing_authorities_are_named(&unknown).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -34,6 +34,11 @@ async fn a_throttled_web_identity_is_retried() {
 }
 
 #[tokio::test]
+async fn an_unverified_web_identity_is_retried() {
+    aws::an_unverified_web_identity_is_retried(&machine().await).await;
+}
+
+#[tokio::test]
 async fn a_container_that_is_down_is_retried() {
     aws::an_outage_of_a_container_is_retried(&machine().await, 1, 0).await;
 }

@@ -1,0 +1,138 @@
+//! Finds the address of the store: in `--url`, in a variable, or in the machine's file.
+//!
+//! sudo and cron remove variables. The file gives them the same store as a shell, so a fault in it must never select another store.
+
+use std::{env, fmt, fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, sync::LazyLock};
+
+use tasklock::{
+    __private::{
+        MACHINE_FILE, Origin, address_in_environment,
+        connect::{Address, PASSWORD_LIMIT, as_text, read_file},
+    },
+    LockError,
+};
+
+use crate::{
+    args::{Cli, Task},
+    exit::{Failure, USAGE},
+};
+
+/// Variables that sudo, doas and pkexec set when they remove those of the user.
+const OF_SUDO: [&str; 4] = ["SUDO_USER", "SUDO_UID", "DOAS_USER", "PKEXEC_UID"];
+/// The bit of a file's mode that lets every user read it.
+const READABLE_BY_ALL: u32 = 0o004;
+
+/// Read once, so that all connections of this process reach the same store.
+static IN_FILE: LazyLock<Result<Option<String>, String>> = LazyLock::new(read_machine_file);
+
+/// Where an address comes from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    Flag,
+    Environment(Origin),
+    File,
+}
+
+/// An address. It has no `Debug`, because its text may contain a password.
+pub(crate) struct Found {
+    pub(crate) text: String,
+    pub(crate) address: Address,
+    pub(crate) source: Source,
+}
+
+pub(crate) fn find(cli: &Cli) -> Result<Found, Failure> {
+    let (text, source) = match &cli.url {
+        Some(url) => (url.clone(), Source::Flag),
+        None => without_flag()?,
+    };
+    let parsed = Address::parse(&text).map_err(|error| source.name_file(LockError::from(error).into()));
+    Ok(Found { address: parsed?, text, source })
+}
+
+fn without_flag() -> Result<(String, Source), Failure> {
+    let (text, origin) = address_in_environment()?;
+    if origin == Origin::Default
+        && let Some(text) = IN_FILE.clone().map_err(|problem| Failure::new(USAGE, problem))?
+    {
+        return Ok((text, Source::File));
+    }
+    Ok((text, Source::Environment(origin)))
+}
+
+/// Returns `None` if the machine has no such file.
+fn read_machine_file() -> Result<Option<String>, String> {
+    let path = Path::new(MACHINE_FILE);
+    let metadata = fs::metadata(path);
+    // The target of a link may be on a file system that is not mounted yet.
+    let is_broken_link = path.ancestors().any(|path| path.is_symlink() && !path.exists());
+    if metadata.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) && !is_broken_link {
+        return Ok(None);
+    }
+    let content = read_file(path, PASSWORD_LIMIT).map_err(|problem| {
+        format!("{problem}; it must be a file that every user can read, in a directory with the mode 755")
+    })?;
+    let address = address_in(&as_text(&content))?;
+    if has_password(&address) && metadata.is_ok_and(|metadata| metadata.mode() & READABLE_BY_ALL != 0) {
+        say!(
+            "warning: every user can read the password in {MACHINE_FILE}: move it to a file, and add `?password_file=/PATH`"
+        );
+    }
+    Ok(Some(address))
+}
+
+fn address_in(text: &str) -> Result<String, String> {
+    let lines: Vec<_> = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
+    let problem = match lines[..] {
+        [] => "has no address",
+        [line] if line.contains(char::REPLACEMENT_CHARACTER) => "is not in UTF-8",
+        [line] if line.contains("TASKLOCK_URL=") => "sets a variable",
+        [line] => return Ok(line.to_owned()),
+        _ => "has several lines",
+    };
+    Err(format!("{MACHINE_FILE} {problem}: write only the address of the store into it, such as redis://host"))
+}
+
+fn has_password(text: &str) -> bool {
+    Address::parse(text).is_ok_and(|address| address.password().is_some() || address.peek("password").is_some())
+}
+
+/// Returns why this call probably needs a store, in case that nothing names one.
+pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
+    if OF_SUDO.iter().any(|name| env::var_os(name).is_some()) {
+        return Some(format!(
+            "nothing names a store, and sudo removes TASKLOCK_URL, so the locks are files that other users and machines do not see: \
+             write the address of a server, such as redis://host, into {MACHINE_FILE}"
+        ));
+    }
+    let is_for_several_machines = matches!(task, Task::Once(_) | Task::Schedule(_) | Task::Leader(_) | Task::Shards(_));
+    is_for_several_machines.then(|| {
+        format!(
+            "nothing names a store, so the locks are files that other machines do not see, and each machine runs the command: write \
+             the address of a server, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL=file:///directory to keep files"
+        )
+    })
+}
+
+impl Source {
+    /// Adds this source to the message.
+    pub(crate) fn name_in(self, failure: Failure) -> Failure {
+        failure.followed_by(format_args!("the address is from {self}"))
+    }
+
+    /// The user sees a flag or a variable, but may not know of the file.
+    pub(crate) fn name_file(self, failure: Failure) -> Failure {
+        if self == Source::File { self.name_in(failure) } else { failure }
+    }
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Source::Flag => "--url",
+            Source::Environment(Origin::Url) => "TASKLOCK_URL",
+            Source::Environment(Origin::Redis) => "REDIS_HOST and similar variables",
+            Source::Environment(Origin::Default) => "the default",
+            Source::File => MACHINE_FILE,
+        })
+    }
+}

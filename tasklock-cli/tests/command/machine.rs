@@ -1,0 +1,182 @@
+//! The machine's file with the address, and calls for which nothing names a store.
+//!
+//! Each command sees the test's folder `etc` as `/etc`. Like sudo and cron, the tests remove all variables of their own.
+
+use std::{
+    env,
+    ffi::OsStr,
+    fs::{self, Permissions},
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::PathBuf,
+};
+
+use rustix::process::geteuid;
+use tasklock_tests::{logged, saved, secrets::has_mark, servers::RedisServer, soon};
+
+use super::{Shell, TASKLOCK, status, text};
+
+const SUDO: &str = "SUDO_USER=operator";
+
+struct Machine(Shell);
+
+impl Machine {
+    fn new(shell: Shell) -> Self {
+        fs::create_dir_all(shell.folder.file("etc/tasklock")).unwrap();
+        Machine(shell)
+    }
+
+    fn file(&self) -> PathBuf {
+        self.0.folder.file("etc/tasklock/url")
+    }
+
+    fn save(&self, content: impl AsRef<[u8]>, mode: u32) {
+        fs::write(self.file(), content).unwrap();
+        fs::set_permissions(self.file(), Permissions::from_mode(mode)).unwrap();
+    }
+
+    /// Returns the status and all output. Without capabilities, even root obeys the mode of a file.
+    async fn run_program(&self, variables: &str, program: impl AsRef<OsStr>, words: &str) -> (i32, String) {
+        let setup = "mount --bind etc /etc; exec setpriv --bounding-set -all --inh-caps -all env -i \"$@\"";
+        let mut command = self.0.program("unshare");
+        command.args((!geteuid().is_root()).then_some("--map-root-user"));
+        command.args(["--mount", "sh", "-ec", setup, "sh", "PATH=/usr/bin:/bin", "TZ=UTC"]);
+        command.arg(format!("XDG_RUNTIME_DIR={}", self.0.folder.path().display()));
+        command.args(variables.split_whitespace()).arg(program).args(words.split(' '));
+        let output = soon(words, command.output()).await.unwrap();
+        (status(&output), text(&output.stdout) + &text(&output.stderr))
+    }
+
+    async fn run(&self, variables: &str, words: &str) -> (i32, String) {
+        self.run_program(variables, TASKLOCK, words).await
+    }
+
+    async fn assert_refuses(&self, says: &str) {
+        let (status, said) = self.run("", "run job -- touch ran").await;
+        assert!(status == 64 && said.contains("/etc/tasklock/url") && said.contains(says), "{says}: {said}");
+        assert!(!has_mark(&said) && !self.0.folder.file("ran").exists(), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_shell_and_sudo_exclude_each_other() {
+    let server = RedisServer::start();
+    let machine = Machine::new(Shell::new(server.url()));
+    let _holder = machine.0.start("run job", "echo in > in; exec sleep 1000");
+    machine.0.written("in").await;
+    let content = format!("# the locks\n\n  {}\n", server.url());
+    for content in saved::FORMS.map(|form| form(&content)).into_iter().chain([content.into_bytes()]) {
+        machine.save(content, 0o644);
+        let (status, said) = machine.run(SUDO, "run job --try -- true").await;
+        assert!(status == 75 && !said.contains("warning"), "{said}");
+    }
+    assert_eq!(machine.run("DEFAULT_TIMEOUT_SEC=0", "once job --every 1d -- true").await.0, 75);
+    for words in ["-v who job", "doctor"] {
+        let (_, said) = machine.run("", words).await;
+        assert!(said.contains("prefix tasklock, from /etc/tasklock/url"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_flag_or_a_variable_comes_before_the_file() {
+    let server = RedisServer::start();
+    let machine = Machine::new(Shell::new(server.url()));
+    machine.save("", 0o000);
+    for (variables, words) in [
+        (format!("TASKLOCK_URL={}", server.url()), "run job true".to_owned()),
+        (format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port()), "run job true".to_owned()),
+        (String::new(), format!("--url {} run job true", server.url())),
+    ] {
+        assert_eq!(machine.run(&format!("{SUDO} {variables}"), &words).await, (0, String::new()), "{variables}");
+    }
+    assert_eq!(machine.run("", "next @daily").await.0, 0);
+}
+
+#[tokio::test]
+async fn a_faulty_file_never_selects_local_files() {
+    let machine = Machine::new(Shell::of_files());
+    for (content, says) in [
+        (&b""[..], "has no address"),
+        (b"# redis://cache\n", "has no address"),
+        (b"redis://127.0.0.1:1\nredis://:hunter2@127.0.0.1:2\n", "several lines"),
+        (b"export TASKLOCK_URL=redis://:hunter2@127.0.0.1:1\n", "sets a variable"),
+        (b"file:///srv/caf\xe9", "UTF-8"),
+        (b"cache:6379", "write `redis://cache:6379`"),
+        (b"redis://127.0.0.1:1?tll=5s", "did you mean `ttl`"),
+        (b"memory:", "protects nothing"),
+    ] {
+        machine.save(content, 0o644);
+        machine.assert_refuses(says).await;
+    }
+    machine.save("file:", 0o000);
+    machine.assert_refuses("Permission denied").await;
+
+    fs::remove_file(machine.file()).unwrap();
+    symlink("/etc/not-mounted/url", machine.file()).unwrap();
+    machine.assert_refuses("No such file").await;
+
+    let directory = machine.0.folder.file("etc/tasklock");
+    fs::remove_dir_all(&directory).unwrap();
+    fs::write(directory, "file:").unwrap();
+    machine.assert_refuses("Not a directory").await;
+}
+
+#[tokio::test]
+async fn the_file_is_named_if_its_store_is_down_or_its_password_is_public() {
+    let machine = Machine::new(Shell::of_files());
+    for (mode, is_public) in [(0o644, true), (0o600, false)] {
+        machine.save("redis://:hunter2@127.0.0.1:1", mode);
+        let (status, said) = machine.run("", "run job --try true").await;
+        assert!(status == 69 && said.contains("the address is from /etc/tasklock/url") && !has_mark(&said), "{said}");
+        assert_eq!(said.matches("password_file").count(), usize::from(is_public), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_needs_a_server_gets_one_warning() {
+    let machine = Machine::new(Shell::of_files());
+    for (variables, words, says) in [
+        (SUDO, "run job true", "sudo removes TASKLOCK_URL"),
+        (SUDO, "once job --every 1d true", "sudo removes TASKLOCK_URL"),
+        ("DOAS_USER=operator", "who job", "sudo removes TASKLOCK_URL"),
+        ("", "once job --every 1d true", "each machine runs the command"),
+        ("REDIS_URL=redis://:hunter2@cache", "leader job true", "TASKLOCK_URL=\"$REDIS_URL\""),
+        ("", "shards job --count 1 no-such-program", "each machine runs the command"),
+        ("", "schedule nightly --cron @yearly --catch-up -c kill$IFS$PPID", "each machine runs the command"),
+    ] {
+        let (_, said) = machine.run(variables, words).await;
+        assert_eq!(said.matches("warning: nothing names a store").count(), 1, "{words}: {said}");
+        assert!(said.contains(says) && said.contains("/etc/tasklock/url") && !has_mark(&said), "{words}: {said}");
+        assert!(!said.contains("XDG_RUNTIME_DIR") && !(variables == SUDO && said.contains("file:")), "{words}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn local_files_are_not_selected_in_silence() {
+    let machine = Machine::new(Shell::of_files());
+    let (status, said) = machine.run("REDIS_URL=redis://:hunter2@cache", "run job -- true").await;
+    assert_eq!((status, said.lines().count()), (0, 1), "{said}");
+    assert!(said.starts_with("tasklock: warning: ") && said.contains("TASKLOCK_URL=\"$REDIS_URL\""), "{said}");
+    assert!(!has_mark(&said) && machine.0.folder.file("tasklock").is_dir(), "{said}");
+
+    // `doctor` connects twice.
+    let (_, said) = machine.run("", "doctor").await;
+    assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), 1, "{said}");
+
+    let variables = format!("REDIS_URL=redis://cache TASKLOCK_URL={}", machine.0.url);
+    assert_eq!(machine.run(&variables, "once job --every 1d -- true").await, (0, String::new()));
+}
+
+/// The test starts itself on the machine.
+#[tokio::test]
+async fn a_service_ignores_the_file_and_warns() {
+    if env::var_os("ON_MACHINE").is_some() {
+        let (log, _gathering) = logged();
+        assert_eq!(tasklock::from_env().await.unwrap().capabilities().backend, "file");
+        return assert_eq!(log.count("although /etc/tasklock/url names a store"), 1);
+    }
+    let machine = Machine::new(Shell::of_files());
+    machine.save("redis://127.0.0.1:1", 0o644);
+    let words = "--exact machine::a_service_ignores_the_file_and_warns";
+    let (_, said) = machine.run_program("ON_MACHINE=1", env::current_exe().unwrap(), words).await;
+    assert!(said.contains("1 passed"), "{said}");
+}
