@@ -2,7 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    mem::{replace, take},
+    mem::take,
     time::{Duration, Instant},
 };
 
@@ -31,9 +31,6 @@ pub(super) struct Kills {
     killed: Vec<Process>,
     survivors: Vec<(Process, nix::Result<()>)>,
     named_survivors: HashSet<Pid>,
-    /// The processes of another user that keep the lock. The log names only the first ones, because a script may start many more.
-    awaited: Option<Vec<Process>>,
-    has_named_awaited: bool,
     /// The processes of another user that continue without the lock. Some systems cannot list them.
     abandoned: Option<Vec<Process>>,
 }
@@ -76,17 +73,9 @@ impl Kills {
         (elapsed / 4).clamp(Duration::from_millis(2), KILLED / 4)
     }
 
-    /// Only these processes remain, and the lock is kept for them.
-    pub(super) fn wait_for(&mut self, processes: Vec<Process>) {
-        if !replace(&mut self.has_named_awaited, true) {
-            self.awaited = Some(processes);
-        }
-    }
-
     /// Ends the last round: nobody waits for these processes any more.
     pub(super) fn give_up(&mut self, processes: Vec<Process>) {
         self.survivors.clear();
-        self.awaited = None;
         self.abandoned = Some(processes);
     }
 
@@ -99,10 +88,6 @@ impl Kills {
             let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
             say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
         }
-        for processes in self.awaited.take().iter().flat_map(|awaited| at_least_one_line(awaited)) {
-            let way_out = "end it as root, or send tasklock a further TERM to release the lock anyway";
-            say!("keeps {:?} locked until the end of {processes} of another user: {way_out}", self.key);
-        }
         for processes in self.abandoned.take().iter().flat_map(|abandoned| at_least_one_line(abandoned)) {
             let cause = "only root can end the processes of another user";
             say!("leaves {processes} of {:?} running without the lock, because {cause}", self.key);
@@ -111,7 +96,7 @@ impl Kills {
 }
 
 /// Some systems cannot list the processes of another user.
-fn at_least_one_line(processes: &[Process]) -> impl Iterator<Item = String> {
+pub(super) fn at_least_one_line(processes: &[Process]) -> impl Iterator<Item = String> {
     lines(processes).chain(processes.is_empty().then(|| "processes".to_owned()))
 }
 

@@ -140,6 +140,7 @@ impl Program {
                     Report::Started(id) => self.command = Some((Pid::from_raw(id), self.clock.now())),
                     Report::Overdue => self.blame(Limit::Lease),
                     Report::Exited(status) => return self.exited(ExitStatus::from_raw(status)),
+                    Report::Awaits(processes) => self.announce_wait(&processes),
                     Report::Signal(number) => {
                         _ = Signal::try_from(number).map(|signal| forward(signal, self.command.map(|(id, _)| id)));
                         yield_now().await; // the supervisor hears the signal before the next report
@@ -235,6 +236,19 @@ impl Program {
     fn end_at(&mut self, times: Times) {
         self.grace_ends = self.grace_ends.min(times.kill);
         self.watcher.send(Order::End(times));
+    }
+
+    fn announce_wait(&self, processes: &[String]) {
+        // A killed `sudo` leaves the terminal raw, so that Ctrl-C could not end this wait.
+        self.terminal.iter().for_each(Terminal::restore);
+        if self.has_given_up || !self.lease.is_held() {
+            return;
+        }
+        let key = self.lease.key().name();
+        for processes in processes {
+            let way_out = "end it as root, or send tasklock a further TERM to release the lock anyway";
+            say!("keeps {key:?} locked until the end of {processes} of another user: {way_out}");
+        }
     }
 
     /// Stops waiting for processes of another user. They may then run concurrently with the next holder.

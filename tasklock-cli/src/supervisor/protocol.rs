@@ -53,7 +53,7 @@ pub(super) enum Order {
 }
 
 /// A message from a watcher.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub(super) enum Report {
     /// The ID of the command's process.
     Started(i32),
@@ -63,6 +63,8 @@ pub(super) enum Report {
     Overdue,
     /// The command has ended. This is its status as `waitpid` returns it.
     Exited(i32),
+    /// Only processes of another user remain. These texts name them. The report comes once, because a script may start many more.
+    Awaits(Vec<String>),
 }
 
 /// When the processes of a command receive TERM and KILL. All processes of a machine have this clock.

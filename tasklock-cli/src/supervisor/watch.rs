@@ -6,7 +6,7 @@
 //! The lock is held until the watcher exits, so the watcher also waits for processes of another user, which refuse its signals. It
 //! leaves them running only after [`Order::GiveUp`] or the death of `tasklock`. It always waits for the command itself.
 
-use std::{io, time::Duration};
+use std::{io, mem::replace, time::Duration};
 
 use nix::{
     sys::signal::{SigSet, Signal},
@@ -22,8 +22,9 @@ use tokio::{
 use super::{
     channel::Channel,
     descendants::{Descendants, Signalled},
-    kills::{Kills, lines},
+    kills::{Kills, at_least_one_line, lines},
     limits::POLL,
+    processes::Process,
     protocol::{Group, Launch, Order, Recipients, Report, Times},
     role::{self, WATCHER},
     signals::{Deferred, HEARD, Signals},
@@ -49,6 +50,7 @@ struct Watch {
     /// The watcher waits at least until this time for processes that refuse its signals.
     earliest_exit: Mono,
     may_give_up: bool,
+    has_reported_wait: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -122,6 +124,7 @@ impl Watch {
             grace: launch.grace,
             earliest_exit: Mono::NEVER,
             may_give_up: false,
+            has_reported_wait: false,
         }))
     }
 
@@ -192,7 +195,7 @@ impl Watch {
         if now >= times.kill {
             self.descendants.kill(&mut self.kills);
             match self.descendants.out_of_reach() {
-                Some(processes) if !self.may_give_up => self.kills.wait_for(processes),
+                Some(processes) if !self.may_give_up => self.report_wait(&processes),
                 Some(processes) if now >= self.earliest_exit => {
                     self.kills.give_up(processes);
                     return None;
@@ -214,6 +217,13 @@ impl Watch {
         }
         let next = if has_sent_term { times.kill } else { times.first() };
         Some(next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL }))
+    }
+
+    /// Only `tasklock` knows whether it still has the lock.
+    fn report_wait(&mut self, processes: &[Process]) {
+        if !replace(&mut self.has_reported_wait, true) {
+            self.channel.send(&Report::Awaits(at_least_one_line(processes).collect()));
+        }
     }
 
     /// A command that has ended no longer stops its children.

@@ -4,12 +4,13 @@ use std::fs;
 
 use rustix::process::{Signal, geteuid};
 use tasklock_tests::{
+    eventually,
     processes::{Stray, signal},
     servers::{RedisServer, is_alive},
 };
 use tokio::process::Child;
 
-use super::{Shell, TASKLOCK, ended, status, text, until_said};
+use super::{Shell, TASKLOCK, ended, status, terminal::typed_to, text, until_said};
 
 /// Runs the program that follows as another user.
 const SUDO: &str = "setpriv --reuid 1";
@@ -17,17 +18,27 @@ const KEEPS: &str = "keeps \"job\" locked until the end of";
 /// Prints its ID, and keeps no pipe of the test open.
 const SLEEPS: &str = "sh -c 'echo $$; exec sleep 1000 > /dev/null 2>&1'";
 
-/// `tasklock` may change its user, but not signal another one. A user who is not root needs subordinate IDs in `/etc/subuid` for that.
+/// The program that follows may change its user, but not signal another one. A user who is not root needs subordinate IDs in
+/// `/etc/subuid` for that.
+fn without_kill() -> String {
+    let as_root = if geteuid().is_root() { "" } else { "unshare --map-root-user --map-auto " };
+    format!("{as_root}setpriv --bounding-set=-kill --inh-caps=-kill")
+}
+
 /// The outer command only ends this one together with the test.
 fn start(shell: &Shell, words: &str, script: &str) -> Child {
     let mut command = shell.command("run outer --");
-    command.args((!geteuid().is_root()).then_some(["unshare", "--map-root-user", "--map-auto"]).into_iter().flatten());
-    command.args(["setpriv", "--bounding-set=-kill", "--inh-caps=-kill", TASKLOCK]);
+    command.args(without_kill().split(' ')).arg(TASKLOCK);
     command.args(words.split(' ')).args(["--", "sh", "-c", script]).spawn().unwrap()
 }
 
 async fn stray(shell: &Shell) -> Stray {
     Stray(shell.written("other").await.parse().unwrap())
+}
+
+fn parent_of(id: &str) -> u32 {
+    let status = fs::read_to_string(format!("/proc/{id}/status")).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap().trim().parse().unwrap()
 }
 
 /// Starts a step of another user, and ends the command with TERM. Returns once the grace period is over.
@@ -137,10 +148,40 @@ async fn the_maximum_hold_ends_the_wait() {
 async fn the_death_of_tasklock_ends_the_wait() {
     let shell = Shell::of_files();
     let (mut command, other) = outliving(&shell, "run job", &format!("{SUDO} {SLEEPS}")).await;
-    let watcher = fs::read_to_string(format!("/proc/{}/status", shell.written("watcher").await)).unwrap();
-    let tasklock = watcher.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap();
-    signal(tasklock.trim().parse().unwrap(), Signal::KILL);
+    signal(parent_of(&shell.written("watcher").await), Signal::KILL);
     until_said(&mut command, &format!("leaves process {} (sleep) of \"job\"", other.0)).await;
+}
+
+#[tokio::test]
+async fn a_stopped_tasklock_claims_no_lock_that_it_has_lost() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let script = format!("{SUDO} {SLEEPS} > other & echo $PPID > watcher; wait");
+    let mut command = start(&shell, "run job --ttl 1.5", &script);
+    let other = stray(&shell).await;
+    let tasklock = parent_of(&shell.written("watcher").await);
+    signal(tasklock, Signal::STOP);
+    assert_eq!(status(&shell.run("run job", "sleep 1").await), 0);
+    signal(tasklock, Signal::CONT);
+    let said = until_said(&mut command, &format!("leaves process {} (", other.0)).await;
+    assert!(!said.contains(KEEPS), "{said}");
+}
+
+/// `sudo` makes the terminal raw, and cannot undo that after KILL.
+#[tokio::test]
+async fn the_keyboard_works_during_the_wait() {
+    let shell = Shell::of_files();
+    let script = format!(
+        "stty raw; env --default-signal {SUDO} {SLEEPS} > other & until test -s other; do sleep 0.01; done; kill $$"
+    );
+    fs::write(shell.folder.file("script"), script).unwrap();
+    let command = format!("exec {} {TASKLOCK} run job --grace 0.1 sh script 2> said", without_kill());
+    let waits = async {
+        eventually("the wait begins", async || shell.read("said").contains(KEEPS)).await;
+        fs::write(shell.folder.file("waits"), "\n").unwrap();
+    };
+    let (code, ()) = tokio::join!(typed_to(&shell, &command, &[("waits", "\x03")]), waits);
+    assert_eq!(code, 143);
 }
 
 #[tokio::test]

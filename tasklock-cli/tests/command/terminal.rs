@@ -12,7 +12,7 @@ async fn typed(shell: &Shell, words: &str, keys: [(&str, &str); 2]) -> i32 {
     typed_to(shell, &format!("{} {words}", env!("CARGO_BIN_EXE_tasklock")), &keys).await
 }
 
-async fn typed_to(shell: &Shell, command: &str, keys: &[(&str, &str)]) -> i32 {
+pub(super) async fn typed_to(shell: &Shell, command: &str, keys: &[(&str, &str)]) -> i32 {
     // The tests may have been started with ignored signals, as by `nohup`.
     let mut terminal = Command::new("env");
     terminal.args(["--default-signal", "script", "--quiet", "--flush", "--return", "--command", command, "typescript"]);
