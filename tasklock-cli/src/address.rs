@@ -7,7 +7,7 @@ use std::{env, fmt, fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Pat
 use tasklock::{
     __private::{
         MACHINE_FILE, Origin, address_in_environment,
-        connect::{Address, PASSWORD_LIMIT, as_text, read_file},
+        connect::{Address, PASSWORD_LIMIT, as_text, read_file, warn},
     },
     LockError,
 };
@@ -111,6 +111,15 @@ pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
              the address of a server, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL=file:///directory to keep files"
         )
     })
+}
+
+/// Other programs need these variables, too, so the operator may not have chosen their server for the locks.
+pub(crate) fn warn_of_unused_file(source: Source) {
+    if source == Source::Environment(Origin::Redis) && Path::new(MACHINE_FILE).exists() {
+        warn(format_args!(
+            "{source} come before {MACHINE_FILE}, so this call may not exclude those under cron or sudo: unset them, or set TASKLOCK_URL"
+        ));
+    }
 }
 
 impl Source {

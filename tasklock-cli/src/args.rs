@@ -29,7 +29,7 @@ use self::{
 #[command(after_long_help = format!("{}\n\n{}", built_stores(), with_reference("run backup -- /usr/local/bin/backup.sh")))]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
-    /// REDIS_HOST, else the address in /etc/tasklock/url, else files on this machine. Every user can read this flag in
+    /// REDIS_HOST and similar variables, else the address in /etc/tasklock/url, else files on this machine. Every user can read this flag in
     /// the process list, so name a password with `?password_file=`
     #[arg(long, global = true, value_name = "ADDRESS", hide_env_values = true)]
     pub(crate) url: Option<String>,

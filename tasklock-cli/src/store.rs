@@ -14,7 +14,7 @@ use tasklock::{
 use tokio::time::timeout;
 
 use crate::{
-    address::{Found, Source, find, warning_of_files},
+    address::{Found, Source, find, warn_of_unused_file, warning_of_files},
     args::{Cli, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
     outage,
@@ -29,6 +29,7 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     let shows_source = cli.verbose || matches!(cli.task, Task::Doctor(_));
     let explain = |failure| if shows_source { source.name_in(failure) } else { source.name_file(failure) };
     check(&address).map_err(explain)?;
+    warn_of_unused_file(source);
     let warning = warning_of_files(&cli.task);
     let connect = async || match source {
         Source::Flag | Source::File => tasklock::connect(&text).await,

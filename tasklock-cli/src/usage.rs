@@ -55,7 +55,7 @@ fn advise_on_command(word: &str, error: &mut Error) {
     error.remove(ContextKind::SuggestedSubcommand);
     let tip = match meant {
         Some(meant) => format!("a similar subcommand exists: '{meant}'"),
-        None => "to run a program under a lock, write `tasklock run KEY -- CMD`".to_owned(),
+        None => "to run a program under a lock, write `tasklock run KEY -- CMD`; `ls` and `who` show locks".to_owned(),
     };
     set_tip(error, tip);
 }

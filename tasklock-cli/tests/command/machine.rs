@@ -83,11 +83,13 @@ async fn a_flag_or_a_variable_comes_before_the_file() {
     machine.save("", 0o000);
     for (variables, words) in [
         (format!("TASKLOCK_URL={}", server.url()), "run job true".to_owned()),
-        (format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port()), "run job true".to_owned()),
         (String::new(), format!("--url {} run job true", server.url())),
     ] {
         assert_eq!(machine.run(&format!("{SUDO} {variables}"), &words).await, (0, String::new()), "{variables}");
     }
+    let (status, said) =
+        machine.run(&format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port()), "run job true").await;
+    assert!(status == 0 && said.contains("come before /etc/tasklock/url"), "{said}");
     assert_eq!(machine.run("", "next @daily").await.0, 0);
 }
 
