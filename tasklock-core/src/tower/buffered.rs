@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
-use http::{Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode, header::CONTENT_LENGTH};
 use http_body::Body;
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use tower_layer::Layer;
@@ -35,7 +35,7 @@ impl LockLayer {
     /// | body | HTTP | gRPC |
     /// |---|---|---|
     /// | larger than `limit` | 413 | `RESOURCE_EXHAUSTED` |
-    /// | fails, as after a disconnect | 400 | `INVALID_ARGUMENT` |
+    /// | fails, as after a disconnect, or is shorter than announced | 400 | `INVALID_ARGUMENT` |
     ///
     /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is neither buffered nor
     /// limited. An upload has no time limit, so put a timeout outside this layer. Each waiting request keeps its body in memory.
@@ -91,7 +91,11 @@ where
         let (mut head, body) = request.map(LockBody::new).into_parts();
         async move {
             let selection = call.select(&mut head).await;
-            let body = if matches!(selection, Selection::Locked(_)) { read(body, limit).await } else { Ok(body) };
+            let body = if matches!(selection, Selection::Locked(_)) {
+                read(body, &head.headers, limit).await
+            } else {
+                Ok(body)
+            };
             match body {
                 Ok(body) => call.serve(selection, Request::from_parts(head, body)).await,
                 Err((status, text)) => Ok(rejection(&head.headers, status, text)),
@@ -102,15 +106,30 @@ where
 }
 
 /// Returns a body with the same data and trailers, and an exact size. The error is the status and the text for the client.
-async fn read(body: LockBody, limit: usize) -> Result<LockBody, (StatusCode, &'static str)> {
+async fn read(body: LockBody, headers: &HeaderMap, limit: usize) -> Result<LockBody, (StatusCode, &'static str)> {
     // A client that has announced too much need not send it.
     if body.size_hint().lower() > limit as u64 {
         return Err(TOO_LARGE);
     }
-    let collected = Limited::new(body, limit).collect().await;
-    let collected = collected.map_err(|error| if exceeds_a_limit(&*error) { TOO_LARGE } else { UNREADABLE })?;
-    let trailers = collected.trailers().cloned();
-    let data = Full::new(collected.to_bytes());
+    // The body's own size comes first, because an outer layer may have replaced the body and left the header.
+    let announced = body.size_hint().exact().or_else(|| headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok());
+    let mut body = Limited::new(body, limit);
+    let mut data = Vec::new();
+    let mut trailers: Option<HeaderMap> = None;
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| if exceeds_a_limit(&*error) { TOO_LARGE } else { UNREADABLE })?;
+        match frame.into_data() {
+            // Copied, because a small frame keeps the server's whole read buffer alive.
+            Ok(bytes) => data.extend_from_slice(&bytes),
+            Err(frame) => trailers.get_or_insert_default().extend(frame.into_trailers().unwrap_or_default()),
+        }
+    }
+    // Over HTTP/2, hyper reports some resets by the client as a normal end.
+    if announced.is_some_and(|announced| (data.len() as u64) < announced) {
+        return Err(UNREADABLE);
+    }
+    data.shrink_to_fit();
+    let data = Full::new(Bytes::from(data));
     Ok(match trailers {
         Some(trailers) => LockBody::new(data.with_trailers(ready(Some(Ok(trailers))))),
         None => LockBody::new(data),

@@ -1,6 +1,12 @@
 //! `buffer_request`: the layer reads the body of a request before it locks.
 
-use std::{convert::Infallible, io, time::Duration};
+use std::{
+    convert::Infallible,
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use axum::{
     body::{Body, Bytes},
@@ -8,7 +14,7 @@ use axum::{
     http::{HeaderMap, HeaderValue, Response},
 };
 use futures_util::stream;
-use http_body::{Body as _, Frame};
+use http_body::{Body as _, Frame, SizeHint};
 use http_body_util::{BodyExt as _, Limited, StreamBody};
 use tasklock::tower::{BufferedLockLayer, LockBody, LockLayer};
 use tower::{Layer as _, ServiceExt as _, service_fn};
@@ -27,13 +33,17 @@ async fn web(lockers: &Lockers) -> Web {
 
 /// Sends this body to a service that describes what it has received.
 async fn describe(layer: BufferedLockLayer, body: Body) -> String {
+    describe_request(layer, Request::new(body)).await
+}
+
+async fn describe_request(layer: BufferedLockLayer, request: Request) -> String {
     let inner = service_fn(|request: Request<LockBody>| async {
         let size = request.body().size_hint().exact();
         let all = request.into_body().collect().await.expect("a body");
         let trailers = all.trailers().cloned();
         Ok::<_, Infallible>(Response::new(format!("{size:?} {} {trailers:?}", all.to_bytes().len())))
     });
-    let Ok(response) = layer.layer(inner).oneshot(Request::new(body)).await;
+    let Ok(response) = layer.layer(inner).oneshot(request).await;
     let status = response.status().as_u16();
     format!("{status} {}", String::from_utf8_lossy(&response.collect().await.expect("a text").to_bytes()))
 }
@@ -109,4 +119,48 @@ async fn a_body_that_is_too_large_or_fails_takes_no_lock() {
 async fn a_request_without_a_key_is_not_buffered() {
     let layer = LockLayer::new(Lockers::new().server, |_| None::<&str>).buffer_request(10);
     assert_eq!(describe(layer, of_frames([data(5), data(6)])).await, "200 None 11 None");
+}
+
+/// Ends after its data without an error, as hyper's body does after some resets of an HTTP/2 stream.
+struct Truncated(Option<Bytes>);
+
+impl http_body::Body for Truncated {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        Poll::Ready(self.0.take().map(|data| Ok(Frame::data(data))))
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::with_exact(10)
+    }
+}
+
+#[tokio::test]
+async fn a_body_that_is_shorter_than_announced_is_rejected() {
+    const REJECTED: &str = "400 the body of the request cannot be read";
+    let lockers = Lockers::new();
+    for (body, answer) in [
+        (Body::new(Truncated(Some("four".into()))), REJECTED),
+        (of_frames([data(4)]), REJECTED),
+        (of_frames([data(4), data(6)]), "200 Some(10) 10 None"),
+        // An outer layer has replaced the body.
+        (Body::from("four"), "200 Some(4) 4 None"),
+    ] {
+        let request = Request::builder().header("content-length", 10).body(body).expect("a request");
+        assert_eq!(describe_request(locking(&lockers), request).await, answer);
+    }
+}
+
+/// Each piece of a real upload keeps a read buffer of the server alive.
+#[tokio::test]
+async fn no_piece_of_a_body_is_kept() {
+    let lockers = Lockers::new();
+    let read_buffer = Bytes::from(vec![0; 8192]);
+    let pieces = (0..5).map(move |_| {
+        assert!(read_buffer.is_unique(), "an earlier piece is still there");
+        io::Result::Ok(read_buffer.slice(..2))
+    });
+    assert_eq!(describe(locking(&lockers), Body::from_stream(stream::iter(pieces))).await, "200 Some(10) 10 None");
 }
