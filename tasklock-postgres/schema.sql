@@ -222,8 +222,9 @@ BEGIN
         END IF;
         IF held > 0 AND (next.mode = 0 OR sign(next.mode) <> kind OR next.mode > 0 AND held >= next.mode) THEN
             IF (granted OR stuck) AND next.lease_id <> a_caller AND next.inbox IS NOT NULL AND tasklock.can_notify() THEN
-                -- Nobody notifies this waiter when the transaction ends, or if the waiter before it hangs.
-                PERFORM pg_notify('tasklock_' || next.inbox, 'next ' || next.lease_id);
+                -- Nobody notifies this waiter when the transaction ends, or if the waiter before it hangs. A transaction usually ends
+                -- soon, so `stuck` lets the waiter poll at once. Clients before 0.1.2 ignore that word, and poll after 1 s.
+                PERFORM pg_notify('tasklock_' || next.inbox, concat_ws(' ', 'next', next.lease_id, CASE WHEN stuck THEN 'stuck' END));
             END IF;
             EXIT;
         END IF;

@@ -103,9 +103,13 @@ impl Inbox {
         }
         let (received, waiters) = (self.clock.now(), self.waiters());
         let Some(waiter) = waiters.get(&lease_id) else { return };
-        let news = match (kind, words.next().and_then(|token| token.parse().ok())) {
-            ("granted", Some(token)) => News::Granted(FencingToken::new(token)),
-            ("granted", ..) => News::Retry(received),
+        let news = match (kind, words.next()) {
+            ("granted", token) => match token.and_then(|token| token.parse().ok()) {
+                Some(token) => News::Granted(FencingToken::new(token)),
+                None => News::Retry(received),
+            },
+            // Only a transaction still keeps the lock. The replies of `acquire` set growing pauses until its end.
+            ("next", Some("stuck")) => News::Retry(received),
             // If the waiter before this one hangs, its grant ends after this time.
             ("next", ..) => News::Retry(received.after(TO_CONFIRM)),
             _ => return,
@@ -124,4 +128,22 @@ pub fn fuzz(text: &str) {
     let inbox = Inbox::new(Clock::current(), tokio::sync::mpsc::unbounded_channel().0);
     inbox.waiters().insert(LeaseId::from_u128(1), watch::Sender::default());
     inbox.deliver(text);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_waiter_behind_a_transaction_polls_at_once() {
+        let inbox = Inbox::new(Clock::current(), tokio::sync::mpsc::unbounded_channel().0);
+        let lease_id = LeaseId::from_u128(1);
+        for (mark, is_due) in [("", false), (" stuck", true)] {
+            inbox.expect(lease_id);
+            let before = inbox.clock.now();
+            inbox.deliver(&format!("next 00000000-0000-0000-0000-000000000001{mark}"));
+            let News::Retry(at) = *inbox.waiters()[&lease_id].borrow() else { panic!("no retry") };
+            assert_eq!(at < before.after(TO_CONFIRM), is_due);
+        }
+    }
 }

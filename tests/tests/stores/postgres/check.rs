@@ -6,7 +6,11 @@ use tasklock::{Guard, LockError, Locker, LossReason, Renew, postgres::CheckIn as
 use tasklock_tests::{
     eventually, name,
     processes::Worker,
-    servers::postgres::{builder, locker, shared},
+    servers::{
+        postgres::{builder, locker, shared},
+        program,
+    },
+    text,
 };
 use tokio::time::timeout;
 
@@ -60,6 +64,33 @@ async fn the_next_holder_waits_for_the_transaction() {
         drop(late);
         next.release().await.unwrap();
     }
+}
+
+/// psql stands for the waiter, and prints its notifications.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_release_tells_the_waiter_that_only_a_transaction_is_left() {
+    const WAITER: &str = "00000000-0000-0000-0000-000000000007";
+    let server = shared().await;
+    let key = name("stuck");
+    let guard = locker(&server.url()).await.acquire(&key).await.unwrap();
+    let mut client = server.client().await;
+    let transaction = client.transaction().await.unwrap();
+    guard.check_in(&transaction).await.unwrap();
+    let mut psql = program("psql");
+    psql.arg(server.url());
+    for statement in [
+        "LISTEN tasklock_7; SET tasklock.inbox = 7".to_owned(),
+        format!(
+            "SELECT token FROM tasklock.acquire('{}', '{WAITER}', 0, 1000, true, 7, '{{a,b,1,c}}')",
+            guard.key().as_str()
+        ),
+        format!("SELECT tasklock.revoke('{}')", guard.key().as_str()),
+        format!("SELECT tasklock.release('{}', '{WAITER}', false)", guard.key().as_str()),
+    ] {
+        psql.args(["-c", &statement]);
+    }
+    let output = psql.output().unwrap();
+    assert!(text(&output.stdout).contains(&format!("next {WAITER} stuck")), "{output:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
