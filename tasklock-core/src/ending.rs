@@ -2,6 +2,8 @@
 
 use std::{fmt, num::NonZeroU16, time::Duration};
 
+use crate::{error::BackendError, escape::Escaped};
+
 /// The outcome of a release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReleaseOutcome {
@@ -57,12 +59,29 @@ impl Stall {
     }
 }
 
+/// Why a lease was not renewed in time.
+#[derive(Clone, Debug)]
+pub(crate) enum LossCause {
+    Stall(Stall),
+    /// The error of the last renewal.
+    Renewal(BackendError),
+}
+
+impl fmt::Display for LossCause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LossCause::Stall(Stall(tenths)) => write!(
+                f,
+                "the lease expired while the tokio runtime stood still for {:.1} s or more: \
+                 move work that blocks its thread into `tokio::task::spawn_blocking`",
+                f32::from(tenths.get()) / 10.0
+            ),
+            LossCause::Renewal(error) => write!(f, "the lease was not renewed in time: {}", Escaped(error)),
+        }
+    }
+}
+
 /// The text of a loss, for errors and the log.
-pub(crate) fn explain(reason: LossReason, stall: Option<Stall>) -> String {
-    let (LossReason::Expired, Some(Stall(tenths))) = (reason, stall) else { return reason.to_string() };
-    let seconds = f32::from(tenths.get()) / 10.0;
-    format!(
-        "the lease expired while the tokio runtime stood still for {seconds:.1} s or more: \
-         move work that blocks its thread into `tokio::task::spawn_blocking`"
-    )
+pub(crate) fn explain(reason: LossReason, cause: Option<&LossCause>) -> String {
+    cause.map_or_else(|| reason.to_string(), LossCause::to_string)
 }

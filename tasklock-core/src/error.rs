@@ -70,7 +70,7 @@ pub enum LockError {
         holder: Option<Arc<Holder>>,
     },
     /// The caller no longer has the lock.
-    #[error("lost {:?} (token {token}): {}", key.name(), explain(*.reason, key.stall()))]
+    #[error("lost {:?} (token {token}): {}", key.name(), explain(*.reason, key.loss()))]
     Lost {
         /// The lock.
         key: Key,
@@ -257,11 +257,11 @@ pub struct InvalidTicket {
 
 /// A call to the store that failed. Core repeats the call, or not, according to [`is_retryable`](BackendError::is_retryable) and
 /// [`applied`](BackendError::applied).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct BackendError(Box<Details>);
 
 /// Boxed, so that the results of successful calls are small.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Details {
     message: String,
     retryable: bool,
@@ -406,6 +406,18 @@ impl BackendError {
 impl fmt::Display for BackendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0.message)
+    }
+}
+
+/// A `main` that returns the error prints this form, so it has only what a person needs.
+impl fmt::Debug for BackendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Details { message, retryable, applied, .. } = &*self.0;
+        f.debug_struct("BackendError")
+            .field("message", message)
+            .field("retryable", retryable)
+            .field("applied", applied)
+            .finish()
     }
 }
 

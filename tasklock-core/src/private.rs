@@ -80,6 +80,16 @@ pub async fn break_if_token(
     locker.break_if_token(key, seen, token).await
 }
 
+/// Says why a lease is lost, or is about to be. The CLI ends its command before the deadline.
+#[must_use]
+pub fn why_not_kept(lease: &crate::locker::lease::Lease) -> String {
+    match (lease.check(), lease.0.renewal_error()) {
+        (Err(LockError::Lost { key, reason, .. }), _) => crate::ending::explain(reason, key.loss()),
+        (_, Some(error)) => format!("the last renewal has failed: {error}"),
+        _ => "no renewal has ended in time, because the store is slow or this process was paused".to_owned(),
+    }
+}
+
 /// The variable `IS_DEBUG`.
 pub fn log_events(builder: LockerBuilder) -> LockerBuilder {
     builder.log_events()

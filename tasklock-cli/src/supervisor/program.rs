@@ -18,6 +18,7 @@ use nix::{
     unistd::Pid,
 };
 use tasklock::{
+    __private::why_not_kept,
     Lease, LockError,
     backend::{Clock, Mono},
 };
@@ -328,7 +329,7 @@ impl Program {
             if self.limits.on_lost != OnLost::Keep {
                 return Some(Limit::Lease);
             }
-            say!("lost {:?}, and the command continues", self.lease.key().name());
+            say!("lost {:?}, and the command continues: {}", self.lease.key().name(), why_not_kept(&self.lease));
         }
         if self.clock.now() >= self.max_hold() {
             self.reached.push(Limit::MaxHold);
@@ -362,7 +363,7 @@ impl Program {
     fn blame(&mut self, limit: Limit) {
         let key = self.lease.key().name();
         match (self.cause, limit) {
-            (None, Limit::Lease) => say!("cannot keep {key:?}, and ends the command"),
+            (None, Limit::Lease) => say!("cannot keep {key:?}, and ends the command: {}", why_not_kept(&self.lease)),
             (None, Limit::MaxHold) => say!("the command of {key:?} has reached --max-hold, and is ended"),
             (None, Limit::Moved) => {}
             (Some(_), _) => return,

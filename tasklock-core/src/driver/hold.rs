@@ -14,9 +14,9 @@ use tokio_util::sync::CancellationToken;
 use super::stalls::Stalls;
 use crate::{
     clock::{Clock, Mono},
-    ending::{LossReason, Stall},
+    ending::{LossCause, LossReason, Stall},
     engine::{Member, TaskId},
-    error::LockError,
+    error::{BackendError, LockError},
     holder::Owner,
     key::name::Key,
     mode::Mode,
@@ -46,8 +46,6 @@ pub(crate) struct Hold {
     pub(super) deadline: AtomicU64,
     /// Set by the end of the lease, or by a holder that finds the deadline in the past. Never reset.
     pub(super) ended: AtomicBool,
-    /// The last renewal failed.
-    pub(super) fails: AtomicBool,
     /// A detached body runs under this lock, so a shutdown ends the lease later.
     pub(super) is_detached: AtomicBool,
     /// Several only if a body shares its lease with a call inside it. The last guard releases the lock.
@@ -66,6 +64,8 @@ pub(crate) enum HoldStatus {
 pub(super) struct End {
     status: HoldStatus,
     stall: Option<Stall>,
+    /// Set if the last renewal has failed.
+    renewal_error: Option<BackendError>,
     /// Most locks are released before anybody needs these.
     signals: Option<Box<Signals>>,
 }
@@ -169,14 +169,30 @@ impl Hold {
         let reason = match self.status() {
             HoldStatus::Lost(reason) => reason,
             _ if self.clock.now() >= self.max_until() => LossReason::MaxHold,
-            _ if self.fails.load(Ordering::Relaxed) => LossReason::Unreachable,
+            _ if self.renewal_error().is_some() => LossReason::Unreachable,
             _ => LossReason::Expired,
         };
-        LockError::Lost { key: self.key.clone().with_stall(self.stall(reason)), token: self.token, reason }
+        LockError::Lost { key: self.key.clone().with_loss(self.cause(reason)), token: self.token, reason }
+    }
+
+    pub(super) fn note_renewal(&self, error: Option<BackendError>) {
+        self.end().renewal_error = error;
+    }
+
+    pub(crate) fn renewal_error(&self) -> Option<BackendError> {
+        self.end().renewal_error.clone()
+    }
+
+    /// What has kept the lease from being renewed, if this loss has such a cause.
+    pub(super) fn cause(&self, reason: LossReason) -> Option<LossCause> {
+        if !matches!(reason, LossReason::Expired | LossReason::Unreachable) {
+            return None;
+        }
+        self.stall(reason).map(LossCause::Stall).or_else(|| self.renewal_error().map(LossCause::Renewal))
     }
 
     /// The stall of the runtime that has caused this loss, if there is one.
-    pub(super) fn stall(&self, reason: LossReason) -> Option<Stall> {
+    fn stall(&self, reason: LossReason) -> Option<Stall> {
         let stalls =
             self.stalls.as_ref().filter(|_| reason == LossReason::Expired && self.options.renew != Renew::Off)?;
         // Kept, because the runtime remembers only its last stall.
@@ -227,7 +243,7 @@ impl Hold {
 }
 
 impl End {
-    pub(super) const NOT_YET: End = End { status: HoldStatus::Held, stall: None, signals: None };
+    pub(super) const NOT_YET: End = End { status: HoldStatus::Held, stall: None, renewal_error: None, signals: None };
 }
 
 impl fmt::Debug for Hold {

@@ -1,9 +1,6 @@
 //! What errors, the log and the observer need of the store's replies. The engine needs none of it.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use super::{
     followup::Followup,
@@ -15,6 +12,7 @@ use crate::{
     backend::Intent,
     clock::Mono,
     engine::{Answer, Call, StoreCall},
+    error::BackendError,
     holder::Holder,
     report::reporter::Report,
 };
@@ -65,7 +63,7 @@ impl Tasks {
                 if error.is_none() {
                     self.overdue_ended(call.id.lease);
                 }
-                self.renewal_ended(services, now, call, error.is_some(), followup);
+                self.renewal_ended(services, now, call, error.as_ref(), followup);
             }
             _ => {}
         }
@@ -77,15 +75,15 @@ impl Tasks {
         services: &Services,
         now: Mono,
         call: &StoreCall,
-        failed: bool,
+        error: Option<&BackendError>,
         followup: &mut Followup,
     ) {
         let key = self.key.clone();
         let Some(task) = call.holder.and_then(|task| self.get(task)) else { return };
         let Stage::Holding { hold, renewed, .. } = &mut task.stage else { return };
-        hold.fails.store(failed, Ordering::Relaxed);
+        hold.note_renewal(error.cloned());
         let deadline = hold.deadline();
-        if failed || deadline <= now {
+        if error.is_some() || deadline <= now {
             return;
         }
         let left = deadline.since(now);

@@ -73,7 +73,7 @@ impl Effects for Performer<'_> {
                 self.followup.lost += 1;
                 let held = self.now.since(hold.acquired);
                 self.followup
-                    .report(&hold.key, Report::Lost { token: hold.token, held, reason, stall: hold.stall(reason) });
+                    .report(&hold.key, Report::Lost { token: hold.token, held, reason, cause: hold.cause(reason) });
                 if is_awaited {
                     self.followup.push(Later::Signal(hold.clone()));
                 }
@@ -162,7 +162,6 @@ impl Performer<'_> {
             task: id,
             deadline: AtomicU64::new(deadline.as_nanos()),
             ended: AtomicBool::new(false),
-            fails: AtomicBool::new(false),
             is_detached: AtomicBool::new(false),
             guards: AtomicU32::new(1),
             stalls: services.alarm.stalls.clone(),

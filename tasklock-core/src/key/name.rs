@@ -7,7 +7,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use crate::ending::Stall;
+use crate::ending::LossCause;
 
 const MAX_NAME: usize = 512;
 const MAX_PREFIX: usize = 64;
@@ -37,7 +37,7 @@ struct Parts {
     name_at: u32,
     pool: bool,
     /// Only in the key of a `LockError::Lost`, for its message. A new field of that variant would break the patterns of users.
-    stall: Option<Stall>,
+    loss: Option<Arc<LossCause>>,
     /// Calculated once, because every acquisition needs it several times. The seed is random for each process.
     hash: u64,
 }
@@ -98,15 +98,15 @@ impl Key {
         Self::from_parts(format!("{}\n{name}", self.0.text), self.0.name_at)
     }
 
-    pub(crate) fn with_stall(mut self, stall: Option<Stall>) -> Self {
-        if self.0.stall != stall {
-            Arc::make_mut(&mut self.0).stall = stall;
+    pub(crate) fn with_loss(mut self, cause: Option<LossCause>) -> Self {
+        if cause.is_some() || self.0.loss.is_some() {
+            Arc::make_mut(&mut self.0).loss = cause.map(Arc::new);
         }
         self
     }
 
-    pub(crate) fn stall(&self) -> Option<Stall> {
-        self.0.stall
+    pub(crate) fn loss(&self) -> Option<&LossCause> {
+        self.0.loss.as_deref()
     }
 
     pub(crate) fn hash64(&self) -> u64 {
@@ -115,7 +115,7 @@ impl Key {
 
     fn from_parts(text: String, name_at: u32) -> Self {
         let hash = HASHER.hash_one(&*text);
-        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, stall: None, hash }))
+        Key(Arc::new(Parts { text: text.into(), name_at, pool: false, loss: None, hash }))
     }
 
     /// Replaces the prefix.
@@ -153,7 +153,9 @@ impl fmt::Display for Key {
 
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self.as_str(), f)
+        fmt::Debug::fmt(self.as_str(), f)?;
+        // A `main` that returns `LockError::Lost` prints this form.
+        self.loss().map_or(Ok(()), |cause| write!(f, " ({cause})"))
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     clock::Mono,
-    ending::{LossReason, ReleaseOutcome, Stall, explain},
+    ending::{LossCause, LossReason, ReleaseOutcome, explain},
     error::{BackendError, LockError},
     escape::Escaped,
     holder::{Blocked, Holder, describe},
@@ -49,7 +49,7 @@ pub(crate) enum Report {
     Renewed { error: Option<BackendError> },
     LateRenewal { left: Duration },
     LongHold { held: Duration, ttl: Duration },
-    Lost { token: FencingToken, held: Duration, reason: LossReason, stall: Option<Stall> },
+    Lost { token: FencingToken, held: Duration, reason: LossReason, cause: Option<LossCause> },
     Released { token: FencingToken, held: Duration, outcome: ReleaseOutcome },
     ReleaseFailed { held: Duration, error: BackendError },
     NotReleased { error: BackendError },
@@ -108,8 +108,8 @@ impl Reporter {
             Report::LongHold { held, ttl } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, ?held, ?ttl, "lock held for many ttls: a forgotten guard, or a body that hangs?");
             }
-            Report::Lost { token, held, reason, stall } => {
-                let why = explain(reason, stall);
+            Report::Lost { token, held, reason, cause } => {
+                let why = explain(reason, cause.as_ref());
                 tracing::warn!(target: "tasklock", key = %shown, backend, token = token.get(), ?held, "lock lost: {why}");
                 self.observe(&Observed::Lost { key, held, reason });
             }

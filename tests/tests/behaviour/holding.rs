@@ -1,9 +1,12 @@
-//! What a holder learns after it has blocked its thread.
+//! What a holder learns about the cause of a loss.
 
 use std::time::Duration;
 
-use tasklock::{Locker, LossReason, MemoryLock, Renew};
-use tasklock_tests::{is_lost, logged};
+use tasklock::{
+    Locker, LossReason, MemoryLock, Renew,
+    testing::{Fault, Op},
+};
+use tasklock_tests::{faulty, is_lost, logged};
 
 /// Blocks the only thread for longer than the ttl. The watchdog sees that from the first renewal that is overdue.
 #[tokio::test]
@@ -28,4 +31,41 @@ async fn a_lease_without_renewals_blames_no_blocked_thread() {
     let body = async { std::thread::sleep(ttl * 3) };
     let error = lock.key("job").ttl(ttl).renew(Renew::Off).synchronized(body).await.unwrap_err();
     assert!(error.to_string().ends_with("renewal is off, or the process was paused"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loss_names_the_error_of_the_last_renewal() {
+    let (log, _gathering) = logged();
+    let (lock, faults, _) = faulty();
+    faults.always(Op::Renew, Fault::Refuse);
+    let error = lock.synchronized("job", std::future::pending::<()>()).await.unwrap_err();
+    let logged = log.lines().into_iter().rfind(|line| line.contains("lock lost")).unwrap();
+    for message in [error.to_string(), format!("{error:?}"), logged] {
+        assert!(message.contains("not renewed in time: injected: not sent"), "{message}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_that_is_over_explains_no_later_loss() {
+    let (lock, faults, _) = faulty();
+    let guard = lock.key("job").ttl(Duration::from_secs(3)).acquire().await.unwrap();
+    faults.always(Op::Renew, Fault::Refuse);
+    tokio::time::sleep(Duration::from_millis(1100)).await;
+    faults.clear();
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    faults.always(Op::Renew, Fault::Hang);
+    guard.lost().await;
+    let error = guard.check().unwrap_err().to_string();
+    assert!(!error.contains("injected"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_error_of_main_shows_what_a_person_needs() {
+    let (lock, faults, _) = faulty();
+    faults.always(Op::TryAcquire, Fault::Fatal);
+    let shown = format!("{:?}", lock.acquire("job").await.unwrap_err());
+    assert_eq!(
+        shown,
+        r#"Backend(BackendError { message: "injected: refused for good", retryable: false, applied: No })"#
+    );
 }
