@@ -9,7 +9,7 @@ use tasklock::{
 };
 
 use super::finding::Finding;
-use crate::output::ms;
+use crate::{output::ms, supervisor::Limits};
 
 const CHECK: &str = "race";
 /// The text lists this many violations and losses. The JSON has all that the report has.
@@ -87,6 +87,10 @@ fn details(report: &Report) -> Vec<String> {
     });
     let stall = |stall: Stall| format!("slowest moment: no answer for {:.1?}, from {}", stall.length, moment(stall.at));
     lines.extend(report.slowest_moment.map(stall));
+    let NeededTtl { rust, cli } = NeededTtl::of(report);
+    lines.push(format!(
+        "to keep locks through this, set a ttl above {rust:.1?} in Rust, and above {cli:.1?} for the CLI"
+    ));
     if report.verdict() == Verdict::Unsafe {
         lines.extend(report.gaps.iter().map(|gap| format!("not checked: {gap}")));
     }
@@ -97,6 +101,21 @@ fn details(report: &Report) -> Vec<String> {
         lines.push(row([contest.to_string(), won, rejected, errors, median, p99, max]));
     }
     lines
+}
+
+/// The shortest ttls with which holders outlast the longest time in which a client got no success.
+struct NeededTtl {
+    rust: Duration,
+    cli: Duration,
+}
+
+impl NeededTtl {
+    fn of(report: &Report) -> Self {
+        let outage = report.longest_outage.map(|outage| outage.length);
+        let stall = report.slowest_moment.map(|stall| stall.length);
+        let longest = outage.max(stall).unwrap_or_default();
+        NeededTtl { rust: longest * 3 / 2, cli: Limits::ttl_to_outlast(longest) }
+    }
 }
 
 fn list(title: &str, total: u64, items: impl Iterator<Item = String>) -> Vec<String> {
@@ -132,6 +151,7 @@ fn fields(report: &Report) -> Vec<(&'static str, Value)> {
     let outage =
         |outage: Outage| json!({ "at": moment(outage.at), "length_ms": ms(outage.length), "over": outage.is_over });
     let stall = |stall: Stall| json!({ "at": moment(stall.at), "length_ms": ms(stall.length) });
+    let needed = NeededTtl::of(report);
     vec![
         ("verdict", json!(name_of(report.verdict()))),
         ("clients", json!(report.clients)),
@@ -142,6 +162,7 @@ fn fields(report: &Report) -> Vec<(&'static str, Value)> {
         ("lost_locks", report.losses.iter().map(loss_object).collect()),
         ("longest_outage", json!(report.longest_outage.map(outage))),
         ("slowest_moment", json!(report.slowest_moment.map(stall))),
+        ("needed_ttl", json!({ "rust_ms": ms(needed.rust), "cli_ms": ms(needed.cli) })),
         ("contests", report.scores.iter().map(score_object).collect()),
     ]
 }

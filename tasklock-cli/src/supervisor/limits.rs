@@ -49,6 +49,13 @@ impl Limits {
         }
     }
 
+    /// The ttl with which a command outlasts this outage, if it has the default `--grace`. The outage may begin just before a renewal,
+    /// when two thirds of the ttl are left, and the command is ended one grace period before the deadline.
+    pub(crate) fn ttl_to_outlast(outage: Duration) -> Duration {
+        let longest_grace = TTL / 3;
+        (outage + outage.min(longest_grace)) * 3 / 2
+    }
+
     /// Waits until a lease that was nearly lost is renewed or lost. Returns whether it was renewed.
     pub(crate) async fn recovers(&self, lease: &Lease) -> bool {
         _ = timeout(RESTART, lease.lost()).await;
@@ -85,5 +92,23 @@ impl Limits {
 
     pub(super) fn with_grace(&self, now: Mono) -> Times {
         Times { term: now, kill: now.after(self.grace) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::Cli;
+
+    #[test]
+    fn the_ttl_for_an_outage_leaves_exactly_that_time() {
+        for outage in [1, 6, 10, 15, 80].map(Duration::from_secs) {
+            let ttl = Limits::ttl_to_outlast(outage);
+            let mut cli = Cli::parse_from(["tasklock", "run", "job", "--ttl", &ttl.as_secs_f64().to_string(), "true"]);
+            let limits = Limits::of(cli.task.guarded().unwrap().1);
+            assert_eq!(ttl - ttl / 3 - limits.grace_after_loss, outage);
+        }
     }
 }

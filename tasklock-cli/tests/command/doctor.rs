@@ -163,6 +163,8 @@ mod long {
         let (_, race) = drill_with_a_lagging_failover(2).await;
         assert_eq!(race["verdict"], "no_violation", "{race}");
         assert!(race["slowest_moment"]["length_ms"].as_u64() >= Some(2000), "{race}");
+        let needed = &race["needed_ttl"];
+        assert!(needed["rust_ms"].as_u64() >= Some(3000) && needed["cli_ms"].as_u64() >= Some(6000), "{race}");
     }
 
     #[tokio::test]
