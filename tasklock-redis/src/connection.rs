@@ -20,4 +20,5 @@ pub(crate) mod session;
 pub(crate) mod socket;
 pub(crate) mod stranger;
 pub(crate) mod subscription;
+mod successor;
 pub(crate) mod wire;

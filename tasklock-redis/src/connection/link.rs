@@ -15,7 +15,7 @@ use tasklock_core::{
 };
 
 use crate::{
-    connection::{confirmation::Tentative, server::Server, session::Session, subscription::Deafness},
+    connection::{confirmation::Tentative, server::Server, session::Session, subscription::Deafness, successor},
     error,
     layout::slot::Slot,
     protocol::{
@@ -73,6 +73,9 @@ impl Link {
                 return steps.map(|_| Tentative::new(Err(error.clone()), None)).collect();
             }
         };
+        if let (Some(confirmer), Some(call)) = (&session.confirmer, calls.first()) {
+            successor::note_key(confirmer, call);
+        }
         let replies = session.run_script(calls).await;
         let mut answers = Few::with_capacity(calls.iter().map(|call| call.steps.len()).sum());
         // All answers share one request, which the first of them makes.
@@ -170,7 +173,10 @@ impl Link {
         loop {
             let Ok(session) = self.session() else { return };
             let opened = tokio::time::Instant::now();
-            let why = session.watch().await;
+            let why = tokio::select! {
+                why = session.watch() => why,
+                why = successor::appears(&self.server, &session) => why,
+            };
             tracing::warn!(target: "tasklock", backend = "redis", address = self.address(), "connection lost: {why}");
             if !self.replace(LinkState::Broken(BackendError::transient(format!("redis: {why}")))) {
                 return;

@@ -62,9 +62,41 @@ mod long {
 
     use tasklock::connector;
     use tasklock_tests::{
-        servers::{PATIENCE, RedisSentinels},
+        eventually, logged,
+        servers::{PATIENCE, Proxy, RedisPair, RedisSentinels, Server as _},
         soon,
     };
+    use tokio::select;
+
+    /// The proxy stands for a name in the DNS: its old connections stay with the old master.
+    #[tokio::test]
+    async fn a_client_leaves_an_abandoned_master() {
+        let RedisPair { master, replica } = RedisPair::start().await;
+        let page = include_str!("../../../../../docs/redis-topologies.md");
+        let user = page.lines().find(|line| line.starts_with("ACL SETUSER locks on")).unwrap();
+        for server in [&master, &replica] {
+            server.set_documented_user(&format!("{user} +wait")).await;
+        }
+        let address = Proxy::to(master.port()).await;
+        let url = format!("redis://locks:secret@127.0.0.1:{}?replicas=1&prefix=test-moved", address.port());
+        let lock = connector(url).await.unwrap().patience(PATIENCE).build().unwrap();
+        let held = lock.key("held").ttl(PATIENCE * 10).acquire().await.unwrap();
+        let (log, _gathering) = logged();
+
+        master.cut_off_replicas().await;
+        let promoted = RedisPair::of(replica).await;
+        let mut next = Box::pin(lock.acquire("next"));
+        select! {
+            acquired = &mut next => panic!("no replica has confirmed {acquired:?}"),
+            () = eventually("the client probes twice", async || address.accepted() >= 4) => {}
+        }
+        assert_eq!(log.count("connection lost"), 0, "the client has left a master that has no successor");
+
+        address.lead_to(promoted.master.port());
+        let _next = soon("the client finds the new master", next).await.unwrap();
+        held.extend(PATIENCE).await.unwrap();
+        assert_eq!(promoted.master.denials().await, [""; 0]);
+    }
 
     #[tokio::test]
     async fn after_a_failover_only_the_wait_for_all_replicas_needs_the_old_master() {

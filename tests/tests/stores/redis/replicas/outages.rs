@@ -11,7 +11,7 @@ use tasklock::{
     testing::until_quiet,
 };
 use tasklock_tests::{
-    eventually,
+    Shell, eventually, logged,
     servers::{PATIENT, Proxy, RedisPair, RedisServer, Server as _},
     soon,
 };
@@ -25,8 +25,8 @@ use crate::cluster::slots::request;
 #[tokio::test]
 async fn a_missing_replica_causes_no_reconnection_and_leaves_no_lock() {
     let RedisPair { master, replica } = RedisPair::start().await;
-    let proxy = Proxy::to(master.port()).await;
-    let lock = tasklock::connect(format!("redis://127.0.0.1:{}?replicas=1", proxy.port())).await.unwrap();
+    let (log, _gathering) = logged();
+    let lock = locker(&master, "").await;
     let held = lock.acquire("held").await.unwrap();
     replica.kill();
     // With a `WAIT` for each of them, the last reply would come after `timeout`.
@@ -38,7 +38,7 @@ async fn a_missing_replica_causes_no_reconnection_and_leaves_no_lock() {
     }
     soon("all attempts are withdrawn", until_quiet(&lock)).await;
     master.has_only_fences().await;
-    assert_eq!(proxy.accepted(), 2);
+    assert_eq!(log.count("connection lost"), 0);
 }
 
 #[tokio::test]
