@@ -45,7 +45,7 @@ fn every_page_with_code_is_a_test() {
 /// GitHub cannot include a file in a page, so the page has a copy of each short file.
 #[test]
 fn the_manual_links_each_file_for_operators_and_shows_the_short_ones_unchanged() {
-    let pages = read("docs/deploys.md") + &read("docs/operations.md");
+    let pages = read("docs/deploys.md") + &read("docs/operations.md") + &read("docs/redis-topologies.md");
     for entry in fs::read_dir(root().join("docs/deploy")).expect("the folder") {
         let name = entry.expect("an entry").file_name().into_string().expect("a name in UTF-8");
         assert!(pages.contains(&format!("](deploy/{name})")), "no page links to docs/deploy/{name}");

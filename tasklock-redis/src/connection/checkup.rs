@@ -248,20 +248,28 @@ impl Info {
             return None;
         }
         let found = format!("too few replicas for `replicas={awaited}`: the master has {in_sync} in sync");
-        Some(Advice::new(
-            found,
-            "add or repair a replica, or lower `replicas`: until then, acquisitions and renewals fail",
-        ))
+        Some(Advice::new(found, "add or repair a replica: until then, acquisitions and renewals fail"))
     }
 
-    /// Mentions the setting `replicas`. This is no advice, because the setting costs availability, and the user must choose.
+    /// Names the price of the setting `replicas`. This is no advice, because each value has a price, and the user must choose.
     fn on_failover(&self, awaited: Option<Replicas>) -> Option<String> {
         let awaited = awaited.map_or(0, |awaited| awaited.count);
-        let present = self.replicas().filter(|present| *present > awaited)?;
-        Some(format!(
-            "locks wait for {awaited} of {present} replicas, so a failover can leave two holders; `replicas={present}` in the \
-             address prevents that, but makes a missing replica an outage"
-        ))
+        let present = self.replicas().filter(|present| *present > 0 && *present >= awaited)?;
+        let waits = format!("locks wait for {awaited} of {present} replicas");
+        Some(match awaited {
+            0 => format!(
+                "{waits}, so a failover can leave two holders; `replicas=1` in the address, with two replicas, prevents that after a \
+                 crash"
+            ),
+            _ if awaited == present => format!(
+                "{waits}, so all locks stop while any of the {} servers is away, and holders need a ttl that outlasts its restart",
+                present + 1
+            ),
+            _ => format!(
+                "{waits}, so a plain `SENTINEL FAILOVER` or a cut link can leave two holders: move the master as the manual's \
+                 \"Planned maintenance\" shows"
+            ),
+        })
     }
 
     fn on_version(&self) -> Option<Advice> {

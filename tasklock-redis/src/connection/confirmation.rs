@@ -131,7 +131,7 @@ async fn wait(
         Ok(answered) => {
             let message = format!(
                 "redis at {master}: only {answered} of {count} replicas confirmed the request within {limit_ms} ms, so a failover \
-                 could undo what it has read or written: check the replicas, or lower `replicas={count}`"
+                 could undo what it has read or written: check the replicas"
             );
             Err(BackendError::unknown(message).with_repair("check the replicas; distant ones need a longer `timeout`"))
         }

@@ -41,34 +41,60 @@ impl RedisSentinels {
         let master = server(None);
         let port = master.port();
         let servers = vec![master, server(Some(port)), server(Some(port))];
-        // The replicas must be connected before the sentinels start, because a sentinel queries the master only every
-        // ten seconds.
-        for replica in &servers[1..] {
-            eventually("the replica follows the master", async || {
-                replica.ask::<String>(&["INFO", "replication"]).await.contains("master_link_status:up")
-            })
-            .await;
-        }
+        until_replicas_follow(&servers).await;
         let watch = format!(
             "sentinel monitor {service} 127.0.0.1 {port} 2\n\
              sentinel down-after-milliseconds {service} 2000\n\
              sentinel failover-timeout {service} 6000\n\
              sentinel parallel-syncs {service} 2\n"
         );
-        let sentinel =
-            |_| RedisServer::with(RedisSettings { sentinel: Some(watch.clone()), ..RedisSettings::default() });
-        let all = RedisSentinels { service, servers, sentinels: (0..3).map(sentinel).collect() };
+        let all = RedisSentinels { service, servers, sentinels: sentinels(&watch) };
         for sentinel in &all.sentinels {
             let _: Value = sentinel.ask(&["SENTINEL", "DEBUG", "INFO-PERIOD", "500", "PUBLISH-PERIOD", "250"]).await;
         }
-        for sentinel in &all.sentinels {
+        all.until_sentinels_are_ready().await;
+        all
+    }
+
+    /// Starts the set-up that the manual recommends. All other settings and times are those of Redis.
+    ///
+    /// # Panics
+    ///
+    /// If the servers do not become ready.
+    pub async fn recommended() -> Self {
+        const PAGE: &str = include_str!("../../../docs/redis-topologies.md");
+        let block = |file: &str| {
+            PAGE.split_once(&format!("# {file}\n")).and_then(|(_, rest)| rest.split("```").next()).expect("a block")
+        };
+        let settings = block("redis.conf").lines().map(|line| line.split_once(' ').expect("a setting"));
+        let arguments: Vec<_> = settings.flat_map(|(name, value)| [format!("--{name}"), value.to_owned()]).collect();
+        let server = |_| {
+            RedisServer::with(RedisSettings {
+                arguments: arguments.clone(),
+                keeps_role: true,
+                ..RedisSettings::default()
+            })
+        };
+        let servers: Vec<_> = (0..3).map(server).collect();
+        let port = servers[0].port().to_string();
+        for replica in &servers[1..] {
+            let _: Value = replica.ask(&["REPLICAOF", "127.0.0.1", &port]).await;
+        }
+        until_replicas_follow(&servers).await;
+        let watch = block("sentinel.conf").replace("10.0.0.1 6379", &format!("127.0.0.1 {port}"));
+        let all = RedisSentinels { service: "mymaster", servers, sentinels: sentinels(&watch) };
+        all.until_sentinels_are_ready().await;
+        all
+    }
+
+    async fn until_sentinels_are_ready(&self) {
+        for sentinel in &self.sentinels {
             eventually("the sentinel knows the other sentinels and both replicas", async || {
                 let info: String = sentinel.ask(&["INFO", "sentinel"]).await;
                 info.contains("slaves=2,sentinels=3") && info.contains("status=ok")
             })
             .await;
         }
-        all
     }
 
     /// The URL, with the addresses of all sentinels.
@@ -130,4 +156,19 @@ impl RedisSentinels {
         let hosts: Vec<_> = self.sentinels.iter().map(|sentinel| format!("127.0.0.1:{}", sentinel.port())).collect();
         hosts.join(",")
     }
+}
+
+/// The replicas must be connected before the sentinels start, because a sentinel queries the master only every ten seconds.
+async fn until_replicas_follow(servers: &[RedisServer]) {
+    for replica in &servers[1..] {
+        eventually("the replica follows the master", async || {
+            replica.ask::<String>(&["INFO", "replication"]).await.contains("master_link_status:up")
+        })
+        .await;
+    }
+}
+
+fn sentinels(configuration: &str) -> Vec<RedisServer> {
+    let settings = RedisSettings { sentinel: Some(configuration.to_owned()), ..RedisSettings::default() };
+    (0..3).map(|_| RedisServer::with(settings.clone())).collect()
 }

@@ -41,7 +41,7 @@ pub(super) const PARTS: &[Part] = &[
     Part { modules: Some(&["file", "socket"]), ..Part::store("local", "-p tasklock-local", &[]) },
     Part {
         modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
-        ..Part::store("redis", "-p tasklock-redis -F redis", &["redis-server", "openssl", "luacheck"])
+        ..Part::store("redis", "-p tasklock-redis -F redis", &["redis-server", "openssl", "luacheck", "shellcheck"])
     },
     Part {
         modules: Some(&["postgres"]),

@@ -2,6 +2,7 @@
 
 mod answers;
 mod failover;
+mod maintenance;
 mod outages;
 mod setup;
 mod sweep;

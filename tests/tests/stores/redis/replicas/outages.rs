@@ -13,7 +13,7 @@ use tasklock::{
 use tasklock_tests::{
     Shell, eventually, logged,
     servers::{PATIENT, Proxy, RedisPair, RedisServer, Server as _},
-    soon,
+    soon, status, text,
 };
 
 use super::{
@@ -49,6 +49,22 @@ async fn a_holder_keeps_its_old_deadline() {
     let error = guard.extend(Duration::from_secs(3600)).await.unwrap_err();
     assert!(error.to_string().contains("only 0 of 1 replicas"), "{error}");
     assert!(guard.is_held() && guard.remaining() <= Duration::from_secs(300));
+}
+
+#[tokio::test]
+async fn the_cli_names_the_missing_replica_and_gives_no_unsafe_advice() {
+    let RedisPair { master, replica } = RedisPair::start().await;
+    let shell = Shell::new(url(&master, "ttl=6s"));
+    let command = shell.start("run job", "echo > in; exec sleep 1000");
+    shell.written("in").await;
+    replica.kill();
+    let ended = soon("the command ends", command.wait_with_output()).await.unwrap();
+    let said = text(&ended.stderr);
+    assert!(
+        status(&ended) == 79 && said.contains("and ends the command: ") && said.contains("only 0 of 1 replicas"),
+        "{said}"
+    );
+    assert!(!said.contains("lower"), "{said}");
 }
 
 /// The proxy changes the server between the script and its `WAIT`, or while that `WAIT` blocks.

@@ -59,7 +59,9 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     assert!(matches!(settings[..], [line] if line.starts_with("ok") && line.contains("`replicas=1`")), "{report}");
 
     let lock = locker(&pair.master, PATIENT).await;
-    assert_eq!(lock.findings().await.unwrap(), Default::default());
+    let findings = lock.findings().await.unwrap();
+    assert!(findings.advice.is_empty() && findings.unchecked.is_empty(), "{findings:?}");
+    assert!(findings.remarks[0].contains("all locks stop while any of the 2 servers is away"), "{findings:?}");
     let advice = connect(format!("{}?replicas=2", pair.url())).await.unwrap().advice().await.unwrap();
     assert_eq!(advice[0].found, "too few replicas for `replicas=2`: the master has 1 in sync");
 

@@ -1,0 +1,89 @@
+#!/usr/bin/env bash
+# Moves the master of a Redis under Sentinel, so that no lock is lost or gets two holders.
+#
+#   redis-failover.sh SENTINEL_HOST SENTINEL_PORT MASTER_NAME [OPTIONS OF redis-cli]
+#
+# REDISCLI_AUTH has the password of the servers, and SENTINEL_AUTH that of the sentinels, if they have one.
+# Status 0: the master has moved. 1: nothing has changed. 2: the failover has begun, and the message says what is left to do.
+set -u
+
+(($# >= 3)) || { echo "usage: $0 SENTINEL_HOST SENTINEL_PORT MASTER_NAME [OPTIONS OF redis-cli]" >&2; exit 1; }
+sentinel_host=$1 sentinel_port=$2 name=$3
+options=("${@:4}")
+
+fail() { echo "$2" >&2; exit "$1"; }
+now_ms() { date +%s%3N; }
+server() { timeout 2 redis-cli "${options[@]}" -e -h "$1" -p "$2" "${@:3}"; }
+sentinel() (
+    unset REDISCLI_AUTH
+    [[ -z ${SENTINEL_AUTH-} ]] || export REDISCLI_AUTH=$SENTINEL_AUTH
+    server "$sentinel_host" "$sentinel_port" SENTINEL "$@"
+)
+setting() { sentinel MASTER "$name" | awk -v field="$1" 'NR % 2 && $0 == field { getline; print }'; }
+find_master() { mapfile -t master < <(sentinel GET-MASTER-ADDR-BY-NAME "$name"); ((${#master[@]} == 2)); }
+offset_of() { server "$1" "$2" INFO replication | awk -F'[:\r]' '$1 == "master_repl_offset" { print $2 }'; }
+# Prints how many replicas of a master have confirmed an offset.
+replicas_at() {
+    server "$1" "$2" INFO replication |
+        awk -v least="$3" '/state=online/ { sub(/.*offset=/, ""); count += $0 + 0 >= least } END { print count + 0 }'
+}
+
+find_master || fail 1 "the sentinel names no master called $name"
+old=("${master[@]}")
+replicas=$(setting num-slaves)
+down_after_ms=$(setting down-after-milliseconds)
+[[ $(setting flags) == master ]] || fail 1 "the master is down, or a failover is in progress"
+sentinel CKQUORUM "$name" >/dev/null || fail 1 "too few sentinels are running"
+# Sentinel may promote any replica that it knows, by offsets that are up to 30 s old. So all of them must have all data.
+((replicas > 0 && $(replicas_at "${old[@]}" 0) == replicas)) ||
+    fail 1 "not all $replicas replicas follow the master: start them, or remove retired ones with SENTINEL RESET"
+server "${old[@]}" CLIENT PAUSE 0 WRITE >/dev/null || fail 1 "the master refuses CLIENT PAUSE"
+
+# The pause outlasts a failover even if this script is killed. Sentinel then replaces the master as after a crash.
+pause() { server "${old[@]}" CLIENT PAUSE $((down_after_ms + 60000)) WRITE >/dev/null; }
+# The pause also blocks the sentinels' commands, so they begin a failover of their own after down-after-milliseconds.
+is_within() { (($(now_ms) - began_at < $1)); }
+# Returns only if a failover may have begun. An old master that runs again would then grant locks with its remaining replica.
+give_up() {
+    is_within $((down_after_ms * 3 / 4)) || return 0
+    server "${old[@]}" CLIENT UNPAUSE >/dev/null || fail 2 "$1, and the pause does not end: send CLIENT UNPAUSE to ${old[*]}"
+    fail 1 "$1; nothing has changed"
+}
+
+trap '' INT TERM HUP PIPE
+began_at=$(now_ms)
+pause || give_up "the master does not answer"
+offset=$(offset_of "${old[@]}")
+has_all_data() { [[ -n $offset ]] && (($(replicas_at "${old[@]}" "$offset") == replicas)); }
+# Holders cannot renew during the pause, so it must be short.
+while is_within $((down_after_ms < 8000 ? down_after_ms / 2 : 4000)) && ! has_all_data; do sleep 0.05; done
+if ! has_all_data; then
+    give_up "a replica lags behind the master"
+elif is_within $((down_after_ms * 3 / 4)); then
+    # After a lost reply, the failover may have begun.
+    [[ $(sentinel FAILOVER "$name" 2>&1) != *NOGOODSLAVE* ]] || give_up "the sentinel finds no replica to promote"
+fi
+
+echo "waiting for the sentinels to replace ${old[*]}, which stays paused"
+until find_master && [[ ${master[*]} != "${old[*]}" && $(server "${master[@]}" ROLE) == master* ]]; do
+    pause
+    sleep 0.1
+done
+
+server "${old[@]}" REPLICAOF "${master[@]}" >/dev/null ||
+    fail 2 "${old[*]} is not demoted: stop it, or send it REPLICAOF ${master[*]}, CONFIG REWRITE and then CLIENT UNPAUSE"
+problem=
+server "${old[@]}" CONFIG REWRITE >/dev/null || problem="write 'replicaof ${master[*]}' into the configuration of ${old[*]}"
+# As Sentinel does, so that the clients of other applications look for the new master.
+server "${old[@]}" CLIENT KILL TYPE normal >/dev/null
+server "${old[@]}" CLIENT UNPAUSE >/dev/null
+trap - INT TERM HUP PIPE
+[[ -z $problem ]] || fail 2 "the master has moved, but CONFIG REWRITE has failed: $problem"
+
+echo "the master is ${master[*]}; waiting for its $replicas replicas"
+began_at=$(now_ms)
+until (($(replicas_at "${master[@]}" 1) == replicas)); do
+    is_within 120000 || fail 2 "the master has moved, but not all replicas follow it: restart no server until they do"
+    sleep 0.1
+done
+echo "done"
