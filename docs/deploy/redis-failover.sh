@@ -8,19 +8,22 @@
 set -u
 
 (($# >= 3)) || { echo "usage: $0 SENTINEL_HOST SENTINEL_PORT MASTER_NAME [OPTIONS OF redis-cli]" >&2; exit 1; }
-sentinel_host=$1 sentinel_port=$2 name=$3
+own_sentinel=("$1" "$2")
+name=$3
 options=("${@:4}")
 
 fail() { echo "$2" >&2; exit "$1"; }
 now_ms() { date +%s%3N; }
 server() { timeout 2 redis-cli "${options[@]}" -e -h "$1" -p "$2" "${@:3}"; }
-sentinel() (
+sentinel_at() (
     unset REDISCLI_AUTH
     [[ -z ${SENTINEL_AUTH-} ]] || export REDISCLI_AUTH=$SENTINEL_AUTH
-    server "$sentinel_host" "$sentinel_port" SENTINEL "$@"
+    server "$1" "$2" SENTINEL "${@:3}"
 )
-setting() { sentinel MASTER "$name" | awk -v field="$1" 'NR % 2 && $0 == field { getline; print }'; }
-find_master() { mapfile -t master < <(sentinel GET-MASTER-ADDR-BY-NAME "$name"); ((${#master[@]} == 2)); }
+sentinel() { sentinel_at "${own_sentinel[@]}" "$@"; }
+field() { awk -v name="$1" 'NR % 2 && $0 == name { getline; print }'; }
+setting() { sentinel MASTER "$name" | field "$1"; }
+find_master() { mapfile -t master < <(sentinel_at "$1" "$2" GET-MASTER-ADDR-BY-NAME "$name"); ((${#master[@]} == 2)); }
 offset_of() { server "$1" "$2" INFO replication | awk -F'[:\r]' '$1 == "master_repl_offset" { print $2 }'; }
 # Prints how many replicas of a master have confirmed an offset.
 replicas_at() {
@@ -28,8 +31,13 @@ replicas_at() {
         awk -v least="$3" '/state=online/ { sub(/.*offset=/, ""); count += $0 + 0 >= least } END { print count + 0 }'
 }
 
-find_master || fail 1 "the sentinel names no master called $name"
+sentinel MYID >/dev/null || fail 1 "no sentinel answers at ${own_sentinel[*]}: check that address and SENTINEL_AUTH"
+find_master "${own_sentinel[@]}" || fail 1 "the sentinel names no master called $name"
 old=("${master[@]}")
+server "${old[@]}" CLIENT PAUSE 0 WRITE >/dev/null ||
+    fail 1 "the master at ${old[*]} does not answer CLIENT PAUSE: check that server, REDISCLI_AUTH and the user's permissions"
+others=$(sentinel SENTINELS "$name")
+sentinels=$(echo "${own_sentinel[*]}"; paste -d ' ' <(field ip <<<"$others") <(field port <<<"$others"))
 replicas=$(setting num-slaves)
 down_after_ms=$(setting down-after-milliseconds)
 [[ $(setting flags) == master ]] || fail 1 "the master is down, or a failover is in progress"
@@ -37,7 +45,6 @@ sentinel CKQUORUM "$name" >/dev/null || fail 1 "too few sentinels are running"
 # Sentinel may promote any replica that it knows, by offsets that are up to 30 s old. So all of them must have all data.
 ((replicas > 0 && $(replicas_at "${old[@]}" 0) == replicas)) ||
     fail 1 "not all $replicas replicas follow the master: start them, or remove retired ones with SENTINEL RESET"
-server "${old[@]}" CLIENT PAUSE 0 WRITE >/dev/null || fail 1 "the master refuses CLIENT PAUSE"
 
 # The pause outlasts a failover even if this script is killed. Sentinel then replaces the master as after a crash.
 pause() { server "${old[@]}" CLIENT PAUSE $((down_after_ms + 60000)) WRITE >/dev/null; }
@@ -60,14 +67,22 @@ while is_within $((down_after_ms < 8000 ? down_after_ms / 2 : 4000)) && ! has_al
 if ! has_all_data; then
     give_up "a replica lags behind the master"
 elif is_within $((down_after_ms * 3 / 4)); then
-    # After a lost reply, the failover may have begun.
-    [[ $(sentinel FAILOVER "$name" 2>&1) != *NOGOODSLAVE* ]] || give_up "the sentinel finds no replica to promote"
+    reply=$(sentinel FAILOVER "$name" 2>&1 | tail -n 1)
+    # After any other reply, or none, a failover may have begun.
+    case $reply in NOGOODSLAVE* | NOPERM* | ERR* | "Could not connect"*) give_up "the sentinel starts no failover: $reply" ;; esac
 fi
 
-echo "waiting for the sentinels to replace ${old[*]}, which stays paused"
-until find_master && [[ ${master[*]} != "${old[*]}" && $(server "${master[@]}" ROLE) == master* ]]; do
+# Any sentinel will do, because the first one may fail.
+find_successor() {
+    while read -r host port; do
+        find_master "$host" "$port" && [[ ${master[*]} != "${old[*]}" && $(server "${master[@]}" ROLE) == master* ]] && return
+    done <<<"$sentinels"
+    return 1
+}
+echo "waiting for the sentinels to replace ${old[*]}, which stays paused; if that lasts, read their logs"
+until find_successor 2>/dev/null; do
     pause
-    sleep 0.1
+    sleep 0.05
 done
 
 server "${old[@]}" REPLICAOF "${master[@]}" >/dev/null ||
@@ -82,8 +97,9 @@ trap - INT TERM HUP PIPE
 
 echo "the master is ${master[*]}; waiting for its $replicas replicas"
 began_at=$(now_ms)
-until (($(replicas_at "${master[@]}" 1) == replicas)); do
-    is_within 120000 || fail 2 "the master has moved, but not all replicas follow it: restart no server until they do"
+# A sentinel that is still busy with this failover would not follow the next one.
+until (($(replicas_at "${master[@]}" 1) == replicas)) && [[ $(setting flags 2>/dev/null) != *failover_in_progress* ]]; do
+    is_within 120000 || fail 2 "the master has moved, but not all replicas follow it: read their logs, and repair them first"
     sleep 0.1
 done
 echo "done"

@@ -1,6 +1,9 @@
 //! Tasks of one process acquire and release locks that no other task wants.
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use tasklock_tests::servers::RedisServer;
 use tokio::{runtime::Runtime, task::JoinSet};
@@ -15,7 +18,7 @@ use crate::{
 };
 
 /// The numbers of tasks, and of the keys that these tasks use together.
-const LOADS: [(usize, usize); 3] = [(1, KEYS), (64, KEYS), (640, MOST_KEYS)];
+const LOADS: [(usize, usize); 5] = [(1, KEYS), (2, KEYS), (8, KEYS), (64, KEYS), (640, MOST_KEYS)];
 
 /// Returns a table for each load: first on loopback, then with a delay.
 pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer) -> Result<Vec<Table>, Failure> {
@@ -40,6 +43,8 @@ pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisS
                     Cell::of(median(rounds, |round| round.turn.p99)),
                     Cell::of(median(rounds, |round| round.client_us)),
                     Cell::of(median(rounds, |round| round.server_us)),
+                    Cell::of(median(rounds, |round| round.spawned)),
+                    Cell::of(median(rounds, |round| round.wake_ups)),
                 ];
                 (peer.name().to_owned(), cells)
             });
@@ -53,6 +58,8 @@ pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisS
                     Column::new("µs p99", "us_p99"),
                     Column::new("client µs", "client_us"),
                     Column::new("server µs", "server_us"),
+                    Column::new("spawned", "spawned"),
+                    Column::new("wake-ups", "wake_ups"),
                 ],
                 rows: rows.collect(),
             });
@@ -69,6 +76,10 @@ pub(super) struct Round {
     client_us: f64,
     /// The processor time of the server per turn.
     server_us: f64,
+    /// The tasks that were spawned per turn.
+    spawned: f64,
+    /// How often a thread of this process slept and was woken, per turn.
+    wake_ups: f64,
 }
 
 impl Round {
@@ -80,6 +91,8 @@ impl Round {
         span: Duration,
     ) -> Result<Self, Failure> {
         let (server_before, client_before) = (server_time(server).await?, processor_time());
+        let spawned_before = spawned_tasks()?;
+        let wake_ups_before = wake_ups();
         let (started, mut running) = (Instant::now(), JoinSet::new());
         for task in 0..tasks {
             let peer = peer.share();
@@ -98,6 +111,8 @@ impl Round {
         }
         let per_task = running.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
         let (elapsed, client) = (started.elapsed(), processor_time() - client_before);
+        let spawned = spawned_tasks()? - spawned_before - tasks as f64;
+        let wake_ups = wake_ups() - wake_ups_before;
         let server = server_time(server).await?.saturating_sub(server_before);
         let times: Vec<f64> = per_task.into_iter().flat_map(Laps::sorted).collect();
         let turns = times.len() as f64;
@@ -106,6 +121,8 @@ impl Round {
             turn: Laps::from(times).into(),
             client_us: micros(client) / turns,
             server_us: micros(server) / turns,
+            spawned: spawned / turns,
+            wake_ups: wake_ups / turns,
         })
     }
 }
@@ -118,4 +135,18 @@ async fn server_time(server: &RedisServer) -> Result<Duration, Failure> {
         value.ok_or_else(|| format!("INFO has no {name}"))
     };
     Ok(Duration::from_secs_f64(seconds("used_cpu_sys:")? + seconds("used_cpu_user:")?))
+}
+
+/// The tasks of this process so far. Tokio numbers them in sequence, and its own counter is unstable.
+fn spawned_tasks() -> Result<f64, Failure> {
+    Ok(tokio::spawn(async {}).id().to_string().parse()?)
+}
+
+/// The voluntary context switches of all threads so far. Only Linux counts them in `/proc`.
+fn wake_ups() -> f64 {
+    let of_thread = |thread: fs::DirEntry| {
+        let status = fs::read_to_string(thread.path().join("status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:")?.trim().parse::<f64>().ok())
+    };
+    fs::read_dir("/proc/self/task").map_or(f64::NAN, |threads| threads.flatten().filter_map(of_thread).sum())
 }

@@ -24,7 +24,7 @@ mod long {
         Shell, eventually,
         load::Load,
         servers::{Fate, PATIENCE, Proxy, RedisSentinels, Side, program},
-        soon, status,
+        soon, status, text,
     };
     use tokio::{process::Child, sync::watch};
 
@@ -186,6 +186,30 @@ mod long {
             scene.assert_moved(&scene.finish_script(script).await).await;
             scene.assert_unharmed().await;
         }
+    }
+
+    #[tokio::test]
+    async fn the_script_outlives_its_sentinel() {
+        let mut scene = Scene::start(1).await;
+        scene.lag(1).await;
+        let script = scene.start_script().await;
+        scene.all.sentinels()[0].kill();
+        scene.all.another_than(0).await;
+        scene.lags.send_replace(false);
+        scene.assert_moved(&scene.finish_script(script).await).await;
+        scene.assert_unharmed().await;
+    }
+
+    #[tokio::test]
+    async fn a_refused_failover_ends_the_pause() {
+        let mut scene = Scene::start(1).await;
+        let _: Value = scene.all.sentinels()[0].ask(&["ACL", "SETUSER", "default", "-sentinel|failover"]).await;
+        scene.lag(1).await;
+        let script = scene.start_script().await;
+        scene.lags.send_replace(false);
+        let output = scene.finish_script(script).await;
+        assert!(status(&output) == 1 && text(&output.stderr).contains("NOPERM"), "{output:?}");
+        scene.assert_unharmed().await;
     }
 
     #[tokio::test]
