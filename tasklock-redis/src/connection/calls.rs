@@ -32,8 +32,11 @@ use crate::{
 pub(crate) const MOST: usize = 64;
 /// The capacity that an empty queue keeps.
 const ROOM_KEPT: usize = 1024;
-/// The most calls in progress. With several calls, the server works on one while the client reads the answer to another. Also, a
-/// caller does not wait until its last lock is released.
+/// The most callers that send their own step at a time. So few steps gain nothing from a shared call, and the queue would cost each of
+/// them a task and a channel.
+const OWN_CALLS: usize = 8;
+/// The most calls from the queues in progress. With several calls, the server works on one while the client reads the answer to another.
+/// Also, a caller does not wait until its last lock is released.
 const LANES: usize = 4;
 /// The fewest steps that a call takes from a queue, if there are as many. Also the most steps in a [`Group`], because a
 /// larger group might never fit into a call.
@@ -41,8 +44,11 @@ const LEAST: usize = 16;
 
 /// Sends steps to the store.
 ///
-/// If no call is in progress, the caller sends its step at once. Otherwise, the step enters a queue. A task sends the queued
-/// steps together, as soon as a further call is allowed or a call has ended. The busier the client, the more steps share a call.
+/// A few callers send their own step at once. Further steps enter a queue. A task sends the queued steps together, as soon as a
+/// further call is allowed or a call has ended. The busier the client, the more steps share a call.
+///
+/// While any lane works on the queues, every step enters them. So no step overtakes a renewal or an earlier step on its lock. A
+/// caller may not be polled for a long time, so its own call takes no lane.
 ///
 /// Thousands of renewals may be due at once. They have a queue of their own, and each queue gets half of a call if both need it.
 #[derive(Debug)]
@@ -57,8 +63,9 @@ struct Shared<S: ScriptStep> {
 
 #[derive(Debug)]
 struct Traffic<S: ScriptStep> {
-    /// The number of calls in progress.
+    /// The number of lanes. The queues are empty if there is none.
     in_progress: usize,
+    own_calls: usize,
     /// New acquisitions come last.
     waiting: VecDeque<Group<S>>,
     renewals: VecDeque<Group<S>>,
@@ -85,13 +92,12 @@ type Answers<S> = Few<Tentative<<S as ScriptStep>::Answer>>;
 
 impl<S: ScriptStep> Calls<S> {
     pub(crate) fn new(link: Arc<Link>, runtime: Handle) -> Self {
-        let traffic = Mutex::new(Traffic { in_progress: 0, waiting: VecDeque::new(), renewals: VecDeque::new() });
-        Calls(Arc::new(Shared { link, runtime, traffic }))
+        Calls(Arc::new(Shared { link, runtime, traffic: Mutex::new(Traffic::new()) }))
     }
 
     pub(crate) async fn submit(&self, step: S) -> StepResult<S::Answer> {
-        let answers = match self.0.first_lane() {
-            Some(_lane) => self.0.send(&[step]).await,
+        let answers = match self.0.own_call() {
+            Some(_call) => self.0.send(&[step]).await,
             None => self.0.enqueue(step).await.unwrap_or_default(),
         };
         only_answer(answers).await
@@ -162,13 +168,11 @@ impl<S: ScriptStep> Shared<S> {
         self.link.call(&split(|_, _| false)).await
     }
 
-    /// Returns a lane for the caller itself, if no call is in progress.
-    fn first_lane(self: &Arc<Self>) -> Option<CallLane<S>> {
-        let mut traffic = self.traffic();
-        if traffic.in_progress == 0 { self.lane(&mut traffic) } else { None }
+    fn own_call(&self) -> Option<OwnCall<'_, S>> {
+        let has_begun = self.traffic().begin_own_call();
+        has_begun.then(|| OwnCall(self))
     }
 
-    /// The caller with the first lane may not be polled for a long time. All other lanes are therefore tasks.
     fn enqueue(self: &Arc<Self>, step: S) -> oneshot::Receiver<Answers<S>> {
         let mut traffic = self.traffic();
         let answers = traffic.wait(Few::from_buf([step]));
@@ -192,6 +196,17 @@ impl<S: ScriptStep> Shared<S> {
 }
 
 impl<S: ScriptStep> Traffic<S> {
+    fn new() -> Self {
+        Traffic { in_progress: 0, own_calls: 0, waiting: VecDeque::new(), renewals: VecDeque::new() }
+    }
+
+    /// Returns whether the caller may send its own step.
+    fn begin_own_call(&mut self) -> bool {
+        let is_allowed = self.in_progress == 0 && self.own_calls < OWN_CALLS;
+        self.own_calls += usize::from(is_allowed);
+        is_allowed
+    }
+
     fn wait(&mut self, steps: Few<S>) -> oneshot::Receiver<Answers<S>> {
         let (reply, answers) = oneshot::channel();
         if let Some(step) = steps.first() {
@@ -253,8 +268,17 @@ fn take<S: ScriptStep>(queue: &mut VecDeque<Group<S>>, room: usize, next: &mut V
     taken
 }
 
-/// The right to have a call in progress. When a lane is dropped, a new task continues with the queue. Thus no queued step depends
-/// on the caller of another one.
+/// Counts a caller that sends its own step, until it is dropped.
+struct OwnCall<'a, S: ScriptStep>(&'a Shared<S>);
+
+impl<S: ScriptStep> Drop for OwnCall<'_, S> {
+    fn drop(&mut self) {
+        self.0.traffic().own_calls -= 1;
+    }
+}
+
+/// The right to have a call from the queues in progress. When a lane is dropped, a new task continues with the queue. Thus no queued
+/// step depends on the caller of another one.
 struct CallLane<S: ScriptStep> {
     calls: Arc<Shared<S>>,
     /// If this is false when the lane is dropped, the runtime has shut down and accepts no tasks.
@@ -348,9 +372,17 @@ mod tests {
         (steps.len() - renewals, renewals)
     }
 
+    #[test]
+    fn a_few_callers_send_their_own_step_but_none_overtakes_the_queues() {
+        let mut traffic = Traffic::<One>::new();
+        assert_eq!((0..100).filter(|_| traffic.begin_own_call()).count(), OWN_CALLS);
+        let mut with_a_lane = Traffic::<One> { in_progress: 1, ..Traffic::new() };
+        assert!(!with_a_lane.begin_own_call());
+    }
+
     #[tokio::test]
     async fn a_release_goes_before_new_acquisitions() {
-        let mut traffic = Traffic { in_progress: 0, waiting: VecDeque::new(), renewals: VecDeque::new() };
+        let mut traffic = Traffic::new();
         for priority in [Priority::New, Priority::Begun, Priority::New, Priority::Held] {
             CallContext::new(priority).scope(async { drop(traffic.wait(Few::from_buf([One(false)]))) }).await;
         }
@@ -359,7 +391,7 @@ mod tests {
 
     #[test]
     fn neither_queue_blocks_the_other() {
-        let mut traffic = Traffic { in_progress: 0, waiting: VecDeque::new(), renewals: VecDeque::new() };
+        let mut traffic = Traffic::new();
         let renew = |traffic: &mut Traffic<One>, count| -> Vec<_> {
             groups((0..count).map(|_| One(true)).collect()).map(|group| traffic.wait(group)).collect()
         };

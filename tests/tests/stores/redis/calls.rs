@@ -179,6 +179,8 @@ async fn many_renewals_share_few_calls() {
 /// Each acquisition has its own answer.
 #[tokio::test]
 async fn concurrent_requests_share_calls() {
+    // Eight callers send their own step, and the others share four calls.
+    const CALLS: u64 = 12;
     let server = RedisServer::start();
     let lock = connect(server.url()).await.unwrap();
     lock.acquire("warm").await.unwrap().release().await.unwrap();
@@ -193,7 +195,7 @@ async fn concurrent_requests_share_calls() {
         guards.push(guard.unwrap());
     }
     let calls = work(&server).await["evalsha"];
-    assert!(calls <= 5, "{calls} calls");
+    assert!(calls <= CALLS, "{calls} calls");
     let keys: std::collections::BTreeSet<_> = guards.iter().map(|guard| guard.key().name().to_owned()).collect();
     assert_eq!(keys.len(), 64);
     assert!(guards.iter().all(|guard| guard.is_held()));
@@ -201,7 +203,7 @@ async fn concurrent_requests_share_calls() {
     drop(guards);
     until_quiet(&lock).await;
     let calls = work(&server).await["evalsha"];
-    assert!(calls <= 5, "{calls} calls to release all locks");
+    assert!(calls <= CALLS, "{calls} calls to release all locks");
     assert!(server.keys().await.keys().all(|key| key.ends_with(":fence")));
 }
 
@@ -238,6 +240,14 @@ async fn calls_that_are_not_polled_do_not_block_other_calls() {
         }
         let third = tokio::time::timeout(soon, lock.acquire("c")).await.expect("a free lock");
         third.unwrap().release().await.unwrap();
+    }
+    {
+        // More than the callers that may send their own step.
+        let mut forgotten: Vec<_> = (0..20).map(|n| Box::pin(lock.acquire(format!("forgotten {n}")))).collect();
+        for call in &mut forgotten {
+            assert!(poll_times(call.as_mut(), 1).await.is_none());
+        }
+        drop(tokio::time::timeout(soon, lock.acquire("next")).await.expect("a free lock").unwrap());
     }
     let guard = lock.acquire("d").await.unwrap();
     let mut question = pin!(lock.inspect("e"));
