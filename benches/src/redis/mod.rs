@@ -28,7 +28,7 @@ same pace.
 plain commands: SET NX PX and a script that compares and deletes; no fencing, no renewal, no queue. A waiter pauses for 1 ms,
 doubled up to 128 ms, half of it random. rslock and distributed-lock-redis as their documentation shows; the latter does not wait.
 two scripts with a token: SET NX PX and INCR in one script, and the same release; no renewal, no queue.
-client µs, server µs: processor time for each lock + unlock.
+client µs, server µs: processor time for each lock + unlock. spawned, wake-ups: tasks, and sleeps of the client's threads, likewise.
 calls: the calls of a client for each acquisition, with renewals and connection checks. whole: also the commands in scripts.
 From a release to the grant: measured from before the release. ideal: 64 times the hold and a round trip.
 Medians over interleaved rounds; max is the worst wait of any round. Compare within one run only.";

@@ -88,6 +88,8 @@ const REDIS: &[Layout] = &[
         columns: &[
             ("1 task: median, µs", "redis_free_1", "{us_p50}"),
             ("1 task: ops/s", "redis_free_1", RATE),
+            ("2 tasks: ops/s", "redis_free_2", RATE),
+            ("8 tasks: ops/s", "redis_free_8", RATE),
             ("64 tasks: ops/s", "redis_free_64", RATE),
             ("640 tasks: ops/s", "redis_free_640", RATE),
         ],
@@ -99,6 +101,8 @@ const REDIS: &[Layout] = &[
         columns: &[
             ("1 task: median, µs", "redis_delayed_1", "{us_p50}"),
             ("1 task: ops/s", "redis_delayed_1", RATE),
+            ("2 tasks: ops/s", "redis_delayed_2", RATE),
+            ("8 tasks: ops/s", "redis_delayed_8", RATE),
             ("64 tasks: ops/s", "redis_delayed_64", RATE),
             ("640 tasks: ops/s", "redis_delayed_640", RATE),
         ],
@@ -109,8 +113,21 @@ const REDIS: &[Layout] = &[
         rows: &[PLAIN, WITH_TOKEN, RSLOCK, TASKLOCK],
         columns: &[
             ("1 task: µs per op", "redis_free_1", COST),
+            ("2 tasks: µs per op", "redis_free_2", COST),
+            ("8 tasks: µs per op", "redis_free_8", COST),
             ("64 tasks: µs per op", "redis_free_64", COST),
             ("640 tasks: µs per op", "redis_free_640", COST),
+        ],
+    },
+    Layout {
+        name: "scheduling",
+        corner: "per op",
+        rows: &[WITH_TOKEN, TASKLOCK],
+        columns: &[
+            ("2 tasks: spawned tasks", "redis_free_2", "{spawned}"),
+            ("wake-ups of threads", "redis_free_2", "{wake_ups}"),
+            ("8 tasks: spawned tasks", "redis_free_8", "{spawned}"),
+            ("wake-ups of threads", "redis_free_8", "{wake_ups}"),
         ],
     },
 ];
