@@ -2,8 +2,6 @@
 
 use std::{fmt, num::NonZeroU16, time::Duration};
 
-use crate::{error::BackendError, escape::Escaped};
-
 /// The outcome of a release.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReleaseOutcome {
@@ -63,8 +61,8 @@ impl Stall {
 #[derive(Clone, Debug)]
 pub(crate) enum LossCause {
     Stall(Stall),
-    /// The error of the last renewal.
-    Renewal(BackendError),
+    /// The error of the last renewal, without control characters.
+    Renewal(String),
 }
 
 impl fmt::Display for LossCause {
@@ -76,7 +74,7 @@ impl fmt::Display for LossCause {
                  move work that blocks its thread into `tokio::task::spawn_blocking`",
                 f32::from(tenths.get()) / 10.0
             ),
-            LossCause::Renewal(error) => write!(f, "the lease was not renewed in time: {}", Escaped(error)),
+            LossCause::Renewal(error) => write!(f, "the lease was not renewed in time: {error}"),
         }
     }
 }

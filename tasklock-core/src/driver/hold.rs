@@ -17,6 +17,7 @@ use crate::{
     ending::{LossCause, LossReason, Stall},
     engine::{Member, TaskId},
     error::{BackendError, LockError},
+    escape::Escaped,
     holder::Owner,
     key::name::Key,
     mode::Mode,
@@ -188,7 +189,8 @@ impl Hold {
         if !matches!(reason, LossReason::Expired | LossReason::Unreachable) {
             return None;
         }
-        self.stall(reason).map(LossCause::Stall).or_else(|| self.renewal_error().map(LossCause::Renewal))
+        let of_renewal = || Some(LossCause::Renewal(Escaped(self.renewal_error()?).to_string()));
+        self.stall(reason).map(LossCause::Stall).or_else(of_renewal)
     }
 
     /// The stall of the runtime that has caused this loss, if there is one.
