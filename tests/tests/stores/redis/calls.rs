@@ -15,6 +15,9 @@ use tokio::{runtime::Builder, task::JoinSet};
 
 use crate::MEMORY;
 
+/// Of up to 64 concurrent steps, eight have calls of their own, and the others share four.
+const CALLS: u64 = 12;
+
 pub(super) fn request(key: &str, intent: Intent) -> Request {
     let (owner, now) = (Owner::named("test"), Clock::current().now());
     Request::new(Key::new(key).unwrap(), LeaseId::fresh(), Ttl::For(Duration::from_secs(30)), intent, owner, now)
@@ -110,18 +113,18 @@ async fn a_reader_takes_two_calls() {
 async fn several_locks_share_a_call() {
     let server = RedisServer::start();
     let lock = connect(server.url()).await.unwrap();
-    let names = ["a", "b", "c", "d", "e"];
-    let all = lock.all(names);
+    let names: Vec<_> = (0..64).map(|n| format!("job {n}")).collect();
+    let all = lock.all(names.clone());
     all.acquire().await.unwrap().release().await.unwrap();
     server.reset_counts().await;
     let guards = all.acquire().await.unwrap();
     assert_eq!(work(&server).await["evalsha"], 1, "to acquire all locks");
     server.reset_counts().await;
-    assert_eq!(lock.inspect_all(names).await.unwrap().iter().filter(|(_, state)| !state.is_free()).count(), 5);
-    assert!(work(&server).await["evalsha"] <= 3, "to inspect all locks");
+    assert_eq!(lock.inspect_all(names).await.unwrap().iter().filter(|(_, state)| !state.is_free()).count(), 64);
+    assert!(work(&server).await["evalsha"] <= CALLS, "to inspect all locks");
     server.reset_counts().await;
     guards.release().await.unwrap();
-    assert!(work(&server).await["evalsha"] <= 3, "to release all locks");
+    assert!(work(&server).await["evalsha"] <= CALLS, "to release all locks");
 }
 
 /// Clients compete for a lock. Each acquisition takes about three calls: a request that waits, a confirmation, and a
@@ -179,8 +182,6 @@ async fn many_renewals_share_few_calls() {
 /// Each acquisition has its own answer.
 #[tokio::test]
 async fn concurrent_requests_share_calls() {
-    // Eight callers send their own step, and the others share four calls.
-    const CALLS: u64 = 12;
     let server = RedisServer::start();
     let lock = connect(server.url()).await.unwrap();
     lock.acquire("warm").await.unwrap().release().await.unwrap();
