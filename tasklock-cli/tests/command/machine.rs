@@ -148,7 +148,8 @@ async fn a_call_that_needs_a_server_gets_one_warning() {
         let (_, said) = machine.run(variables, words).await;
         assert_eq!(said.matches("warning: nothing names a store").count(), 1, "{words}: {said}");
         assert!(said.contains(says) && said.contains("/etc/tasklock/url") && !has_mark(&said), "{words}: {said}");
-        assert!(!said.contains("XDG_RUNTIME_DIR") && !(variables == SUDO && said.contains("file:")), "{words}: {said}");
+        assert!(!said.contains("XDG_RUNTIME_DIR"), "{words}: {said}");
+        assert!(variables != SUDO || !said.contains("file:"), "{words}: {said}");
     }
 }
 
