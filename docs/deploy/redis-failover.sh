@@ -13,7 +13,8 @@ name=$3
 options=("${@:4}")
 
 fail() { echo "$2" >&2; exit "$1"; }
-now_ms() { date +%s%3N; }
+# Not the wall clock: if that were set back, the pause could end during a failover of the sentinels.
+now_ms() { read -r seconds _ </proc/uptime && echo $((10#${seconds/./} * 10)); }
 server() { timeout 2 redis-cli "${options[@]}" -e -h "$1" -p "$2" "${@:3}"; }
 sentinel_at() (
     unset REDISCLI_AUTH
