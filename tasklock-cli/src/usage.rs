@@ -91,7 +91,8 @@ fn set_tip(error: &mut Error, tip: String) {
 
 /// The parser repeats a wrong argument. That may be an address with its password, if the user has forgotten `--url`.
 fn print_without_addresses(error: &Error) {
-    let (message, words) = (error.to_string(), env::args_os().map(|word| word.to_string_lossy().into_owned()));
+    let message = error.to_string();
+    let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
     let addresses = words.filter(|word| error.use_stderr() && (word.contains("://") || word.contains("password=")));
     let hidden = addresses.fold(message.clone(), |message, word| {
         let value = word.split_once('=').filter(|_| word.starts_with("--")).map_or(word.as_str(), |(_, value)| value);

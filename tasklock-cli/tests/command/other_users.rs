@@ -18,7 +18,7 @@ const KEEPS: &str = "keeps \"job\" locked until the end of";
 /// Prints its ID, and keeps no pipe of the test open.
 const SLEEPS: &str = "sh -c 'echo $$; exec sleep 1000 > /dev/null 2>&1'";
 
-/// The program that follows may change its user, but not signal another one. A user who is not root needs subordinate IDs in
+/// The program that follows may change its user, but not signal another one. A plain user needs subordinate IDs in
 /// `/etc/subuid` for that.
 fn without_kill() -> String {
     let as_root = if geteuid().is_root() { "" } else { "unshare --map-root-user --map-auto " };
