@@ -1,4 +1,4 @@
-# Prometheus alert rules for a service that uses tasklock. docs/operations.md says what to do about each alert.
+# Prometheus alert rules for a service that uses tasklock. The manual's page "Monitoring" says what to do about each alert.
 # Replace the names nightly-report, billing and outbox with your own, or delete their rules: they fire while their metric is absent.
 groups:
   - name: tasklock

@@ -15,7 +15,7 @@ spec:
       containers:
         - name: report
           image: registry.example/report:1
-          command: [/usr/local/bin/tasklock]
-          args: [schedule, nightly-report, --cron, "0 3 * * *", --zone, UTC, --catch-up, --drain, 10min, --, /usr/local/bin/report.sh]
+          command: [/usr/bin/tasklock]
+          args: [schedule, nightly-report, --cron, "0 3 * * *", --zone, UTC, --max-hold, 1h, --catch-up, --drain, 10min, --, /usr/local/bin/report.sh]
           env:
             - {name: TASKLOCK_URL, value: "kubernetes://"}

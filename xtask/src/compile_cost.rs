@@ -26,7 +26,7 @@ struct Cost {
     bytes: f64,
 }
 
-/// Builds the programs in `folder`, and prints the table of `docs/benchmarks.md`.
+/// Builds the programs in `folder`, and prints the table of `benches/README.md`.
 pub(crate) fn measure(folder: &Path) -> Result<(), Failure> {
     write_package(folder)?;
     // Not measured: the dependencies.

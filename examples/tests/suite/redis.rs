@@ -14,8 +14,8 @@ fn licences_on_redis() {
 /// Nothing that the documents leave out is needed: the server keeps a list of what it refused.
 #[tokio::test]
 async fn the_documented_rights_are_enough() {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/redis.md");
-    let text = fs::read_to_string(document).expect("docs/redis.md");
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/stores/redis.md");
+    let text = fs::read_to_string(document).expect("docs/stores/redis.md");
     let line = text.lines().find(|line| line.starts_with("ACL SETUSER locks ")).expect("the line with the rights");
     let server = RedisServer::start();
     let words: Vec<&str> = line.split(' ').collect();

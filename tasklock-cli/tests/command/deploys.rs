@@ -118,7 +118,7 @@ async fn the_unit_for_systemd_is_valid_and_drains() {
     fs::write(&report, format!("#!/bin/sh\n{UNTIL_GO}\n")).unwrap();
     fs::set_permissions(&report, fs::Permissions::from_mode(0o755)).unwrap();
     let unit = include_str!("../../../docs/deploy/report.service");
-    let unit = unit.replace("/usr/local/bin/tasklock", env!("CARGO_BIN_EXE_tasklock"));
+    let unit = unit.replace("/usr/bin/tasklock", env!("CARGO_BIN_EXE_tasklock"));
     let unit = unit.replace("/usr/local/bin/report.sh", report.to_str().unwrap());
     fs::write(&file, &unit).unwrap();
     // Without `--user`, this program writes to `/run`, which needs root unless systemd is running.

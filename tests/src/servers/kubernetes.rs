@@ -146,7 +146,7 @@ impl Kubernetes {
     ///
     /// If the server refuses the manifest.
     pub async fn apply_manifest(&self, namespace: &str, edit: impl Fn(&str) -> String) -> String {
-        let page = include_str!("../../../docs/kubernetes.md");
+        let page = include_str!("../../../docs/stores/kubernetes.md");
         let manifest = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("a manifest");
         let (core, rbac) = ("/api/v1", "/apis/rbac.authorization.k8s.io/v1");
         let kinds = [(core, "serviceaccounts"), (rbac, "roles"), (rbac, "rolebindings")];

@@ -16,7 +16,7 @@ pub mod pools {
     include!(concat!(env!("OUT_DIR"), "/postgres-pools.rs"));
 }
 
-/// The code of the page on late writes.
+/// The code of `docs/protecting-data.md` for sqlx.
 #[cfg(feature = "postgres-pools")]
 #[allow(missing_docs)]
 pub mod late_writes {

@@ -62,7 +62,7 @@ impl RedisSentinels {
     ///
     /// If the servers do not become ready.
     pub async fn recommended() -> Self {
-        const PAGE: &str = include_str!("../../../docs/redis-topologies.md");
+        const PAGE: &str = include_str!("../../../docs/stores/redis-replicas.md");
         let block = |file: &str| {
             PAGE.split_once(&format!("# {file}\n")).and_then(|(_, rest)| rest.split("```").next()).expect("a block")
         };

@@ -1,4 +1,4 @@
-//! Writes the kept figures into `docs/benchmarks.md` and the README, and draws the chart beside that page.
+//! Writes the kept figures into `benches/README.md` and the README, and draws the chart of the manual.
 //!
 //! The page has marks for each table of `layout.rs`, and for the table of dates and machines. Other text is never changed.
 
@@ -29,7 +29,7 @@ pub fn render(document: &Path, folder: &Path) -> Result<(), Failure> {
         };
         fill(&mut page, &record, layouts)?;
         if let Some(chart) = chart::draw(&record) {
-            fs::write(document.with_file_name("waits.svg"), chart)?;
+            fs::write(document.with_file_name("..").join("docs/waits.svg"), chart)?;
         }
     }
     readme::fill(&mut readme, &page)?;
@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn the_page_has_a_place_for_each_table_and_no_other() -> Result<(), Failure> {
-        let page = include_str!("../../../../docs/benchmarks.md");
+        let page = include_str!("../../../../benches/README.md");
         let layouts = PARTS.iter().flat_map(|(_, layouts)| *layouts);
         let names: Vec<&str> = layouts.map(|layout| layout.name).chain(["runs"]).collect();
         names.iter().try_for_each(|name| place(page, name).map(drop))?;

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     const README: &str = include_str!("../../../../README.md");
-    const PAGE: &str = include_str!("../../../../docs/benchmarks.md");
+    const PAGE: &str = include_str!("../../../../benches/README.md");
 
     #[test]
     fn the_readme_has_the_figures_of_the_page() -> Result<(), Failure> {

@@ -24,6 +24,11 @@ fn queries() -> Vec<String> {
 }
 
 #[test]
+fn the_dashboard_has_the_list_of_annotations_that_the_schema_of_grafana_demands() {
+    assert!(dashboard()["annotations"]["list"].is_array());
+}
+
+#[test]
 fn each_panel_has_a_unit_and_a_description_and_follows_the_variables() {
     for panel in panels() {
         assert!(panel["description"].is_string(), "{panel}");

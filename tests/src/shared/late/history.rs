@@ -1,4 +1,4 @@
-//! What has happened in one case, and the checks. `docs/guarantees.md` states each exemption, under "If a request arrives late".
+//! What has happened in one case, and the checks. `docs/reference/limits.md` states each exemption, under "Late requests".
 
 use std::collections::HashMap;
 

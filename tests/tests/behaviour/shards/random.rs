@@ -15,7 +15,7 @@ const TTL: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(3);
 /// A call without a reply ends after this time.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The limits in `docs/shards.md`, from the last event.
+/// The limits in the documentation of `Shards`, from the last event.
 const ALL_WORK: Duration = Duration::from_secs(30 + 3 + 3 * 5);
 const EQUAL_SHARES: Duration = Duration::from_secs(12 * 30);
 /// The ttl, two rounds, twice the grace period, and half a round for each of six batches.

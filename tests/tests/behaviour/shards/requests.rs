@@ -46,7 +46,7 @@ impl AsyncLock for Counted {
     }
 }
 
-/// `docs/shards.md` has this formula.
+/// The documentation of `Shards` has this formula.
 #[tokio::test(start_paused = true)]
 async fn a_calm_fleet_makes_nine_requests_for_each_shard_and_seventeen_for_each_instance_in_a_ttl() {
     for (count, size) in [(16, 1), (16, 3), (64, 2), (16, 8), (4, 8)] {

@@ -434,7 +434,7 @@ async fn an_outage_is_not_reported_as_contention() {
     emulator.proxy().always(Kind::Acquire, "", Fault::Answer(400, "AccessDeniedException"));
     emulator.proxy().reset_counts();
     let error = lock.acquire("job").await.unwrap_err();
-    assert!(!error.is_retryable() && error.to_string().contains("docs/dynamodb.md"), "{error}");
+    assert!(!error.is_retryable() && error.to_string().contains("page \"DynamoDB\""), "{error}");
     assert_eq!(emulator.proxy().count(Kind::Acquire), 1);
 }
 

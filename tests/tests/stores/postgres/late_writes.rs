@@ -1,4 +1,4 @@
-//! The recipe of `docs/late-writes.md` for sqlx.
+//! The recipe of `docs/protecting-data.md` for sqlx.
 
 use std::{pin::pin, time::Duration};
 

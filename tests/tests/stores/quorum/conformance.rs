@@ -16,11 +16,11 @@ async fn quorum_with_threads_and_two_of_five_down() {
     quorum.assert_clean().await;
 }
 
-/// Uses the ACL rule of docs/redis-quorum.md.
+/// Uses the ACL rule of docs/stores/redis-quorum.md.
 #[tokio::test]
 async fn quorum_with_no_more_rights_than_it_needs() {
     let quorum = RedisQuorum::start(PATIENT).await;
-    let page = include_str!("../../../../docs/redis-quorum.md");
+    let page = include_str!("../../../../docs/stores/redis-quorum.md");
     let documented = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
     // The suite uses its own key prefixes.
     let rule = documented.replace("~{tasklock:*}:1:*", "~{*}:1:*");

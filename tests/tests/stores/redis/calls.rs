@@ -48,7 +48,7 @@ async fn an_uncontended_lock_takes_two_calls() {
     assert_eq!(work(&server).await, counts(&expected));
 }
 
-/// `docs/benchmarks.md` states these numbers. A change that raises one needs a reason.
+/// `benches/README.md` states these numbers. A change that raises one needs a reason.
 #[test]
 fn an_uncontended_lock_makes_few_allocations() {
     const LOCKS: usize = 500;

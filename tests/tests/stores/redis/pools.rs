@@ -364,8 +364,8 @@ async fn a_waiter_is_notified_that_its_member_was_taken_out() {
 
 #[tokio::test]
 async fn the_documented_rights_are_enough() {
-    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/redis.md");
-    let text = fs::read_to_string(document).expect("docs/redis.md");
+    let document = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/stores/redis.md");
+    let text = fs::read_to_string(document).expect("docs/stores/redis.md");
     let line = text.lines().find(|line| line.starts_with("ACL SETUSER locks ")).expect("the line with the ACL rule");
     let server = RedisServer::start();
     assert_eq!(server.ask::<String>(&line.split(' ').collect::<Vec<_>>()).await, "OK");

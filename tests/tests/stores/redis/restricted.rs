@@ -47,7 +47,7 @@ async fn waiters_get_the_lock(here: &Locker, there: &Locker) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_documented_user_causes_no_denial() {
     let server = RedisServer::start();
-    let page = include_str!("../../../../docs/redis.md");
+    let page = include_str!("../../../../docs/stores/redis.md");
     server.set_documented_user(page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap()).await;
     let url = format!("{}?timeout=30s", server.url().replace("//", "//locks:secret@"));
     let scene = Scene::on(&server).at(&url);

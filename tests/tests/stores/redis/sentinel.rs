@@ -49,11 +49,11 @@ async fn the_suite() {
     run_all(async || client(&sentinels).await).await;
 }
 
-/// Uses the ACL rules of docs/redis-topologies.md.
+/// Uses the ACL rules of docs/stores/redis-replicas.md.
 #[tokio::test]
 async fn the_suite_with_no_more_rights_than_it_needs() {
     let sentinels = RedisSentinels::start().await;
-    let page = include_str!("../../../../docs/redis-topologies.md");
+    let page = include_str!("../../../../docs/stores/redis-replicas.md");
     let documented = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
     // The suite uses its own key prefixes.
     let rule = documented.replace("~{tasklock:*}:1:*", "~{*}:1:*");

@@ -16,7 +16,8 @@ use tasklock_tests::{
 
 /// The policy of the manual, for the folder `locks/team`.
 fn documented_policy() -> String {
-    let block = include_str!("../../../../docs/s3.md").split_once("```json").unwrap().1.split("```").next().unwrap();
+    let block =
+        include_str!("../../../../docs/stores/s3.md").split_once("```json").unwrap().1.split("```").next().unwrap();
     block.replace("locks/*", "team/*").replace(":::acme", ":::locks")
 }
 

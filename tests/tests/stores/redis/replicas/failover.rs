@@ -72,7 +72,7 @@ mod long {
     #[tokio::test]
     async fn a_client_leaves_an_abandoned_master() {
         let RedisPair { master, replica } = RedisPair::start().await;
-        let page = include_str!("../../../../../docs/redis-topologies.md");
+        let page = include_str!("../../../../../docs/stores/redis-replicas.md");
         let user = page.lines().find(|line| line.starts_with("ACL SETUSER locks on")).unwrap();
         for server in [&master, &replica] {
             server.set_documented_user(&format!("{user} +wait")).await;

@@ -96,7 +96,7 @@ mod long {
     #[tokio::test]
     async fn the_documented_user_needs_only_wait_in_addition() {
         let pair = RedisPair::start().await;
-        let page = include_str!("../../../../../docs/redis.md");
+        let page = include_str!("../../../../../docs/stores/redis.md");
         let rule = page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap();
         pair.master.set_documented_user(&format!("{rule} +wait")).await;
         use_every_feature(&Scene::on(&pair).at(url(&pair.master, PATIENT).replace("//", "//locks:secret@"))).await;
