@@ -1,4 +1,4 @@
-//! The names of commit 79d1d8b, so that its programs still build. `docs/upgrading.md` lists what cannot be served here.
+//! The names of commit 79d1d8b, so that its programs still build.
 //!
 //! Everything here forwards to its successor, and nothing else in this crate uses it.
 

@@ -47,7 +47,7 @@ fn instead(what: &str) -> &'static str {
     }
 }
 
-/// The error of every call on a lock. `docs/errors.md` says what to do about each message.
+/// The error of every call on a lock. The manual's page "Messages" says what to do about each message.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LockError {

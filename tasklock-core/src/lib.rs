@@ -1,13 +1,13 @@
 //! The core of tasklock: the API for users, the interface for backends, and everything in between.
 //!
 //! To use tasklock, depend on the `tasklock` crate instead. It re-exports this crate, and adds the `#[synchronized]` macro and
-//! addresses such as `redis://host`. The manual is in the repository's `docs/` folder, and paths such as `docs/errors.md` refer to it.
+//! addresses such as `redis://host`. Its package also has the manual, in the folder `docs`.
 //!
 //! ```text
 //! users      #[synchronized]   synchronized(key, body)   guards
 //! core       Locker: waits, retries, renews and releases leases, enforces their deadlines
 //! backends   AsyncLock: try_acquire, wait, renew, release, inspect
-//! stores     memory, files, sockets, Redis, DynamoDB, RabbitMQ, yours
+//! stores     memory, files, sockets, Redis, PostgreSQL, DynamoDB, RabbitMQ, Kubernetes, S3, MySQL, etcd, yours
 //! ```
 //!
 //! | task | start at |
@@ -21,7 +21,10 @@
 //! | test a backend, or a service with a failing store | the module `testing` (feature `testing`) |
 //!
 //! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
-//! `docs/guarantees.md` describes what happens under each fault.
+//! The manual's page "Guarantees" describes what happens under each fault.
+
+// On docs.rs, each item shows the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 #[doc(hidden)]
 #[path = "private.rs"]

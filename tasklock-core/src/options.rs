@@ -129,8 +129,9 @@ pub enum Fairness {
     Strict,
 }
 
-/// What happens if bodies wait for each other's locks. This is an option of the locker. `docs/deadlocks.md` says which deadlocks
-/// tasklock finds.
+/// What happens if bodies wait for each other's locks. This is an option of the locker.
+///
+#[doc = include_str!("locker/deadlock/rules.md")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum OnDeadlock {

@@ -326,7 +326,7 @@ pub trait Certain {}
 #[diagnostic::on_unimplemented(
     message = "`#[synchronized]` cannot return a lock error as `{Self}`",
     label = "not a `Result` whose error implements `From<LockError>`",
-    note = "implement `From<tasklock::LockError>` for the error type, or add `on_error = …` to the attribute"
+    note = "add `on_error = …` to the attribute, or implement `From<tasklock::LockError>` if the error type is your own"
 )]
 pub trait Outcome {
     /// Returns the error as this type.

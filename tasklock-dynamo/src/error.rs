@@ -16,7 +16,7 @@ pub enum DynamoError {
     /// The account has no such table in this region.
     #[error(
         "DynamoDB has no table `{table}` in this account and region: create it with `create_table()`, or as \
-         docs/dynamodb.md shows"
+         the manual's page \"DynamoDB\" shows"
     )]
     NoTable {
         /// Name of the table.
@@ -33,8 +33,8 @@ pub enum DynamoError {
     },
     /// The credentials do not allow the operation.
     #[error(
-        "not allowed to {action} on table `{table}` ({code}): allow dynamodb:{action}, as the policy in \
-         docs/dynamodb.md does"
+        "not allowed to {action} on table `{table}` ({code}): allow dynamodb:{action}, as the policy on \
+         the manual's page \"DynamoDB\" does"
     )]
     Denied {
         /// The operation, as a policy names it.

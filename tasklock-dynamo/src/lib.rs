@@ -95,35 +95,51 @@
 //!
 //! # Cost
 //!
-//! | operation | requests |
-//! |---|---|
-//! | acquire, renew, release | 1 write each |
-//! | the same as a member of a group | 1 write each; 2 or more if another client has changed the group |
-//! | note silent members | 1 write for 25 members, once for each silence |
-//! | poll a lock of another process | 1 read; the first attempt is a rejected write |
-//! | transfer | 1 read, 1 write |
-//! | withdraw | 1 to 3 writes |
-//! | acquire *n* locks together | *n* writes at double price, *n* reads |
-//! | read a value | 1 read |
-//! | change a value | 1 read, 1 write |
-//! | set a value as the holder | 2 writes at double price |
-//! | list locks | 1 read for each 4 KB of the table, 1 read for each held lock |
+//! Prices are per million operations, on demand in us-east-1 as of November 2024. Each additional KB of key or value costs one more
+//! write.
+//!
+//! | operation | requests | US$ |
+//! |---|---|---|
+//! | acquire, renew or release; the first attempt at a held lock | 1 write | 0.63 |
+//! | acquire or release a reader or permit, after another process's change | usually 2 writes | 1.25 |
+//! | wait as a writer for readers or permits | 1 more write every 2 to 3 s | 0.63 |
+//! | find readers or permits unrenewed for half their ttl | 1 more write per 25 without a note | 0.63 |
+//! | each further poll; `inspect`; read a value | 1 consistent read | 0.13 |
+//! | wait for a task of the same process | none in the first 10 s | 0 |
+//! | withdraw an unanswered attempt | 1 to 3 writes | 0.63 to 1.88 |
+//! | acquire *n* locks together, up to 100 | *n* writes at double price, *n* reads | 1.38 *n* |
+//! | park a lock; renew, resume or release a ticket | 1 or 2 consistent reads, 1 write | 0.75 to 0.88 |
+//! | change a value | 1 consistent read, 1 write | 0.75 |
+//! | `connect` | 1 read, 1 rejected write | 0.69 |
+//! | `guard.set_value` | 2 writes at double price | 2.50 |
+//! | list the held locks | 1 read per 4 KB of the table, and per held lock | 0.13 per read |
+//! | `ping` | 1 read | 0.06 |
+//!
+//! A waiter polls within 50 ms after the holder changes, and then backs off. Waiters poll even for a permit that their own process
+//! holds, so for many short calls within one process, add a `tokio::sync::Semaphore`.
+//!
+//! Each member of a group adds about 170 bytes to the item, and each write is billed for all of it. If 100 members renew every 10 s,
+//! they use a fifth of an item's limit of 1,000 units per second.
 //!
 //! # Failure modes
 //!
-//! - *The holder dies*: a process gets the lock after it has watched the item for one ttl, by waiting or by repeated
-//!   attempts.
-//! - *A member dies*: it is also freed by the first attempt that comes its ttl and 8 s after its note.
-//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a note can end the lease of a member before
-//!   its deadline. The next holder has a higher token.
-//! - *A process dies while its attempt is under way*: the lock may stay taken for one ttl, without a holder.
-//! - *The table throttles*: core tries again. A lease that cannot be renewed in time is lost before another holder gets
-//!   it.
-//! - *The table is deleted*: holders lose their locks at their deadline. New tokens start at the clock and are higher,
-//!   unless the clock is wrong by more than the age of the table.
-//! - *Clocks differ*: a value expires earlier or later by the difference between the clocks of its writer and its
-//!   reader.
-//! - *Global tables*: two regions can grant one lock. Use the table of one region.
+//! The manual's page "DynamoDB" has the main ones.
+//!
+//! - *A renewal gets no answer*: the client retries it after an eighth of the ttl, at most 4 s. `connect` and reads make four attempts.
+//! - *A holder dies*: `inspect` sets `Holder::overdue`, and `remaining` says how much longer this process must watch. `take_over` also
+//!   extends a `wait` that is shorter than the ttl.
+//! - *A member dies*: it is also freed by the first attempt that comes its ttl and 8 s after its note. `inspect` writes no note, but an
+//!   existing one shortens `remaining`. Clock skew between clients, or up to 5 s between DynamoDB's servers, keeps it that much longer.
+//!   With skewed clients, each renewal of a live member may also cost a note.
+//! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead member may stay until a process has watched it for its ttl.
+//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a note can end the lease of a member
+//!   before its deadline. The next holder has a higher token.
+//! - *A process dies while its attempt is in flight*: the lock may stay taken for one ttl, without a holder.
+//! - *An item is deleted*: its holder loses the lock at the next renewal.
+//! - *The table is deleted*: holders lose their locks at their deadline. New tokens start at the clock and are higher, unless the clock
+//!   is wrong by more than the age of the table.
+//! - *Clocks differ*: a value expires earlier or later by the difference between the clocks of its writer and its reader. A skew of 30
+//!   days could lower a token or delete a held lock, but AWS already rejects clocks that are minutes off.
 
 mod backend;
 mod config;

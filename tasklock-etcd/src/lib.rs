@@ -29,24 +29,33 @@
 //!
 //! # Cost
 //!
-//! | operation | requests |
-//! |---|---|
-//! | acquire and release a free lock | 2 with a cached record, 3 without, 4 for a new key |
-//! | renew one lock | 1 |
-//! | wait | 1 watch for each key, and 1 read every 5 s for all keys |
-//! | read the time | 1 connection, about once a minute |
+//! Each read or write of a record is one request. Each process also sends these:
 //!
-//! Each write adds a revision, which stays in the database until a compaction.
+//! | purpose | requests |
+//! |---|---|
+//! | choose the cluster, without `cluster_id` | at `connect`, 1 connection to each address of each host |
+//! | read the store's time | 1 `GET /version` on a new connection, about once a minute while locks are in use |
+//! | detect an unresponsive member | 1 read every 5 s while any task waits |
 //!
 //! # Failure modes
 //!
-//! - *A member is down, silent or without a majority*: the client changes to another member. A write in flight has an unknown
-//!   outcome.
-//! - *The cluster has no majority*: no lock is granted or renewed, and holders lose their locks at their deadlines.
-//! - *The database is full*: etcd refuses all writes. It may apply the write that exceeds the quota, and still report an error.
-//! - *The port answers only gRPC*: there is no time of the store. A process must observe a dead holder for a whole ttl.
-//! - *A member starts anew as a cluster of its own*: clients ignore it, unless it is the only host that answers their `connect`.
-//! - *The cluster is restored from a snapshot*: it forgets later grants, so two processes may hold a lock until the next renewal.
+//! The manual's page "etcd" has the main ones.
+//!
+//! - *A member is down, silent or without a majority*: a write in flight has an unknown outcome.
+//! - *The database is full*: etcd may apply the write that exceeds the quota, and still report an error. Locks can still be inspected.
+//! - *A proxy or the server limits the streams of a connection*: waiters beyond half of that limit poll.
+//!
+//! | finding of `tasklock doctor` | fix |
+//! |---|---|
+//! | the `NOSPACE` alarm | Run `etcdctl compact REVISION`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`. |
+//! | database at 80 % of its quota | Compact and defragment, or raise `--quota-backend-bytes`. |
+//! | 5,000 revisions without any compaction | Set `--auto-compaction-retention=1h`. |
+//! | a host that fails, or belongs to another cluster | Repair the member, or correct the address. |
+//! | no `Date` from `GET /version` | Let HTTP/1.0 reach the client port, or set `http_port`. |
+//! | no write permission | Grant `readwrite` on the folder. |
+//!
+//! `doctor` reads the quota from `/metrics`, and also the size if only root may see a member's status. Without that endpoint, it marks
+//! the check with `??`.
 
 mod backend;
 mod config;

@@ -33,15 +33,16 @@
 //!
 //! # Failure modes
 //!
-//! - *The API server or its etcd is down*: holders lose their locks at their deadline.
+//! The manual's page "Kubernetes" has the main ones.
+//!
+//! - *The namespace does not exist*: `connect` fails.
+//! - *An admission webhook rejects or delays writes*: `connect` warns, and the client can still inspect locks.
 //! - *The API server starts*: it refuses all users until it has read the Roles. The error is temporary unless `/readyz` succeeds.
-//! - *Credentials expire*: the client reads the kubeconfig again, and runs its login program in the background. It stays with its
-//!   first context and server, because another cluster has other locks.
-//! - *Connections go silent*: the client opens new connections, with the credentials that it has. It sends a release a second
-//!   time after 500 ms, on a new connection.
+//! - *Credentials expire*: the client reads the kubeconfig again, and runs its login program in the background. It stays with its first
+//!   context and server, because another cluster has other locks.
+//! - *Connections go silent*: a waiter notices within 6 s. The client opens new connections, with the credentials that it has. It sends
+//!   a release a second time after 500 ms, on a new connection.
 //! - *The server throttles*: the client pauses as `Retry-After` demands. Renewals and releases pause for at most 3 s.
-//! - *A Lease is deleted, or etcd is restored from a backup*: two holders are possible until the first one renews.
-//! - *Two keys have one exact name*: the key that the record does not name gets an error.
 
 mod backend;
 mod config;

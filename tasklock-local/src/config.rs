@@ -6,6 +6,8 @@ use tasklock_core::{backend::Address, errors::InvalidUrl};
 
 /// The directory of a [`FileLock`](crate::FileLock) or a [`SocketLock`](crate::SocketLock).
 ///
+/// Needs the feature `local`.
+///
 /// By default, this is the user's own directory. Name a directory if some processes run as services, because their
 /// environment variables may differ.
 ///

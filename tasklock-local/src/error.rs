@@ -5,6 +5,8 @@ use std::{io, path::PathBuf};
 use tasklock_core::{LockError, backend::BackendError};
 
 /// The errors of [`FileLock`](crate::FileLock) and [`SocketLock`](crate::SocketLock).
+///
+/// Needs the feature `local`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LocalError {

@@ -53,23 +53,25 @@
 //!
 //! # Cost
 //!
-//! Acquiring and releasing takes eleven system calls, a renewal three. Each attempt at a permit reads the directory. Files are not synced. Opening the directory
+//! Acquiring and releasing a lock takes eleven system calls and no `fsync`, and a renewal three; a read lock takes a few more.
+//! `lock.all` acquires up to 256 keys in one step.
+//!
+//! Each attempt at a permit reads the directory, so semaphores are slow if it holds thousands of locks or values. Opening the directory
 //! reads all values, which takes about 20 ms for a thousand.
 //!
 //! # Failure modes
 //!
-//! - *The holder hangs*: the lock stays taken until the process is killed or the lock is broken.
-//! - *A process stops between two steps*: the lock stays busy until the process continues or dies. After its death,
-//!   other processes remove its files: each removes up to 1024 when it opens the directory. It removes expired values,
-//!   too, and does so again after every 1024 changes of values.
-//! - *A forked child* keeps the parent's files open. If the parent is killed, its locks may stay taken until the child
-//!   ends.
-//! - *A lock's file is removed*: the lease is lost. Until the holder's next renewal there may be two holders.
-//! - *The clock is set back while no process runs*: tokens may fall, with `file:` only after a machine restart.
+//! The manual's page "Files and sockets" has the main ones. The code compiles for all Unix systems, but only Linux and macOS detect
+//! network file systems.
+//!
+//! - *A process stops between two steps*: the lock stays busy until the process continues or dies. After its death, other processes
+//!   remove its files: each removes up to 1024 when it opens the directory. It removes expired values, too, and does so again after
+//!   every 1024 changes of values.
+//! - *A forked child* keeps the locks that its parent held at the fork, or acquired within 1 s afterwards.
 //! - *The clock jumps while no process runs*: a value with a time limit may expire early, or up to 24 h late.
 //! - *The machine crashes*: the last changes of values may be missing, or the whole value. Half a value is never read.
 //! - *No disk space or file descriptors*: nothing is granted, and the error is retryable.
-//! - *No hard links* (FAT): every acquisition fails.
+//! - *Another program's file has the name of a lock*: tasklock leaves it alone, so acquiring that lock fails.
 
 #[cfg(unix)]
 mod backend;

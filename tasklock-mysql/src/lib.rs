@@ -25,11 +25,28 @@
 //!
 //! # Cost
 //!
-//! One round trip for each request. Waiters poll.
+//! One round trip for each request. Waiters poll. A process opens more than one connection only if its requests overlap. If the server
+//! has no TLS, `PREFERRED` costs one aborted connection per client.
 //!
 //! # Failure modes
 //!
-//! `docs/mysql.md` lists them.
+//! The manual's page "MySQL and MariaDB" has the main ones.
+//!
+//! - *The table is locked*: the server aborts each blocked statement after 5 s.
+//! - *Failed logins have blocked the account*: `connect` fails, and the error gives the statement that unblocks it.
+//!
+//! A client needs `SELECT` to connect, inspect and list, `INSERT` and `UPDATE` for locks and values, and `DELETE` to remove unused
+//! rows. `tasklock doctor` detects these problems:
+//!
+//! | finding | risk |
+//! |---|---|
+//! | an engine other than InnoDB | two holders after a crash |
+//! | `innodb_flush_log_at_trx_commit` 0 or 2, or a binary log without `sync_binlog=1` | two holders after a machine crash |
+//! | an asynchronous replica; on MySQL, marked `??` without `PROCESS` | two holders after a failover |
+//! | `read_only`, found by the first check | no lock is granted |
+//! | a writable MariaDB replica | two holders |
+//! | Galera without `wsrep_sync_wait=1`, or several primaries without `group_replication_consistency=BEFORE` | stale reads |
+//! | a missing privilege | locks fail, or rows accumulate |
 
 mod backend;
 mod config;

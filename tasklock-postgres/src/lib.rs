@@ -45,11 +45,51 @@
 //!
 //! # Cost
 //!
-//! One round trip to acquire, to release, and to renew up to 512 leases. Under load, up to 64 acquisitions share a round trip.
+//! | operation | round trips | waits for the disk |
+//! |---|---|---|
+//! | acquire a free lock | 1 | yes |
+//! | release | 1 | only if the lease has over a minute left |
+//! | receive the lock after waiting | 1, to confirm the grant | yes |
+//! | renew a process's leases, every third of the ttl | 1 per 512 leases | yes |
+//! | `tasklock.check` | 1 | no |
+//!
+//! A server crash can undo a release that did not wait for the disk. The lock then stays taken until it expires.
+//!
+//! On a contended lock, each change of holder waits for the disk. There is no hand-off, because `tasklock.check` must be able to reject
+//! the previous task's token.
+//!
+//! An idle process keeps one connection, or at least two with `direct=`. It opens more while calls overlap, and closes them 30 s later.
+//! An abandoned connection lingers until the server ends its statement, so a slow server can see twice as many.
+//!
+//! When all connections are in use, tasklock batches up to 64 waiting steps into one commit: acquisitions of free locks, confirmations,
+//! or releases without waiters. So you need few connections, even if a distant standby makes commits slow.
+//!
+//! Clients delete unused rows once a minute. Long transactions and backups do not slow down contended locks. The exception is a
+//! reader's open transaction that has called `tasklock.check`: it slightly slows further readers of that key.
 //!
 //! # Failure modes
 //!
-//! `docs/postgres.md` lists them.
+//! The manual's page "PostgreSQL" has the main ones.
+//!
+//! - *One of several hosts is unresponsive*: the client also tries the next after 2 s, or half of `timeout` if that is shorter.
+//! - *The server's clock jumps*: tokens still rise, and `tasklock.check` still rejects late writes.
+//! - *The server's notification queue is full*: waiters poll until it has room.
+//!
+//! `tasklock doctor` detects these problems:
+//!
+//! | finding | risk |
+//! |---|---|
+//! | an asynchronous replica (if there is also a synchronous standby, this check needs the role `pg_monitor`) | two holders after a failover |
+//! | an address that leads to several servers | two holders |
+//! | `synchronous_standby_names` without a connected standby | grants hang |
+//! | `fsync` off, or an unlogged table | two holders after a crash |
+//! | `CACHE` on the sequence `tasklock.token` | a later holder gets a lower token |
+//! | a missing permission on a function | some calls fail |
+//! | a connection pooler, a rejected `LISTEN`, or a full notification queue | waiters poll |
+//! | `autovacuum` off | the table grows |
+
+// On docs.rs, each item shows the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod backend;
 mod config;

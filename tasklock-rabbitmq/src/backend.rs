@@ -47,6 +47,8 @@ const CAPABILITIES: Capabilities = Capabilities::new("rabbitmq")
 
 /// Locks in a RabbitMQ broker. [`RabbitConfig`] describes addresses and settings.
 ///
+/// Needs the feature `rabbitmq`.
+///
 /// **Fencing tokens are weak**: they can repeat after some failures. Use these locks to avoid double work, not to
 /// protect data.
 ///

@@ -50,6 +50,8 @@ const PARAMETERS: [&str; 22] = [
 
 /// Address and connection settings of a RabbitMQ broker.
 ///
+/// Needs the feature `rabbitmq`.
+///
 /// `amqp://user:password@host:5672/vhost` names the broker. Only the host is required. The defaults are `guest`,
 /// `guest`, 5672 and `/`. `amqps://` uses TLS and port 5671. `amqp://a,b,c` names several nodes of one cluster.
 ///
@@ -64,7 +66,7 @@ const PARAMETERS: [&str; 22] = [
 /// | `ca` or `cacertfile` | none | TLS: a file of trusted authorities in addition to those of the system |
 /// | `cert` or `certfile`, `key` or `keyfile` | none | TLS: the certificate of this client, and its key |
 ///
-/// The other parameters of RabbitMQ's own addresses work, too: see `docs/rabbitmq.md`.
+/// The other parameters of RabbitMQ's own addresses work, too: see the manual's page "Settings".
 ///
 /// **Keep the ttl of leases at two heartbeats or less**, as by default. Then a holder that was paused knows that it has
 /// lost the lock when it continues.

@@ -29,6 +29,8 @@ const LIMITS: &str = "raise `max-channels` or `max-connections` of the user, or 
     "all {limit} channels of the connection are in use, one for each lock that is held or waited for: \
      raise `channels` and the broker's channel_max, or use a second locker"
 )]
+///
+/// Needs the feature `rabbitmq`.
 #[non_exhaustive]
 pub struct ChannelsInUse {
     /// Number of channels.

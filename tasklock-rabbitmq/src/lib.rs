@@ -48,28 +48,40 @@
 //!
 //! # Cost
 //!
-//! | operation | round trips |
-//! |---|---|
-//! | acquire | 2; for the first use of a key 3 |
-//! | release | 1 |
-//! | replace the channel after a release or a try, in the background | 3 |
-//! | renew all locks | 1 |
-//! | replace the lock message, once in 128 deliveries | 3 |
-//! | try a lock of another process | 4, and `grace` |
+//! | operation | round trips | writes to the broker's log |
+//! |---|---|---|
+//! | acquire a free lock | 2 | 1 |
+//! | acquire a key unused for ten minutes | 3 | 3, and a new queue |
+//! | release | 1, and 1 for the next waiter to confirm | 3 |
+//! | try a lock that another process holds | 4, and `grace` | 3 |
+//! | renew all locks of a process | 1 | 0 |
+//! | hold a lock for 30 s | 1 | 1 |
+//! | replace a lock's message, after 128 grants or an hour of holding | 3 | 3 |
+//!
+//! After a release or a try, the client replaces the channel in the background. An acquisition that follows at once may wait for these
+//! three round trips. `lock.all` acquires its locks one by one.
+//!
+//! Each grant grows the queue's log, which RabbitMQ 3.10 to 3.13 truncate only after 2,048 replacements of the message.
 //!
 //! # Failure modes
 //!
+//! The manual's page "RabbitMQ" has the main ones.
+//!
 //! - *The connection ends*: its locks are lost, and its waiters start at the end of the queue.
-//! - *A process hangs with a live connection*: its locks stay taken. If the process stops completely, the next waiter
-//!   gets them after two to three heartbeats.
+//! - *A grant takes longer than `timeout`*: the acquisition fails, and the next waiter gets the lock.
 //! - *The broker's consumer timeout* is shorter than the time in step 8: the broker takes the lock message from a live holder. The
 //!   lease ends at once.
-//! - *A node is cut off*: the other nodes may grant the lock again before the holder's node notices. The new holder has
-//!   the higher fencing token.
-//! - *The queue is removed*: the holder loses the lock. If a client creates the queue again within milliseconds,
-//!   RabbitMQ 3 does not notify the holder, and two clients may hold the lock.
-//! - *Memory or disk alarm*: the broker stops reading from connections that publish. Steps 2, 6 and 9 publish.
-//!   Each may then cost the connection's locks.
+//! - *A node is cut off*: the other nodes may grant the lock again before the holder's node notices. The new holder has the higher
+//!   fencing token.
+//! - *The queue is removed*: the holder loses the lock. If a client creates the queue again within milliseconds, RabbitMQ 3 does not
+//!   notify the holder, so two clients may hold the lock, and waiters may hang.
+//! - *A machine whose clock is behind creates the queue again*: tokens can fall.
+//! - *Memory or disk alarm*: the broker stops reading from connections that publish. Steps 2, 6 and 9 publish. Each may then cost the
+//!   connection's locks.
+//! - *The user has too few channels*: the broker still counts a closed channel for a moment, while the client opens the next. Calls
+//!   that may wait are retried.
+//! - *RabbitMQ 3.10.8 crashes within a second of creating a queue*: every use of that key may fail with "no answer" until you delete
+//!   the queue.
 
 mod backend;
 mod config;

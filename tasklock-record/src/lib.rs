@@ -30,8 +30,8 @@
 //! 5. *A reply without a write needs a fresh read.* A cached record is only the base of a write.
 //! 6. *A token is at least the store's time*, so that tokens rise after a record was deleted.
 //! 7. *A create grants nothing.* A late create would grant an old token.
-//! 8. *A release never deletes.* A sweep deletes records after an idle hour, on condition of their version. The value of the key
-//!    `tasklock\nsweep` says that a client has swept lately.
+//! 8. *A release never deletes.* A sweep deletes records after an hour without a holder, waiter or value, on condition of their
+//!    version. The value of the key `tasklock\nsweep` says that a client has swept lately.
 //! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can defeat a renewal. The first
 //!    waiter gets a provisional grant, and loses its position if it does not confirm the grant within 3 s.
 //! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other steps pause.
@@ -43,22 +43,40 @@
 //!
 //! | operation | requests |
 //! |---|---|
-//! | acquire a free lock | 1 write with a current cached record; otherwise 1 read more; for a new key 1 create more |
-//! | renew, transfer, release, set a value | 1 write, if no other process has written since |
-//! | poll, inspect, read a value | 1 read |
+//! | acquire a free lock that this process used last | 1 write |
+//! | acquire a free lock after another process | 1 read and 1 write; 1 more write if the cached record is stale |
+//! | acquire a new key | 1 read and 2 writes |
+//! | renew, release, or change a value | 1 write; up to 2 more requests after another process's write |
+//! | inspect a lock, or read a value | 1 read |
+//! | wait, with notifications | 1 write per minute; 1 read and a new watch every ttl, or 30 s if shorter |
+//! | wait, with polling | 1 write per minute; 1 read per second, up to 40 under contention |
+//!
+//! Each process that acquires locks reads the key of the sweep once an hour. A short CLI run reads it on exit, and a recently started
+//! service at `shutdown()`. Such a sweep takes at most 1 s, and a later run continues it. `Locker::sweep` deletes the idle records of
+//! every prefix, and fails if the store reports no time.
 //!
 //! # Failure modes
 //!
-//! - *The holder dies*: a waiter gets the lock after the ttl. A new process gets it after the ttl and the margin.
+//! The manual's page "Stores for leaders and jobs" has the main ones.
+//!
+//! - *The holder dies*: a new process gets the lock up to 2 s after the ttl and the margin, because most stores report whole seconds.
+//!   Values may expire as late. `tasklock run --try` waits for the rest of the margin, and `tasklock who` includes it in the expiry.
 //! - *A waiter dies*: it delays the next waiter by 3 s, or leaves the queue after 3 minutes.
+//! - *The store reports no time*: a new process must watch a dead holder for one ttl, and the CLI waits for that. Values expire by the
+//!   clients' clocks.
 //! - *The store's clock jumps ahead by more than the margin*: a lease can end before its holder's deadline. The next holder has a
 //!   higher token.
-//! - *The store's clock falls back*: a lease from before seems to last too long. It counts as overdue, and ends by observation.
-//! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the
-//!   content or the write ID, an equally late write can then succeed, with an old token.
+//! - *The store's clock falls back*: a lease from before seems to last too long. It counts as overdue, and ends by observation. `--try`
+//!   waits for that, as does a try with `take_over`.
+//! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the content
+//!   or the write ID, an equally late write can then succeed, with an old token.
 //! - *A proxy repeats a write after more than 8 later writes, or after a write of a released client*: the step is applied again. A
 //!   release may then report a lost lock, and a break or a change of a value may deny its effect.
-//! - *The store loses writes, or somebody deletes a record by hand*: two processes can hold the lock until the next renewal.
+//!
+// `tests/src/pages.rs` runs the example, because it needs the crate `tasklock`.
+#![cfg_attr(not(doctest), doc = include_str!("example.md"))]
+// On docs.rs, each item shows the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod backend;
 mod clock;

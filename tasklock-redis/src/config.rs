@@ -28,6 +28,8 @@ const SERVICE: &str = "mymaster";
 
 /// Address and connection settings of a Redis or Valkey server, or of several servers that form one store.
 ///
+/// Needs the feature `redis`.
+///
 /// | address | store |
 /// |---|---|
 /// | `redis://user:password@host:6379/0` | one server; only the host is required |
@@ -335,7 +337,7 @@ impl RedisConfig {
     /// caller relies on it. The default is 0. In a cluster, the number applies to each master.
     ///
     /// If `count` is the number of all replicas, no failover gives a lock two holders, but a missing replica is an outage. The
-    /// manual's page on Sentinel and Cluster says what a lower number covers. The user needs the ACL rule `+wait`.
+    /// manual's page "Redis with replicas" says what a lower number covers. The user needs the ACL rule `+wait`.
     ///
     /// Replicas have a tenth of the [`timeout`](RedisConfig::timeout) to confirm, and at most 1 s. With this setting, a timeout
     /// below 500 ms counts as 500 ms.

@@ -25,22 +25,22 @@
 //!
 //! # Cost
 //!
-//! | operation | requests |
-//! |---|---|
-//! | acquire a free lock | 1 write with a cached record; otherwise 1 read more; for a new key, 1 read and 2 writes |
-//! | renew, release | 1 write each |
-//! | poll, inspect, read a value | 1 read |
-//! | list locks | 1 list for each 100 keys that were ever used, and 1 read for each of them |
+//! Each read of a record is one `GET`, and each write one `PUT`. `connect` makes 2 `GET` and 3 `PUT` requests, plus one of each in a
+//! new folder. If the server throttles or many clients start at once, it uses up to 32 more probe objects. Listing locks takes one list
+//! request per 100 objects, and a `GET` for each object.
 //!
 //! # Failure modes
 //!
+//! The manual's page "S3" has the main ones.
+//!
 //! - *A write gets no reply, or a status of 500 or more*: its outcome is unknown, and the backend reads the record.
-//! - *The server ignores conditions*: `connect` fails. It cannot find a server that ignores them only during its own faults.
-//! - *An object is deleted or restored*, for example by a lifecycle rule: two processes can hold its lock, and its value is lost.
-//! - *The bucket is replicated*: two sites can grant one lock. All clients must use one site.
-//! - *The endpoint is the bucket's own host*: the client locks in another folder. `connect` warns, or fails if other clients use
-//!   the usual folder.
-//! - *The source of temporary keys is slow or fails*: requests use the last keys for four minutes.
+//! - *The server ignores conditions only during its own faults*: `connect` cannot find that.
+//! - *The server rejects all conditional writes*: `connect` fails.
+//! - *The source of temporary keys is slow or fails*: the client warns, and uses the last keys for four minutes. After that, it is an
+//!   outage.
+
+// On docs.rs, each item shows the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 mod backend;
 mod config;

@@ -21,8 +21,9 @@
 //! Each lock is a [`Lease`] that tasklock renews in the background, so a crashed process cannot keep it. If renewals fail, tasklock
 //! cancels the function before the lease expires.
 //!
-//! These pages are the API reference. The manual, with a tutorial and a page for each store, is in the repository's `docs/` folder.
-//! Paths such as `docs/tutorial.md` refer to it, and `cargo xtask book` builds it as a searchable site.
+//! These pages are the API reference. They cite the manual by the titles of its pages, which `docs/SUMMARY.md` lists. The folder `docs`
+//! is part of this crate's package, so you find it under "Source" on docs.rs, and in `~/.cargo/registry/src`. The CLI's `.deb` installs
+//! it in `/usr/share/doc/tasklock`.
 //!
 //! # Three ways to lock
 //!
@@ -59,7 +60,7 @@
 //! # Choose a store
 //!
 //! All instances of a service must use the same store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and call [`from_env`].
-//! `docs/stores.md` compares the stores.
+//! The manual's page "Choose a store" compares the stores.
 //!
 //! | where your service runs | address | feature |
 //! |---|---|---|
@@ -93,7 +94,7 @@
 //! # Late writes
 //!
 //! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
-//! `docs/guarantees.md` describes what happens under each fault.
+//! The manual's page "Guarantees" describes what happens under each fault.
 //!
 //! # Features
 //!
@@ -109,6 +110,9 @@
 //! | `s3-profiles` | replaces `s3`, and also reads credentials from a profile in `~/.aws`; needs Rust 1.88 |
 //! | `testing` | adds the module `testing`: failing stores, lost locks and tests for backends; may change in any version |
 //! | `tower` | adds the module `tower`: a layer that runs each request of axum, tonic or hyper under a lock |
+
+// On docs.rs, each item shows the features that it needs.
+#![cfg_attr(docsrs, feature(doc_cfg))]
 
 pub mod blocking;
 mod connect;

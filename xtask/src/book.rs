@@ -28,7 +28,8 @@ pub(crate) fn run() -> Result<(), Failure> {
     cargo::run(Command::new(mdbook).arg("build").arg(&sources).arg("--dest-dir").arg(&site))?;
 
     // People read the pages in the repository, too, and mdBook has its own rules for anchors.
-    let listed = ["ls-files", "--cached", "--others", "--exclude-standard", "*.md"];
+    // The Markdown of the macros is rustdoc, which checks its own links.
+    let listed = ["ls-files", "--cached", "--others", "--exclude-standard", "*.md", ":!tasklock-macros/src"];
     let files = cargo::output(Command::new("git").args(listed).current_dir(&root))?;
     check_links(&lychee, files.lines().map(|file| root.join(file)).filter(|file| file.exists()))?;
     check_links(&lychee, pages.built().map(|page| site.join(page)))?;

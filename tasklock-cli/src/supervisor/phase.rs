@@ -1,4 +1,15 @@
-//! [`react`]: what each event does in each phase. `docs/deploys.md` has the same as a table.
+//! [`react`]: what each event does in each phase. The manual has a copy of this table.
+//!
+//! | event | connecting | waiting | running | draining | ending | recording |
+//! |---|---|---|---|---|---|---|
+//! | TERM, INT or QUIT | exit | record | pass to all | pass to all | pass to all | record |
+//! | TERM, with `--drain` | exit | record | drain | pass to all | pass to all | record |
+//! | HUP | exit | record | pass to command | pass to command | pass to command | record |
+//! | another signal | – | – | pass to command | pass to command | pass to command | – |
+//! | the time of `--drain`, or the 5 s to record, are over | – | exit | – | pass to all | – | exit |
+//! | a lost lock, or `--max-hold` | – | – | end all | end all | end all | – |
+//! | the command exits | – | – | leave children | leave children | end children | – |
+//! | a signal ends the command | – | – | end children | end children | end children | – |
 
 use nix::sys::signal::Signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
@@ -132,7 +143,7 @@ mod tests {
 
     const JOB: Facts = Facts { is_job: true, drains: false, stopped_by: None };
 
-    /// A cell of the table in the manual.
+    /// A cell of the table in the header.
     fn cell(phase: Phase, event: Event, facts: Facts) -> &'static str {
         match react(phase, event, facts) {
             Step { action: Action::Exit, .. } => "exit",
@@ -149,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_shows_the_reactions() {
+    fn the_header_shows_the_reactions() {
         let signals = |signals: &[Signal]| signals.iter().copied().map(Event::Signal).collect::<Vec<_>>();
         let rows = [
             ("TERM, INT or QUIT", signals(&[SIGTERM, SIGINT, SIGQUIT]), JOB),
@@ -161,14 +172,14 @@ mod tests {
             ("the command exits", vec![Event::CommandEnded(Leftovers::Stay)], JOB),
             ("a signal ends the command", vec![Event::CommandEnded(Leftovers::End)], JOB),
         ];
-        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploys.md")).unwrap();
-        assert!(manual.contains("| event | connecting | waiting | running | draining | ending | recording |"));
+        let header: Vec<_> = include_str!("phase.rs").lines().filter_map(|line| line.strip_prefix("//! ")).collect();
+        assert!(header.contains(&"| event | connecting | waiting | running | draining | ending | recording |"));
         for (name, events, facts) in rows {
             for event in events {
                 let cells =
                     [Connecting, Waiting, Running, Draining, Ending, Recording].map(|it| cell(it, event, facts));
                 let row = format!("| {name} | {} |", cells.join(" | "));
-                assert!(manual.lines().any(|line| line == row), "the manual lacks this row for {event:?}:\n{row}");
+                assert!(header.contains(&row.as_str()), "the header lacks this row for {event:?}:\n{row}");
             }
         }
     }

@@ -23,6 +23,8 @@ const EARLY: i64 = 60;
 
 /// A cron expression in a time zone. It calculates ticks. [`Locker::schedule`](crate::Locker::schedule) runs a job for each of them.
 ///
+/// Needs the feature `cron`.
+///
 /// Use it directly if another scheduler starts your job: [`tick_at`](Cron::tick_at) finds the tick of a start.
 ///
 /// | when the clocks change | ticks |

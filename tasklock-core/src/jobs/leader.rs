@@ -49,6 +49,21 @@ const LOOK: Duration = Duration::from_secs(5);
 /// assert!(!status.borrow().is_leader());
 /// # Ok(()) }
 /// ```
+///
+/// # If you know client-go
+///
+/// | `leaderelection` of client-go | tasklock |
+/// |---|---|
+/// | `RunOrDie` | `leader.until(stop).run(work)`, which also begins a new term after a loss |
+/// | `OnStartedLeading(ctx)` | `work(term)`; `ctx` is `term.cancellation_token()` |
+/// | `OnStoppedLeading`, `OnNewLeader` | `leader.watch()` |
+/// | `LeaseDuration` | `ttl` |
+/// | `RenewDeadline`, `RetryPeriod` | not needed: tasklock renews every third of the ttl |
+/// | `ReleaseOnCancel` | always, once the work has ended |
+/// | `Identity` | `tasklock::connector(url).await?.owner_name(…)` |
+/// | `IsLeader()` | `status.borrow().is_leader()` |
+/// | `HealthzAdaptor` | not needed: a leader that cannot renew stops its own work |
+/// | `GetLeader()` | `lock.inspect("billing")` |
 #[derive(Clone)]
 #[must_use = "nothing happens until `until(…).run(…)` is called"]
 pub struct Leader {

@@ -60,6 +60,19 @@ use crate::{
 /// }
 /// # Ok(()) }
 /// ```
+///
+/// In synchronous code, use `lock.blocking().call(async |lock| lock.once("report", DAY).run(async { work() }).await)`.
+///
+/// # If you know ShedLock
+///
+/// | ShedLock | tasklock |
+/// |---|---|
+/// | `@SchedulerLock(name = "report")` | `lock.once("report", DAY).no_wait().run(…)` |
+/// | `@SchedulerLock` with `@Scheduled(cron = …, zone = …)` | `lock.schedule("report", expression, zone)` |
+/// | `lockAtMostFor` | `ttl` (30 s, renewed while the job runs) for a dead instance; `max_hold` for a hung job |
+/// | `lockAtLeastFor` | not needed, because the store remembers the tick |
+/// | `LockAssert.assertLocked()` | `tasklock::current().is_some()` |
+/// | a lock provider | the store |
 #[derive(Clone, Debug)]
 #[must_use = "nothing runs until `run` is called"]
 pub struct OnceKey {

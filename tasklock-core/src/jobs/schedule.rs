@@ -32,6 +32,8 @@ const MAX_DELAY: Duration = Duration::from_secs(3600);
 /// A job that runs at the times of a cron expression. Every instance of a service has the schedule, and one of them runs each tick.
 /// Made by [`Locker::schedule`].
 ///
+/// Needs the feature `cron`.
+///
 /// Each tick is a call of [`Locker::once`]. The other instances wait for its end, and take over if the instance at work dies. Two
 /// ticks never run at a time. [`Cron`] describes what happens when the clocks change.
 ///
@@ -60,6 +62,8 @@ pub struct Schedule<S = Pending<()>> {
 impl Locker {
     /// Creates a job that runs at the times of the cron `expression`, such as `0 3 * * *`. The `zone` is a name such as
     /// `Europe/London` or `UTC`, or `local` for the zone of this machine. All instances need equal arguments.
+    ///
+    /// Needs the feature `cron`.
     ///
     /// # Errors
     ///

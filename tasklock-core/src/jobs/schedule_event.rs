@@ -6,6 +6,8 @@ use super::{tick::utc, warning::Warning};
 use crate::{error::LockError, escape::Escaped};
 
 /// What has happened to a schedule in this process: see [`Schedule::on_event`](crate::locks::Schedule::on_event).
+///
+/// Needs the feature `cron`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ScheduleEvent {

@@ -44,8 +44,8 @@ use crate::{
 
 /// Work that is spread over all processes that use one key. Made by [`Locker::shards`]. Cheap to clone.
 ///
-/// Shard 3 of `outbox` is the plain lock `outbox:3`, so it never has two owners. Each instance gets an equal share of the shards.
-/// The shards of an instance that dies move after the [`ttl`](Shards::ttl), and a round of 5 s.
+/// Shard 3 of `outbox` is the plain lock `outbox:3`, with all its guarantees. Shares differ by at most one shard, unless an instance has a
+/// limit. Instances without a shard are standbys. The options `wait`, `take_over`, `min_hold` and `release_mode` are ignored.
 ///
 /// # Examples
 ///
@@ -67,6 +67,79 @@ use crate::{
 /// work.await?;
 /// # Ok(()) }
 /// ```
+///
+/// # How shards move
+///
+/// The times from here on are tuning, which a later version may change.
+///
+/// Keeping shards at work matters more than balance. Each instance applies three rules once per *round*, which is a sixth of the ttl,
+/// between 250 ms and 5 s:
+///
+/// 1. It takes free shards up to its share.
+/// 2. It takes any shard that has been free for two rounds, even beyond its share, and logs a warning. Only `max_shards` prevents this.
+/// 3. It gives up shards only for an instance that has lived for about two thirds of the ttl. It offers one shard first. Once that is
+///    taken, the rest follow in batches of a sixteenth of the count, or at least two.
+///
+/// A moving shard pauses for up to one round. The first shard of a new instance may pause for two, because older instances come first
+/// after a crash. These times assume the default ttl, and so rounds of 5 s:
+///
+/// | event | longest time until the shards have moved |
+/// |---|---|
+/// | an instance joins | the ttl, two rounds, twice the grace period, and half a round for each batch; only its share moves |
+/// | an instance stops through `until` | the grace period and one round, or three rounds if the new owner has just started |
+/// | an instance dies | the ttl and one round, or two if its replacement takes over; up to two ttls on DynamoDB; one round on `file:` and `socket:` |
+/// | several events at once | the ttl, the grace period and three rounds after the last event; one more ttl on DynamoDB |
+///
+/// After the time in the last row, each shard has had a worker again, but batches may still move to a new instance. After an outage,
+/// that time counts from 10 s after the store returns.
+///
+/// An instance with another count starts two rounds after the last old instance has stopped, if the old shards are free. After an
+/// outage it waits 20 s longer, so that old instances can return. If the last old instance is killed, its shards wait another one and a
+/// half ttls.
+///
+/// # Work that fails
+///
+/// Failed work restarts after a backoff that doubles from 2 s to 1 min. A success, or a run that lasts 1 min, resets it.
+///
+/// After three consecutive failures, the instance lowers its *limit*, so that another instance takes the shard. After 1 min it tries
+/// one more shard, and gives that up at the first failure. The interval between these trials doubles up to 16 min, and a successful
+/// trial removes the limit.
+///
+/// As a result, a broken machine sheds its shards. Once repaired, it regains its share within 18 min plus twice the grace period, or
+/// sooner if you restart it. A shard that fails everywhere visits each instance, then settles and moves only for trials, while the
+/// other shards keep working. If all work fails, as in a database outage, every shard keeps an owner, although shares may become
+/// uneven. Each restarts within 1 min of the repair.
+///
+/// # Other failures
+///
+/// **One shard's lock is lost or broken.** Only that work is cancelled, without a grace period. It restarts after 2 s if the lock is
+/// free.
+///
+/// **The store fails.** The work continues until its lease is about to expire, and all instances retry until the store answers. If the
+/// store rejects requests, they retry for two minutes; at startup, `run` returns the error at once.
+///
+/// **An instance pauses for longer than the ttl.** It is treated as dead, and rejoins later. On `file:` and `socket:`, its shards stay
+/// locked and idle until it dies, or resumes and restarts them.
+///
+/// **An instance is listed but takes no shards.** Each other instance offers one shard, and takes it back after two rounds. Offers
+/// resume within 12 rounds of its recovery.
+///
+/// **An instance is in a crash loop.** If it lives for less than half of the ttl, no shard is given up for it. Otherwise it gets shards
+/// at first, and the others log a warning after its second crash. From then on, a newcomer must outlive the crashed instance by half a
+/// ttl to get shards. More than 10 ttls between crashes count as healthy, so a newcomer may need up to 12 ttls for its share. The loop
+/// is forgotten 20 ttls after the last crash.
+///
+/// A clean stop never counts as a crash, so autoscaling and rollbacks delay no newcomer. On `file:` and `socket:`, a crash frees its
+/// shards at once, and therefore counts as a stop.
+///
+/// # Cost
+///
+/// Each shard is one lease. Each instance also holds two read locks: `outbox:workers` lists the instances, and `outbox:fleet` has their
+/// counts and limits. Do not use these keys for anything else.
+///
+/// An instance reads both locks once per round, and the instances take turns inspecting the shards. With the default ttl, a stable
+/// fleet makes at most 9 calls per shard and 17 per instance in 30 s. An instance below its share inspects all other shards in every
+/// round, and rounds are four times as frequent while shards move.
 #[derive(Clone)]
 #[must_use = "nothing happens until `until(…).run(…)` is called"]
 pub struct Shards(Settings);

@@ -151,7 +151,7 @@ impl LockerBuilder {
         self
     }
 
-    /// Sorts keys into a few groups, for the feature `metrics`. `group` must always return the same group for one key.
+    /// Sorts keys into a few groups for metrics. Needs the feature `metrics`. `group` must always return the same group for one key.
     ///
     /// The metrics of acquisitions and held locks get the attribute `group`, which is `other` for `None`. For jobs and leaders,
     /// the group replaces the key in the attribute `name`.

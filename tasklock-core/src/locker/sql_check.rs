@@ -9,7 +9,7 @@ impl Lease {
     /// Acquire the lock, begin a transaction, and execute this statement first, outside savepoints. If it succeeds, nobody else gets
     /// the lock before the transaction ends. If it fails, pass its SQLSTATE to [`check_error`](Lease::check_error).
     ///
-    /// The statement quotes the key, and has no parameters. `docs/late-writes.md` has the code for sqlx.
+    /// The statement quotes the key, and has no parameters. The manual's page "Protect your data" has the code for sqlx.
     #[must_use]
     pub fn check_statement(&self) -> String {
         // Only an escape string has one meaning, whatever `standard_conforming_strings` is.

@@ -87,9 +87,10 @@ impl Locker {
     ///   task-local values stay with the caller.
     /// - A panic of `body` continues in the caller. If the caller has gone, tasklock logs the panic, and drops any other result.
     /// - A lost lock still cancels `body`, also after [`max_hold`](crate::LockerBuilder::max_hold). No timeout of the caller does.
-    /// - [`shutdown`](Locker::shutdown) lets `body` keep its lock for half of the time limit.
+    /// - [`shutdown`](Locker::shutdown) lets `body` keep its locks and guards for half of the time limit. It can still use values,
+    ///   although tasks that it has spawned cannot. Acquiring another lock fails with [`LockError::ShutDown`] and a warning.
     /// - The task runs in the caller's runtime, unless you set [`detach_on`](crate::LockerBuilder::detach_on). If that runtime ends
-    ///   first, tasklock logs an error.
+    ///   first, tasklock logs an error, and counts the body in the metric `bodies.dropped` and in the result of `shutdown`.
     ///
     /// # Errors
     ///

@@ -1,4 +1,4 @@
-//! [`Metrics`]: turns events into metrics of the crate `metrics`. `docs/operations.md` lists them.
+//! [`Metrics`]: turns events into metrics of the crate `metrics`. The manual's page "Metrics and spans" lists them.
 //!
 //! No handle of a metric is kept: a recorder may be installed later, and may drop metrics that are idle.
 

@@ -17,7 +17,32 @@ use crate::{
 /// Receives every event of a locker's locks, for example to count waits. Set it with
 /// [`LockerBuilder::add_observer`](crate::LockerBuilder::add_observer). The feature `metrics` needs no observer.
 ///
-/// tasklock calls the observer while it acquires and releases locks, on any thread. The observer must not block.
+/// You can add several observers. tasklock calls them while it acquires and releases locks, on any thread, so they must not block. If
+/// an observer panics, tasklock logs an error and continues.
+///
+/// # Examples
+///
+/// ```
+/// # use tasklock_core as tasklock;
+/// use tasklock::{Locker, MemoryLock, Observed, Observer};
+///
+/// struct SlowWaits;
+///
+/// impl Observer for SlowWaits {
+///     fn observe(&self, event: &Observed<'_>) {
+///         match event {
+///             Observed::AcquireEnded { keys, waited, outcome } if waited.as_secs() >= 1 => {
+///                 eprintln!("{keys:?}: {outcome:?} after {waited:?}");
+///             }
+///             _ => {}
+///         }
+///     }
+/// }
+///
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
+/// let lock = Locker::builder(MemoryLock::new()).add_observer(SlowWaits).build()?;
+/// # drop(lock); Ok(()) }
+/// ```
 pub trait Observer: Send + Sync + 'static {
     /// Receives one event.
     fn observe(&self, event: &Observed<'_>);
@@ -25,15 +50,18 @@ pub trait Observer: Send + Sync + 'static {
 
 /// An event that an [`Observer`] receives.
 ///
-/// Everything that begins ends in exactly one event:
+/// Every activity ends with exactly one final event, even if its future is dropped:
 ///
-/// | subject | first event | last event |
-/// |---|---|---|
-/// | a call that acquires locks | `AcquireStarted` | `AcquireEnded` |
-/// | the lease of one key | `Acquired` | `Released`, `NotReleased` or `Lost` |
-/// | a call of a job | `JobStarted` | `JobEnded` |
-/// | the term of a leader | `TermStarted` | `TermEnded` |
-/// | the ownership of a shard | `ShardStarted` | `ShardEnded` |
+/// | activity | first event | events in between | final event |
+/// |---|---|---|---|
+/// | a call that acquires locks | `AcquireStarted` | `Waiting`, `TimedOut` | `AcquireEnded`, with the outcome |
+/// | the lease of one key | `Acquired` | `Renewed` | `Released`, `NotReleased` or `Lost` |
+/// | a call of a job | `JobStarted` | `JobOverdue`, and the events of its lock | `JobEnded`, with the outcome |
+/// | a leader's term | `TermStarted` | the events of its lease | `TermEnded` |
+/// | the ownership of a shard | `ShardStarted` | `ShardFailed`, and the events of its lease | `ShardEnded` |
+///
+/// The other events stand alone. One call can have several leases, as with `all`, or none of its own, as when an owner re-enters its
+/// reentrant lock.
 ///
 /// Events of different tasks, and the events of a call and of its lease, may arrive in any order.
 #[derive(Clone, Copy, Debug)]

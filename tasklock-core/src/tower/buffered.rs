@@ -39,6 +39,18 @@ impl LockLayer {
     ///
     /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is neither buffered nor
     /// limited. An upload has no time limit, so put a timeout outside this layer. Each waiting request keeps its body in memory.
+    ///
+    /// The inner service receives the same data and trailers, but in another type of body. So in axum, add this layer with a
+    /// `route_layer` of its own. In a `ServiceBuilder`, a `from_fn` may stand outside of it, but does not compile inside. axum's
+    /// extractors still have their own `DefaultBodyLimit` of 2 MB.
+    ///
+    /// Two limits come from HTTP/1. A client that is still sending an oversized body may see a closed connection instead of 413. And
+    /// the server misses the disconnect of a client that has sent further bytes after its request, so that handler still runs.
+    ///
+    /// Without this option, `max_hold` counts the upload, and the server may miss that a waiting client has left. Over HTTP/2, the
+    /// unread body of a waiting request fills the window of its connection. Behind a proxy, that stalls the holder's upload and the
+    /// requests for other keys. And if an HTTP/2 client resets its stream, hyper may report a normal end of the body, so a detached
+    /// handler can receive half an upload.
     pub fn buffer_request(self, limit: usize) -> BufferedLockLayer {
         BufferedLockLayer { locking: self, limit }
     }

@@ -31,10 +31,15 @@ use crate::{
 /// **End with [`buffer_request`](LockLayer::buffer_request)**, unless the client streams its request. Otherwise the handler reads the
 /// request's body under the lock, and a slow client holds that lock for as long as it likes.
 ///
+/// The key cannot come from the request's body. For such a key, and for read-write locks, semaphores and several keys, use the macro on
+/// the handler. The lock covers neither spawned tasks nor the callback of a WebSocket upgrade.
+///
+/// In tonic, wrap a single service with `tonic::service::LayerExt`: `add_service(layer.named_layer(DocumentsServer::new(documents)))`.
+///
 /// # Errors
 ///
 /// A [`LockError`] becomes a response, unless you choose your own with [`on_error`](LockLayer::on_error). A request with the content
-/// type `application/grpc` receives a gRPC status. Errors of the inner service pass through.
+/// type `application/grpc` receives a gRPC status; gRPC-Web counts as HTTP. Errors of the inner service pass through.
 ///
 /// | cause | HTTP | gRPC |
 /// |---|---|---|
@@ -73,6 +78,8 @@ pub struct LockLayer {
 impl LockLayer {
     /// Creates a layer that takes each key from the head of the request: its method, URI, headers and extensions. If `key` returns
     /// `None`, the request runs without a lock.
+    ///
+    /// In axum, `Extension<Lease>` rejects such a request with 500, while `Option<Extension<Lease>>` accepts it.
     pub fn new<K: IntoKey>(locker: Locker, key: impl Fn(&Parts) -> Option<K> + Send + Sync + 'static) -> Self {
         let select: Select = Arc::new(move |locker, head| ready(selection(locker, key(head))).boxed());
         Self::selecting(locker, select)
@@ -82,6 +89,10 @@ impl LockLayer {
     /// `None`, the request runs without a lock. If the extractor fails, the client receives its rejection.
     ///
     /// This needs the feature `axum`. The extractor has no access to the router's state or to the request's body.
+    ///
+    /// axum's `route_layer` applies to all routes added before it, so each must fit the extractor. For routes with different path
+    /// parameters, use `Path<T>` with a struct `T` that has only the shared field. Even a request with the wrong method waits for the
+    /// lock before it receives 405.
     #[cfg(feature = "axum")]
     pub fn from_extractor<E, K>(locker: Locker, key: impl Fn(E) -> Option<K> + Send + Sync + 'static) -> Self
     where
@@ -118,6 +129,19 @@ impl LockLayer {
     /// The stream then runs as a part of the `synchronized` body. If the lock is lost, the stream is dropped, and the response ends
     /// with an error, unless the layer has [`OnLost::Finish`](crate::OnLost::Finish). A client that reads slowly keeps the lock, so
     /// set [`max_hold`](LockLayer::max_hold).
+    ///
+    /// | event during the stream | effect |
+    /// |---|---|
+    /// | the stream ends or fails | The layer releases the lock, and then passes the end or the error to the client. |
+    /// | the stream reaches its `Content-Length` over HTTP/1 | The client has the whole response, and the release follows a moment later. |
+    /// | the request is a HEAD, or the response has no body | The layer releases the lock before it responds. |
+    /// | the client disconnects | The layer drops the stream and releases the lock, even with `detach()`. |
+    /// | the lock is lost | The layer drops the stream. An HTTP client gets a read error, and a gRPC client gets `UNAVAILABLE`. |
+    ///
+    /// If a stream owns a transaction, set `detach()`, so that a lost lock drops the stream at once. Without `detach()`, the stream of
+    /// a client that has stopped reading stays open until that client reads again or disconnects.
+    ///
+    /// A task that feeds the stream through a channel must stop when the channel closes.
     pub fn hold_until_response_ends(mut self) -> Self {
         self.settings_mut().hold_until = HoldUntil::ResponseEnds;
         self
@@ -126,6 +150,10 @@ impl LockLayer {
     /// Replaces the default responses for a [`LockError`]. The layer then no longer logs errors of the code or the settings.
     ///
     /// If a gRPC stream loses its lock, the headers of this response become the trailers of that stream.
+    ///
+    /// `respond` must answer in the client's protocol. In axum, `error.into_response()` is the default response. In tonic, write
+    /// `Status::unavailable("try again").into_http::<tonic::body::Body>()`. Do not send the error's message to clients, because it
+    /// names the key and the holder.
     pub fn on_error<B>(mut self, respond: impl Fn(LockError) -> Response<B> + Send + Sync + 'static) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,

@@ -1,6 +1,6 @@
 //! A [tower](https://docs.rs/tower) layer that runs each request under a lock, for axum, tonic and hyper.
 //!
-//! Start with [`LockLayer`]. `docs/tower.md` has examples for axum and tonic.
+//! Start with [`LockLayer`]. The manual's page "HTTP services" has examples for axum and tonic. This module needs the feature `tower`.
 
 mod body;
 mod buffered;

@@ -34,6 +34,8 @@ pub(crate) const CAPABILITIES: Capabilities = Capabilities::new("file")
 
 /// Locks on files, for the processes of one user on one machine. Waiters poll every 100 ms.
 ///
+/// Needs the feature `local`.
+///
 /// If a holder dies, the kernel releases its locks at once. Clones are cheap and share their locks.
 ///
 /// # Examples

@@ -30,6 +30,8 @@ const CAPABILITIES: Capabilities = {
 
 /// Locks on files, for the processes of one user on one machine. A socket notifies waiters.
 ///
+/// Needs the feature `local`.
+///
 /// If a holder dies, the kernel releases its locks, and the next waiter gets the lock at once. Clones are cheap and
 /// share the socket.
 ///

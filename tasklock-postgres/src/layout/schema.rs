@@ -1,4 +1,4 @@
-//! Creates and upgrades the schema. `schema.sql` does the work; `ARCHITECTURE.md` says how to add a revision.
+//! Creates and upgrades the schema. `schema.sql` does the work; `tasklock-core/src/README.md` says how to add a revision.
 
 use std::time::Duration;
 

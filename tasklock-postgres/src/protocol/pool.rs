@@ -10,11 +10,8 @@ pub type Rows = Vec<Vec<Option<String>>>;
 
 /// Sends statements to PostgreSQL. Implement this trait to use a connection pool that your service already has.
 ///
-/// By default, tasklock opens up to four connections of its own.
-///
-/// # Examples
-///
-/// `docs/postgres-pools.md` in the repository has this trait for pools of `deadpool-postgres`, `bb8-postgres` and `sqlx`.
+// The tests of PostgreSQL run these examples, because they need the pools' crates.
+#[cfg_attr(not(doctest), doc = include_str!("pool.md"))]
 pub trait Pool: Send + Sync + 'static {
     /// Executes one statement, and returns all rows as text.
     ///

@@ -35,6 +35,8 @@ const FIRST_LEASE: Duration = Duration::from_secs(10);
 
 /// Locks in a Redis or Valkey server, or in a cluster. [`RedisConfig`](crate::RedisConfig) describes addresses and settings.
 ///
+/// Needs the feature `redis`.
+///
 /// Each `RedisLock` has two connections to the server, or to each master of a cluster that it uses. Use it for one
 /// [`Locker`](tasklock_core::Locker) only.
 ///

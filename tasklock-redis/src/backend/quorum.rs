@@ -1,6 +1,6 @@
 //! Locks in a majority of several independent servers.
 //!
-//! Users find setup, faults and costs in `docs/redis-quorum.md`. This page is for maintainers of the backend.
+//! The manual's page "Redis quorum" has the set-up and the main faults.
 //!
 //! # Layout
 //!
@@ -45,14 +45,21 @@
 //! **Counters expire**, because ballots follow the clock. Each node keeps a floor, half an hour to an hour behind its clock, and
 //! rejects ballots below it. A counter expires only when the floor is above it.
 //!
+//! # Cost
+//!
+//! Acquiring, releasing, ending a wait, or renewing up to 64 leases sends one request to every node in parallel. A failed try sends a
+//! second request to withdraw its votes. An acquisition also needs a second one if its ballot is too low: if another client's clock is
+//! ahead, or this client's is half an hour behind. Each process opens two connections to each node.
+//!
 //! # Failure modes
 //!
 //! | event | effect |
 //! |---|---|
-//! | Fewer than half of the nodes are down, slow or in quarantine. | none |
-//! | More than half of the nodes are down, slow or in quarantine. | Acquisitions fail with a retryable error. Leases end at their deadline. |
 //! | The clocks of a majority jump forward. | Votes and quarantines end too early. Two holders are possible; the later one has the higher token. |
 //! | A node loses its data, and the clock of a client was ahead of the node's by more than `max_ttl` and the downtime. | Tokens may fall, unless the nodes are durable. |
+//! | A node misses a release. | The client resends up to 4096 such releases later. Other stale votes expire, and do not block the next holder. |
+//! | A node is slow. | The client never waits for it longer than `timeout`. A node that is over 1 s behind gets no requests until it catches up. |
+//! | The address lists a node twice. | `connect` fails. |
 
 mod acquisitions;
 mod ballots;

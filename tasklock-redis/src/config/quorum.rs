@@ -22,6 +22,8 @@ const NO_REPLICAS: &str = "the servers of a quorum are independent, and have no 
 
 /// Addresses and settings of a quorum: several independent Redis or Valkey servers, whose majority decides who holds a lock.
 ///
+/// Needs the feature `redis`.
+///
 /// `redis-quorum://user:password@h1:6379,h2:6379,h3:6379/0` names an odd number of servers, 3 to 63, with common credentials.
 /// `rediss-quorum` uses TLS and needs the feature `tls`. You can write `valkey` for `redis`, and `valkeys` for `rediss`. If the
 /// servers have different credentials, use [`QuorumConfig::new`].

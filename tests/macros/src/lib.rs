@@ -4,3 +4,11 @@
 #[cfg(doctest)]
 #[doc = concat!("```standalone_crate\n", include_str!("../tests/ui/valid.rs"), "```")]
 mod valid {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../tasklock-macros/src/synchronized.md")]
+mod synchronized {}
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../tasklock-macros/src/lock_key.md")]
+mod lock_key {}

@@ -48,6 +48,8 @@ const CAPABILITIES: Capabilities =
 
 /// Locks in a majority of several independent Redis or Valkey servers. [`QuorumConfig`] describes addresses and settings.
 ///
+/// Needs the feature `redis`.
+///
 /// Locks remain available while fewer than half of the servers are down. Waiters poll, in no strict order. Readers and writers,
 /// permits, pools, values and locks without expiry are not supported.
 pub struct QuorumLock {
