@@ -1,20 +1,35 @@
-//! Runs test programs side by side.
+//! Runs test programs side by side, and reports their progress.
 
 use std::{
     env,
     fs::{self, File},
-    io::{self, Read as _, Write},
+    io::{self, Read as _},
     process::{self, Command, Stdio},
+    sync::{
+        Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
 
 use crate::Failure;
 
+/// How often a program that still runs gets a line.
+const REMINDER: Duration = Duration::from_secs(60);
+
 #[derive(Debug)]
 pub(crate) struct Job {
     name: String,
     command: Command,
+}
+
+/// What is shown of a program while it runs.
+#[derive(Clone, Copy, Debug)]
+enum Show {
+    Everything,
+    /// Each failed test, and from time to time the number of finished ones.
+    Progress,
 }
 
 #[derive(Debug)]
@@ -30,23 +45,36 @@ impl Job {
         Job { name: name.into(), command }
     }
 
-    /// Keeps the output, and copies it to `live` as it comes.
-    fn run(self, live: &mut impl Write) -> io::Result<Outcome> {
-        let (Job { name, mut command }, start) = (self, Instant::now());
-        let mut output = format!("\n-- {name}\n").into_bytes();
-        live.write_all(&output)?;
+    fn run(self, show: Show, print: &impl Fn(&str)) -> io::Result<Outcome> {
+        let Job { name, mut command } = self;
+        let start = Instant::now();
+        let mut next_reminder = REMINDER;
+        let mut output = Vec::new();
+        let mut shown = 0;
         // A pipe would stay open for as long as any process that a test has left behind.
         let (log, mut written) = temporary_file()?;
         let mut program = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?;
-        let passed = loop {
-            let (status, known) = (program.try_wait()?, output.len());
+        let status = loop {
+            let status = program.try_wait()?;
             written.read_to_end(&mut output)?;
-            live.write_all(&output[known..])?;
-            match status {
-                Some(status) => break status.success(),
-                None => thread::sleep(Duration::from_millis(50)),
+            let whole_lines = output.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+            for line in String::from_utf8_lossy(&output[shown..whole_lines]).lines() {
+                if matches!(show, Show::Everything) || line.ends_with(" ... FAILED") {
+                    print(line);
+                }
             }
+            shown = whole_lines;
+            if let Some(status) = status {
+                break status;
+            }
+            if matches!(show, Show::Progress) && start.elapsed() >= next_reminder {
+                let finished = String::from_utf8_lossy(&output).matches(" ... ").count();
+                print(&format!("{:<14} {:>4} s  {name}; {finished} have ended", "", next_reminder.as_secs()));
+                next_reminder += REMINDER;
+            }
+            thread::sleep(Duration::from_millis(50));
         };
+        let passed = status.success();
         let result = if passed { "ok" } else { "FAILED" };
         let line = format!("{result:<6} {:>4} s  {name}", start.elapsed().as_secs());
         Ok(Outcome { passed, line, output: String::from_utf8_lossy(&output).into_owned() })
@@ -60,44 +88,84 @@ fn temporary_file() -> io::Result<(File, File)> {
     fs::remove_file(path).map(|()| files)
 }
 
-/// The first job mostly waits for servers. The others run beside it, one after the other, and their output follows its output.
+/// Runs two jobs at a time, in their order, because most of them wait a lot. So put the longest job first.
 pub(crate) fn run(jobs: Vec<Job>) -> Result<(), Failure> {
-    let mut jobs = jobs.into_iter();
-    let first = jobs.next().ok_or("there is no test program")?;
-    let (first, others) = thread::scope(|scope| {
-        let others = scope.spawn(|| jobs.map(|job| job.run(&mut io::sink())).collect::<Vec<_>>());
-        (first.run(&mut io::stdout()), others.join())
-    });
-    let others = others.map_err(|_| "a thread of xtask has panicked")?;
-    let mut outcomes = [first].into_iter().chain(others).collect::<io::Result<Vec<_>>>()?;
-    outcomes.iter().skip(1).for_each(|outcome| print!("{}", outcome.output));
+    run_printing(jobs, &|text| println!("{text}"))
+}
 
-    outcomes.sort_by_key(|outcome| !outcome.passed);
-    println!();
-    outcomes.iter().for_each(|outcome| println!("{}", outcome.line));
-    // A log of thousands of lines is read from its end.
-    outcomes.iter().filter_map(|outcome| failures(&outcome.output)).for_each(|failures| print!("{failures}"));
-    match outcomes.iter().filter(|outcome| !outcome.passed).count() {
+fn run_printing(jobs: Vec<Job>, print: &(impl Fn(&str) + Sync)) -> Result<(), Failure> {
+    let total = jobs.len();
+    if total == 0 {
+        return Err("there is no test program".into());
+    }
+    let wants_output = |job: &Job| job.command.get_args().any(|argument| argument == "--nocapture");
+    let show = if total == 1 || jobs.iter().any(wants_output) { Show::Everything } else { Show::Progress };
+    let queue = Mutex::new(jobs.into_iter());
+    let next = || queue.lock().ok()?.next();
+    let ended = AtomicUsize::new(0);
+    let work = || -> io::Result<Vec<Outcome>> {
+        let mut failed = Vec::new();
+        while let Some(job) = next() {
+            let outcome = job.run(show, print)?;
+            let number = ended.fetch_add(1, Ordering::Relaxed) + 1;
+            print(&format!("[{number:>2}/{total:>2}] {}", outcome.line));
+            if !outcome.passed {
+                print(failures(&outcome.output));
+                failed.push(outcome);
+            }
+        }
+        Ok(failed)
+    };
+    let (here, there) = thread::scope(|scope| {
+        let there = scope.spawn(work);
+        (work(), there.join())
+    });
+    let mut failed = here?;
+    failed.extend(there.map_err(|_| "a thread of xtask has panicked")??);
+
+    // A long log is read from its end.
+    for outcome in &failed {
+        print(&format!("\n{}\n{}", outcome.line, failures(&outcome.output)));
+    }
+    match failed.len() {
         0 => Ok(()),
-        failed => Err(format!("{failed} of {} test programs have failed", outcomes.len()).into()),
+        count => Err(format!("{count} of {total} test programs have failed").into()),
     }
 }
 
-/// The messages of the failed tests in the output of a test program.
-fn failures(output: &str) -> Option<&str> {
-    output.find("\nfailures:\n").map(|start| &output[start..])
+/// The messages of the failed tests, or all the output of a program that has ended without such a list.
+fn failures(output: &str) -> &str {
+    &output[output.find("\nfailures:\n").unwrap_or(0)..]
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn shell(name: &str, script: &str) -> Job {
+        let mut command = Command::new("sh");
+        command.args(["-c", script]);
+        Job::new(name, command)
+    }
+
     #[test]
-    fn the_messages_of_failed_tests_are_kept() {
-        let (mut tests, mut live) = (Command::new("sh"), Vec::new());
-        tests.args(["-c", "echo ok; echo failures:; echo why >&2; false"]);
-        let outcome = Job::new("tests", tests).run(&mut live).unwrap();
-        assert_eq!((failures(&outcome.output), outcome.output.as_bytes()), (Some("\nfailures:\nwhy\n"), &*live));
+    fn a_failure_is_shown_while_another_program_still_runs() {
+        let seen = env::temp_dir().join(format!("tasklock-xtask-seen-{}", process::id()));
+        let waits = format!("timeout 60 sh -c 'until test -e {}; do sleep 0.01; done'; echo quiet", seen.display());
+        let jobs = vec![shell("slow", &waits), shell("bad", "echo fine; echo failures:; echo why >&2; false")];
+        let printed = Mutex::new(Vec::new());
+        let print = |text: &str| {
+            printed.lock().unwrap().push(text.to_owned());
+            if text.contains("why") {
+                fs::write(&seen, "").unwrap();
+            }
+        };
+        assert!(run_printing(jobs, &print).is_err());
+        fs::remove_file(&seen).unwrap();
+        let printed = printed.into_inner().unwrap();
+        assert!(printed[0].starts_with("[ 1/ 2] FAILED") && printed[0].ends_with("bad"), "{printed:?}");
+        assert_eq!(printed[1], "\nfailures:\nwhy\n");
+        assert!(printed[2].starts_with("[ 2/ 2] ok") && !printed.concat().contains("quiet"), "{printed:?}");
     }
 
     #[test]
