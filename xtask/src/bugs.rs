@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Failure, cargo, programs, target, workspace};
+use crate::{Failure, cargo, programs, releases, target, workspace};
 
 const LIST: &str = "xtask/bugs.txt";
 /// The programs that the tests in the list start.
@@ -21,15 +21,25 @@ struct Bug<'a> {
     new: Vec<&'a str>,
     /// Command lines, of which one must fail.
     tests: Vec<&'a str>,
+    /// The files or folders of those tests.
+    test_paths: Vec<&'a str>,
 }
 
-/// Puts each bug whose name contains `part` into a copy of the sources, and runs the tests that must find it.
-pub(crate) fn find(part: &str) -> Result<(), Failure> {
+/// Puts bugs into a copy of the sources, and runs the tests that must find them.
+///
+/// `selection` is a part of their names, or `--all`. If it is empty, only the bugs run that a change since the last release concerns.
+pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     let list = fs::read_to_string(workspace().join(LIST))?;
     let mut bugs = parse(&list)?;
-    bugs.retain(|bug| bug.name.contains(part));
-    if bugs.is_empty() {
-        return Err(format!("no bug in {LIST} has a name with {part:?}").into());
+    match selection {
+        "--all" => {}
+        "" => retain_changed(&mut bugs)?,
+        part => {
+            bugs.retain(|bug| bug.name.contains(part));
+            if bugs.is_empty() {
+                return Err(format!("no bug in {LIST} has a name with {part:?}").into());
+            }
+        }
     }
     programs::ensure(SERVERS)?;
     let copy = target()?.join("seeded-bugs");
@@ -60,6 +70,17 @@ pub(crate) fn find(part: &str) -> Result<(), Failure> {
     } else {
         Err(format!("the tests miss bugs. To replay:\n{}", missed.join("\n")).into())
     }
+}
+
+fn retain_changed(bugs: &mut Vec<Bug<'_>>) -> Result<(), Failure> {
+    let release = releases::all()?.pop().ok_or("there is no release")?;
+    let files = release.changed_files()?;
+    let list = release.read_or_first(LIST)?;
+    let released = parse(&list)?;
+    let total = bugs.len();
+    bugs.retain(|bug| bug.has_changed(&released, &files));
+    println!("changes since {} concern {} of {total} bugs; --all runs all of them", release.name(), bugs.len());
+    Ok(())
 }
 
 /// A test that always fails would seem to find every bug.
@@ -93,7 +114,8 @@ fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members = ["tasklock-core", "tasklock-dynamo", "tasklock-record", "simulator", "tests"];
+    let members =
+        ["tasklock-cli", "tasklock-core", "tasklock-dynamo", "tasklock-record", "simulator", "tests", "tests/macros"];
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
@@ -127,14 +149,25 @@ fn copy_folder(from: &Path, to: &Path) -> Result<(), Failure> {
 fn parse(list: &str) -> Result<Vec<Bug<'_>>, Failure> {
     let mut bugs = Vec::new();
     let mut tests = Vec::new();
+    let mut test_paths = Vec::new();
     for paragraph in list.split("\n\n") {
         let marked = |mark| paragraph.lines().filter_map(|line| line.strip_prefix(mark)).collect::<Vec<_>>();
         match paragraph.lines().find(|line| !line.starts_with('#')) {
             None => {}
-            Some(first) if first.starts_with("$ ") => tests = marked("$ "),
+            Some(first) if first.starts_with("$ ") => {
+                tests = marked("$ ");
+                test_paths = marked("@ ").into_iter().flat_map(str::split_whitespace).collect();
+            }
             Some(first) => {
                 let (name, file) = first.split_once(": ").ok_or_else(|| format!("a bug names no file: {first}"))?;
-                bugs.push(Bug { name, file, old: marked("- "), new: marked("+ "), tests: tests.clone() });
+                bugs.push(Bug {
+                    name,
+                    file,
+                    old: marked("- "),
+                    new: marked("+ "),
+                    tests: tests.clone(),
+                    test_paths: test_paths.clone(),
+                });
             }
         }
     }
@@ -144,6 +177,16 @@ fn parse(list: &str) -> Result<Vec<Bug<'_>>, Failure> {
 impl Bug<'_> {
     fn path(&self) -> PathBuf {
         Path::new(if self.file.starts_with("tasklock-") { "" } else { "tasklock-core/src/engine" }).join(self.file)
+    }
+
+    /// Whether this bug is not among the `released` ones, or one of the changed `files` has its code or its tests.
+    fn has_changed(&self, released: &[Bug<'_>], files: &[PathBuf]) -> bool {
+        let is_this = |old: &Bug<'_>| {
+            (old.file, &old.old, &old.new, &old.tests) == (self.file, &self.old, &self.new, &self.tests)
+        };
+        // A module is a file and the folder of the same name.
+        let has_tests = |file: &Path| self.test_paths.iter().any(|path| file.with_extension("").starts_with(path));
+        !released.iter().any(is_this) || files.iter().any(|file| *file == self.path() || has_tests(file))
     }
 
     fn put_into(&self, source: &str) -> Result<String, Failure> {
@@ -169,8 +212,27 @@ mod tests {
         assert!(bugs.len() >= 40);
         for bug in bugs {
             assert!(!bug.tests.is_empty() && bug.tests.iter().all(|line| cargo::from_line(line).is_ok()), "{bug:?}");
+            let exists =
+                |path: &&str| workspace().join(path).exists() || workspace().join(format!("{path}.rs")).exists();
+            assert!(!bug.test_paths.is_empty() && bug.test_paths.iter().all(exists), "{bug:?}");
             let source = workspace().join(bug.path());
             bug.put_into(&fs::read_to_string(source).unwrap()).unwrap();
+        }
+    }
+
+    #[test]
+    fn a_bug_runs_if_it_is_new_or_its_code_or_tests_have_changed() {
+        let list = "$ cargo test -p x\n@ tests/sweep\n\nname: policy.rs\n- old\n+ new";
+        let bugs = parse(list).unwrap();
+        let runs_after = |file: &str| bugs[0].has_changed(&bugs, &[file.into()]);
+        for file in ["tasklock-core/src/engine/policy.rs", "tests/sweep.rs", "tests/sweep/jobs.rs"] {
+            assert!(runs_after(file), "{file}");
+        }
+        for file in ["tasklock-core/src/engine/answers.rs", "tests/sweeper.rs"] {
+            assert!(!runs_after(file), "{file}");
+        }
+        for (now, then) in [("+ new", "+ other"), ("-p x", "-p y")] {
+            assert!(bugs[0].has_changed(&parse(&list.replace(now, then)).unwrap(), &[]), "{now}");
         }
     }
 }

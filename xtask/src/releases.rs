@@ -1,6 +1,10 @@
 //! The released commits in `releases.txt`, and their files in the git history.
 
-use std::{fs, path::Path, process::Command};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use crate::{Failure, cargo, workspace};
 
@@ -46,6 +50,12 @@ impl Release {
         let archive = folder.with_extension("tar");
         cargo::run(git().args(["archive", &self.commit, "--output"]).arg(&archive))?;
         cargo::run(Command::new("tar").arg("-xf").arg(archive).current_dir(folder))
+    }
+
+    /// Returns the files that differ from this release, committed or not. A moved file counts under both names.
+    pub(crate) fn changed_files(&self) -> Result<Vec<PathBuf>, Failure> {
+        let names = cargo::output(git().args(["diff", "--name-only", "--no-renames", &self.commit, "--"]))?;
+        Ok(names.lines().map(PathBuf::from).collect())
     }
 
     /// Returns a file of this release. If the release is older than the file, returns the first version of the file.
