@@ -66,9 +66,10 @@ impl Journal {
     ///
     /// # Panics
     ///
-    /// If two processes were inside at the same time, or if a token did not rise.
+    /// If two processes were inside at the same time, if a token did not rise, or if no process has written the file.
     #[must_use]
     pub fn check(&self, killed: &HashSet<u32>) -> usize {
+        assert!(self.0.is_file(), "no process has written {}", self.0.display());
         let violations = self.violations(1, killed);
         assert!(violations.is_empty(), "{violations:#?}");
         self.entries().len()
@@ -139,7 +140,11 @@ impl Journal {
     }
 
     fn lines(&self) -> Vec<Line> {
-        let text = fs::read_to_string(&self.0).unwrap_or_default();
+        let text = match fs::read_to_string(&self.0) {
+            // Tests poll the journal before its first entry.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.unwrap_or_else(|error| panic!("{}: {error}", self.0.display())),
+        };
         // A process may be writing the last line.
         let whole_lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
         let mut lines: Vec<_> = whole_lines.map(|line| parse(line).unwrap_or_else(|| panic!("{line}"))).collect();

@@ -93,11 +93,12 @@ impl Rules {
         let token = lease.fencing_token().get();
         let mut state = self.state.lock().unwrap();
         let holders = state.keys.entry(key.clone()).or_default();
-        let excludes = |(other, its): &(Lease, Access)| other.is_held() && [access, *its].contains(&Access::Exclusive);
+        let excludes =
+            |(other, its): &(Lease, Access)| self.counts(other) && [access, *its].contains(&Access::Exclusive);
         let is_alone = !holders.present.iter().any(excludes);
         let floor = if access == Access::Exclusive { holders.last_token } else { holders.last_exclusive_token };
         // After the others, because in real time this lease may end meanwhile.
-        if lease.is_held() {
+        if self.counts(lease) {
             holders.present.push((lease.clone(), access));
             holders.last_token = holders.last_token.max(token);
             if access == Access::Exclusive {
@@ -108,6 +109,16 @@ impl Rules {
             self.require(token > floor, || format!("the token of {key} has not risen"));
         }
         Inside(self.clone(), lease.clone())
+    }
+
+    /// Whether the task of this lease counts as a holder. In calm weather, only `max_hold` or a shutdown may end a lease, so any other
+    /// loss excuses no overlap.
+    fn counts(&self, lease: &Lease) -> bool {
+        match lease.check() {
+            Ok(()) => true,
+            Err(LockError::Lost { reason: LossReason::MaxHold | LossReason::ShutDown, .. }) => false,
+            Err(_) => self.weather == Weather::Calm,
+        }
     }
 
     /// Checks that the circumstances explain the error of a call.
