@@ -15,7 +15,7 @@ use tasklock::Ttl;
 
 pub(crate) use self::values::{parse_ttl, parse_wait};
 use self::{
-    help::{TICKETS, built_stores, with_reference},
+    help::{TICKETS, built_stores, overview, with_reference},
     values::{parse_limit, parse_moment, parse_name, parse_period, parse_stress, parse_time, parse_without_months},
 };
 
@@ -26,7 +26,7 @@ use self::{
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
 #[command(after_help = built_stores())]
-#[command(after_long_help = format!("{}\n\n{}", built_stores(), with_reference("run backup -- /usr/local/bin/backup.sh")))]
+#[command(after_long_help = overview())]
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST and similar variables, else the address in /etc/tasklock/url, else files on this machine. Every user can read this flag in

@@ -1,9 +1,13 @@
 //! Texts that are generated from the arguments: `completions` and `manpages`.
 
-use std::{fs, path::Path};
+use std::{fs, io, path::Path};
 
 use clap::{Command, CommandFactory as _};
 use clap_complete::Shell;
+use clap_mangen::{
+    Man,
+    roff::{Roff, roman},
+};
 
 use crate::{args::Cli, exit::Failure, output::write};
 
@@ -36,9 +40,37 @@ pub(crate) fn manpages(directory: &Path) -> Result<u8, Failure> {
     let mut command = Cli::command().disable_help_subcommand(true);
     command.build();
     let command = command.mut_subcommands(with_usage_as_synopsis);
-    let written = fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
+    let mut commands = command.get_subcommands().filter(|command| !command.is_hide_set()).chain([&command]);
+    let written = fs::create_dir_all(directory).and_then(|()| commands.try_for_each(|it| write_page(it, directory)));
     let failure = |error| Failure::new(1, format!("cannot write the manual pages to {}: {error}", directory.display()));
     written.map(|()| 0).map_err(failure)
+}
+
+/// The generator would put the end of the help under the heading "EXTRA", and join its lines.
+fn write_page(command: &Command, directory: &Path) -> io::Result<()> {
+    // A hyphen inside a path or a flag would be copied with it.
+    const NO_HYPHENATION: &str = "\n.nr HY 0\n.nh\n.SH";
+    let page = Man::new(command.clone().after_help(None).after_long_help(None));
+    let mut text = Vec::new();
+    page.render(&mut text)?;
+    let mut text = String::from_utf8_lossy(&text).replacen("\n.SH", NO_HYPHENATION, 1);
+    if let Some(ending) = command.get_after_long_help() {
+        text += &sections(&ending.to_string());
+    }
+    fs::write(directory.join(page.get_filename()), text)
+}
+
+fn sections(help: &str) -> String {
+    let mut roff = Roff::new();
+    for (heading, lines) in help.split("\n\n").filter_map(|paragraph| paragraph.split_once(":\n")) {
+        roff.control("SH", [heading.to_uppercase().as_str()]);
+        roff.control("nf", []);
+        for line in lines.lines() {
+            roff.text([roman(line.strip_prefix("  ").unwrap_or(line))]);
+        }
+        roff.control("fi", []);
+    }
+    roff.render()
 }
 
 /// The generator's own synopsis lists all options, but without their values.

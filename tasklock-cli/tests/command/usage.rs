@@ -115,7 +115,17 @@ async fn the_help_fits_the_terminal() {
 async fn each_command_has_a_manual_page() {
     let shell = Shell::of_files();
     assert_eq!(status(&shell.show("manpages man/man1").await), 0);
-    assert!(shell.read("man/man1/tasklock.1").contains("tasklock\\-once(1)"));
+    let overview = shell.read("man/man1/tasklock.1");
+    for text in [
+        "tasklock\\-once(1)",
+        ".SH EXAMPLES\n.nf\n",
+        "tee /etc/tasklock/url",
+        "@daily /usr/bin/tasklock once",
+        "\n.nh\n",
+    ] {
+        assert!(overview.contains(text), "{text}: {overview}");
+    }
+    assert!(!overview.contains("EXTRA"), "{overview}");
     assert!(shell.read("man/man1/tasklock-once.1").contains("\\-\\-retries"));
     for command in ["run", "once", "schedule", "leader", "shards"] {
         let page = shell.read(&format!("man/man1/tasklock-{command}.1"));
