@@ -1,7 +1,8 @@
 //! `cargo xtask dist`: an archive and a Debian package of the CLI, for the processor of this machine.
 //!
-//! Both have the files of one staged tree. `tasklock-cli/Cargo.toml` says where `cargo-deb` puts them.
+//! Both have the files of one staged tree.
 
+mod deb;
 mod licences;
 pub(crate) mod trial;
 
@@ -11,7 +12,7 @@ use std::{
     process::Command,
 };
 
-use crate::{Failure, cargo, programs, target, workspace};
+use crate::{Failure, cargo, target, workspace};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The CLI with all stores.
@@ -29,10 +30,9 @@ pub(crate) struct Packages {
 }
 
 pub(crate) fn build() -> Result<Packages, Failure> {
-    // Without this program, `cargo-deb` only warns, and the package would not demand its glibc.
+    // Before the long build.
     cargo::output(Command::new("dpkg-shlibdeps").arg("--version"))
         .map_err(|failure| format!("{failure}\nOn Debian or Ubuntu, run: sudo apt-get install build-essential"))?;
-    let packager = programs::from_crates_io("cargo-deb", "3.8.0")?;
     cargo::run(cargo::command("build").args(SELECTION).args(["--profile", "dist"]))?;
     let (program, stage) = (target()?.join("dist/tasklock"), target()?.join("dist/stage"));
     let output = target()?.join("packages");
@@ -43,7 +43,7 @@ pub(crate) fn build() -> Result<Packages, Failure> {
         fs::create_dir_all(folder)?;
     }
     fill(&stage, &program)?;
-    let packages = Packages { archive: archive(&stage, &output)?, deb: deb(&packager, &output)? };
+    let packages = Packages { archive: archive(&stage, &output)?, deb: deb::build(&stage, &output)? };
 
     println!("\ntasklock {VERSION}: {}, needs glibc {} or later", size(&program)?, oldest_glibc(&program)?);
     for package in [&packages.archive, &packages.deb] {
@@ -68,9 +68,9 @@ fn fill(stage: &Path, program: &Path) -> Result<(), Failure> {
     for (shell, path) in COMPLETIONS {
         fs::write(place(path)?, cargo::output(Command::new(program).args(["completions", shell]))?)?;
     }
-    for name in ["CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT"] {
-        fs::copy(workspace().join(name), place(&format!("share/doc/tasklock/{name}"))?)?;
-    }
+    let mut documents = Command::new("cp");
+    documents.args(["--recursive", "README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT", "docs"]);
+    cargo::run(documents.arg(place("share/doc/tasklock/docs")?.with_file_name("")).current_dir(workspace()))?;
     Ok(fs::write(place("share/doc/tasklock/THIRD-PARTY-LICENSES")?, licences::of_dependencies()?)?)
 }
 
@@ -83,13 +83,6 @@ fn archive(stage: &Path, output: &Path) -> Result<PathBuf, Failure> {
     tar.arg(format!("--transform=s,^,{name}/,")).arg("--file").arg(&file);
     cargo::run(tar.args(["bin", "share"]).current_dir(stage))?;
     Ok(file)
-}
-
-/// `cargo-deb` prints the path of the package.
-fn deb(packager: &Path, output: &Path) -> Result<PathBuf, Failure> {
-    let mut deb = cargo::other(packager);
-    deb.args(["--package", "tasklock-cli", "--profile", "dist", "--no-build", "--no-strip", "--output"]);
-    Ok(cargo::output(deb.arg(output))?.trim_end().into())
 }
 
 fn checksum_of(package: &Path) -> PathBuf {

@@ -52,7 +52,11 @@ const FOR_PARTITIONS: &[Program] = &[
 ];
 
 /// What other tasks need.
-const OTHERS: &[Program] = &[Program::new("man", Debian, "man-db"), Program::new("newuidmap", Debian, "uidmap")];
+const OTHERS: &[Program] = &[
+    Program::new("lintian", Debian, "lintian"),
+    Program::new("man", Debian, "man-db"),
+    Program::new("newuidmap", Debian, "uidmap"),
+];
 
 /// The command from the manual of micromamba. It installs the program into `~/.local/bin`.
 const INSTALL_MICROMAMBA: &str = r#""${SHELL}" <(curl -L https://micro.mamba.pm/install.sh)"#;

@@ -14,15 +14,18 @@ use crate::{Failure, cargo, programs};
 
 const STORES: &str = "file, socket, redis, redis+unix, redis-sentinel, redis-cluster, redis-quorum, dynamodb, amqp, postgres, \
                       kubernetes, s3, mysql, etcd";
-const INSTALLED: [&str; 7] = [
+const INSTALLED: [&str; 8] = [
     "bin/tasklock",
     "share/bash-completion/completions/tasklock",
     "share/doc/tasklock/LICENSE-APACHE",
     "share/doc/tasklock/LICENSE-MIT",
     "share/doc/tasklock/THIRD-PARTY-LICENSES",
+    "share/doc/tasklock/docs/SUMMARY.md",
     "share/fish/vendor_completions.d/tasklock.fish",
     "share/man/man1/tasklock.1.gz",
 ];
+/// What lintian finds because the project has no mail address.
+const ACCEPTED_TAGS: [&str; 1] = ["malformed-contact"];
 
 pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     if !programs::is_root() {
@@ -31,7 +34,7 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     if Path::new("/usr/bin/tasklock").exists() {
         return Err("this part would replace and remove /usr/bin/tasklock: remove that package first".into());
     }
-    programs::ensure(&["man", "redis-server"])?;
+    programs::ensure(&["lintian", "man", "redis-server"])?;
     let Packages { archive, deb } = super::build()?;
     for package in [&archive, &deb] {
         let mut check = Command::new("sha256sum");
@@ -41,6 +44,9 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     if !depends.contains("libc6 (>= ") {
         return Err(format!("the package demands no version of glibc: {depends:?}").into());
     }
+    let mut lintian = Command::new(programs::path("lintian")?);
+    lintian.args(["--allow-root", "--fail-on", "error,warning", "--suppress-tags", &ACCEPTED_TAGS.join(",")]);
+    cargo::run(lintian.arg(&deb))?;
     let home = Home::new()?;
     let redis = Redis::start(&home)?;
 
@@ -77,6 +83,7 @@ fn use_installation(prefix: &Path, home: &Home, redis: &Redis) -> Result<(), Fai
     };
     prints("", "tasklock --version", VERSION)?;
     prints("", "man tasklock-once", "--cron")?;
+    prints("", "man tasklock", "tee /etc/tasklock/url")?;
     prints("", "tasklock --help", STORES)?;
 
     let unique = prefix.file_name().unwrap_or_default().to_string_lossy();
@@ -90,7 +97,11 @@ fn use_installation(prefix: &Path, home: &Home, redis: &Redis) -> Result<(), Fai
         prints(url, &format!("echo first; {job}; echo second; {job}; echo end"), "first ran second end")?;
         prints(url, "tasklock doctor", "race")?;
     }
-    Ok(())
+    let url = &format!("redis://127.0.0.1:{}?prefix={unique}", redis.port);
+    let steps = "T=$(tasklock acquire deploy --ttl 1h); tasklock run deploy --try -- true || echo status $?; \
+                 tasklock run deploy --ticket $T -- echo deployed; tasklock release deploy --ticket $T >&2; \
+                 tasklock run deploy --try -- echo free";
+    prints(url, steps, "status 75 deployed free")
 }
 
 /// A temporary folder.
