@@ -14,6 +14,8 @@ permissions:
 
 env:
   CARGO_TERM_COLOR: always
+  # Lints and the expected messages of the compiler change with its version.
+  RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:
   # `checks` is format, clippy, documentation, the site, each crate alone and the newest release. The others are the parts of the tests.
@@ -26,6 +28,7 @@ jobs:
           - checks
           - core
           - macros
+          - tower
           - local
           - redis
           - postgres
@@ -41,7 +44,7 @@ jobs:
           - docs
           - tools
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the commits in releases.txt
       # Without root, xtask would only unpack these servers.
@@ -49,8 +52,8 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
       # For kube-apiserver, MinIO, shells, and the programs that build the site.
-      - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install stable --profile minimal --component rustfmt,clippy && rustup default stable
+      - uses: mamba-org/setup-micromamba@v3
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       # Each part builds its dependencies with other features, so each has its own cache.
       - uses: Swatinem/rust-cache@v2
         with:
@@ -68,19 +71,34 @@ jobs:
   plain:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: Swatinem/rust-cache@v2
       - run: cargo test
+
+  # Shows what the next change of RUSTUP_TOOLCHAIN will need, without failing the workflow.
+  newest-compiler:
+    runs-on: ubuntu-latest
+    continue-on-error: true
+    env:
+      RUSTUP_TOOLCHAIN: stable
+    steps:
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
+      - uses: Swatinem/rust-cache@v2
+      - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
+      - run: cargo xtask test macros
 
   # Against the latest release, whatever the version numbers say. The feature `testing` may change in any version.
   semver:
     runs-on: ubuntu-latest
+    env:
+      RUSTUP_TOOLCHAIN: stable # the newest cargo-semver-checks may need it
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo install --locked cargo-semver-checks
       - run: |
           release=$(grep -E '^[0-9a-f]+$' releases.txt | tail -n 1)
@@ -96,8 +114,8 @@ jobs:
   fuzz-lints:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal --component clippy && rustup default stable
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       - run: cp Cargo.lock fuzz/
       - run: cargo clippy --manifest-path fuzz/Cargo.toml -- -D warnings
         env:
@@ -106,7 +124,7 @@ jobs:
   deny:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           arguments: --all-features
@@ -117,7 +135,7 @@ jobs:
   msrv:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - run: rustup toolchain install 1.85 --profile minimal
       - run: cargo +1.85 check --locked -p tasklock-core -p tasklock-macros -p tasklock-record -p tasklock --features tasklock/testing
 
@@ -125,8 +143,8 @@ jobs:
   elsewhere:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - uses: actions/checkout@v7
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: rustup target add x86_64-pc-windows-gnu x86_64-apple-darwin
       - run: cargo check --locked -p tasklock --features local --target x86_64-pc-windows-gnu --target x86_64-apple-darwin
       - run: cargo check --locked -p tasklock-cli --no-default-features --target x86_64-apple-darwin

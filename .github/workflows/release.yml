@@ -18,14 +18,14 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # The glibc of this image sets the oldest system on which the packages run.
-    container: rust:1-bookworm
+    container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: The tag names the version
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       # Builds the packages as `cargo xtask dist` does, and then installs and uses them.
       - run: cargo xtask stress dist
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: packages-${{ runner.arch }}
           path: target/packages/*

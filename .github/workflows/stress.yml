@@ -10,11 +10,14 @@ permissions:
 
 env:
   CARGO_TERM_COLOR: always
+  # Lints and the expected messages of the compiler change with its version.
+  RUSTUP_TOOLCHAIN: 1.95.0
 
 jobs:
   stress:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    # A cold build and all seeded bugs take over two hours.
+    timeout-minutes: 300
     strategy:
       fail-fast: false
       matrix:
@@ -27,11 +30,11 @@ jobs:
           - upgrade
           - macros
           - versions
-          - actix
+          - recipes
           - fuzz
           - dist
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the commits in releases.txt
       # Without root, xtask would only unpack these servers.
@@ -39,8 +42,8 @@ jobs:
           sudo apt-get update
           sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
       # For kube-apiserver and MinIO.
-      - uses: mamba-org/setup-micromamba@v2
-      - run: rustup toolchain install stable --profile minimal && rustup default stable
+      - uses: mamba-org/setup-micromamba@v3
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       - uses: Swatinem/rust-cache@v2
         with:
           key: stress-${{ matrix.part }}
@@ -48,6 +51,6 @@ jobs:
       - if: matrix.part == 'partitions' || matrix.part == 'dist'
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask stress ${{ matrix.part }}
       - if: matrix.part != 'partitions' && matrix.part != 'dist'
-        run: cargo xtask stress ${{ matrix.part }}
+        run: cargo xtask stress ${{ matrix.part }} ${{ matrix.part == 'bugs' && '--all' || '' }}
         env:
           TASKLOCK_SCALE: ${{ (matrix.part == 'random' || matrix.part == 'fuzz') && 10 || 1 }}
