@@ -32,15 +32,17 @@ usage: cargo xtask <task>
                  that this machine cannot run, and fails for them if CI is set;
                  --after-cargo-test leaves out the tests that plain cargo test runs
   test PART      runs the tests of one part, and needs only its servers: core,
-                 macros, local, redis, postgres, dynamodb, rabbitmq, record,
+                 macros, tower, local, redis, postgres, dynamodb, rabbitmq, record,
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
                  further arguments go to each test program, and --no-run only builds
   stress         runs the long scenarios, traffic spikes, random tests with fresh
                  seeds, clusters that split, the seeded bugs, the clients of all
                  releases, the newest servers, the fuzzers and the packages
   stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
-                 macros, versions, actix, fuzz or dist; a further argument selects
+                 macros, versions, recipes, fuzz or dist; a further argument selects
                  tests, bugs, servers or targets by a part of their names
+  stress bugs    runs the seeded bugs whose code or tests have changed since the
+                 last release; --all runs all of them
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
@@ -63,7 +65,7 @@ usage: cargo xtask <task>
                  --names N)
   bench --part compile
                  measures only what #[synchronized] adds to a release build
-  bench --render writes the figures that are kept into docs/benchmarks.md and
+  bench --render writes the figures that are kept into benches/README.md and
                  README.md, and draws docs/waits.svg";
 
 fn main() -> ExitCode {
@@ -120,7 +122,7 @@ fn bench(arguments: &[String]) -> Result<(), Failure> {
     }
     run.arg("--").arg("--json").arg(target.join("bench")).args(arguments);
     if render {
-        run.arg(workspace().join("docs/benchmarks.md"));
+        run.arg(workspace().join("benches/README.md"));
     }
     for (part, peer) in [
         ("dynamodb", "dynamodb-lock"),
@@ -169,8 +171,17 @@ mod tests {
     /// A file that its parent does not name is never compiled, and its tests never run.
     #[test]
     fn every_test_file_belongs_to_a_program() {
-        let packages =
-            ["tests", "tests/macros", "tests/upgrade", "examples", "examples/jobs", "examples/service", "tasklock-cli"];
+        let packages = [
+            "tests",
+            "tests/macros",
+            "tests/repository",
+            "tests/tower",
+            "tests/upgrade",
+            "examples",
+            "examples/jobs",
+            "examples/service",
+            "tasklock-cli",
+        ];
         for package in packages {
             let mut programs = files(&workspace().join(package).join("tests"));
             programs.retain(|program| program.join("main.rs").exists());

@@ -4,7 +4,7 @@ mod fuzz;
 mod macros;
 mod random;
 
-use std::time::Instant;
+use std::{fs, time::Instant};
 
 use crate::{Failure, bugs, cargo, dist, programs, target, test, upgrade, versions, workspace};
 
@@ -22,7 +22,7 @@ const PARTS: [(&str, Part); 11] = [
     ("upgrade", upgrade::run),
     ("macros", macros::run),
     ("versions", versions::run),
-    ("actix", actix),
+    ("recipes", recipes),
     ("fuzz", fuzz::run),
     ("dist", dist::trial::run),
 ];
@@ -109,12 +109,19 @@ fn seeded_bugs(filters: &[String]) -> Result<(), Failure> {
     bugs::find(&filters.join(" "))
 }
 
-/// The recipe for actix-web has a workspace of its own, so that no other command builds that framework.
-fn actix(filters: &[String]) -> Result<(), Failure> {
-    let mut doctests = cargo::command("test");
-    doctests.args(["--doc", "--manifest-path"]).arg(workspace().join("tests/actix/Cargo.toml"));
-    doctests.arg("--target-dir").arg(target()?.join("actix"));
-    cargo::run(doctests.arg("--").args(filters))
+/// These recipes have a workspace of their own, so that no other command builds their libraries.
+fn recipes(filters: &[String]) -> Result<(), Failure> {
+    let folder = workspace().join("examples/recipes");
+    // The libraries that tasklock shares with them keep their tested versions.
+    fs::copy(workspace().join("Cargo.lock"), folder.join("Cargo.lock"))?;
+    let target = target()?.join("recipes");
+    let task = |name| {
+        let mut command = cargo::command(name);
+        command.current_dir(&folder).env("CARGO_TARGET_DIR", &target);
+        command
+    };
+    cargo::run(task("clippy").args(["--all-targets", "--", "-D", "warnings"]))?;
+    cargo::run(task("test").arg("--").args(filters))
 }
 
 fn fail_with(failures: &[String]) -> Result<(), Failure> {
@@ -123,14 +130,12 @@ fn fail_with(failures: &[String]) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]
     fn each_part_is_documented_and_runs_nightly() {
         let read = |file| fs::read_to_string(workspace().join(file)).unwrap();
-        let (guide, workflow) = (read("CONTRIBUTING.md"), read(".github/workflows/stress.yml"));
+        let (guide, workflow) = (read("tests/README.md"), read(".github/workflows/stress.yml"));
         for (name, _) in PARTS {
             assert!(guide.contains(&format!("| `{name}` |")) && workflow.contains(&format!("- {name}\n")), "{name}");
         }
@@ -141,7 +146,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, actix, fuzz, dist"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, recipes, fuzz, dist"
         );
     }
 }

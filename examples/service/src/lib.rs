@@ -2,16 +2,12 @@
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/operations.md")]
-pub mod operations {}
+mod operations {}
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/tickets.md")]
-pub mod tickets {}
+mod tickets {}
 
-#[cfg(all(doctest, unix, feature = "tower-tests"))]
-#[doc = include_str!("../../../docs/production.md")]
-pub mod production {}
-
-#[cfg(all(doctest, feature = "tower-tests"))]
-#[doc = include_str!("../../../docs/tower.md")]
-pub mod tower_layer {}
+#[cfg(all(doctest, feature = "otel-tests"))]
+#[doc = include_str!("../../../docs/reference/metrics.md")]
+mod metrics {}

@@ -34,10 +34,11 @@ pub(super) const PARTS: &[Part] = &[
         targets: "--lib --test behaviour",
         ..Part::new(
             "core",
-            "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics,tasklock-tests/cron",
+            "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics,tasklock-tests/cron,tasklock-tests/slow",
         )
     },
-    Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros") },
+    Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros -F slow") },
+    Part::new("tower", "-p tasklock-tests-tower"),
     Part { modules: Some(&["file", "socket"]), ..Part::store("local", "-p tasklock-local", &[]) },
     Part {
         modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
@@ -87,11 +88,11 @@ pub(super) const PARTS: &[Part] = &[
         examples: true,
         ..Part::new(
             "examples",
-            "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service -F redis-tests,postgres-tests,tower-tests,cron",
+            "-p tasklock-examples -p tasklock-example-jobs -p tasklock-example-service -F redis-tests,postgres-tests,otel-tests,cron",
         )
     },
     Part { doctests: true, ..Part::new("docs", EVERYTHING) },
-    Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p xtask"),
+    Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p tasklock-tests-repository -p xtask"),
 ];
 
 impl Part {
@@ -163,7 +164,7 @@ mod tests {
 
     #[test]
     fn each_part_is_documented_and_hosted_and_needs_known_programs() {
-        let (guide, workflow) = (read("CONTRIBUTING.md"), read(".github/workflows/ci.yml"));
+        let (guide, workflow) = (read("tests/README.md"), read(".github/workflows/ci.yml"));
         for part in PARTS {
             assert!(USAGE.contains(part.name) && guide.contains(&format!("| `{}` |", part.name)), "{part:?}");
             assert!(workflow.contains(&format!("- {}\n", part.name)), "{part:?}");

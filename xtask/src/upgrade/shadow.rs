@@ -110,8 +110,12 @@ impl Shadow {
         let mut members = Vec::new();
         for folder in files.lines().filter_map(|file| file.strip_suffix("/Cargo.toml")) {
             let member = folder.replacen("examples", &self.name("examples"), 1);
-            let renamed = format!("\nname = \"{}-", self.name("release"));
             let manifest = self.root.join(&member).join("Cargo.toml");
+            // A workspace of its own cannot be a member.
+            if fs::read_to_string(&manifest)?.contains("\n[workspace]") {
+                continue;
+            }
+            let renamed = format!("\nname = \"{}-", self.name("release"));
             edit(&manifest, "\nname = \"", &renamed)?;
             fs::write(&manifest, without_harness(&fs::read_to_string(&manifest)?))?;
             members.push(member);

@@ -1,5 +1,4 @@
-//! The service of the example `axum`, started as a process of its own and spoken to over HTTP. The tests of the tower
-//! layer are here, too, because they need the same crates.
+//! The service of the example `axum`, started as a process of its own and spoken to over HTTP.
 
 #![cfg(unix)]
 
@@ -9,14 +8,13 @@ mod alerts;
 mod commits;
 #[cfg(feature = "redis-tests")]
 mod dashboard;
-#[cfg(feature = "tower-tests")]
-mod layer;
 mod metrics;
 #[cfg(feature = "postgres-tests")]
 mod postgres;
 #[cfg(feature = "redis-tests")]
 mod redis;
 mod service;
+#[cfg(feature = "otel-tests")]
 mod traces;
 #[cfg(feature = "redis-tests")]
 mod tutorial;

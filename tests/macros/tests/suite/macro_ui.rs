@@ -1,5 +1,5 @@
-//! The compiler messages for invalid uses of the macros. To update the expected messages, run with
-//! `TRYBUILD=overwrite` and review the difference.
+//! The compiler messages for invalid uses of the macros. To update the expected messages, run
+//! `TRYBUILD=overwrite cargo xtask test macros messages`, and review the difference.
 
 #[test]
 fn messages() {

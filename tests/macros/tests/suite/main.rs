@@ -14,4 +14,5 @@ mod macro_modes;
 mod macro_options;
 mod macro_pedantic;
 mod macro_returns;
+#[cfg(feature = "slow")]
 mod macro_ui;

@@ -1,7 +1,9 @@
 //! The tower layer, in servers on loopback and with real clients. The test itself plays the handler: see [`Visit`].
 
+#![cfg(unix)]
+
 mod grpc;
-pub(crate) mod manual;
+mod manual;
 mod readiness;
 mod requests;
 mod streams;

@@ -5,7 +5,7 @@ mod blocks {
     include!(concat!(env!("OUT_DIR"), "/manual.rs"));
 }
 #[allow(unreachable_pub)]
-#[path = "../../../../../tests/src/child.rs"]
+#[path = "../../../src/child.rs"]
 mod child;
 
 use std::{
@@ -44,7 +44,7 @@ use super::{
 const PUBLISH: &str = "/teamspaces/7/publish";
 const KEY: &str = "teamspace=7";
 
-/// The calls of `save`.
+/// The calls of `save`. Only one test of a process can receive them.
 static SAVES: OnceLock<mpsc::UnboundedSender<Visit<()>>> = OnceLock::new();
 
 /// The functions that the examples leave to the user.
@@ -58,11 +58,6 @@ pub(crate) mod of_the_user {
         Visit::handle(SAVES.get().expect("a test that receives").clone(), None).await;
     }
 
-    /// For the `main` of the recipe, which the tests do not run.
-    pub(crate) fn app() -> axum::Router {
-        axum::Router::new()
-    }
-
     pub(crate) async fn authenticate(request: Request, next: Next) -> Response {
         next.run(request).await
     }
@@ -74,17 +69,20 @@ async fn status_of(app: Router, path: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn the_readme_and_the_first_layer_exclude_each_other() {
+async fn the_readme_and_the_layer_exclude_each_other() {
     let lockers = Lockers::new();
     // The function keeps its lock, because its release hangs.
     lockers.faults.always(Op::Release, Fault::Hang);
     tokio::spawn(tasklock::scope(lockers.server.clone(), blocks::readme::rebuild_index("7")));
     until(async || lockers.other.inspect(KEY).await.expect("an answer").holder.is_some()).await;
 
-    let request = tokio::spawn(status_of(blocks::first_layer::app(lockers.other.clone()), PUBLISH));
+    let (sender, mut saves) = mpsc::unbounded_channel();
+    assert!(SAVES.set(sender).is_ok());
+    let request = tokio::spawn(status_of(blocks::with_layer::app(lockers.other.clone()), PUBLISH));
     until(async || lockers.other.inspect(KEY).await.expect("an answer").waiters == Some(1)).await;
     assert!(!request.is_finished());
     assert!(lockers.other.break_lock(KEY).await.expect("an answer"));
+    in_time(saves.recv()).await.expect("a call").reply(());
     assert_eq!(in_time(request).await.expect("no panic"), 200);
 }
 
@@ -110,7 +108,7 @@ fn the_handler_with_the_macro_survives_bad_clients_and_a_signal() {
         || {
             survives(|lock| {
                 tasklock::install_default(lock).expect("the first locker");
-                blocks::checklist_macro::app()
+                blocks::with_macro::app()
             });
         },
     );
@@ -118,7 +116,7 @@ fn the_handler_with_the_macro_survives_bad_clients_and_a_signal() {
 
 #[test]
 fn the_handler_with_the_layer_survives_bad_clients_and_a_signal() {
-    in_own_process(|_| {}, || survives(blocks::checklist_layer::app));
+    in_own_process(|_| {}, || survives(blocks::with_layer::app));
 }
 
 fn survives(app: impl FnOnce(Locker) -> Router) {

@@ -1,4 +1,4 @@
-//! The structure of all published crates, as ARCHITECTURE.md describes it.
+//! The structure of all published crates, as `tasklock-core/src/README.md` describes it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::documents::{root, rust_files};
+use crate::files::{root, rust_files};
 
 /// The modules of the core. Each module imports only from modules before it.
 const CORE: &str = "workers mutex ending key token replay clock stripes lease_id mode escape holder error http retry connect options \

@@ -3,14 +3,16 @@
 use std::{env, error::Error, fs, path::Path};
 
 /// The name of a module, its page, and a text that only its block has.
-const BLOCKS: [(&str, &str, &str); 6] = [
+const BLOCKS: [(&str, &str, &str); 5] = [
     ("readme", "README.md", "fn rebuild_index"),
-    ("first_layer", "docs/tower.md", "type Teamspace"),
-    ("numbers", "docs/tower.md", "fn by_layer"),
-    ("checklist_macro", "docs/production.md", "#[synchronized("),
-    ("checklist_layer", "docs/production.md", "LockLayer::"),
+    ("with_macro", "docs/http.md", "from_fn(authenticate)"),
+    ("with_layer", "docs/http.md", "type Teamspace"),
+    ("numbers", "docs/http.md", "fn by_layer"),
     ("shutdown", "docs/production.md", "with_graceful_shutdown"),
 ];
+
+/// The rest of a block stands in for the user's functions. The tests have their own.
+const STUBS: &str = "// Your own functions:";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut modules = String::new();
@@ -22,10 +24,9 @@ fn main() -> Result<(), Box<dyn Error>> {
             content.split("```rust").skip(1).filter_map(|rest| rest.split_once('\n')?.1.split("```").next());
         // The tests that need a missing block do not compile.
         let Some(code) = blocks.find(|code| code.contains(text)) else { continue };
-        // Hidden lines stand in for the user's functions. The tests have their own.
-        let shown: String = code.split_inclusive('\n').filter(|line| !line.starts_with("# ")).collect();
-        let public = shown.replace("\nasync fn ", "\npub(crate) async fn ").replace("\nfn ", "\npub(crate) fn ");
-        modules += &format!("pub(crate) mod {name} {{\nuse crate::layer::manual::of_the_user::*;\n{public}}}\n");
+        let code = code.split_once(STUBS).map_or(code, |(code, _)| code);
+        let public = code.replace("\nasync fn ", "\npub(crate) async fn ").replace("\nfn ", "\npub(crate) fn ");
+        modules += &format!("pub(crate) mod {name} {{\nuse crate::manual::of_the_user::*;\n{public}}}\n");
     }
     Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("manual.rs"), modules)?)
 }

@@ -1,10 +1,10 @@
-//! The same with the crate `tokio-cron-scheduler`. Every instance has the schedule, and one of them runs the job.
+//! A job that runs on one instance, with the crate `tokio-cron-scheduler`. Every instance has the schedule, and one of them runs the job.
 //!
 //! Start this program in two terminals, with the same `TASKLOCK_URL=socket:`. It ends by itself after some seconds.
 
 use std::{error::Error, process, time::Duration};
 
-use tasklock::{Locker, locks::Once};
+use tasklock::{locks::Once, Locker};
 use tokio::time::sleep;
 use tokio_cron_scheduler::{Job, JobScheduler};
 

@@ -1,4 +1,4 @@
-//! The same with the crate `apalis`. A job that fails is repeated by another instance, or by the layers of `apalis`.
+//! A job that runs on one instance, with the crate `apalis`. A job that fails is repeated by another instance, or by the layers of `apalis`.
 //!
 //! Start this program in two terminals, with the same `TASKLOCK_URL=socket:`. It ends by itself after some seconds.
 
@@ -11,8 +11,8 @@ use std::{
 use apalis::prelude::{BoxDynError, Data, WorkerBuilder};
 use apalis_cron::{CronScheduler, Tick};
 use cron::Schedule;
-use tasklock::{Locker, locks::Once};
-use tokio::time::{Instant, sleep_until};
+use tasklock::{locks::Once, Locker};
+use tokio::time::{sleep_until, Instant};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxDynError> {

@@ -1,0 +1,6 @@
+//! Checks of the repository's structure and documents.
+
+mod documents;
+mod files;
+mod manual;
+mod structure;

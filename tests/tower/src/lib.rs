@@ -1,0 +1,9 @@
+//! Tests of the tower layer, in a package of their own. Each block of Rust on these pages is a test, too.
+
+#[cfg(doctest)]
+#[doc = include_str!("../../../docs/http.md")]
+mod http {}
+
+#[cfg(all(doctest, unix))]
+#[doc = include_str!("../../../docs/production.md")]
+mod production {}
