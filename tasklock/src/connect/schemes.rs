@@ -29,6 +29,10 @@ pub fn is_built(store: Store) -> bool {
 }
 
 fn backend(store: Store) -> Option<Prepare> {
+    // The unit tests connect nowhere, and would otherwise compile the futures of all backends a second time.
+    if cfg!(test) {
+        return None;
+    }
     Some(match store {
         Store::Memory => |address, _| memory(address),
         #[cfg(feature = "local")]
