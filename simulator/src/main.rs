@@ -131,7 +131,7 @@ mod tests {
     /// `cargo xtask stress random` runs many more worlds.
     #[test]
     fn no_world_breaks_a_guarantee() {
-        let seeds = seeds(1_000).left();
+        let seeds = seeds(500).left();
         if let Err((seed, violation)) = run(seeds.end - seeds.start, seeds.start) {
             panic!("{}", report(seed, &violation));
         }

@@ -16,7 +16,7 @@ use crate::{
     table::{Dice, Fault, PERMIT, Table, request, seconds},
 };
 
-const SEEDS: u64 = 4;
+const SEEDS: u64 = 2;
 const STEPS: usize = 600;
 
 enum Backend {
@@ -198,5 +198,5 @@ async fn no_holders_conflict_and_no_token_falls() {
         }
         (shared, released) = (shared + world.counts.0, released + world.counts.1);
     }
-    assert!(shared >= 100 && released >= 10, "the worlds are too quiet: {shared}, {released}");
+    assert!(shared >= 50 && released >= 5, "the worlds are too quiet: {shared}, {released}");
 }

@@ -19,7 +19,7 @@ use self::{
     tasks::{Task, client},
 };
 
-const WORLDS: u64 = 300;
+const WORLDS: u64 = 150;
 /// Clients work for this time, rest until the sweep may delete the record, and work again.
 const WORK: Duration = Duration::from_secs(8);
 const REST: Duration = Duration::from_secs(3620);

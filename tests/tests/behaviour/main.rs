@@ -10,6 +10,7 @@ mod cancellation;
 mod checklist;
 mod conformance;
 mod deadlines;
+#[cfg(feature = "slow")]
 mod deadlocks;
 mod detached;
 mod events;
@@ -30,11 +31,14 @@ mod odd_backends;
 mod old_names;
 mod once;
 mod outages;
+#[cfg(feature = "slow")]
 mod overload;
 mod panics;
 mod polled;
 mod pools;
+#[cfg(feature = "slow")]
 mod programs;
+#[cfg(feature = "slow")]
 mod race;
 mod reentrant;
 mod release;
@@ -44,13 +48,16 @@ mod runtimes;
 mod schedule_year;
 #[cfg(feature = "cron")]
 mod schedules;
+#[cfg(feature = "slow")]
 mod shards;
 mod shutdown;
 mod slots;
 mod slow_stores;
 mod spans;
+#[cfg(feature = "slow")]
 mod sweep;
 mod tickets;
+#[cfg(feature = "slow")]
 mod traffic;
 mod unused_guards;
 mod values;

@@ -1,12 +1,6 @@
 //! Waiting where the store neither notifies waiters nor keeps them in order: `dynamodb:`, `file:` and the quorum.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::time::Duration;
 
 use tasklock::{
     LockError, Locker, MemoryLock, Renew, Ttl,
@@ -179,44 +173,54 @@ async fn the_pauses_begin_anew_when_the_holder_changes() {
     assert!(second.is_finished() && faults.count(Op::TryAcquire) - before >= 6);
 }
 
-/// Four processes of eight tasks each take the lock again and again, for four minutes: at a store that answers after 3 ms, and
-/// at one that answers at once, as files do.
-#[tokio::test(start_paused = true)]
-async fn processes_take_turns_for_three_requests_a_grant() {
-    for delay in [3, 0] {
-        take_turns(Duration::from_millis(delay)).await;
-    }
-}
+#[cfg(feature = "stress")]
+mod long {
+    use std::sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    };
 
-async fn take_turns(delay: Duration) {
-    let store = MemoryLock::new();
-    let mut tasks = JoinSet::new();
-    let processes = [(); 4].map(|()| {
-        let (lock, faults) = polled(&store);
-        for op in [Op::TryAcquire, Op::Release] {
-            faults.always(op, Fault::DelayReply(delay));
+    use super::*;
+
+    /// Four processes of eight tasks each take the lock again and again, for four minutes: at a store that answers after 3 ms, and
+    /// at one that answers at once, as files do.
+    #[tokio::test(start_paused = true)]
+    async fn processes_take_turns_for_three_requests_a_grant() {
+        for delay in [3, 0] {
+            take_turns(Duration::from_millis(delay)).await;
         }
-        let grants = Arc::new(AtomicUsize::new(0));
-        for _ in 0..8 {
-            let (lock, grants) = (lock.clone(), grants.clone());
-            tasks.spawn(async move {
-                loop {
-                    let guard = lock.acquire("job").await.unwrap();
-                    grants.fetch_add(1, Ordering::Relaxed);
-                    sleep(Duration::from_millis(10)).await;
-                    guard.release().await.unwrap();
-                }
-            });
-        }
-        (grants, faults)
-    });
-    sleep(Duration::from_secs(240)).await;
-    let grants = processes.each_ref().map(|(grants, _)| grants.load(Ordering::Relaxed));
-    let (fewest, most) = (grants.iter().min().unwrap(), grants.iter().max().unwrap());
-    // A wait sends nothing to a store that does not notify waiters.
-    let sent = |faults: &Faults| faults.count(Op::TryAcquire) + faults.count(Op::Release);
-    let requests: usize = processes.iter().map(|(_, faults)| sent(faults)).sum();
-    let per_grant = requests as f64 / grants.iter().sum::<usize>() as f64;
-    assert!(per_grant <= 3.0, "{per_grant}");
-    assert!(fewest * 3 >= *most, "{grants:?}");
+    }
+
+    async fn take_turns(delay: Duration) {
+        let store = MemoryLock::new();
+        let mut tasks = JoinSet::new();
+        let processes = [(); 4].map(|()| {
+            let (lock, faults) = polled(&store);
+            for op in [Op::TryAcquire, Op::Release] {
+                faults.always(op, Fault::DelayReply(delay));
+            }
+            let grants = Arc::new(AtomicUsize::new(0));
+            for _ in 0..8 {
+                let (lock, grants) = (lock.clone(), grants.clone());
+                tasks.spawn(async move {
+                    loop {
+                        let guard = lock.acquire("job").await.unwrap();
+                        grants.fetch_add(1, Ordering::Relaxed);
+                        sleep(Duration::from_millis(10)).await;
+                        guard.release().await.unwrap();
+                    }
+                });
+            }
+            (grants, faults)
+        });
+        sleep(Duration::from_secs(240)).await;
+        let grants = processes.each_ref().map(|(grants, _)| grants.load(Ordering::Relaxed));
+        let (fewest, most) = (grants.iter().min().unwrap(), grants.iter().max().unwrap());
+        // A wait sends nothing to a store that does not notify waiters.
+        let sent = |faults: &Faults| faults.count(Op::TryAcquire) + faults.count(Op::Release);
+        let requests: usize = processes.iter().map(|(_, faults)| sent(faults)).sum();
+        let per_grant = requests as f64 / grants.iter().sum::<usize>() as f64;
+        assert!(per_grant <= 3.0, "{per_grant}");
+        assert!(fewest * 3 >= *most, "{grants:?}");
+    }
 }

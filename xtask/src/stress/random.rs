@@ -39,9 +39,9 @@ const PROGRAMS: [Program; 4] = [
             "traffic::during_faults",
         ],
     },
-    Program { name: "groups", scale: 4, tests: &["random::", "short_processes::"] },
-    Program { name: "tasklock_record", scale: 2, tests: &["tests::simulation::"] },
-    Program { name: SIMULATOR, scale: 50, tests: &["tests::no_world"] },
+    Program { name: "groups", scale: 8, tests: &["random::", "short_processes::"] },
+    Program { name: "tasklock_record", scale: 4, tests: &["tests::simulation::"] },
+    Program { name: SIMULATOR, scale: 100, tests: &["tests::no_world"] },
 ];
 
 pub(super) fn run(filters: &[String]) -> Result<(), Failure> {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::network::{KEY, SECOND, chance, up_to};
 use crate::{RecordLock, RecordOptions, tests::store::Memory};
 
-const WORLDS: u64 = 40;
+const WORLDS: u64 = 20;
 const MINUTE: Duration = Duration::from_secs(60);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 

@@ -24,57 +24,6 @@ fn wait(lock: &Locker) -> JoinHandle<Guard> {
     tokio::spawn(async move { lock.acquire().await.unwrap() })
 }
 
-/// The stages share one test, because a scheduler takes seconds to start.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tasklock_and_a_scheduler_lead_in_turn() {
-    let server = Kubernetes::shared().await;
-    let namespace = server.namespace().await;
-    let url = format!("{}&exact_names={NAME}&clock_margin=0s", server.url_for(&namespace, ADMIN));
-    let lock = tasklock::connect(&url).await.unwrap();
-    let spec = async || server.lease(&namespace, NAME).await.unwrap()["spec"].take();
-    let is_theirs = |spec: &Value| spec["leaseDurationSeconds"] == THEIRS.as_secs() && spec["holderIdentity"] != "";
-
-    // The scheduler follows for longer than our Lease's duration. A lease that a busy machine loses would let it lead.
-    let first = soon("an acquisition", wait(&lock)).await.unwrap();
-    let ours = spec().await["holderIdentity"].take();
-    let scheduler = server.scheduler(&namespace, NAME, THEIRS);
-    eventually("the scheduler competes", async || scheduler.log().to_lowercase().contains("attempting to acquire"))
-        .await;
-    let since = Instant::now();
-    while since.elapsed() < TTL + Duration::from_secs(2) {
-        let holder = spec().await["holderIdentity"].take();
-        assert!(holder == ours || !first.is_held(), "{holder} leads beside tasklock");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-
-    // It takes over after our release. Our waiter follows for longer than its lease, and does not disturb it.
-    let token = first.fencing_token();
-    let _ = first.release().await;
-    eventually("the scheduler leads", async || is_theirs(&spec().await)).await;
-    let theirs = spec().await;
-    let holder = lock.inspect(NAME).await.unwrap().holder.unwrap();
-    assert_eq!(holder.owner.name(), theirs["holderIdentity"]);
-    let waiter = wait(&lock);
-    eventually("tasklock waits", async || lock.inspect(NAME).await.unwrap().waiters == Some(1)).await;
-    let since = Instant::now();
-    eventually("the scheduler's lease would have expired", async || since.elapsed() > THEIRS + Duration::from_secs(1))
-        .await;
-    let renewed = spec().await;
-    assert!(!waiter.is_finished() && renewed["renewTime"] != theirs["renewTime"], "{}", scheduler.log());
-    for field in ["holderIdentity", "acquireTime", "leaseTransitions"] {
-        assert_eq!(renewed[field], theirs[field]);
-    }
-
-    // The waiter replaces the killed scheduler, but not before its lease is over.
-    let before_renewal = Instant::now();
-    let last = spec().await;
-    eventually("a renewal", async || spec().await["renewTime"] != last["renewTime"]).await;
-    scheduler.kill();
-    let second = soon("tasklock leads", waiter).await.unwrap();
-    assert!(before_renewal.elapsed() >= THEIRS && second.fencing_token() > token);
-    second.release().await.unwrap();
-}
-
 /// The record of the dead holder stays in the Lease while the scheduler leads, and must not count afterwards.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scheduler_replaces_a_dead_holder_and_releases() {
@@ -104,4 +53,61 @@ async fn a_scheduler_replaces_a_dead_holder_and_releases() {
         assert!(lock.break_lock(NAME).await.unwrap());
     }
     assert!(soon("tasklock leads", waiter).await.unwrap().fencing_token().get() > token);
+}
+
+mod long {
+    use super::*;
+
+    /// The stages share one test, because a scheduler takes seconds to start.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn tasklock_and_a_scheduler_lead_in_turn() {
+        let server = Kubernetes::shared().await;
+        let namespace = server.namespace().await;
+        let url = format!("{}&exact_names={NAME}&clock_margin=0s", server.url_for(&namespace, ADMIN));
+        let lock = tasklock::connect(&url).await.unwrap();
+        let spec = async || server.lease(&namespace, NAME).await.unwrap()["spec"].take();
+        let is_theirs = |spec: &Value| spec["leaseDurationSeconds"] == THEIRS.as_secs() && spec["holderIdentity"] != "";
+
+        // The scheduler follows for longer than our Lease's duration. A lease that a busy machine loses would let it lead.
+        let first = soon("an acquisition", wait(&lock)).await.unwrap();
+        let ours = spec().await["holderIdentity"].take();
+        let scheduler = server.scheduler(&namespace, NAME, THEIRS);
+        eventually("the scheduler competes", async || scheduler.log().to_lowercase().contains("attempting to acquire"))
+            .await;
+        let since = Instant::now();
+        while since.elapsed() < TTL + Duration::from_secs(2) {
+            let holder = spec().await["holderIdentity"].take();
+            assert!(holder == ours || !first.is_held(), "{holder} leads beside tasklock");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        // It takes over after our release. Our waiter follows for longer than its lease, and does not disturb it.
+        let token = first.fencing_token();
+        let _ = first.release().await;
+        eventually("the scheduler leads", async || is_theirs(&spec().await)).await;
+        let theirs = spec().await;
+        let holder = lock.inspect(NAME).await.unwrap().holder.unwrap();
+        assert_eq!(holder.owner.name(), theirs["holderIdentity"]);
+        let waiter = wait(&lock);
+        eventually("tasklock waits", async || lock.inspect(NAME).await.unwrap().waiters == Some(1)).await;
+        let since = Instant::now();
+        eventually("the scheduler's lease would have expired", async || {
+            since.elapsed() > THEIRS + Duration::from_secs(1)
+        })
+        .await;
+        let renewed = spec().await;
+        assert!(!waiter.is_finished() && renewed["renewTime"] != theirs["renewTime"], "{}", scheduler.log());
+        for field in ["holderIdentity", "acquireTime", "leaseTransitions"] {
+            assert_eq!(renewed[field], theirs[field]);
+        }
+
+        // The waiter replaces the killed scheduler, but not before its lease is over.
+        let before_renewal = Instant::now();
+        let last = spec().await;
+        eventually("a renewal", async || spec().await["renewTime"] != last["renewTime"]).await;
+        scheduler.kill();
+        let second = soon("tasklock leads", waiter).await.unwrap();
+        assert!(before_renewal.elapsed() >= THEIRS && second.fencing_token() > token);
+        second.release().await.unwrap();
+    }
 }

@@ -33,123 +33,6 @@ fn strict_broker() -> &'static Broker {
     STRICT.get_or_init(|| Broker::start(Settings { rabbit, ..Settings::default() }))
 }
 
-/// An operator closes the connection of a holder. The holder learns of the loss, and the waiter gets the lock with a
-/// higher fencing token.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_closed_by_an_operator() {
-    let (broker, key) = (Broker::shared().await, name("closed"));
-    broker.control(&["add_user", "doomed", "p"]).await;
-    broker.control(&["set_permissions", "doomed", ".*", ".*", ".*"]).await;
-    let (here, there) = (locker(&broker.url().replace("//", "//doomed:p@")).await, locker(&broker.url()).await);
-    let held = here.acquire(&key).await.unwrap();
-    let waiter = tokio::spawn({
-        let (there, key) = (there.clone(), key.clone());
-        async move { there.acquire(&key).await }
-    });
-    let connections = broker.control(&["list_connections", "pid", "user", "--no-table-headers"]).await;
-    let doomed = connections.lines().filter_map(|line| line.strip_suffix("\tdoomed")).collect::<Vec<_>>();
-    assert_eq!(doomed.len(), 1, "{connections}");
-    broker.control(&["close_connection", doomed[0], "for the test"]).await;
-    assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
-    assert!(!held.is_held());
-    let next = soon("the next holder", waiter).await.unwrap().unwrap();
-    assert!(next.fencing_token() > held.fencing_token());
-    assert_eq!(held.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
-    assert!(next.is_held(), "the release of the former holder ended the next lease");
-    assert!(here.try_acquire(&key).await.unwrap().is_none());
-    next.release().await.unwrap();
-    drop(soon("a new connection", here.acquire(&key)).await.unwrap());
-}
-
-/// An operator closes all connections. Every holder learns of the loss, and the waiter still gets its lock.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_connections_closed_by_an_operator() {
-    let broker = Broker::shared().await;
-    broker.control(&["add_vhost", "closed"]).await;
-    broker.control(&["set_permissions", "-p", "closed", "guest", ".*", ".*", ".*"]).await;
-    let url = format!("{}/closed", broker.url());
-    let (here, there, key) = (locker(&url).await, locker(&url).await, name("closed"));
-    let mut held = vec![here.acquire(&key).await.unwrap()];
-    for _ in 0..10 {
-        held.push(here.acquire(name("closed")).await.unwrap());
-    }
-    let waiter = tokio::spawn({
-        let (there, key) = (there.clone(), key.clone());
-        // The broker may grant the lock on a connection that it closes next. So the guard is dropped at once.
-        async move { there.acquire(&key).await.map(drop) }
-    });
-    broker.control(&["close_all_connections", "-p", "closed", "for the test"]).await;
-    for guard in held {
-        assert_eq!(soon("the loss", guard.lost()).await, LossReason::SessionClosed);
-    }
-    soon("the waiter", waiter).await.unwrap().unwrap();
-    drop(soon("a new connection", here.acquire(&key)).await.unwrap());
-}
-
-/// The lock messages survive a kill of the broker, and fencing tokens still rise.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn lock_messages_survive_a_kill_of_the_broker() {
-    let broker = Broker::start(Settings::default());
-    let lock = builder(&broker.url()).await.patience(Duration::from_secs(120)).build().unwrap();
-    let (key, idle) = (name("restarted"), name("idle"));
-    for name in [&key, &idle] {
-        lock.acquire(name).await.unwrap().release().await.unwrap();
-    }
-    // A broker that is killed right after it has created a queue may lose that queue. So the broker first shuts down in
-    // good order once.
-    broker.stop();
-    broker.restart();
-    let idle_token = soon("the lock", lock.acquire(&idle)).await.unwrap().fencing_token();
-    let held = lock.acquire(&key).await.unwrap();
-    until_quiet(&lock).await;
-    broker.kill();
-    assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
-    let token = held.fencing_token();
-    drop(held);
-    let error = tasklock::connect(broker.url()).await.unwrap_err();
-    assert!(error.is_retryable() && !error.is_contended(), "{error}");
-    let waiter = tokio::spawn({
-        let (lock, key) = (lock.clone(), key.clone());
-        async move { lock.acquire(&key).await }
-    });
-    broker.restart();
-    assert!(soon("the lock", waiter).await.unwrap().unwrap().fencing_token() > token);
-    assert!(soon("the lock of the other connection", lock.acquire(&idle)).await.unwrap().fencing_token() > idle_token);
-    // The difference is small, so this is still the old lock message with its old base.
-    assert!(lock.acquire(&idle).await.unwrap().fencing_token().get() - idle_token.get() < 10);
-}
-
-/// A holder restarts the broker's consumer timeout after each `recheck`. If that is too late, the holder learns of the loss, and
-/// the log names the settings to change.
-#[tokio::test]
-async fn a_lease_outlives_a_consumer_timeout_above_recheck() {
-    let broker = strict_broker();
-    let (log, _gathering) = logged();
-    let often = format!("{}?recheck=1s", broker.url());
-    let (leader, rival, seldom) = (locker(&often).await, locker(&often).await, locker(&broker.url()).await);
-    let (kept_key, lost_key) = (name("kept"), name("lost"));
-    let kept = leader.acquire(&kept_key).await.unwrap();
-    let waiter = tokio::spawn({
-        let rival = rival.clone();
-        async move { rival.acquire(kept_key).await }
-    });
-    // The leader's first delivery is now more than a tick of the broker older than the next one.
-    eventually("a waiter", async || broker.consumers("kept").await == 2).await;
-    let lost = seldom.acquire(&lost_key).await.unwrap();
-    assert_eq!(soon("the loss", lost.lost()).await, LossReason::SessionClosed);
-    let said = log.lines().join("\n");
-    assert!(said.contains("consumer_timeout") && said.contains("recheck"), "{said}");
-    assert!(soon("the next holder", rival.acquire(&lost_key)).await.unwrap().fencing_token() > lost.fencing_token());
-    // The timeout closes only that channel. The connection still works.
-    drop(soon("another", seldom.acquire(name("another"))).await.unwrap());
-
-    let token = kept.fencing_token();
-    kept.extend(Duration::from_secs(20)).await.unwrap();
-    assert!(!waiter.is_finished(), "two holders");
-    assert_eq!(kept.release().await.unwrap(), ReleaseOutcome::Released);
-    assert!(soon("the waiter", waiter).await.unwrap().unwrap().fencing_token() > token);
-}
-
 /// The broker does not answer. The holder ends its lease by its own clock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_holder_ends_its_lease_if_the_broker_does_not_answer() {
@@ -274,30 +157,6 @@ async fn a_renewal_reports_the_end_of_the_session() {
     assert_eq!(reasons, [LossReason::SessionClosed; 50]);
 }
 
-/// A user who may not publish cannot use a new name, and `doctor` says so. The locks that this user holds stay.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_refused_publication_loses_no_other_lock() {
-    let broker = Broker::shared().await;
-    let (other, known) = (locker(&broker.url()).await, [name("known"), name("known")]);
-    for key in &known {
-        other.acquire(key).await.unwrap().release().await.unwrap();
-    }
-    broker.control(&["add_user", "mute", "p"]).await;
-    broker.control(&["set_permissions", "mute", ".*", "", ".*"]).await;
-    let lock = locker(&broker.url().replace("//", "//mute:p@")).await;
-    let held = lock.acquire(&known[0]).await.unwrap();
-    let error = lock.acquire(name("new")).await.unwrap_err();
-    assert!(error.to_string().contains("ACCESS_REFUSED") && !error.is_retryable(), "{error}");
-    // This user cannot replace an old lock message either.
-    for _ in 0..140 {
-        lock.acquire(&known[1]).await.unwrap().release().await.unwrap();
-    }
-    let advice = lock.advice().await.unwrap();
-    assert!(matches!(&advice[..], [only] if only.change.contains("set_permissions")), "{advice:?}");
-    assert_eq!(other.advice().await.unwrap(), []);
-    held.extend(Duration::from_secs(20)).await.unwrap();
-}
-
 /// The queue of a held lock is deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_queue_ends_the_lease() {
@@ -395,32 +254,181 @@ async fn strong_fencing_is_refused() {
     assert!(builder(&url).await.demand(Demand::new().fencing(Fencing::Weak).fair().notifies()).build().is_ok());
 }
 
-/// The broker removes idle queues. The queue of a held lock stays.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn idle_queues_are_removed() {
-    let broker = Broker::shared().await;
-    // This policy overrides the ten minutes that tasklock sets for each queue, because the shorter time counts.
-    broker.control(&["set_policy", "soon", "expiring", r#"{"expires":1000}"#, "--apply-to", "queues"]).await;
-    let (lock, other) = (locker(&broker.url()).await, locker(&broker.url()).await);
-    let (held_key, mark) = (name("expiring-held"), name("expiring-idle"));
-    let held = lock.acquire(&held_key).await.unwrap();
-    let waiter = tokio::spawn({
-        let (other, key) = (other.clone(), held_key.clone());
-        async move { other.acquire(&key).await }
-    });
-    let mut last = Vec::new();
-    for n in 0..10 {
-        let guard = lock.acquire(format!("{n}.{mark}")).await.unwrap();
-        last.push(guard.fencing_token());
-        guard.release().await.unwrap();
+mod long {
+    use super::*;
+
+    /// An operator closes the connection of a holder. The holder learns of the loss, and the waiter gets the lock with a
+    /// higher fencing token.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_connection_closed_by_an_operator() {
+        let (broker, key) = (Broker::shared().await, name("closed"));
+        broker.control(&["add_user", "doomed", "p"]).await;
+        broker.control(&["set_permissions", "doomed", ".*", ".*", ".*"]).await;
+        let (here, there) = (locker(&broker.url().replace("//", "//doomed:p@")).await, locker(&broker.url()).await);
+        let held = here.acquire(&key).await.unwrap();
+        let waiter = tokio::spawn({
+            let (there, key) = (there.clone(), key.clone());
+            async move { there.acquire(&key).await }
+        });
+        let connections = broker.control(&["list_connections", "pid", "user", "--no-table-headers"]).await;
+        let doomed = connections.lines().filter_map(|line| line.strip_suffix("\tdoomed")).collect::<Vec<_>>();
+        assert_eq!(doomed.len(), 1, "{connections}");
+        broker.control(&["close_connection", doomed[0], "for the test"]).await;
+        assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
+        assert!(!held.is_held());
+        let next = soon("the next holder", waiter).await.unwrap().unwrap();
+        assert!(next.fencing_token() > held.fencing_token());
+        assert_eq!(held.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
+        assert!(next.is_held(), "the release of the former holder ended the next lease");
+        assert!(here.try_acquire(&key).await.unwrap().is_none());
+        next.release().await.unwrap();
+        drop(soon("a new connection", here.acquire(&key)).await.unwrap());
     }
-    eventually("all idle queues are removed", async || broker.queues(&mark).await.is_empty()).await;
-    assert!(held.is_held() && broker.queues(&held_key).await.len() == 1, "the queue of a held lock was removed");
-    // A key that is used again gets a new queue, and a higher fencing token.
-    for (n, before) in last.iter().enumerate() {
-        assert!(lock.acquire(format!("{n}.{mark}")).await.unwrap().fencing_token() > *before);
+
+    /// An operator closes all connections. Every holder learns of the loss, and the waiter still gets its lock.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn all_connections_closed_by_an_operator() {
+        let broker = Broker::shared().await;
+        broker.control(&["add_vhost", "closed"]).await;
+        broker.control(&["set_permissions", "-p", "closed", "guest", ".*", ".*", ".*"]).await;
+        let url = format!("{}/closed", broker.url());
+        let (here, there, key) = (locker(&url).await, locker(&url).await, name("closed"));
+        let mut held = vec![here.acquire(&key).await.unwrap()];
+        for _ in 0..10 {
+            held.push(here.acquire(name("closed")).await.unwrap());
+        }
+        let waiter = tokio::spawn({
+            let (there, key) = (there.clone(), key.clone());
+            // The broker may grant the lock on a connection that it closes next. So the guard is dropped at once.
+            async move { there.acquire(&key).await.map(drop) }
+        });
+        broker.control(&["close_all_connections", "-p", "closed", "for the test"]).await;
+        for guard in held {
+            assert_eq!(soon("the loss", guard.lost()).await, LossReason::SessionClosed);
+        }
+        soon("the waiter", waiter).await.unwrap().unwrap();
+        drop(soon("a new connection", here.acquire(&key)).await.unwrap());
     }
-    let token = held.fencing_token();
-    held.release().await.unwrap();
-    assert!(soon("the waiter", waiter).await.unwrap().unwrap().fencing_token() > token);
+
+    /// The lock messages survive a kill of the broker, and fencing tokens still rise.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn lock_messages_survive_a_kill_of_the_broker() {
+        let broker = Broker::start(Settings::default());
+        let lock = builder(&broker.url()).await.patience(Duration::from_secs(120)).build().unwrap();
+        let (key, idle) = (name("restarted"), name("idle"));
+        for name in [&key, &idle] {
+            lock.acquire(name).await.unwrap().release().await.unwrap();
+        }
+        // A broker that is killed right after it has created a queue may lose that queue. So the broker first shuts down in
+        // good order once.
+        broker.stop();
+        broker.restart();
+        let idle_token = soon("the lock", lock.acquire(&idle)).await.unwrap().fencing_token();
+        let held = lock.acquire(&key).await.unwrap();
+        until_quiet(&lock).await;
+        broker.kill();
+        assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
+        let token = held.fencing_token();
+        drop(held);
+        let error = tasklock::connect(broker.url()).await.unwrap_err();
+        assert!(error.is_retryable() && !error.is_contended(), "{error}");
+        let waiter = tokio::spawn({
+            let (lock, key) = (lock.clone(), key.clone());
+            async move { lock.acquire(&key).await }
+        });
+        broker.restart();
+        assert!(soon("the lock", waiter).await.unwrap().unwrap().fencing_token() > token);
+        assert!(
+            soon("the lock of the other connection", lock.acquire(&idle)).await.unwrap().fencing_token() > idle_token
+        );
+        // The difference is small, so this is still the old lock message with its old base.
+        assert!(lock.acquire(&idle).await.unwrap().fencing_token().get() - idle_token.get() < 10);
+    }
+
+    /// A holder restarts the broker's consumer timeout after each `recheck`. If that is too late, the holder learns of the loss, and
+    /// the log names the settings to change.
+    #[tokio::test]
+    async fn a_lease_outlives_a_consumer_timeout_above_recheck() {
+        let broker = strict_broker();
+        let (log, _gathering) = logged();
+        let often = format!("{}?recheck=1s", broker.url());
+        let (leader, rival, seldom) = (locker(&often).await, locker(&often).await, locker(&broker.url()).await);
+        let (kept_key, lost_key) = (name("kept"), name("lost"));
+        let kept = leader.acquire(&kept_key).await.unwrap();
+        let waiter = tokio::spawn({
+            let rival = rival.clone();
+            async move { rival.acquire(kept_key).await }
+        });
+        // The leader's first delivery is now more than a tick of the broker older than the next one.
+        eventually("a waiter", async || broker.consumers("kept").await == 2).await;
+        let lost = seldom.acquire(&lost_key).await.unwrap();
+        assert_eq!(soon("the loss", lost.lost()).await, LossReason::SessionClosed);
+        let said = log.lines().join("\n");
+        assert!(said.contains("consumer_timeout") && said.contains("recheck"), "{said}");
+        assert!(
+            soon("the next holder", rival.acquire(&lost_key)).await.unwrap().fencing_token() > lost.fencing_token()
+        );
+        // The timeout closes only that channel. The connection still works.
+        drop(soon("another", seldom.acquire(name("another"))).await.unwrap());
+
+        let token = kept.fencing_token();
+        kept.extend(Duration::from_secs(20)).await.unwrap();
+        assert!(!waiter.is_finished(), "two holders");
+        assert_eq!(kept.release().await.unwrap(), ReleaseOutcome::Released);
+        assert!(soon("the waiter", waiter).await.unwrap().unwrap().fencing_token() > token);
+    }
+
+    /// A user who may not publish cannot use a new name, and `doctor` says so. The locks that this user holds stay.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_refused_publication_loses_no_other_lock() {
+        let broker = Broker::shared().await;
+        let (other, known) = (locker(&broker.url()).await, [name("known"), name("known")]);
+        for key in &known {
+            other.acquire(key).await.unwrap().release().await.unwrap();
+        }
+        broker.control(&["add_user", "mute", "p"]).await;
+        broker.control(&["set_permissions", "mute", ".*", "", ".*"]).await;
+        let lock = locker(&broker.url().replace("//", "//mute:p@")).await;
+        let held = lock.acquire(&known[0]).await.unwrap();
+        let error = lock.acquire(name("new")).await.unwrap_err();
+        assert!(error.to_string().contains("ACCESS_REFUSED") && !error.is_retryable(), "{error}");
+        // This user cannot replace an old lock message either.
+        for _ in 0..140 {
+            lock.acquire(&known[1]).await.unwrap().release().await.unwrap();
+        }
+        let advice = lock.advice().await.unwrap();
+        assert!(matches!(&advice[..], [only] if only.change.contains("set_permissions")), "{advice:?}");
+        assert_eq!(other.advice().await.unwrap(), []);
+        held.extend(Duration::from_secs(20)).await.unwrap();
+    }
+
+    /// The broker removes idle queues. The queue of a held lock stays.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn idle_queues_are_removed() {
+        let broker = Broker::shared().await;
+        // This policy overrides the ten minutes that tasklock sets for each queue, because the shorter time counts.
+        broker.control(&["set_policy", "soon", "expiring", r#"{"expires":1000}"#, "--apply-to", "queues"]).await;
+        let (lock, other) = (locker(&broker.url()).await, locker(&broker.url()).await);
+        let (held_key, mark) = (name("expiring-held"), name("expiring-idle"));
+        let held = lock.acquire(&held_key).await.unwrap();
+        let waiter = tokio::spawn({
+            let (other, key) = (other.clone(), held_key.clone());
+            async move { other.acquire(&key).await }
+        });
+        let mut last = Vec::new();
+        for n in 0..10 {
+            let guard = lock.acquire(format!("{n}.{mark}")).await.unwrap();
+            last.push(guard.fencing_token());
+            guard.release().await.unwrap();
+        }
+        eventually("all idle queues are removed", async || broker.queues(&mark).await.is_empty()).await;
+        assert!(held.is_held() && broker.queues(&held_key).await.len() == 1, "the queue of a held lock was removed");
+        // A key that is used again gets a new queue, and a higher fencing token.
+        for (n, before) in last.iter().enumerate() {
+            assert!(lock.acquire(format!("{n}.{mark}")).await.unwrap().fencing_token() > *before);
+        }
+        let token = held.fencing_token();
+        held.release().await.unwrap();
+        assert!(soon("the waiter", waiter).await.unwrap().unwrap().fencing_token() > token);
+    }
 }

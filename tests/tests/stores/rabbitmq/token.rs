@@ -186,25 +186,6 @@ async fn waiters_notice_a_missing_lock_message() {
         .await;
 }
 
-/// A waiter notices a missing lock message after one `recheck`.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_missing_lock_message_is_noticed_after_one_recheck() {
-    const RECHECK: Duration = Duration::from_secs(5);
-    let url = Broker::shared().await.url();
-    let (lock, raw, key) = (locker(&format!("{url}?recheck=5s")).await, Raw::connect(&url).await, name("missing"));
-    lock.acquire(&key).await.unwrap().release().await.unwrap();
-    let taken = raw.take_token(&key).await;
-    let waiter = tokio::spawn({
-        let key = key.clone();
-        async move { lock.acquire(&key).await.map(drop) }
-    });
-    eventually("the waiter is in the queue", async || Broker::shared().await.consumers(&key).await == 2).await;
-    taken.destroy().await;
-    let started = Instant::now();
-    soon("the lock", waiter).await.unwrap().unwrap();
-    assert!(started.elapsed() < RECHECK * 2, "{:?}", started.elapsed());
-}
-
 /// A message of another program is no lock message, and does not block the lock.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_of_other_programs_are_dropped() {
@@ -243,4 +224,27 @@ async fn long_keys_name_different_locks() {
     let _one = here.acquire(&one).await.unwrap();
     let _other = there.acquire(&other).await.unwrap();
     assert!(there.try_acquire(&one).await.unwrap().is_none());
+}
+
+mod long {
+    use super::*;
+
+    /// A waiter notices a missing lock message after one `recheck`.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_missing_lock_message_is_noticed_after_one_recheck() {
+        const RECHECK: Duration = Duration::from_secs(5);
+        let url = Broker::shared().await.url();
+        let (lock, raw, key) = (locker(&format!("{url}?recheck=5s")).await, Raw::connect(&url).await, name("missing"));
+        lock.acquire(&key).await.unwrap().release().await.unwrap();
+        let taken = raw.take_token(&key).await;
+        let waiter = tokio::spawn({
+            let key = key.clone();
+            async move { lock.acquire(&key).await.map(drop) }
+        });
+        eventually("the waiter is in the queue", async || Broker::shared().await.consumers(&key).await == 2).await;
+        taken.destroy().await;
+        let started = Instant::now();
+        soon("the lock", waiter).await.unwrap().unwrap();
+        assert!(started.elapsed() < RECHECK * 2, "{:?}", started.elapsed());
+    }
 }
