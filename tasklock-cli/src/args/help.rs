@@ -68,5 +68,5 @@ pub(super) fn built_stores() -> String {
     let mut schemes: Vec<_> = Scheme::all().filter(|it| it.store != Store::Memory && is_built(it.store)).collect();
     schemes.dedup_by_key(|scheme| scheme.store);
     let names: Vec<_> = schemes.iter().map(|scheme| scheme.name).collect();
-    format!("Stores in this build, by the scheme of their address:\n  {}", names.join(", "))
+    format!("Stores in this build:\n  {}", names.join(", "))
 }
