@@ -127,6 +127,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
+          rust-version: ${{ env.RUSTUP_TOOLCHAIN }}
           arguments: --all-features
           command: check advisories bans licenses sources
 
