@@ -17,7 +17,7 @@ distributed lock around any program
  cron job on only one of them. The locks are in files, Redis, PostgreSQL, MySQL,
  etcd, Kubernetes, S3, DynamoDB or RabbitMQ.";
 const COPYRIGHT: &str = "\
-Copyright The tasklock contributors
+Copyright 2026 The tasklock contributors
 
 You may use tasklock under the MIT licence, in LICENSE-MIT of this folder, or
 under the Apache License 2.0, in /usr/share/common-licenses/Apache-2.0.
@@ -64,10 +64,14 @@ fn follow_debian(share: &Path) -> Result<(), Failure> {
     fs::write(documents.join("copyright"), COPYRIGHT)?;
     let date = cargo::output(Command::new("date").args(["--rfc-email", "--utc"]))?;
     let entry = format!(
-        "tasklock ({VERSION}-1) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- {MAINTAINER} <>  {date}"
+        "tasklock ({VERSION}-1) unstable; urgency=medium\n\n  * See changelog.gz.\n\n -- {MAINTAINER} <>  {date}"
     );
     fs::write(documents.join("changelog.Debian"), entry)?;
-    cargo::run(Command::new("gzip").args(["--best", "--no-name", "changelog.Debian"]).current_dir(documents))
+    // The manual links to the original.
+    fs::copy(documents.join("CHANGELOG.md"), documents.join("changelog"))?;
+    cargo::run(
+        Command::new("gzip").args(["--best", "--no-name", "changelog", "changelog.Debian"]).current_dir(documents),
+    )
 }
 
 /// Returns the packages that the program needs, such as its version of glibc.

@@ -24,8 +24,9 @@ const INSTALLED: [&str; 8] = [
     "share/fish/vendor_completions.d/tasklock.fish",
     "share/man/man1/tasklock.1.gz",
 ];
-/// What lintian finds because the project has no mail address.
-const ACCEPTED_TAGS: [&str; 1] = ["malformed-contact"];
+/// What lintian finds because the project has neither a mail address nor an entry in Debian's bug tracker.
+const ACCEPTED_TAGS: [&str; 3] =
+    ["bogus-mail-host-in-debian-changelog", "initial-upload-closes-no-bugs", "malformed-contact"];
 
 pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     if !programs::is_root() {
