@@ -95,6 +95,11 @@ impl Shadow {
     fn add_release(&self, release: &Release) -> Result<(), Failure> {
         let folder = self.root.join(self.name("release"));
         release.unpack(&folder)?;
+        let lock = self.root.join("Cargo.lock");
+        fs::write(
+            &lock,
+            with_missing_crates(&fs::read_to_string(&lock)?, &fs::read_to_string(folder.join("Cargo.lock"))?),
+        )?;
         let manifest = folder.join("Cargo.toml");
         fs::write(
             &manifest,
@@ -118,6 +123,11 @@ impl Shadow {
             let renamed = format!("\nname = \"{}-", self.name("release"));
             edit(&manifest, "\nname = \"", &renamed)?;
             fs::write(&manifest, without_harness(&fs::read_to_string(&manifest)?))?;
+            // A build script copies pages of the release's manual for its tests. No example needs it.
+            let script = manifest.with_file_name("build.rs");
+            if script.exists() {
+                fs::remove_file(script)?;
+            }
             members.push(member);
         }
         if members.is_empty() { Err(format!("the release {} has no examples", self.hash).into()) } else { Ok(members) }
@@ -217,6 +227,18 @@ fn with_version(manifest: &str, version: &str) -> String {
     manifest.lines().map(line).collect()
 }
 
+/// Adds the crates that only the `released` lock file has. Otherwise cargo would take their newest versions, which may not build.
+fn with_missing_crates(present: &str, released: &str) -> String {
+    const ENTRY: &str = "\n[[package]]\n";
+    let is_missing = |entry: &&str| {
+        let name = entry.lines().next().unwrap_or_default();
+        entry.contains("\nsource = ") && !present.contains(&format!("\n{name}\n"))
+    };
+    let mut entries = vec![present];
+    entries.extend(released.split(ENTRY).skip(1).filter(is_missing));
+    entries.join(ENTRY)
+}
+
 fn section<'a>(manifest: &'a str, name: &str) -> Option<&'a str> {
     manifest.split_once(&format!("\n[{name}]\n"))?.1.split("\n[").next()
 }
@@ -248,6 +270,15 @@ mod tests {
         for released in [manifest("0.1.0"), pinned] {
             assert_eq!(with_version(&released, "0.0.0-old"), manifest("0.0.0-old"));
         }
+    }
+
+    #[test]
+    fn only_crates_that_we_lack_come_from_the_lock_file_of_the_release() {
+        let entry =
+            |name, version| format!("\n[[package]]\nname = \"{name}\"\nversion = \"{version}\"\nsource = \"x\"\n");
+        let present = entry("tokio", 2);
+        let released = entry("apalis", 1) + &entry("tokio", 1) + "\n[[package]]\nname = \"ours\"\n";
+        assert_eq!(with_missing_crates(&present, &released), present.clone() + &entry("apalis", 1));
     }
 
     #[test]
