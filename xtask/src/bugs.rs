@@ -119,6 +119,12 @@ fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
+    // A test that hangs on a bug would otherwise stop the whole run.
+    fs::create_dir_all(copy.join(".cargo"))?;
+    fs::write(
+        copy.join(".cargo/config.toml"),
+        "[target.'cfg(unix)']\nrunner = 'timeout --foreground --verbose 900'\n",
+    )?;
     fs::copy(workspace().join("Cargo.lock"), copy.join("Cargo.lock"))?;
     for entry in fs::read_dir(workspace())? {
         let name = entry?.file_name().to_string_lossy().into_owned();

@@ -338,7 +338,8 @@ async fn max_hold_limits_one_function() {
         std::future::pending()
     }
     let start = tokio::time::Instant::now();
-    for lost in [hangs(&locker(), 1).await, returns_a_future(&locker(), 1, SOON).await] {
+    let both = async { [hangs(&locker(), 1).await, returns_a_future(&locker(), 1, SOON).await] };
+    for lost in tokio::time::timeout(SOON * 10, both).await.expect("max_hold ends the bodies") {
         assert!(matches!(lost, Err(LockError::Lost { reason: tasklock::LossReason::MaxHold, .. })), "{lost:?}");
     }
     assert_eq!(start.elapsed(), SOON * 2);
