@@ -355,14 +355,14 @@ fn check_failures(worlds: u64, size: Size) -> usize {
 
 #[test]
 fn each_process_of_a_lasting_cycle_reports_it_once() {
-    let long = check_reports(12, Size::Small);
-    assert!(long >= 2, "only {long} cycles have lasted");
+    let long = check_reports(24, Size::Small);
+    assert!(long >= 5, "only {long} cycles have lasted");
 }
 
 #[test]
 fn one_failure_ends_each_cycle() {
-    let failures = check_failures(12, Size::Small);
-    assert!(failures >= 15, "only {failures} waits have failed");
+    let failures = check_failures(24, Size::Small);
+    assert!(failures >= 30, "only {failures} waits have failed");
 }
 
 #[cfg(feature = "stress")]
