@@ -1,5 +1,7 @@
 //! The seeded bugs: puts each bug of `xtask/bugs.txt` into a copy of the sources, and checks that a test finds it.
 
+mod strays;
+
 use std::{
     collections::HashSet,
     fs,
@@ -98,7 +100,7 @@ fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
         // Most of the time goes into compiling.
         tests.current_dir(copy).env("CARGO_TARGET_DIR", copy.join("target")).env("CARGO_INCREMENTAL", "1");
         tests.env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
-        let output = tests.env("RUST_BACKTRACE", "0").output()?;
+        let output = strays::output_without_strays(tests.env("RUST_BACKTRACE", "0"))?;
         if output.status.success() {
             continue;
         }
