@@ -37,6 +37,7 @@ const NEEDED: &[Program] = &[
     Program::new("promtool", DebianUnpacked, "prometheus"),
     Program::new("rabbitmq-server", Debian, "rabbitmq-server"),
     Program::new("redis-server", Debian, "redis-server"),
+    Program::new("script", Debian, "bsdutils"),
     Program::new("shellcheck", CondaForge, "shellcheck"),
     Program::new("systemd-analyze", Debian, "systemd"),
     Program::new("zsh", CondaForge, "zsh"),

@@ -83,7 +83,7 @@ pub(super) const PARTS: &[Part] = &[
         ..Part::new("cli", "-p tasklock-cli")
     },
     Part {
-        programs: &["redis-server", "postgres", "curl", "kill", "prometheus", "promtool"],
+        programs: &["redis-server", "postgres", "curl", "kill", "script", "prometheus", "promtool"],
         with_servers: &["suite", "recipes", "axum"],
         examples: true,
         ..Part::new(

@@ -35,8 +35,10 @@ impl Terminal {
         fs::create_dir(folder.file("target")).expect("a folder");
         let cli = built("tasklock");
         symlink(cli.parent().expect("a folder"), folder.file("target/debug")).expect("a link");
-        // Redis may be in a folder that only the tests search.
-        symlink(program("redis-server").get_program(), folder.file("redis-server")).expect("a link");
+        // These may be in a folder that only the tests search.
+        for name in ["redis-server", "script"] {
+            symlink(program(name).get_program(), folder.file(name)).expect("a link");
+        }
         let path = format!("{}:{}", folder.path().display(), env::var("PATH").expect("a PATH"));
 
         let mut bash = Command::new("bash");
@@ -46,6 +48,8 @@ impl Terminal {
         let mut terminal = Terminal { bash: bash.spawn().expect("bash"), folder, seen: 0 };
         // The trap ends the servers even if this test is killed, because the input of bash then closes.
         terminal.paste("trap 'kill -KILL 0' EXIT\ncargo() { :; }\n");
+        // The CLI prints more columns to a terminal than to a file.
+        terminal.paste("tasklock() { script --quiet --command \"tasklock $*\" /dev/null < /dev/null; }\n");
         terminal
     }
 
