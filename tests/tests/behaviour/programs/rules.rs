@@ -170,3 +170,19 @@ impl Drop for Inside {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_that_ends_under_its_task_excuses_an_overlap_only_in_a_storm() {
+    for (weather, violations) in [(Weather::Calm, &["0ns: job has two holders"][..]), (Weather::Stormy, &[])] {
+        let rules = Arc::new(Rules::new(weather));
+        let lock = tasklock::Locker::new(tasklock::MemoryLock::new()).unwrap();
+        let first = lock.acquire("job").await.unwrap();
+        let _first_task = rules.enter(first.lease(), Access::Exclusive);
+        first.release().await.unwrap();
+
+        let second = lock.acquire("job").await.unwrap();
+        let _second_task = rules.enter(second.lease(), Access::Exclusive);
+
+        assert_eq!(rules.state.lock().unwrap().violations, violations, "{weather:?}");
+    }
+}

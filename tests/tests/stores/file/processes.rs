@@ -195,3 +195,10 @@ async fn files_and_sockets_exclude_each_other() {
     let state = files(folder.path()).inspect(&Key::new("tasklock:job").unwrap()).await.unwrap();
     assert_eq!(state.holder.expect("a holder").owner.pid(), file.pid());
 }
+
+/// Otherwise a test whose workers write to another path would pass without checking anything.
+#[test]
+#[should_panic = "no process has written"]
+fn a_missing_journal_fails_the_check() {
+    let _ = Journal::at(Folder::new().file("journal")).check(&HashSet::new());
+}
