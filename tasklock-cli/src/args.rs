@@ -15,7 +15,7 @@ use tasklock::Ttl;
 
 pub(crate) use self::values::{parse_ttl, parse_wait};
 use self::{
-    help::{TICKETS, built_stores, overview, with_reference},
+    help::{Exits, TICKETS, built_stores, overview, with_reference},
     values::{parse_limit, parse_moment, parse_name, parse_period, parse_stress, parse_time, parse_without_months},
 };
 
@@ -43,19 +43,19 @@ pub(crate) struct Cli {
 #[derive(Subcommand, Debug)]
 pub(crate) enum Task {
     /// Run a program under a lock
-    #[command(after_long_help = with_reference("run backup -- /usr/local/bin/backup.sh"))]
+    #[command(after_long_help = with_reference("run backup -- /usr/local/bin/backup.sh", Exits::RUN))]
     Run(Run),
     /// Run a job on one machine when cron starts it on several
-    #[command(after_long_help = with_reference("once report --every 1d -- ./report.sh"))]
+    #[command(after_long_help = with_reference("once report --cron @daily --max-hold 1h --wait 3h -- ./job.sh", Exits::RUN))]
     Once(Once),
     /// Replace cron: keep running, and run each tick of a cron expression on one machine
-    #[command(after_long_help = with_reference("schedule report --cron @daily -- ./report.sh"))]
+    #[command(after_long_help = with_reference("schedule report --cron @daily -- ./report.sh", Exits::SCHEDULE))]
     Schedule(Schedule),
     /// Run a program on one machine, and fail over to another when it exits or the machine dies
-    #[command(after_long_help = with_reference("leader scheduler -- ./scheduler"))]
+    #[command(after_long_help = with_reference("leader scheduler -- ./scheduler", Exits::LEADER))]
     Leader(Leader),
     /// Run one child process per shard, and spread the shards over all machines
-    #[command(after_long_help = with_reference("shards outbox --count 16 -- ./drain"))]
+    #[command(after_long_help = with_reference("shards outbox --count 16 -- ./drain", Exits::SHARDS))]
     Shards(Shards),
     /// Acquire a lock that stays taken after this command, and print its ticket
     #[command(after_long_help = TICKETS)]
@@ -75,6 +75,7 @@ pub(crate) enum Task {
     /// List the held locks
     Ls(List),
     /// Show the holders of locks, and the last run of jobs
+    #[command(after_long_help = Exits::QUERY.section())]
     Who {
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
@@ -82,16 +83,21 @@ pub(crate) enum Task {
         output: Output,
     },
     /// List jobs with their last run, last failure and current run
+    #[command(after_long_help = Exits::QUERY.section())]
     Jobs(Jobs),
     /// Show the owner of each shard, and the share of each machine
+    #[command(after_long_help = Exits::QUERY.section())]
     Fleet(Fleet),
     /// Print the next ticks of a cron expression. Needs no store
     Next(Next),
     /// Forget that a job is done, so that it can run again
+    #[command(after_long_help = Exits::QUERY.section())]
     Forget(Forget),
     /// Break a lock, so that the next waiter gets it even if the holder is still running
+    #[command(after_long_help = Exits::QUERY.section())]
     Break(Break),
     /// Check the store's settings, let several clients race for a lock, and say what to change
+    #[command(after_long_help = Exits::QUERY.section())]
     Doctor(Doctor),
     /// Delete the idle records of all prefixes now. Clients also do this automatically
     Sweep {

@@ -7,21 +7,47 @@ use tasklock::__private::{
     is_built,
 };
 
-/// Ends the long help and the manual page of each command that runs a program.
-const REFERENCE: &str = "\
+const ENVIRONMENT: &str = "\
 Environment:
-  The child process finds its key in TASKLOCK_KEY,
-  and its fencing token in TASKLOCK_TOKEN.
+  The child process finds its key in TASKLOCK_KEY, its fencing token
+  in TASKLOCK_TOKEN, and the tick of its job in TASKLOCK_TICK.";
 
-Exit status:
-  That of the child process, or one of these:
-   64  the arguments or settings are wrong
-   69  the store failed, or did not answer
-   75  the lock was held
-   79  the lock was lost, and the child process was ended
-  124  the child process was ended after --max-hold
-  126  the program is not executable
-  127  the program does not exist";
+const STATUSES: [(u8, &str); 8] = [
+    (1, "`who`, `break` or `forget` found nothing, or a check found a problem"),
+    (64, "the arguments or settings are wrong"),
+    (69, "the store failed, or did not answer"),
+    (75, "the lock was held"),
+    (79, "the lock was lost, and the child process was ended"),
+    (124, "the child process was ended after --max-hold"),
+    (126, "the program is not executable"),
+    (127, "the program does not exist"),
+];
+
+/// How a command ends: a sentence that introduces a list, and the statuses in that list.
+#[derive(Clone, Copy)]
+pub(super) struct Exits(&'static str, &'static [u8]);
+
+impl Exits {
+    const ALL: Self = Exits("0, that of the child process, or one of these:", &[1, 64, 69, 75, 79, 124, 126, 127]);
+    pub(super) const RUN: Self = Exits("That of the child process, or one of these:", &[64, 69, 75, 79, 124, 126, 127]);
+    pub(super) const LEADER: Self = Exits(
+        "After a lost lock, it ends the child process and waits again.\n  \
+         Otherwise it exits with the status of the child process, or one of these:",
+        &[64, 69, 124, 126, 127],
+    );
+    pub(super) const SCHEDULE: Self =
+        Exits("It outlasts failed jobs. It exits with 128 plus a signal, or one of these:", &[64, 69]);
+    pub(super) const SHARDS: Self =
+        Exits("It restarts child processes. It exits with 128 plus a signal, or one of these:", &[64, 69, 126, 127]);
+    pub(super) const QUERY: Self = Exits("0, or one of these:", &[1, 64, 69]);
+
+    pub(super) fn section(self) -> String {
+        let Exits(introduction, statuses) = self;
+        let listed = STATUSES.iter().filter(|(status, _)| statuses.contains(status));
+        let lines: Vec<_> = listed.map(|(status, meaning)| format!("{status:>5}  {meaning}")).collect();
+        format!("Exit status:\n  {introduction}\n{}", lines.join("\n"))
+    }
+}
 
 /// Ends the long help and the manual page of each command for tickets.
 pub(super) const TICKETS: &str = "\
@@ -40,8 +66,9 @@ Exit status:
 const FIRST_STEPS: &str = "\
 Examples:
   Name the store on each machine, and check it:
-    sudo mkdir -p /etc/tasklock
+    sudo install -d -m 755 /etc/tasklock
     echo redis://host | sudo tee /etc/tasklock/url
+    sudo chmod 644 /etc/tasklock/url
     tasklock doctor
   Run a program under the lock `backup`:
     tasklock run backup -- /usr/local/bin/backup.sh
@@ -56,11 +83,12 @@ Files:
 
 /// Ends the long help and the manual page of `tasklock` itself.
 pub(super) fn overview() -> String {
-    format!("{}\n\n{FIRST_STEPS}\n\n{REFERENCE}", built_stores())
+    format!("{}\n\n{FIRST_STEPS}\n\n{ENVIRONMENT}\n\n{}", built_stores(), Exits::ALL.section())
 }
 
-pub(super) fn with_reference(example: &str) -> String {
-    format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{REFERENCE}")
+/// Ends the long help and the manual page of each command that runs a program.
+pub(super) fn with_reference(example: &str, exits: Exits) -> String {
+    format!("Example:\n  TASKLOCK_URL=redis://host tasklock {example}\n\n{ENVIRONMENT}\n\n{}", exits.section())
 }
 
 /// Names the first scheme of each store that this program can use.

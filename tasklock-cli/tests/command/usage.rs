@@ -131,11 +131,11 @@ async fn each_command_has_a_manual_page() {
         let page = shell.read(&format!("man/man1/tasklock-{command}.1"));
         let synopsis = page.split(".SH ").find(|section| section.starts_with("SYNOPSIS")).unwrap();
         assert!(synopsis.contains("[OPTIONS]") && !synopsis.contains("ttl"), "{synopsis}");
-        assert!(
-            page.contains(&format!("//host tasklock {command} ")) && page.contains("79  the lock was lost"),
-            "{page}"
-        );
+        assert!(page.contains(&format!("//host tasklock {command} ")) && page.contains("69  the store"), "{page}");
+        // The other commands wait again after a loss.
+        assert_eq!(page.contains("79  the lock was lost"), ["run", "once"].contains(&command), "{page}");
     }
+    assert!(shell.read("man/man1/tasklock-doctor.1").contains("a check found a problem"));
     fs::write(shell.folder.file("file"), "").unwrap();
     let failed = shell.show("manpages file").await;
     assert!(status(&failed) == 1 && text(&failed.stderr).contains("manual pages to file"), "{failed:?}");
