@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::{Packages, VERSION, checksum_of};
-use crate::{Failure, cargo, programs};
+use crate::{Failure, cargo, programs, workspace};
 
 const STORES: &str = "file, socket, redis, redis+unix, redis-sentinel, redis-cluster, redis-quorum, dynamodb, amqp, postgres, \
                       kubernetes, s3, mysql, etcd";
@@ -52,8 +52,7 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     let redis = Redis::start(&home)?;
 
     let prefix = home.0.join("local");
-    fs::create_dir(&prefix)?;
-    cargo::run(Command::new("tar").arg("-xzf").arg(archive).arg("--strip-components=1").current_dir(&prefix))?;
+    unpack(&archive, &prefix)?;
     use_installation(&prefix, &home, &redis)?;
 
     // Images of containers often tell dpkg to leave out manual pages and licences.
@@ -65,6 +64,18 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
         Some(file) => Err(format!("the removal has left {}", file.display()).into()),
         None => Ok(()),
     }
+}
+
+/// Unpacks the archive with the flags of the manual, into a folder whose `share/man` is a link, as on Arch Linux.
+fn unpack(archive: &Path, prefix: &Path) -> Result<(), Failure> {
+    let page = fs::read_to_string(workspace().join("docs/reference/cli.md"))?;
+    let command = page.split('`').find(|code| code.starts_with("sudo tar ")).ok_or("the manual has no `sudo tar`")?;
+    let flags = command.split(' ').filter(|word| word.starts_with("--"));
+    fs::create_dir_all(prefix.join("man"))?;
+    fs::create_dir(prefix.join("share"))?;
+    cargo::run(Command::new("ln").args(["--symbolic", "../man", "share/man"]).current_dir(prefix))?;
+    cargo::run(Command::new("tar").arg("-xzf").arg(archive).args(flags).current_dir(prefix))?;
+    if prefix.join("share/man").is_symlink() { Ok(()) } else { Err(format!("`{command}` replaces a link").into()) }
 }
 
 fn use_installation(prefix: &Path, home: &Home, redis: &Redis) -> Result<(), Failure> {
