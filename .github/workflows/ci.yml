@@ -50,7 +50,7 @@ jobs:
       # Without root, xtask would only unpack these servers.
       - run: |
           sudo apt-get update
-          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
+          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server uidmap
       # For kube-apiserver, MinIO, shells, and the programs that build the site.
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy

@@ -40,13 +40,15 @@ jobs:
       # Without root, xtask would only unpack these servers.
       - run: |
           sudo apt-get update
-          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server
+          sudo apt-get install --yes lua-check mariadb-client-core mariadb-server-core pgbouncer postgresql rabbitmq-server redis-server uidmap
       # For kube-apiserver and MinIO.
       - uses: mamba-org/setup-micromamba@v3
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy
       - uses: Swatinem/rust-cache@v2
         with:
           key: stress-${{ matrix.part }}
+      # Some tests start the command in a namespace.
+      - run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       # Network namespaces and dpkg need root.
       - if: matrix.part == 'partitions' || matrix.part == 'dist'
         run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" cargo xtask stress ${{ matrix.part }}
