@@ -12,7 +12,8 @@ use crate::{Failure, cargo, programs, releases, target, workspace};
 
 const LIST: &str = "xtask/bugs.txt";
 /// The programs that the tests in the list start.
-const SERVERS: &[&str] = &["minio", "postgres", "redis-server"];
+const SERVERS: &[&str] =
+    &["etcd", "kube-apiserver", "kube-scheduler", "minio", "openssl", "postgres", "rabbitmq-server", "redis-server"];
 
 /// One entry of the list.
 #[derive(Debug, PartialEq)]
