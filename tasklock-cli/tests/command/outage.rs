@@ -75,7 +75,8 @@ async fn a_schedule_says_that_it_retries() {
     let server = RedisServer::start();
     let shell = Shell::new(server.url());
     let mut schedule = shell.command("schedule job --cron");
-    let mut schedule = schedule.args(["* * * * * *", "-c", "echo >> ran"]).spawn().unwrap();
+    // A failed job records no tick, so the outage always hits the start of a run.
+    let mut schedule = schedule.args(["* * * * * *", "-c", "echo >> ran; exit 1"]).spawn().unwrap();
     shell.written("ran").await;
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
     until_said(&mut schedule, "; tasklock retries until the store works").await;
