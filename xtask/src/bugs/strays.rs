@@ -7,7 +7,7 @@ use std::{
     process::{self, Command, Output},
 };
 
-/// All descendants of a command inherit this variable.
+/// The descendants of a command inherit this variable. A process that clears its environment is not found.
 const MARK: &str = "TASKLOCK_XTASK_RUN";
 
 /// Runs a command to its end, and then kills what it has started.

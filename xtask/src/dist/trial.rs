@@ -66,7 +66,7 @@ pub(crate) fn run(_filters: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Unpacks the archive with the flags of the manual, into a folder whose `share/man` is a link, as on Arch Linux.
+/// Unpacks the archive with the flags of the manual, into a folder whose `share/man` is a link.
 fn unpack(archive: &Path, prefix: &Path) -> Result<(), Failure> {
     let page = fs::read_to_string(workspace().join("docs/reference/cli.md"))?;
     let command = page.split('`').find(|code| code.starts_with("sudo tar ")).ok_or("the manual has no `sudo tar`")?;
