@@ -22,6 +22,7 @@
 
 use std::{
     future::{Future, pending},
+    sync::atomic::{AtomicBool, Ordering},
     time::{Duration, SystemTime},
 };
 
@@ -121,6 +122,7 @@ pub(super) struct Run<'a> {
     context: RunContext<'a>,
     tick: u64,
     id: u64,
+    has_named_an_outage: AtomicBool,
 }
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
@@ -151,7 +153,8 @@ struct Finished<T, E> {
 impl<'a> Run<'a> {
     pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, context: RunContext<'a>) -> Self {
         let job = Job(lock.clone().with_part(Part { is_begun: true, ..Part::default() }));
-        Run { lock, job, rules, context, tick, id: LeaseId::fresh().as_u128() as u64 }
+        let id = LeaseId::fresh().as_u128() as u64;
+        Run { lock, job, rules, context, tick, id, has_named_an_outage: AtomicBool::new(false) }
     }
 
     /// Runs `job` after `delay`, unless the tick is done. After a stop, the result is [`Once::RunningAt`].
@@ -182,6 +185,7 @@ impl<'a> Run<'a> {
                     if !may_pass(&error) || since.elapsed() >= self.context.recording {
                         break Err(self.undone(error, claim));
                     }
+                    self.name_outage(&error);
                     sleep(ERROR_PAUSES.pause(u32::MAX)).await;
                     RunPhase::Waiting(claim)
                 }
@@ -435,8 +439,20 @@ impl<'a> Run<'a> {
         loop {
             match record.add(self.tick, self.id, self.trusted_now(), write).await {
                 Ok(known) => return Ok(known),
-                Err(error) => retries.pause_or_fail(error).await?,
+                Err(error) => {
+                    self.name_outage(&error);
+                    retries.pause_or_fail(error).await?;
+                }
             }
+        }
+    }
+
+    /// Warns once, because a run can wait for the record of its tick for as long as the outage lasts.
+    fn name_outage(&self, error: &LockError) {
+        let is_outage = matches!(error, LockError::Backend(error) if error.is_retryable());
+        if is_outage && !self.has_named_an_outage.swap(true, Ordering::Relaxed) {
+            let tick = utc(time_of(self.tick));
+            self.warn(format!("the store has not confirmed the tick {tick} yet, and tasklock keeps trying: {error}"));
         }
     }
 
