@@ -11,9 +11,6 @@ use std::{
 use crate::{Failure, cargo, programs, releases, target, workspace};
 
 const LIST: &str = "xtask/bugs.txt";
-/// The programs that the tests in the list start.
-const SERVERS: &[&str] =
-    &["etcd", "kube-apiserver", "kube-scheduler", "minio", "openssl", "postgres", "rabbitmq-server", "redis-server"];
 
 /// One entry of the list.
 #[derive(Debug, PartialEq)]
@@ -44,7 +41,7 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
             }
         }
     }
-    programs::ensure(SERVERS)?;
+    programs::ensure(&programs::all())?;
     let copy = target()?.join("seeded-bugs");
     copy_workspace(&copy)?;
     let mut checked = HashSet::new();

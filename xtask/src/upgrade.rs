@@ -5,18 +5,6 @@ mod shadow;
 use self::shadow::Shadow;
 use crate::{Failure, cargo, programs, releases, test};
 
-const SERVERS: &[&str] = &[
-    "etcd",
-    "kube-apiserver",
-    "mariadb",
-    "mariadbd",
-    "minio",
-    "openssl",
-    "postgres",
-    "rabbitmq-server",
-    "redis-server",
-];
-
 /// With `--newest`, only the clients of the newest release run. Further arguments go to `cargo test`.
 pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     let releases = releases::all()?;
@@ -24,7 +12,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         [first, rest @ ..] if first == "--newest" => (releases.len(), rest),
         _ => (1, arguments),
     };
-    programs::ensure(SERVERS)?;
+    programs::ensure(&programs::all())?;
     let mut mixed = cargo::command("test");
     for (number, release) in (1..).zip(&releases) {
         let shadow = Shadow::create(release)?;
