@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU32, time::Duration};
 
-use super::{CLOCKS, SHORT_TTL, Suite, TTL, busy, fenced_after, granted, locker, request};
+use super::{CLOCKS, SHORT_TTL, SILENT_TTL, Suite, TTL, busy, fenced_after, granted, locker, request};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Expiry, Grant, Intent, ReleaseReply, RenewReply, Validity,
@@ -119,7 +119,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let name = self.name("silent");
         let (here, there) = (locker(here), locker(there));
-        let silent = here.key(&name).ttl(Duration::from_millis(300)).renew(Renew::Off);
+        let silent = here.key(&name).ttl(SILENT_TTL).renew(Renew::Off);
         let silent = silent.acquire().await.expect("a free key");
         let next = there.acquire(&name).await.expect("an expired key");
         assert!(!silent.is_held(), "two holders");

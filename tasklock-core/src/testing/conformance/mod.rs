@@ -161,6 +161,8 @@ const TTL: Duration = Duration::from_nanos(20_000_333_333);
 const CLOCKS: Duration = Duration::from_secs(2);
 /// For cases that last for a whole lease. A busy machine can still renew such a lease in time.
 const SHORT_TTL: Duration = Duration::from_nanos(6_000_666_667);
+/// For leases without renewals, whose end a case awaits. A backend may limit the calls of an acquisition to a part of this time.
+const SILENT_TTL: Duration = Duration::from_secs(2);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Creates a suite. Its keys are unique, so that several runs can share a store.

@@ -7,12 +7,11 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Duration,
 };
 
 use tokio::task::JoinSet;
 
-use super::{Suite, busy, granted, locker};
+use super::{SILENT_TTL, Suite, busy, granted, locker};
 use crate::{
     backend::{AcquireReply, AsyncLock, Claim, Expiry, Intent, ReleaseReply, RenewReply, Request},
     key::name::Key,
@@ -233,10 +232,9 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let (here, there) = (locker(here), locker(there));
-        let short = Duration::from_millis(300);
         if declared.shared {
             let name = self.name("silent reader");
-            let silent = here.rw(&name).reader().ttl(short).renew(Renew::Off).acquire().await.expect("a free key");
+            let silent = here.rw(&name).reader().ttl(SILENT_TTL).renew(Renew::Off).acquire().await.expect("a free key");
             let live = there.rw(&name).reader().acquire().await.expect("a shared key");
             silent.lost().await;
             assert!(live.is_held(), "one reader's end was the other's");
@@ -251,7 +249,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         if declared.permits {
             let name = self.name("silent permit");
-            let silent = here.semaphore(&name, 2).ttl(short).renew(Renew::Off).acquire().await.expect("a permit");
+            let silent = here.semaphore(&name, 2).ttl(SILENT_TTL).renew(Renew::Off).acquire().await.expect("a permit");
             let live = there.semaphore(&name, 2).acquire().await.expect("a permit");
             let next = there.semaphore(&name, 2).acquire().await.expect("an expired permit");
             assert!(!silent.is_held(), "three of two");

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::task::JoinSet;
 
-use super::{CLOCKS, Suite, fenced_after, locker};
+use super::{CLOCKS, SILENT_TTL, Suite, fenced_after, locker};
 use crate::{
     backend::{
         AcquireReply, AsyncLock, Claim, Grant, Intent, PoolChange, PoolStore, ReleaseReply, RenewReply, Request,
@@ -101,7 +101,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (pool, other) = (self.pool(&here, "silent"), self.pool(&there, "silent"));
         pool.assign(["a", "b"]).await.expect("a change");
         let _kept = other.acquire().await.expect("a free member");
-        let silent = pool.clone().ttl(Duration::from_millis(300)).renew(Renew::Off);
+        let silent = pool.clone().ttl(SILENT_TTL).renew(Renew::Off);
         let silent = silent.acquire().await.expect("a free member");
         let next = other.acquire().await.expect("a member whose holder went silent");
         assert!(!silent.is_held(), "two holders");
