@@ -449,7 +449,7 @@ impl<'a> Run<'a> {
 
     /// Warns once, because a run can wait for the record of its tick for as long as the outage lasts.
     fn name_outage(&self, error: &LockError) {
-        let is_outage = matches!(error, LockError::Backend(error) if error.is_retryable());
+        let is_outage = matches!(error, LockError::Backend(error) if error.is_retryable() && !error.is_overload());
         if is_outage && !self.has_named_an_outage.swap(true, Ordering::Relaxed) {
             let tick = utc(time_of(self.tick));
             self.warn(format!("the store has not confirmed the tick {tick} yet, and tasklock keeps trying: {error}"));
