@@ -28,6 +28,8 @@ fn without_kill() -> String {
 /// The outer command only ends this one together with the test.
 fn start(shell: &Shell, words: &str, script: &str) -> Child {
     let mut command = shell.command("run outer --");
+    // If a signal ended its own child, the outer command would end all processes, including those of the other user.
+    command.args(["sh", "-c", r#""$@"; exit $?"#, "sh"]);
     command.args(without_kill().split(' ')).arg(TASKLOCK);
     command.args(words.split(' ')).args(["--", "sh", "-c", script]).spawn().unwrap()
 }
@@ -147,9 +149,9 @@ async fn the_maximum_hold_ends_the_wait() {
 #[tokio::test]
 async fn the_death_of_tasklock_ends_the_wait() {
     let shell = Shell::of_files();
-    let (mut command, other) = outliving(&shell, "run job", &format!("{SUDO} {SLEEPS}")).await;
+    let (command, other) = outliving(&shell, "run job", &format!("{SUDO} {SLEEPS}")).await;
     signal(parent_of(&shell.written("watcher").await), Signal::KILL);
-    until_said(&mut command, &format!("leaves process {} (sleep) of \"job\"", other.0)).await;
+    assert_leaves(command, &other, 137).await;
 }
 
 #[tokio::test]
