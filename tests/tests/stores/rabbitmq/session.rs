@@ -140,9 +140,12 @@ async fn an_attempt_dropped_outside_a_runtime_leaves_nothing() {
 async fn a_renewal_reports_the_end_of_the_session() {
     let proxy = Proxy::to(&Broker::shared().await.url()).await;
     let lock = builder(proxy.url()).await.patience(Duration::ZERO).build().unwrap();
-    let held = join_all((0..50).map(|_| lock.acquire(name("renewed")))).await;
+    // The broker creates one queue after the other. Concurrent acquisitions would share one time limit.
+    let mut held = Vec::new();
+    for _ in 0..50 {
+        held.push(lock.acquire(name("renewed")).await.unwrap());
+    }
     let renewing = held.into_iter().map(|guard| async move {
-        let guard = guard.unwrap();
         loop {
             if let Err(LockError::Lost { reason, .. }) = guard.extend(Duration::from_secs(20)).await {
                 break reason;
