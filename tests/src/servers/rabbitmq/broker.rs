@@ -99,6 +99,7 @@ impl Broker {
             ("RABBITMQ_NODE_PORT", port.to_string()),
             ("RABBITMQ_DIST_PORT", cluster.to_string()),
             ("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", format!("-kernel {kernel} {ERLANG}")),
+            ("RABBITMQ_CTL_ERL_ARGS", format!("+S 1 {ERLANG}")),
             ("RABBITMQ_MNESIA_BASE", file("data")),
             ("RABBITMQ_LOG_BASE", file("logs")),
             ("RABBITMQ_CONF_ENV_FILE", file("none")),
