@@ -240,6 +240,7 @@ impl Arguments {
 }
 
 fn main() -> Result<(), Failure> {
+    tasklock_tests::servers::keep_data_on_disk();
     let words: Vec<String> = std::env::args().skip(1).collect();
     // Two workers, as many as the table for two threads has threads.
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;

@@ -28,7 +28,7 @@ impl Etcd {
     /// Starts a cluster of one member, with further flags that spaces separate.
     #[must_use]
     pub fn with(flags: &str) -> Self {
-        Self::in_folder(Folder::new(), free_port(), flags)
+        Self::in_folder(Folder::for_server(), free_port(), flags)
     }
 
     /// Starts a cluster of one member in this folder, with this port for clients without TLS.
@@ -55,7 +55,7 @@ impl Etcd {
         command.args(["--listen-client-urls=http://0.0.0.0:2379", "--listen-peer-urls=http://0.0.0.0:2380"]);
         command.arg(format!("--initial-advertise-peer-urls=http://{address}:2380"));
         command.arg(format!("--initial-cluster={members}"));
-        Etcd { process: Process::start(Folder::new(), command, move || accepts(port)), port }
+        Etcd { process: Process::start(Folder::for_server(), command, move || accepts(port)), port }
     }
 
     /// Whether the member has a leader, and can read.
@@ -186,7 +186,7 @@ impl Cluster {
             let port = free_port();
             let mut command = member(&format!("m{index}"), port, peers[index], proxies[index].port());
             command.args([format!("--initial-cluster={all}"), "--pre-vote".to_owned()]);
-            Etcd { process: Process::start(Folder::new(), command, move || accepts(port)), port }
+            Etcd { process: Process::start(Folder::for_server(), command, move || accepts(port)), port }
         });
         let cluster = Cluster { members, proxies, cut_off };
         cluster.leader();

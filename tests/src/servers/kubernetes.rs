@@ -39,7 +39,7 @@ pub struct Kubernetes {
 impl Server for Kubernetes {
     async fn start() -> Self {
         let (etcd, etcd_url) = start_etcd();
-        let (folder, port) = (Folder::new(), free_port());
+        let (folder, port) = (Folder::for_server(), free_port());
         make_own_authority(&folder, "ca", "tasklock-tests");
         make_signed(&folder, "server", "api", Some("subjectAltName=IP:127.0.0.1"));
         make_signed(&folder, "admin", "admin/O=system:masters", Some("extendedKeyUsage=clientAuth"));
@@ -209,7 +209,7 @@ impl Kubernetes {
              --leader-elect-lease-duration={duration}ms --leader-elect-renew-deadline={deadline}ms"
         );
         command.args(flags.split(' '));
-        Process::start(Folder::new(), command, || true)
+        Process::start(Folder::for_server(), command, || true)
     }
 
     async fn until_ready(&self) {
@@ -254,5 +254,5 @@ fn start_etcd() -> (Process, String) {
     );
     let mut command = program("etcd");
     command.args(flags.split(' '));
-    (Process::start(Folder::new(), command, move || http_status(port, "/health") == Some(200)), client)
+    (Process::start(Folder::for_server(), command, move || http_status(port, "/health") == Some(200)), client)
 }

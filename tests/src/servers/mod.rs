@@ -39,7 +39,7 @@ mod server;
 
 pub use self::{
     certificates::{make_certificates, make_own_authority, make_signed},
-    folder::Folder,
+    folder::{Folder, keep_data_on_disk},
     holdback::Holdback,
     network::{HOSTS, Network},
     ports::{accepts, first_line, free_port, http_status},

@@ -75,7 +75,7 @@ impl Deref for MySql {
 impl Server for MySql {
     /// The server has a certificate for `localhost`, which `ca.pem` has signed.
     async fn start() -> Self {
-        let folder = Folder::new();
+        let folder = Folder::for_server();
         make_certificates(&folder);
         let files = [("ca", "ca.pem"), ("cert", "server.pem"), ("key", "server.key")];
         let options = files.map(|(option, file)| format!("--ssl-{option}={}", folder.file(file).display()));

@@ -44,7 +44,7 @@ impl Server for Minio {
         command.env("MINIO_DOMAIN", DOMAIN);
         command.env("MINIO_ROOT_USER", KEY).env("MINIO_ROOT_PASSWORD", SECRET);
         let is_ready = move || http_status(port, "/minio/health/cluster") == Some(200);
-        let server = Minio { process: Process::start(Folder::new(), command, is_ready), port };
+        let server = Minio { process: Process::start(Folder::for_server(), command, is_ready), port };
         server.put("/locks", "").await;
         server
     }

@@ -30,7 +30,7 @@ impl MySql {
     /// If the node does not start.
     #[must_use]
     pub fn of_galera(address: &str, members: &[String]) -> Self {
-        let folder = Folder::new();
+        let folder = Folder::for_server();
         let file = folder.file("my.cnf");
         let configure = |members: &[String]| {
             let addresses =

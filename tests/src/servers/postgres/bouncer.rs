@@ -34,7 +34,7 @@ impl Bouncer {
     #[must_use]
     pub fn before(server: u16, password: Option<&str>) -> Self {
         let (method, password) = password.map_or(("trust", ""), |password| ("scram-sha-256", password));
-        let (folder, port) = (Folder::new(), free_port());
+        let (folder, port) = (Folder::for_server(), free_port());
         let configuration = format!(
             "[databases]\n\
              * = host=127.0.0.1 port={server}\n\

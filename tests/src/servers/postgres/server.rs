@@ -12,7 +12,7 @@ use crate::{
 
 /// `initdb` takes seconds, so each server gets a copy of one data folder. The process only removes that folder at the end.
 static TEMPLATE: LazyLock<Process> = LazyLock::new(|| {
-    let folder = Folder::new();
+    let folder = Folder::for_server();
     fs::write(folder.file("roles.sql"), "CREATE ROLE service LOGIN\n").expect("a file");
     hand_over(&folder);
     let options = "-D data -U postgres -A trust -E UTF8 --locale=C.UTF-8 --no-sync";
@@ -56,7 +56,7 @@ impl Postgres {
     /// A server for one test, without the schema. Its folder has the certificates, and the data in the subfolder `data`.
     #[must_use]
     pub fn start(settings: Settings) -> Self {
-        let folder = Folder::new();
+        let folder = Folder::for_server();
         if settings.tls {
             make_certificates(&folder);
         }
@@ -88,7 +88,7 @@ impl Postgres {
     /// Starts a replica of the server with this address.
     #[must_use]
     pub fn replica_of(admin_url: &str, settings: &Settings) -> Self {
-        let folder = Folder::new();
+        let folder = Folder::for_server();
         hand_over(&folder);
         let options = ["-D", "data", "--write-recovery-conf", "--checkpoint=fast", "--no-sync", "-d"];
         run(command(&folder, "pg_basebackup").args(options).arg(admin_url));

@@ -70,7 +70,7 @@ impl Broker {
     /// If the broker does not start.
     #[must_use]
     pub fn start(settings: Settings) -> Self {
-        let home = Folder::new();
+        let home = Folder::for_server();
         let file = |name: &str| home.file(name).display().to_string();
         let [port, tls_port, names, cluster] =
             if settings.host.is_some() { [5672, 5671, 4369, 25672] } else { [(); 4].map(|()| free_port()) };
@@ -110,7 +110,7 @@ impl Broker {
         // The broker would start a name server that outlives it.
         let (mut epmd, mut server) = (program("epmd"), program("setsid"));
         epmd.args(["-address", address, "-port", &names.to_string()]);
-        let _names = Process::start(Folder::new(), epmd, move || accepts(names));
+        let _names = Process::start(Folder::for_server(), epmd, move || accepts(names));
         // Linux shares the processors among sessions. Among the threads of the tests, Erlang would need minutes to start.
         server.arg(program("rabbitmq-server").get_program()).envs(environment.iter().cloned());
         let is_ready = move || accepts(port) && (!settings.tls || accepts(tls_port));

@@ -25,7 +25,7 @@ impl Seaweed {
     ///
     /// If the server does not start.
     pub async fn start() -> Self {
-        let folder = Folder::new();
+        let folder = Folder::for_server();
         let credentials = json!([{ "accessKey": KEY, "secretKey": SECRET }]);
         let users = json!({ "identities": [{ "name": KEY, "credentials": credentials, "actions": ["Admin"] }] });
         fs::write(folder.file("users.json"), users.to_string()).expect("a file");
