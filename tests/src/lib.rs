@@ -70,6 +70,23 @@ pub async fn eventually(what: &str, is_so: impl AsyncFn() -> bool) {
     assert!(tokio::time::timeout(servers::PATIENCE, so).await.is_ok(), "still not true after a minute: {what}");
 }
 
+/// Repeats `connect` after a temporary error, because a busy machine can exceed a short `timeout` in the address.
+///
+/// # Panics
+///
+/// After a permanent error, or after a minute.
+pub async fn connected<T, F: Future<Output = Result<T, tasklock::LockError>>>(connect: impl Fn() -> F) -> T {
+    let attempts = async {
+        loop {
+            match connect().await {
+                Ok(client) => break client,
+                Err(error) => assert!(error.is_retryable(), "{error}"),
+            }
+        }
+    };
+    soon("a connection", attempts).await
+}
+
 /// Awaits a future for at most a minute.
 ///
 /// # Panics

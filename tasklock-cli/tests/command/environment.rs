@@ -59,6 +59,9 @@ async fn variables_set_defaults_as_for_a_service() {
         let state: serde_json::Value = serde_json::from_str(&shown).unwrap();
         assert!((ttl - 60_000..=ttl).contains(&state["holders"][0]["expires_in_ms"].as_u64().unwrap()), "{shown}");
     }
+    // Files answer at once. A server on a busy machine may not answer within a short wait, and the status is then 69.
+    let shell = Shell::of_files();
+    let url = shell.url.clone();
     let _holder = shell.start("run job", "echo in > in; exec sleep 1000");
     let _in = shell.written("in").await;
     for (wait, words) in [("0.05", "run job true"), ("0", "once job --every 1d true")] {

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use tasklock::{QuorumConfig, QuorumLock};
 
 use super::{PATIENT, RedisServer, RedisSettings, Server};
-use crate::eventually;
+use crate::{connected, eventually};
 
 /// Five independent servers.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl RedisQuorum {
     ///
     /// If the client cannot connect.
     pub async fn client(&self) -> QuorumLock {
-        self.config().connect().await.expect("a majority")
+        connected(|| self.config().connect()).await
     }
 
     /// The vote of each node for a lock, as `lease_id ballot`. Empty if the node has not voted.

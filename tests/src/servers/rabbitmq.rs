@@ -12,7 +12,7 @@ pub use self::{
 
 use tasklock::{Locker, LockerBuilder, RabbitConfig, RabbitLock};
 
-use crate::soon;
+use crate::connected;
 
 /// Connects a backend. If a busy machine takes longer than the `timeout` in the address, this function tries again.
 ///
@@ -21,15 +21,7 @@ use crate::soon;
 /// If it cannot connect.
 pub async fn client(url: &str) -> RabbitLock {
     let config = RabbitConfig::from_url(url).expect("an address");
-    let connect = async {
-        loop {
-            match config.clone().connect().await {
-                Ok(client) => break client,
-                Err(error) => assert!(error.is_retryable(), "{url}: {error}"),
-            }
-        }
-    };
-    soon("a connection", connect).await
+    connected(|| config.clone().connect()).await
 }
 
 /// A locker with a connection of its own, and without a prefix.

@@ -14,7 +14,7 @@ use tasklock::{
     testing::{Fault, Faulty, Op, until_quiet},
 };
 use tasklock_tests::{
-    eventually, is_lost,
+    connected, eventually, is_lost,
     servers::{RedisServer, RedisSettings},
     soon,
     wait_queue::{got, waiting},
@@ -163,7 +163,8 @@ async fn a_lock_works_again_after_an_outage() {
 #[tokio::test]
 async fn calls_to_a_hung_server_time_out() {
     let server = RedisServer::start();
-    let lock = connect(format!("{}?timeout=200ms", server.url())).await.unwrap();
+    let url = format!("{}?timeout=200ms", server.url());
+    let lock = connected(|| connect(&url)).await;
     server.pause();
     let waiter = tokio::spawn({
         let lock = lock.clone();

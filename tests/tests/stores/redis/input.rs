@@ -3,7 +3,7 @@
 use std::{num::NonZeroU32, process::Command, time::Duration};
 
 use tasklock::{
-    LockError, Locker, RedisConfig, RedisLock, Ttl,
+    LockError, Locker, RedisConfig, RedisLock, Ttl, Wait,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, Mode, ReleaseReply, RenewReply, Request},
     connect, connector, from_env,
     inspect::Owner,
@@ -413,7 +413,7 @@ fn the_environment_names_a_server() {
     let body = async || {
         let (seen, _gathering) = logged();
         let lock = from_env().await.unwrap();
-        let held = lock.acquire("job").await.unwrap();
+        let held = lock.key("job").wait(Wait::Forever).acquire().await.unwrap();
         assert!(held.remaining() > Duration::from_secs(50) && held.remaining() <= Duration::from_secs(60));
         let error = lock.acquire("job").await.unwrap_err();
         assert!(matches!(error, LockError::Timeout { .. }), "{error}");
