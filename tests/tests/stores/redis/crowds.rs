@@ -72,13 +72,17 @@ async fn twenty_thousand_readers_get_the_lock_in_parts() {
     let mut lock = Lock::new().await;
     let (writer, mut readers) = (Peer::gone(), lock.listener().await);
     let mut sender = Sender::to(&lock).await;
-    lock.granted(&writer).await;
+    // On a busy machine, the readers need longer to enter the queue than a usual lease of a holder or waiter lasts.
+    assert!(matches!(lock.step("try", &writer.member, 600_000).await, Said::Granted(_)));
     let members = members_of(&readers, READERS);
-    sender.all("wait shared", &members).await;
-    // On a busy machine this test takes longer than waiters that do not poll count as alive.
-    let longer =
-        "for _, m in ipairs(redis.call('ZRANGE', KEYS[1], 0, -1)) do redis.call('ZINCRBY', KEYS[1], 600000, m) end";
-    let _: Value = lock.server.ask(&["EVAL", longer, "1", &lock.key("leases")]).await;
+    for some in members.chunks(1_000) {
+        sender.all("wait shared", some).await;
+        let mut longer = Pipeline::with_capacity(some.len());
+        for member in some {
+            longer.cmd("ZINCRBY").arg(lock.key("leases")).arg(600_000).arg(member).ignore();
+        }
+        let _: Value = longer.query_async(&mut sender.connection).await.unwrap();
+    }
     lock.server.reset_counts().await;
     sender.one("leave", &writer.member).await;
     let did = commands(&lock).await;
@@ -145,15 +149,15 @@ async fn five_thousand_dead_waiters_are_skipped_in_parts() {
     assert!(calls <= 60, "{calls} calls");
     first.next_grant().await;
     assert!(lock.is_owned_by(&first).await);
-    // A skipped waiter that polls again gets its position back.
-    assert!(!lock.waiting().await.is_empty(), "dead waiters must keep their positions for a while");
-    let back = lock.waiting().await[0].clone();
-    sender.one("poll", &back).await;
+    // A skipped waiter that polls within 5 s gets its position back. The first ones may have been skipped before that.
+    let back = dead.last().unwrap();
+    assert!(lock.waiting().await.contains(back), "dead waiters must keep their positions for a while");
+    sender.one("poll", back).await;
     let late = lock.listener().await;
     lock.busy(&late).await;
     let line: Vec<String> =
         lock.server.ask(&["ZRANGEBYSCORE", &lock.key("queue"), "0", "+inf", "LIMIT", "0", "3"]).await;
-    assert_eq!(line, [&*back, &*last.member, &*late.member]);
+    assert_eq!(line, [back.as_str(), &*last.member, &*late.member]);
 }
 
 /// The waiter that should start the next part hangs. Another waiter polls by itself, and starts it.
