@@ -7,7 +7,7 @@ use crate::options::Options;
 /// A call of `any`, `all` or a job consists of several acquisitions, all with the user's options. The default is a whole call.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// This part makes one attempt, even if the call may wait. The call's `wait` still limits it.
+    /// This part does not wait for a held lock, even if the call may. The call's `wait` and `patience` still apply.
     pub tries: bool,
     /// An earlier part has been admitted, so this one does not queue behind new acquisitions.
     pub is_begun: bool,

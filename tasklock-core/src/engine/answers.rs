@@ -215,7 +215,8 @@ impl KeyState {
         self.outage = Some(Box::new(FailedAttempts { since, failure, attempts, next_attempt }));
         let now = cx.now;
         self.queue.fail(cx, |waiter| {
-            let gives_up = match waiter.is_try() {
+            // A try that is part of a call that may wait, as in `any`, has the patience of that call.
+            let gives_up = match waiter.options.is_try() {
                 true => attempts >= TRY_ATTEMPTS,
                 false => now.since(since.max(waiter.since)) >= waiter.options.patience,
             };

@@ -33,12 +33,13 @@ impl KeyState {
         let sent = unanswered.and_then(|attempt| attempt.sent);
         let is_queued = unanswered.is_some() && sent.is_none();
         let outage = self.outage.as_ref().map(|outage| outage.failure);
+        let in_vain_since = self.outage.as_ref().map(|outage| outage.since).or(sent);
         let slow_until = self.slow_until;
         self.queue.check_due(cx, |waiter| {
             let end = waiter.options.end_of_wait(waiter.since);
-            // Time in the queue is no outage for a try that is part of a call that may wait, as in `any`.
-            let start = match sent.filter(|_| !waiter.options.is_try() && outage.is_none()) {
-                Some(sent) => sent.max(waiter.since),
+            // Time in the queue or for earlier keys is no outage for a try that is part of a call that may wait, as in `any`.
+            let start = match in_vain_since.filter(|_| !waiter.options.is_try()) {
+                Some(since) => since.max(waiter.since),
                 None => waiter.since,
             };
             let until = match is_queued {

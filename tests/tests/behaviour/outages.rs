@@ -1,15 +1,15 @@
-//! Outages of the store: how the log reports them, and what must not count as one.
+//! Outages of the store: how long calls retry, how the log reports them, and what must not count as one.
 
 use std::{pin::pin, time::Duration};
 
 use tasklock::{
-    LockError, Locker, Ttl,
+    LockError, Locker, Ttl, Wait,
     testing::{Fault, Faulty, Op, poll_times, until_quiet},
 };
-use tasklock_tests::{Seen, faulty, faulty_with, local::files, logged, poll_once, servers::Folder};
+use tasklock_tests::{Seen, faulty, faulty_with, local::files, logged, other, poll_once, servers::Folder};
 use tokio::{
     task::{JoinSet, yield_now},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 const S: fn(u64) -> Duration = Duration::from_secs;
@@ -169,4 +169,49 @@ async fn a_cancelled_step_is_not_repeated() {
     sleep(S(5)).await;
     let more = faults.count(Op::TryAcquireAll) - before;
     assert!(more <= 2, "{} more attempts after the call was cancelled", more / 2);
+}
+
+/// `any` and a reader inside a reader begin with a try, even if they may wait.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_may_wait_retries_for_its_patience() {
+    for kind in ["key", "any", "inner reader"] {
+        for (wait, expected) in [(Wait::Forever, S(10)..S(12)), (Wait::For(S(4)), S(4)..S(5)), (Wait::Try, S(0)..S(1))]
+        {
+            let (lock, faults, _) = faulty_with(|builder| builder.wait(wait));
+            let reader = lock.rw("a").reader();
+            let call = async {
+                faults.always(Op::TryAcquire, Fault::Refuse);
+                match kind {
+                    "key" => lock.acquire("b").await,
+                    "any" => lock.any(["b", "c"]).acquire().await,
+                    _ => reader.acquire().await,
+                }
+            };
+            let start = Instant::now();
+            let outcome = reader.clone().synchronized(call).await.unwrap();
+            assert!(matches!(outcome, Err(LockError::Backend(_))), "{kind}, {wait:?}: {outcome:?}");
+            assert!(expected.contains(&start.elapsed()), "{kind}, {wait:?}: {:?}", start.elapsed());
+        }
+    }
+}
+
+/// The tries of 200 held keys take 20 s, so the outages begin before, at and after the age of `patience`.
+#[tokio::test(start_paused = true)]
+async fn the_patience_of_any_begins_with_the_outage() {
+    let keys: Vec<String> = (0..200).map(|n| format!("job:{n}")).collect();
+    for begins in [S(0), S(8), S(15)] {
+        let (lock, faults, store) = faulty();
+        let held = other(&store).all(&keys).acquire().await.unwrap();
+        faults.always(Op::TryAcquire, Fault::DelayReply(MS(100)));
+        let outage = async {
+            sleep(begins).await;
+            faults.always(Op::TryAcquire, Fault::Refuse);
+            sleep(S(8)).await;
+            faults.clear();
+            drop(held);
+        };
+        let any = lock.any(&keys);
+        let (outcome, ()) = tokio::join!(any.acquire(), outage);
+        assert!(outcome.is_ok(), "{begins:?}: {outcome:?}");
+    }
 }
