@@ -142,6 +142,7 @@ impl InOneStep {
         loop {
             let mut guards = Guards::none();
             let mut busy = Vec::new();
+            let mut failed_confirmation = None;
             let admitted = self.admission(priority, caller).await?;
             let sent = driver.now();
             let reply = self.call(priority, sent).await;
@@ -156,7 +157,7 @@ impl InOneStep {
             priority = Priority::Begun;
             let (tried, error) = match reply {
                 Ok(AcquireAllReply::Granted(grants)) => {
-                    guards = self.accept(sent, grants).await;
+                    (guards, failed_confirmation) = self.accept(sent, grants).await;
                     let all_held = guards.len() == self.requests.len() && guards.is_held();
                     (Tried::Granted { all_held }, None)
                 }
@@ -169,6 +170,7 @@ impl InOneStep {
             if let Some(error) = error.clone().filter(|_| driver.check_open().is_ok()) {
                 driver.report(&self.requests[0].key, Report::StoreFailed { operation: "acquisition", error });
             }
+            let error = error.or(failed_confirmation);
             let error = || match (error.clone(), tried) {
                 (Some(error), _) => error,
                 (None, Tried::Busy) => BackendError::transient("a late grant is still being released: try again"),
@@ -259,8 +261,9 @@ impl InOneStep {
         }
     }
 
-    /// Passes each grant to the engine, and returns the guards of the keys that the task has got.
-    async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> Guards {
+    /// Passes each grant to the engine, and returns the guards of the keys that the task has got. Also returns the store's error if
+    /// a confirmation has failed.
+    async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> (Guards, Option<BackendError>) {
         // The task waits for confirmations, but never for a key: it would keep the other keys meanwhile, in no order.
         let confirms = grants.iter().any(|grant| grant.provisional);
         let part = Part { tries: confirms, ..Part::default() };
@@ -271,12 +274,23 @@ impl InOneStep {
                 Enqueued::Waiting(waiting) if confirms => waiting.await,
                 Enqueued::Waiting(_) => return None,
             };
-            if let Acquired::Lock(hold) = acquired { Some(self.locker.guard(hold)) } else { None }
+            match acquired {
+                Acquired::Lock(hold) => Some(Ok(self.locker.guard(hold))),
+                Acquired::Failed(error) => Some(Err(*error)),
+                Acquired::TakenBack => None,
+            }
         };
         let enqueued = self.to_engine(part, sent, answers);
         let mut guards = Guards::none();
-        join_all(enqueued.into_iter().map(guard)).await.into_iter().flatten().for_each(|guard| guards.push(guard));
-        guards
+        let mut failed_confirmation = None;
+        for outcome in join_all(enqueued.into_iter().map(guard)).await.into_iter().flatten() {
+            match outcome {
+                Ok(guard) => guards.push(guard),
+                Err(LockError::Backend(error)) => failed_confirmation = Some(error),
+                Err(_) => {}
+            }
+        }
+        (guards, failed_confirmation)
     }
 
     /// Makes sure that no attempt in doubt is granted later. The task leaves each queue at once, and the engine withdraws.

@@ -159,6 +159,18 @@ async fn a_lock_works_again_after_an_outage() {
     soon("the locker has no calls left", until_quiet(&lock)).await;
 }
 
+/// A lease without an end is provisional at first, so `all` has to confirm it.
+#[tokio::test]
+async fn all_names_an_outage_that_prevents_its_confirmations() {
+    let server = RedisServer::start();
+    let (backend, faults) = Faulty::new(server.client().await);
+    let lock = Locker::builder(backend).ttl(Ttl::Never).patience(Duration::from_secs(1)).build().unwrap();
+    faults.always(Op::Renew, Fault::Refuse);
+    let of_one = lock.acquire("a").await.unwrap_err();
+    let of_all = lock.all(["b", "c"]).acquire().await.unwrap_err();
+    assert_eq!(of_all.to_string(), of_one.to_string());
+}
+
 /// Calls to a paused server time out, and the client connects again. What the server has done late is undone.
 #[tokio::test]
 async fn calls_to_a_hung_server_time_out() {
