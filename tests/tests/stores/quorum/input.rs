@@ -1,6 +1,6 @@
 //! Addresses and settings of a quorum, and the errors for wrong ones.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tasklock::{LockError, Locker, QuorumConfig, QuorumLock, RedisConfig, Ttl, connect, redis::Value};
 use tasklock_tests::servers::{PATIENCE, RedisQuorum, RedisServer, RedisSettings, connection_to, free_port};
@@ -98,21 +98,35 @@ async fn one_server_has_one_vote() {
     assert!(error.to_string().contains("same server") && !error.is_retryable(), "{error}");
 }
 
+/// Returns three servers that no client has used, and their address.
+fn new_servers(max_ttl: &str) -> (Vec<RedisServer>, String) {
+    let nodes: Vec<RedisServer> = (0..3).map(|_| RedisServer::start()).collect();
+    let ports: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
+    (nodes, format!("redis-quorum://{}?max_ttl={max_ttl}", ports.join(",")))
+}
+
+/// The ttl is long, because a server has a twentieth of it to answer.
+#[tokio::test]
+async fn the_error_says_when_new_servers_vote() {
+    let (_nodes, url) = new_servers("600s");
+    let lock = connect(format!("{url}&ttl=600s")).await.unwrap();
+    let error = lock.try_acquire("job").await.unwrap_err();
+    assert!(error.is_retryable() && !error.is_contended(), "{error}");
+    let said = error.to_string();
+    assert!(!said.contains("did not answer"), "the error blames healthy servers: {said}");
+    assert!(said.contains("new or restarted") && said.contains("`QuorumConfig::found`"), "{said}");
+    assert!((540..=601).any(|seconds| said.contains(&format!("vote again in {seconds}s"))), "{said}");
+    assert_eq!(QuorumConfig::from_url(&url).unwrap().found().await.unwrap(), 0, "the nodes were already known");
+}
+
 /// A server without data may have lost its votes, so it waits for `max_ttl` before it votes.
 #[tokio::test]
 async fn new_servers_wait_before_they_vote() {
-    let nodes: Vec<RedisServer> = (0..3).map(|_| RedisServer::start()).collect();
-    let ports: Vec<String> = nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
-    let url = format!("redis-quorum://{}?max_ttl=2s", ports.join(","));
-    let lock = connect(format!("{url}&ttl=1s")).await.unwrap();
-    let error = lock.try_acquire("job").await.unwrap_err();
-    assert!(error.is_retryable() && !error.is_contended(), "{error}");
-    assert!(!error.to_string().contains("did not answer"), "the error blames healthy servers: {error}");
-    for says in ["new or restarted", "2s", "`QuorumConfig::found`"] {
-        assert!(error.to_string().contains(says), "{says}: {error}");
-    }
-    assert_eq!(QuorumConfig::from_url(&url).unwrap().found().await.unwrap(), 0, "the nodes were already known");
+    let start = Instant::now();
+    let (nodes, url) = new_servers("2s");
+    let lock = connect(format!("{url}&ttl=2s")).await.unwrap();
     lock.acquire("job").await.unwrap().release().await.unwrap();
+    assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
     nodes[0].kill();
     let error = QuorumConfig::from_url(&url).unwrap().found().await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
