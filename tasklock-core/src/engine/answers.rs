@@ -215,9 +215,10 @@ impl KeyState {
         self.outage = Some(Box::new(FailedAttempts { since, failure, attempts, next_attempt }));
         let now = cx.now;
         self.queue.fail(cx, |waiter| {
-            // A try that is part of a call that may wait, as in `any`, has the patience of that call.
+            // A try within a call that may wait, as in `any`, gets the attempts of a try and the patience of that call.
             let gives_up = match waiter.options.is_try() {
                 true => attempts >= TRY_ATTEMPTS,
+                false if waiter.part.tries && attempts < TRY_ATTEMPTS => false,
                 false => now.since(since.max(waiter.since)) >= waiter.options.patience,
             };
             gives_up.then_some(AcquireError::Store(failure))

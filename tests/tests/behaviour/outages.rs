@@ -215,3 +215,11 @@ async fn the_patience_of_any_begins_with_the_outage() {
         assert!(outcome.is_ok(), "{begins:?}: {outcome:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn any_makes_three_attempts_without_patience() {
+    let (lock, faults, _) = faulty_with(|builder| builder.patience(Duration::ZERO));
+    faults.always(Op::TryAcquire, Fault::Refuse);
+    assert!(matches!(lock.any(["a", "b"]).acquire().await, Err(LockError::Backend(_))));
+    assert_eq!(faults.count(Op::TryAcquire), 3);
+}
