@@ -64,6 +64,8 @@ pub(crate) struct Carried {
 enum Usage {
     Nowhere,
     Fields,
+    /// A closure, an async block or a macro may capture a field.
+    Captured,
     /// Also in doubt.
     Whole,
 }
@@ -120,6 +122,9 @@ impl Carried {
         let probe = quote!(#probe::of(&#mutability #name));
         self.before_the_call.extend(match usage {
             Usage::Whole => return,
+            Usage::Captured if mutability.is_some() => return,
+            // A released version made this variable mutable, so functions may rely on that.
+            Usage::Captured => quote!(let mut #name = #name; let _ = &mut #name;),
             Usage::Fields => quote!(let mut #name = #probe.carry(#name); let _ = &mut #name;),
             Usage::Nowhere => {
                 let variable = hidden(&format!("with_{}", name.unraw()));
@@ -222,9 +227,7 @@ impl Search<'_> {
     fn search_capturing(&mut self, search: impl FnOnce(&mut Self)) {
         let mut inner = Search { name: self.name, usage: Usage::Nowhere };
         search(&mut inner);
-        if inner.usage != Usage::Nowhere {
-            self.note(Usage::Whole);
-        }
+        self.note(if inner.usage == Usage::Fields { Usage::Captured } else { inner.usage });
     }
 }
 
@@ -277,7 +280,7 @@ impl<'ast> Visit<'ast> for Search<'_> {
 
     fn visit_macro(&mut self, call: &'ast Macro) {
         if mentions(&call.tokens, self.name) {
-            self.note(Usage::Whole);
+            self.note(Usage::Captured);
         }
     }
 }
@@ -305,11 +308,13 @@ mod tests {
     }
 
     #[test]
-    fn any_other_use_needs_the_whole_parameter() {
+    fn any_other_use_keeps_the_parameter_out_of_a_box() {
         let uses = ["let job = job.id();", "let Job { id } = job;", "Run { job }", "for job in job {}"];
-        let captures = ["warn!(\"{job}\")", "m!(job.id)", "spawn(async move { job.id })", "|| drop(job.id)"];
-        for body in uses.into_iter().chain(captures).chain(["#[cfg(any())] let job = 1; job"]) {
+        for body in uses.into_iter().chain(["|| drop(job)", "#[cfg(any())] let job = 1; job"]) {
             assert_eq!(usage_in(body), Usage::Whole, "{body}");
+        }
+        for body in ["warn!(\"{job}\")", "m!(job.id)", "spawn(async move { job.id })", "|| drop(job.id)"] {
+            assert_eq!(usage_in(body), Usage::Captured, "{body}");
         }
     }
 
