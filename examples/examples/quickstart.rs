@@ -11,7 +11,7 @@ use std::{
 };
 
 use tasklock::{Fence, FencingToken, LockError, Locker, connect, synchronized};
-use tokio::time::sleep;
+use tokio::{sync::oneshot, time::sleep};
 
 #[tokio::main]
 async fn main() -> ExitCode {
@@ -71,14 +71,16 @@ async fn run(lock: &Locker) -> Result<(), LockError> {
 
 async fn break_and_reject(lock: &Locker) -> Result<(), LockError> {
     step("3. An operator breaks the lock of a running import. tasklock stops the import.");
+    let (started, has_started) = oneshot::channel();
     let operator = async {
+        has_started.await.ok();
         sleep(Duration::from_millis(250)).await;
         match lock.break_lock("teamspace=acme").await {
             Ok(true) => say("operator has broken the lock for acme"),
             other => say(format!("unexpected: {other:?}")),
         }
     };
-    let (outcome, ()) = tokio::join!(import("acme"), operator);
+    let (outcome, ()) = tokio::join!(import("acme", started), operator);
     let old = match &outcome {
         Err(error @ LockError::Lost { token, .. }) => {
             say(format!("import failed: {error}"));
@@ -115,11 +117,12 @@ async fn rename(teamspace: &str) {
     say(format!("unexpected: rename has the lock for {teamspace}"));
 }
 
-/// The short ttl is for stores that cannot notify the holder of a broken lock: the next renewal comes after 200 ms.
-#[synchronized("teamspace", ttl = Duration::from_millis(600), guard = lease)]
-async fn import(teamspace: &str) {
+/// The short ttl is for stores that cannot notify the holder of a broken lock: the next renewal comes after a second.
+#[synchronized("teamspace", ttl = Duration::from_secs(3), guard = lease)]
+async fn import(teamspace: &str, started: oneshot::Sender<()>) {
     let _stop = ReportStop;
     say(format!("import has the lock for {teamspace}, token {}", lease.fencing_token()));
+    started.send(()).ok();
     for page in 1..=50 {
         sleep(Duration::from_millis(100)).await;
         say(format!("import has written page {page} of 50"));
