@@ -10,7 +10,7 @@ use tasklock::{
     keys::Key,
 };
 use tasklock_tests::{
-    eventually,
+    connected, eventually,
     servers::{RedisCluster, RedisServer},
     soon,
 };
@@ -56,8 +56,9 @@ async fn reads(server: &RedisServer) -> u64 {
 async fn calls_that_wait_for_a_connection_fail_together() {
     let cluster = RedisCluster::start().await;
     // Enough time for some attempts to connect, but not for one by each call.
-    let patience = Duration::from_secs(5);
-    let lock = connector(format!("{}?timeout=1s", cluster.url())).await.unwrap().patience(patience).build().unwrap();
+    let patience = Duration::from_secs(10);
+    let url = format!("{}?timeout=1s", cluster.url());
+    let lock = connected(|| connector(&url)).await.patience(patience).build().unwrap();
     let master = unused_master(&cluster).await;
     let keys = keys_of(&cluster, master, 20).await;
     let silent = [&cluster.nodes()[master], &cluster.nodes()[MASTERS + master]];

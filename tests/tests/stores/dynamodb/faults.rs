@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use tasklock::{
     LockError, Locker, LossReason, Renew, Ttl,
     backend::{
@@ -109,7 +110,7 @@ async fn a_release_survives_each_fault() {
 #[tokio::test]
 async fn each_error_says_whether_the_write_may_have_taken_effect() {
     let emulator = Emulator::start().await;
-    let store = emulator.store_with(RetryConfig::disabled(), Duration::from_millis(500));
+    let store = emulator.store();
     let (no, unknown) = (Applied::No, Applied::Unknown);
     let cases = [
         (Fault::Answer(400, "ThrottlingException"), no),
@@ -201,13 +202,15 @@ async fn a_request_repeated_by_the_sdk_is_recognized() {
 #[tokio::test]
 async fn an_attempt_after_its_withdrawal_acquires_nothing() {
     let emulator = Emulator::start().await;
-    let store = emulator.store_with(RetryConfig::disabled(), Duration::from_millis(300));
+    let store = emulator.store();
     let gates: [Gate; 3] = Default::default();
     let late = [request("job", TTL), request("job", TTL), request("job", TTL)];
-    for (gate, late) in gates.iter().zip(&late) {
+    for gate in &gates {
         emulator.proxy().next(Kind::Acquire, Fault::HoldRequest(gate.clone()));
-        let error = store.try_acquire(late).await.unwrap_err();
-        assert_eq!(error.applied(), Applied::Unknown);
+    }
+    let answers = join_all(late.iter().map(|late| store.try_acquire(late))).await;
+    for (answer, late) in answers.into_iter().zip(&late) {
+        assert_eq!(answer.unwrap_err().applied(), Applied::Unknown);
         let mut claim = Claim::of(late);
         claim.in_doubt = true;
         assert_eq!(store.release(&claim).await.unwrap(), ReleaseReply::NotHeld);
@@ -227,8 +230,7 @@ async fn an_attempt_after_its_withdrawal_acquires_nothing() {
 #[tokio::test]
 async fn a_late_attempt_of_a_dropped_acquisition_acquires_nothing() {
     let emulator = Emulator::start().await;
-    let store = emulator.store_with(RetryConfig::disabled(), Duration::from_millis(300));
-    let lock = Locker::new(store).unwrap();
+    let lock = Locker::new(emulator.store()).unwrap();
     let gate = Gate::default();
     emulator.proxy().next(Kind::Acquire, Fault::HoldRequest(gate.clone()));
     let waiter = tokio::spawn({
@@ -249,7 +251,7 @@ async fn a_late_attempt_of_a_dropped_acquisition_acquires_nothing() {
 #[tokio::test]
 async fn a_late_request_of_a_dead_process_takes_the_lock_for_one_lease() {
     let emulator = Emulator::start().await;
-    let dying = emulator.store_with(RetryConfig::disabled(), Duration::from_millis(100));
+    let dying = emulator.store();
     let gate = Gate::default();
     emulator.proxy().next(Kind::Acquire, Fault::HoldRequest(gate.clone()));
     let lease = Duration::from_millis(700);

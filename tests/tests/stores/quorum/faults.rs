@@ -21,7 +21,7 @@ use tasklock::{
     testing::{poll_times, until_quiet},
 };
 use tasklock_tests::{
-    eventually,
+    connected, eventually,
     script::QUORUM_SCRIPT,
     servers::{Proxy, RedisQuorum},
     soon,
@@ -37,7 +37,7 @@ pub(super) const LONG: Duration = Duration::from_secs(7200);
 pub(super) const ALL: [usize; 5] = [0, 1, 2, 3, 4];
 
 pub(super) async fn locker(quorum: &RedisQuorum) -> Locker {
-    connect(quorum.url()).await.unwrap()
+    connected(|| connect(quorum.url())).await
 }
 
 pub(super) fn waiting(lock: &Locker) -> JoinHandle<Result<Guard, LockError>> {
@@ -163,7 +163,7 @@ async fn a_quorum_works_with_a_minority_down() {
 
 #[tokio::test]
 async fn a_majority_down_is_an_outage() {
-    let quorum = RedisQuorum::start("max_ttl=2s&ttl=1s&timeout=500ms").await;
+    let quorum = RedisQuorum::start("max_ttl=2s&ttl=2s").await;
     let (here, there) = (locker(&quorum).await, locker(&quorum).await);
     let held = here.acquire("job").await.unwrap();
     for node in &quorum.nodes[..3] {

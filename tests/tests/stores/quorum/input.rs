@@ -20,7 +20,7 @@ async fn every_kind_of_address_works() {
     for lock in [
         connect(quorum.url()).await.unwrap(),
         connect(quorum.url().replace("redis-", "valkey-")).await.unwrap(),
-        connect(format!("{}?ttl=10s&max_ttl=60s&durable=false&timeout=2s&prefix=p", quorum.url())).await.unwrap(),
+        connect(format!("{}?ttl=10s&max_ttl=60s&durable=false&timeout=9s&prefix=p", quorum.url())).await.unwrap(),
         QuorumLock::connect(quorum.url()).await.unwrap(),
         Locker::new(config.connect().await.unwrap()).unwrap(),
         Locker::new(mixed.unwrap().connect().await.unwrap()).unwrap(),

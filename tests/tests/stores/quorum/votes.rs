@@ -23,12 +23,13 @@ use super::faults::{ALL, LONG, granted, locker, most, request, vote_of_unknown_c
 /// Votes that arrive after the attempt has failed are withdrawn, long before they expire.
 #[tokio::test]
 async fn late_votes_are_withdrawn() {
-    let quorum = RedisQuorum::start("max_ttl=24h&ttl=2h&timeout=200ms").await;
+    let quorum = RedisQuorum::start("max_ttl=24h&ttl=2h&timeout=2s").await;
     let lock = quorum.client().await;
-    // Otherwise the attempt would fail at the check of the format, before any vote.
+    // Otherwise the attempt would fail at the check of the format, or find a node without a connection, before any vote.
     let mut other = request(LONG);
     other.key = Key::new("other").unwrap();
-    eventually("a first attempt", async || lock.try_acquire(&other).await.is_ok()).await;
+    let all_have_voted = async || !quorum.votes(&ALL, "other").await.contains(&String::new());
+    eventually("a first attempt", async || lock.try_acquire(&other).await.is_ok() && all_have_voted().await).await;
     for node in &quorum.nodes[..3] {
         node.pause();
     }

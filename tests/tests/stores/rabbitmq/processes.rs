@@ -11,9 +11,9 @@ use tasklock_tests::{
     soon,
 };
 
+/// Neither a missed heartbeat nor the ttl can end a lease during a test.
 async fn url() -> String {
-    // With this heartbeat, the broker notices a paused process after two to three seconds.
-    format!("{}?heartbeat=1s&ttl=2s&prefix=", Broker::shared().await.url())
+    format!("{}?heartbeat=60s&ttl=1h&prefix=", Broker::shared().await.url())
 }
 
 /// Waits until the lock has this number of holders and waiters.
@@ -25,8 +25,7 @@ async fn until_queued(key: &str, count: usize) {
 /// The kernel closes the connection of a killed process. So the next waiter gets the lock at once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
-    // Neither a missed heartbeat nor the ttl can end this lease during the test.
-    let (url, key) = (format!("{}?heartbeat=60s&ttl=1h&prefix=", Broker::shared().await.url()), name("killed"));
+    let (url, key) = (url().await, name("killed"));
     let (mut holder, mut next) = (Worker::start(&url).await, Worker::start(&url).await);
     let first = holder.take(&key).await;
     next.order(&format!("take {key}")).await;
@@ -44,7 +43,8 @@ async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_resumed_holder_knows_that_its_lease_is_lost() {
     let (fence, key) = (Fence::new(), name("stopped"));
-    let mut holder = Worker::start(&url().await).await;
+    // With this heartbeat, the broker notices a paused process after two to three seconds.
+    let mut holder = Worker::start(&url().await.replace("heartbeat=60s&ttl=1h", "heartbeat=1s&ttl=2s")).await;
     let old = FencingToken::new(holder.take(&key).await);
     fence.admit(old).unwrap();
     holder.stop();

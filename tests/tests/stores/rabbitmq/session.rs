@@ -15,7 +15,7 @@ use tasklock::{
 use tasklock_tests::{
     Seen, eventually, logged, name,
     servers::{
-        Server as _,
+        PATIENT, Server as _,
         rabbitmq::{Broker, Proxy, Raw, Settings, builder, client, locker},
     },
     soon,
@@ -71,12 +71,17 @@ async fn a_lease_is_lost_if_no_answer_confirms_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_is_not_repeated_without_the_broker() {
     let proxy = Proxy::to(&Broker::shared().await.url()).await;
-    let (store, request) = (client(&format!("{}?timeout=500ms", proxy.url())).await, request(&name("repeated")));
-    for _ in 0..2 {
-        assert!(matches!(store.try_acquire(&request).await, Ok(AcquireReply::Granted(_))));
-    }
+    let (store, request) = (client(&format!("{}?{PATIENT}", proxy.url())).await, request(&name("repeated")));
+    // A slow broker first answers that the lock is held, even if it is free.
+    let is_granted = async || matches!(store.try_acquire(&request).await.unwrap(), AcquireReply::Granted(_));
+    eventually("the grant", is_granted).await;
+    assert!(is_granted().await, "the broker does not confirm its grant");
     proxy.deafen();
-    let answer = store.try_acquire(&request).await;
+    let mut attempt = std::pin::pin!(store.try_acquire(&request));
+    let early = tokio::time::timeout(Duration::from_millis(500), &mut attempt).await;
+    assert!(early.is_err(), "an answer without the broker: {early:?}");
+    proxy.cut();
+    let answer = attempt.await;
     assert!(answer.as_ref().is_err_and(BackendError::is_retryable), "{answer:?}");
 }
 
@@ -84,19 +89,23 @@ async fn a_grant_is_not_repeated_without_the_broker() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_wait_for_a_connection_fail_together() {
     let proxy = Proxy::to(&Broker::shared().await.url()).await;
-    let store = client(&format!("{}?timeout=500ms", proxy.url())).await;
+    let store = client(&format!("{}?{PATIENT}", proxy.url())).await;
     let first = proxy.came();
+    let fail_connection = async |number| {
+        eventually("a new connection", async || proxy.came() >= first + number).await;
+        proxy.cut();
+    };
     proxy.cut();
     // The driver fails a request before it marks the connection as ended. Only a new attempt shows that the client knows.
-    eventually("the client connects again", async || store.ping().await.is_err() && proxy.came() > first).await;
-    let before = proxy.came();
+    let knows = eventually("the client connects again", async || store.ping().await.is_err() && proxy.came() > first);
+    join(knows, fail_connection(1)).await;
     let requests: Vec<Request> = (0..10).map(|_| request(&name("together"))).collect();
-    let answers = join_all(requests.iter().map(|request| store.try_acquire(request))).await;
+    let attempts = join_all(requests.iter().map(|request| store.try_acquire(request)));
+    let (answers, ()) = join(soon("all answers", attempts), fail_connection(2)).await;
     assert!(answers.iter().all(|answer| matches!(answer, Err(error) if error.is_retryable())), "{answers:?}");
-    eventually("the client opens one connection", async || proxy.came() - before == 1).await;
     // A later request connects again.
-    assert!(store.try_acquire(&requests[0]).await.is_err());
-    eventually("a second connection", async || proxy.came() - before == 2).await;
+    assert!(join(store.try_acquire(&requests[0]), fail_connection(3)).await.0.is_err());
+    assert_eq!(proxy.came(), first + 3);
 }
 
 /// The broker grants a lock after the acquisition has failed for lack of an answer. The next client gets the lock.

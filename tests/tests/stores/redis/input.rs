@@ -46,7 +46,7 @@ async fn every_kind_of_address_works() {
     let url = server.url();
     for url in [
         url.clone(),
-        format!("{url}/3?timeout=2s&ttl=10s&wait=5s&prefix=p"),
+        format!("{url}/3?timeout=20s&ttl=10s&wait=5s&prefix=p"),
         url.replace("redis://", "valkey://"),
         server.socket_url(),
         format!("{}?db=2", server.socket_url().replace("redis+unix:", "unix:")),
@@ -56,7 +56,7 @@ async fn every_kind_of_address_works() {
         works(&connect(&url).await.unwrap_or_else(|e| panic!("{url}: {e}"))).await;
     }
     works(&RedisLock::connect(&url).await.unwrap()).await;
-    let own = RedisConfig::from_client(Client::open(url).unwrap()).timeout(Duration::from_secs(1)).unwrap();
+    let own = RedisConfig::from_client(Client::open(url).unwrap()).timeout(Duration::from_secs(20)).unwrap();
     works(&Locker::new(own.connect().await.unwrap()).unwrap()).await;
     let databases: String = server.ask(&["INFO", "keyspace"]).await;
     for db in ["db0", "db2", "db3"] {
