@@ -256,6 +256,18 @@ async fn parameters_are_dropped_in_the_order_of_a_plain_function() {
     let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| Noted(name, dropped.clone()));
     scope(Locker::new(MemoryLock::new()).unwrap(), run(a, b, c, d)).await.unwrap();
     assert_eq!(*dropped.0.lock().unwrap(), ["d", "c", "b", "a"]);
+
+    // The body takes only a field of `second`, so all three parameters stay with the caller.
+    struct Numbered(u8, #[allow(dead_code)] Noted);
+    #[synchronized(key = "job", detach)]
+    async fn captures(__first: Noted, second: Numbered, __third: Noted) {
+        let second = async { second.0 }.await;
+        assert_eq!(second, 7);
+    }
+    let dropped = Ended::default();
+    let [a, b, c] = ["a", "b", "c"].map(|name| Noted(name, dropped.clone()));
+    scope(Locker::new(MemoryLock::new()).unwrap(), captures(a, Numbered(7, b), c)).await.unwrap();
+    assert_eq!(*dropped.0.lock().unwrap(), ["c", "b", "a"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -279,7 +291,7 @@ async fn taking_parameters_along_breaks_no_function() {
         assert_eq!((order.len(), other), (0, 14));
         work(ended).await
     }
-    // A plain function would need `mut order`, but released versions of the macro compile this one.
+    // A plain function would need `mut order`, but a released version of the macro compiles this one.
     #[synchronized(key = "job", detach)]
     async fn assigns(order: Order, ended: Ended) -> Done {
         async { order.id += 1 }.await;
