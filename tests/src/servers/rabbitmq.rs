@@ -12,7 +12,7 @@ pub use self::{
 
 use tasklock::{Locker, LockerBuilder, RabbitConfig, RabbitLock};
 
-use crate::connected;
+use crate::{connected, servers::PATIENCE};
 
 /// Connects a backend. If a busy machine takes longer than the `timeout` in the address, this function tries again.
 ///
@@ -24,7 +24,7 @@ pub async fn client(url: &str) -> RabbitLock {
     connected(|| config.clone().connect()).await
 }
 
-/// A locker with a connection of its own, and without a prefix.
+/// A locker with a connection of its own, and without a prefix. Its acquisitions outlast a slow broker.
 ///
 /// # Panics
 ///
@@ -39,5 +39,5 @@ pub async fn locker(url: &str) -> Locker {
 ///
 /// If it cannot connect.
 pub async fn builder(url: &str) -> LockerBuilder {
-    Locker::builder(client(url).await).prefix("")
+    Locker::builder(client(url).await).prefix("").patience(PATIENCE)
 }

@@ -26,12 +26,12 @@ async fn add_user(broker: &Broker, user: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_locks_than_channels() {
     let url = format!("{}?channels=3", Broker::shared().await.url());
-    let lock = builder(&url).await.patience(Duration::ZERO).build().unwrap();
+    let lock = locker(&url).await;
     let mut held = Vec::new();
     for _ in 0..3 {
         held.push(lock.acquire(name("channel")).await.unwrap());
     }
-    let error = lock.acquire(name("channel")).await.unwrap_err();
+    let error = lock.key(name("channel")).patience(Duration::ZERO).acquire().await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     assert!(error.to_string().contains("all 3 channels"), "{error}");
     let LockError::Backend(backend) = &error else { panic!("{error:?}") };

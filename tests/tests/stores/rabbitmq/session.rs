@@ -114,10 +114,10 @@ async fn a_late_grant_is_released() {
     let url = Broker::shared().await.url();
     let (proxy, other, key) = (Proxy::to(&url).await, locker(&url).await, name("late"));
     other.acquire(&key).await.unwrap().release().await.unwrap();
-    let late = builder(proxy.url()).await.patience(Duration::ZERO).build().unwrap();
+    let late = locker(proxy.url()).await;
     let bystander = late.acquire(name("bystander")).await.unwrap();
     proxy.hold_from_consume();
-    let error = soon("an error", late.acquire(&key)).await.unwrap_err();
+    let error = soon("an error", late.key(&key).patience(Duration::ZERO).acquire()).await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     proxy.open();
     drop(soon("the lock", other.acquire(&key)).await.unwrap());
@@ -148,7 +148,7 @@ async fn an_attempt_dropped_outside_a_runtime_leaves_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_reports_the_end_of_the_session() {
     let proxy = Proxy::to(&Broker::shared().await.url()).await;
-    let lock = builder(proxy.url()).await.patience(Duration::ZERO).build().unwrap();
+    let lock = locker(&format!("{}?{PATIENT}", proxy.url())).await;
     // The broker creates one queue after the other. Concurrent acquisitions would share one time limit.
     let mut held = Vec::new();
     for _ in 0..50 {
@@ -216,17 +216,12 @@ async fn a_subscription_that_the_broker_has_repeated_does_not_keep_the_lock() {
 /// If the broker allows fewer channels than the client wants, the client stays below the broker's limit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fewer_channels_than_the_client_wants() {
-    let broker = strict_broker();
-    let lock = builder(&broker.url()).await.patience(Duration::ZERO).build().unwrap();
+    let lock = locker(&strict_broker().url()).await;
     let mut held = Vec::new();
-    let error = loop {
-        match lock.acquire(name("channel")).await {
-            Ok(guard) => held.push(guard),
-            Err(error) => break error,
-        }
-        assert!(held.len() < 12, "more locks were granted than there are channels");
-    };
-    assert_eq!(held.len(), 4);
+    for _ in 0..4 {
+        held.push(lock.acquire(name("channel")).await.unwrap());
+    }
+    let error = lock.key(name("channel")).patience(Duration::ZERO).acquire().await.unwrap_err();
     assert!(error.to_string().contains("all 4 channels"), "{error}");
     assert!(held.iter().all(|guard| guard.is_held()));
 }
