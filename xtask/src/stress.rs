@@ -87,6 +87,10 @@ fn run_modules(module: &str, profile: &str, filters: &[String], variables: &[(&s
         names.retain(|name| name.contains(&format!("::{module}::")));
         if !names.is_empty() {
             let mut tests = test::command(program);
+            if program.name == test::STORES {
+                // These tests wait more than the quick ones.
+                test::with_threads(&mut tests, 3);
+            }
             tests.arg("--exact").args(names).envs(variables.iter().copied());
             jobs.push(tests);
         }

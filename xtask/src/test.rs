@@ -17,8 +17,8 @@ use crate::{
     examples,
 };
 
-/// The test program with the servers. It takes longer than all others together.
-const STORES: &str = "stores";
+/// The test program with the servers. It needs most of the processor time, so its servers would answer late next to another program.
+pub(crate) const STORES: &str = "stores";
 /// The test programs whose modules `long`, `load`, `partitions` and `versions` belong to `cargo xtask stress`.
 pub(crate) const WITH_STRESS: [&str; 5] = [STORES, "behaviour", "command", "axum", "groups"];
 pub(crate) const SKIP_STRESS: [&str; 4] =
@@ -113,7 +113,7 @@ fn test(
             let mut tests = command(program);
             tests.args(words);
             let job = Job::new(format!("{} of {}: {count} tests", program.name, program.package), tests);
-            jobs.insert(if program.name == STORES { 0 } else { jobs.len() }, job);
+            jobs.push(if program.name == STORES { job.alone() } else { job });
         }
     }
     if selected == 0 && !built.is_empty() {
@@ -130,7 +130,7 @@ pub(crate) fn command(program: &Artifact) -> Command {
     let folder = program.manifest.parent().unwrap_or(Path::new("."));
     let mut tests = Command::new(&program.executable);
     tests.current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("CARGO_PKG_NAME", &program.package);
-    with_threads(&mut tests, if program.name == STORES { 3 } else { 2 });
+    with_threads(&mut tests, 2);
     tests
 }
 

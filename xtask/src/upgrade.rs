@@ -24,6 +24,6 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         }
     }
     cargo::build_command()?;
-    test::with_threads(&mut mixed, 3);
+    test::with_threads(&mut mixed, 2);
     cargo::run(mixed.args(cargo::EVERYTHING).args(["--test", "mixed"]).args(arguments))
 }

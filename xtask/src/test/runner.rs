@@ -4,6 +4,7 @@ use std::{
     env,
     fs::{self, File},
     io::{self, Read as _},
+    iter,
     process::{self, Command, Stdio},
     sync::{
         Mutex,
@@ -22,6 +23,8 @@ const REMINDER: Duration = Duration::from_secs(60);
 pub(crate) struct Job {
     name: String,
     command: Command,
+    /// No other job runs at the same time.
+    is_alone: bool,
 }
 
 /// What is shown of a program while it runs.
@@ -42,11 +45,15 @@ struct Outcome {
 
 impl Job {
     pub(crate) fn new(name: impl Into<String>, command: Command) -> Self {
-        Job { name: name.into(), command }
+        Job { name: name.into(), command, is_alone: false }
+    }
+
+    pub(crate) fn alone(self) -> Self {
+        Job { is_alone: true, ..self }
     }
 
     fn run(self, show: Show, print: &impl Fn(&str)) -> io::Result<Outcome> {
-        let Job { name, mut command } = self;
+        let Job { name, mut command, .. } = self;
         let start = Instant::now();
         let mut next_reminder = REMINDER;
         let mut output = Vec::new();
@@ -88,7 +95,8 @@ fn temporary_file() -> io::Result<(File, File)> {
     fs::remove_file(path).map(|()| files)
 }
 
-/// Runs two jobs at a time, in their order, because most of them wait a lot. So put the longest job first.
+/// Runs two jobs at a time, in their order, because most of them wait a lot. So put the longest job first. A job that runs
+/// [alone](Job::alone) follows all others.
 pub(crate) fn run(jobs: Vec<Job>) -> Result<(), Failure> {
     run_printing(jobs, &|text| println!("{text}"))
 }
@@ -100,12 +108,13 @@ fn run_printing(jobs: Vec<Job>, print: &(impl Fn(&str) + Sync)) -> Result<(), Fa
     }
     let wants_output = |job: &Job| job.command.get_args().any(|argument| argument == "--nocapture");
     let show = if total == 1 || jobs.iter().any(wants_output) { Show::Everything } else { Show::Progress };
-    let queue = Mutex::new(jobs.into_iter());
-    let next = || queue.lock().ok()?.next();
+    let (alone, others): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.is_alone);
+    let queue = Mutex::new(others.into_iter());
+    let queued = || iter::from_fn(|| queue.lock().ok()?.next());
     let ended = AtomicUsize::new(0);
-    let work = || -> io::Result<Vec<Outcome>> {
+    let work = |jobs: &mut dyn Iterator<Item = Job>| -> io::Result<Vec<Outcome>> {
         let mut failed = Vec::new();
-        while let Some(job) = next() {
+        for job in jobs {
             let outcome = job.run(show, print)?;
             let number = ended.fetch_add(1, Ordering::Relaxed) + 1;
             print(&format!("[{number:>2}/{total:>2}] {}", outcome.line));
@@ -117,11 +126,12 @@ fn run_printing(jobs: Vec<Job>, print: &(impl Fn(&str) + Sync)) -> Result<(), Fa
         Ok(failed)
     };
     let (here, there) = thread::scope(|scope| {
-        let there = scope.spawn(work);
-        (work(), there.join())
+        let there = scope.spawn(|| work(&mut queued()));
+        (work(&mut queued()), there.join())
     });
     let mut failed = here?;
     failed.extend(there.map_err(|_| "a thread of xtask has panicked")??);
+    failed.extend(work(&mut alone.into_iter())?);
 
     // A long log is read from its end.
     for outcome in &failed {
@@ -166,6 +176,16 @@ mod tests {
         assert!(printed[0].starts_with("[ 1/ 2] FAILED") && printed[0].ends_with("bad"), "{printed:?}");
         assert_eq!(printed[1], "\nfailures:\nwhy\n");
         assert!(printed[2].starts_with("[ 2/ 2] ok") && !printed.concat().contains("quiet"), "{printed:?}");
+    }
+
+    #[test]
+    fn a_job_that_runs_alone_follows_all_others() {
+        let jobs = vec![shell("alone", "false").alone(), shell("slow", "sleep 0.5"), shell("quick", "true")];
+        let printed = Mutex::new(Vec::new());
+        let failure = run_printing(jobs, &|text| printed.lock().unwrap().push(text.to_owned())).unwrap_err();
+        assert_eq!(failure.to_string(), "1 of 3 test programs have failed");
+        let printed = printed.into_inner().unwrap();
+        assert!(printed[2].starts_with("[ 3/ 3] FAILED") && printed[2].ends_with("alone"), "{printed:?}");
     }
 
     #[test]
