@@ -38,7 +38,8 @@ async fn more_locks_than_channels() {
     let source = backend.source().and_then(|source| source.downcast_ref::<ChannelsInUse>());
     assert_eq!(source.map(|source| source.limit), Some(3));
     held.pop().unwrap().release().await.unwrap();
-    drop(lock.acquire(name("channel")).await.unwrap());
+    // With patience, a retry would hide a channel that becomes free too late.
+    drop(lock.key(name("channel")).patience(Duration::ZERO).acquire().await.unwrap());
     assert!(held.iter().all(|guard| guard.is_held()));
 }
 
