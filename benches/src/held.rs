@@ -30,7 +30,7 @@ const TASKS: usize = 64;
 
 pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -> Result<Part, Failure> {
     let server = RedisServer::start();
-    let subjects = [("tasklock, memory", "memory:".to_owned()), ("tasklock, redis", server.url())];
+    let subjects = [("tasklock, memory", "memory:".to_owned()), ("tasklock, redis", server.plain_url())];
     let rows = subjects.into_iter().filter(|(name, _)| wants(name)).map(|(name, url)| {
         let (figures, requests) = held(runtime, plan, &url, &server)?;
         let [per_second, core, kib] = figures;

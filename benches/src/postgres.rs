@@ -103,8 +103,8 @@ impl Scene {
         let server = own_server().await;
         server.admin("CREATE TABLE account (id integer PRIMARY KEY, balance integer)").await;
         server.admin("INSERT INTO account VALUES (7, 0)").await;
-        let (here, there) = (locker(&server.url()).await, locker(&server.url()).await);
-        let peer = peer.map(|program| Apart::start(Command::new(program).arg(server.url()))).transpose()?;
+        let (here, there) = (locker(&server.plain_url()).await, locker(&server.plain_url()).await);
+        let peer = peer.map(|program| Apart::start(Command::new(program).arg(server.plain_url()))).transpose()?;
         Ok(Scene { client: server.client().await, server, here, there, peer })
     }
 
@@ -210,7 +210,7 @@ impl Crowd {
 /// Returns how often each process held the lock.
 fn turns(scene: &Scene, crowd: Crowd, span: Duration) -> Result<Vec<usize>, Failure> {
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--child", "postgres", &scene.server.url(), crowd.name()]);
+    command.args(["--child", "postgres", &scene.server.plain_url(), crowd.name()]);
     let children = (0..PROCESSES).map(|_| Apart::start(&mut command)).collect::<Result<Vec<_>, _>>()?;
     children.iter().try_for_each(|child| child.receive().map(drop))?;
     children.iter().try_for_each(|child| child.send(&span.as_millis().to_string()))?;
@@ -296,7 +296,7 @@ impl Load {
 
     /// Returns the locks per second.
     async fn rate(self, server: &Postgres, span: Duration) -> Result<f64, Failure> {
-        let (lock, mut tasks) = (locker(&format!("{}{}", server.url(), self.parameters)).await, JoinSet::new());
+        let (lock, mut tasks) = (locker(&format!("{}{}", server.plain_url(), self.parameters)).await, JoinSet::new());
         let (started, counted) = (Instant::now(), MARGIN..MARGIN + span);
         for task in 0..self.tasks {
             let (lock, counted) = (lock.clone(), counted.clone());

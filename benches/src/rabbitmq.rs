@@ -81,7 +81,7 @@ struct Scene {
 
 impl Scene {
     async fn open(broker: &Broker) -> Result<Self, Failure> {
-        let url = broker.url();
+        let url = broker.plain_url();
         let raw = [Raw::connect(&url).await, Raw::connect(&url).await];
         let (here, there, key) = (locker(&url).await, locker(&url).await, name("hot"));
         here.acquire(&key).await?.release().await?;

@@ -22,7 +22,7 @@ pub(super) struct Pings {
 
 impl Pings {
     pub(super) fn start(server: &RedisServer) -> Result<Self, Failure> {
-        let mut connection = Client::open(server.url())?.get_connection()?;
+        let mut connection = Client::open(server.plain_url())?.get_connection()?;
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = thread::spawn(move || {

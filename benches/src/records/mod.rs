@@ -84,7 +84,7 @@ fn on<S: Server>(runtime: &Runtime, plan: Plan, subjects: &[Subject<'_>]) -> Res
     let server = runtime.block_on(S::start());
     let measure = |subject: &Subject<'_>| {
         let mut command = Command::new(subject.program);
-        command.args(&subject.arguments).arg(server.url()).envs(server.environment());
+        command.args(&subject.arguments).arg(server.plain_url()).envs(server.environment());
         let mut cells = requests(&mut command)?;
         let rounds =
             (0..plan.crowd_rounds).map(|round| turns(&mut command, &format!("busy-{round}"), plan.record_turns));

@@ -118,7 +118,7 @@ impl Crowd {
     fn spawn(self, kind: Kind, server: &RedisServer, tasks: usize) -> Result<Apart, Failure> {
         let numbers = [tasks as u128, self.hold.as_millis(), self.span.as_millis()].map(|n| n.to_string());
         let mut command = Command::new(env::current_exe()?);
-        Apart::start(command.arg("--child").arg(kind.name()).arg(server.url()).args(numbers))
+        Apart::start(command.arg("--child").arg(kind.name()).arg(server.plain_url()).args(numbers))
     }
 }
 
@@ -204,7 +204,7 @@ fn parse(times: &str) -> Result<Vec<Times>, Failure> {
 /// Returns the median time of a GET in microseconds. The GETs have the same pause between them as the cycles of a
 /// holder, because a processor that sleeps needs time to wake up. They run in a spawned task, like those cycles.
 pub(crate) async fn round_trip(server: &RedisServer, pace: Duration) -> Result<f64, Failure> {
-    let peer = Kind::RoundTrip.connect(&server.url()).await?;
+    let peer = Kind::RoundTrip.connect(&server.plain_url()).await?;
     let task = async move {
         let mut laps = Laps::default();
         for _ in 0..200 {

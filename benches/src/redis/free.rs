@@ -24,7 +24,7 @@ const LOADS: [(usize, usize); 5] = [(1, KEYS), (2, KEYS), (8, KEYS), (64, KEYS),
 pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer) -> Result<Vec<Table>, Failure> {
     let (delay, mut tables) = (Delay::start(server.port())?, Vec::new());
     let delayed = format!("{} µs of delay in each direction", DELAY.as_micros());
-    for (id, network, url) in [("free", "loopback", &server.url()), ("delayed", &delayed, &delay.url)] {
+    for (id, network, url) in [("free", "loopback", &server.plain_url()), ("delayed", &delayed, &delay.url)] {
         let kinds = kinds.iter().filter(|kind| **kind != Kind::Strict);
         let peers = kinds.map(|kind| runtime.block_on(kind.connect(url))).collect::<Result<Vec<_>, _>>()?;
         for (tasks, keys) in LOADS {

@@ -24,7 +24,7 @@ pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -
     }
     let pair = runtime.block_on(RedisPair::start());
     let connect =
-        |(_, replicas)| runtime.block_on(Kind::Tasklock.connect(&format!("{}?replicas={replicas}", pair.url())));
+        |(_, replicas)| runtime.block_on(Kind::Tasklock.connect(&format!("{}?replicas={replicas}", pair.plain_url())));
     let peers = SUBJECTS.into_iter().map(connect).collect::<Result<Vec<_>, _>>()?;
     for tasks in [1, 64] {
         let per_peer = interleave(peers.len(), plan.redis_rounds, |at| {

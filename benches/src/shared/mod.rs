@@ -38,7 +38,7 @@ const HOLD: Duration = Duration::from_millis(1);
 
 pub(crate) fn run(runtime: &Runtime, plan: Plan, wants: impl Fn(&str) -> bool) -> Result<Part, Failure> {
     let server = RedisServer::start();
-    let mut peers = runtime.block_on(Peer::all(&server.url()))?;
+    let mut peers = runtime.block_on(Peer::all(&server.plain_url()))?;
     peers.retain(|peer| wants(peer.name()));
     let stage = Stage { runtime, plan, server, peers: peers.into_iter().map(Arc::new).collect() };
     let tables = vec![stage.alone(wants("one round trip (GET)"))?, stage.readers()?, stage.mixed()?, stage.permits()?];
@@ -68,7 +68,7 @@ impl Stage<'_> {
             .iter()
             .flat_map(|(way, what)| self.peers.iter().map(move |peer| (peer, *way, format!("{}, {what}", peer.name()))))
             .collect();
-        let get = self.runtime.block_on(Kind::RoundTrip.connect(&self.server.url()))?;
+        let get = self.runtime.block_on(Kind::RoundTrip.connect(&self.server.plain_url()))?;
         let cycles = self.plan.redis_cycles;
         // The last subject is the round trip, which is measured in each round like the others.
         let per_subject = interleave(subjects.len() + 1, self.plan.redis_rounds, |at| {

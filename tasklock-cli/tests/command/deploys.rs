@@ -68,7 +68,7 @@ async fn a_job_that_a_deploy_has_ended_has_failed() {
 #[tokio::test]
 async fn a_store_that_does_not_answer_delays_the_exit_only_briefly() {
     let server = RedisServer::start();
-    let shell = Shell::new(server.url());
+    let shell = Shell::new(server.plain_url());
     let mut command = shell.start(&format!("{} --ttl 1h --drain 1h", JOBS[1]), UNTIL_GO);
     shell.written("in").await;
     signal(command.id().unwrap(), Signal::TERM);

@@ -229,7 +229,7 @@ async fn a_full_log_delays_nothing() {
 #[tokio::test]
 async fn a_full_log_stops_neither_renewals_nor_the_end_after_a_loss() {
     let (server, (log, _unread)) = (RedisServer::start(), full_pipe());
-    let shell = Shell::new(server.url());
+    let shell = Shell::new(server.plain_url());
     let mut command = shell.guarding("run job --verbose --ttl 5 --grace 0.5", STUBBORN).stderr(log).spawn().unwrap();
     let child = shell.written("child").await;
     assert_eq!(status(&shell.run("run job --wait 6", "").await), 75);

@@ -77,7 +77,7 @@ async fn a_refused_connection_leaves_the_race_unchecked() {
 #[tokio::test]
 async fn the_wait_of_the_address_fails_no_check() {
     let server = RedisServer::durable();
-    let output = Shell::new(format!("{}?wait=0", server.url())).show("doctor").await;
+    let output = Shell::new(format!("{}&wait=0", server.url())).show("doctor").await;
     assert!(!text(&output.stdout).contains("is held by"), "{output:?}");
     assert!(text(&output.stdout).contains(" waiters "), "{output:?}");
 }
@@ -137,7 +137,7 @@ mod long {
     #[allow(clippy::future_not_send)] // a test runs on one thread
     async fn drill_with_a_lagging_failover(replicas: u32) -> (i32, Value) {
         let all = RedisSentinels::start().await;
-        let url = format!("{}?service={}&replicas={replicas}", all.url(), all.service());
+        let url = format!("{}?service={}&replicas={replicas}", all.plain_url(), all.service());
         let mut doctor = stress(&url, "--json").await;
         // By now, the replicas have the locks from the start of the drill.
         tokio::time::sleep(Duration::from_secs(2)).await;

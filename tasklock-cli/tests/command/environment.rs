@@ -49,7 +49,7 @@ async fn doctor_shows_no_password() {
 #[tokio::test]
 async fn variables_set_defaults_as_for_a_service() {
     let server = RedisServer::start();
-    let (shell, url) = (Shell::new(server.url()), server.url());
+    let (shell, url) = (Shell::new(server.plain_url()), server.plain_url());
     let tasklock = env!("CARGO_BIN_EXE_tasklock");
     for (parameters, flags, ttl) in
         [("", "", 600_000), ("?ttl=5min", "", 300_000), ("?ttl=5min", " --ttl 2min", 120_000)]

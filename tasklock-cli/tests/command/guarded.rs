@@ -40,7 +40,7 @@ async fn a_held_lock() {
 #[tokio::test]
 async fn options_on_the_command_line_override_the_address() {
     let server = RedisServer::start();
-    let shell = Shell::new(format!("{}?ttl=300s&wait=0s", server.url()));
+    let shell = Shell::new(format!("{}&ttl=300s&wait=0s", server.url()));
     for (words, longest) in [("run job --wait forever", 300_000), ("run job --wait forever --ttl 900s", 900_000)] {
         let mut holder = shell.start(words, "echo in > in; exec sleep 1000");
         let _in = shell.written("in").await;

@@ -102,7 +102,7 @@ async fn readers_and_permits_do_not_wait_for_their_parents() {
 #[tokio::test]
 async fn an_inner_command_uses_the_same_store() {
     let server = RedisServer::start();
-    let words = format!("--url {}?prefix=billing run a", server.url());
+    let words = format!("--url {}?prefix=billing run a", server.plain_url());
     let script = format!("echo $TASKLOCK_KEY $TASKLOCK_FULL_KEY; {TASKLOCK} run a --try true");
     let ended = Shell::of_files().run(&words, &script).await;
     assert_eq!((status(&ended), text(&ended.stdout)), (75, "a billing:a\n".to_owned()));

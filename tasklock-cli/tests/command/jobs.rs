@@ -316,7 +316,7 @@ async fn a_signal_between_two_attempts_keeps_the_cause_of_the_failure() {
 #[tokio::test]
 async fn a_signal_after_the_command_lets_its_tick_be_recorded() {
     let server = RedisServer::start();
-    let (shell, (expression, _)) = (Shell::new(server.url()), nine_hours_ago());
+    let (shell, (expression, _)) = (Shell::new(server.plain_url()), nine_hours_ago());
     for words in ["once a", "schedule b --catch-up"] {
         let job = words.split(' ').nth(1).unwrap();
         let script = format!("echo $$ > {job}; while ! test -e {job}.go; do sleep 0.01; done");

@@ -13,7 +13,7 @@ const STUBBORN: &str = "trap 'echo term >> term' TERM; (trap '' TERM; while :; d
 #[tokio::test]
 async fn the_command_ends_before_the_next_one_begins() {
     let server = RedisServer::start();
-    let shell = Shell::new(server.url());
+    let shell = Shell::new(server.plain_url());
     // After a loss, only half of the ttl remains of this grace period.
     let first = shell.start("run job --ttl 4s --grace 1min", STUBBORN);
     let child = shell.written("child").await;

@@ -45,7 +45,7 @@ async fn a_command_that_waits_for_the_store_says_so() {
 #[tokio::test]
 async fn a_command_keeps_its_exit_status_if_the_store_is_dead() {
     let server = RedisServer::start();
-    let shell = Shell::new(server.url());
+    let shell = Shell::new(server.plain_url());
     let command =
         shell.start("run job", "echo in > in; while ! test -e go; do sleep 0.01; done; echo out > out; exit 3");
     let _in = shell.written("in").await;

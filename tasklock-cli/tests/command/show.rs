@@ -134,8 +134,8 @@ async fn the_store_is_named() {
     let folder = shell.folder.file("locks").display().to_string();
     assert!(report.contains(&folder) && report.contains("other machines do not see these locks"), "{report}");
     let server = RedisServer::start();
-    let shell = Shell::new(format!("{}?prefix=billing", server.url().replace("//", "//default:secret@")));
+    let shell = Shell::new(format!("{}?prefix=billing", server.plain_url().replace("//", "//default:secret@")));
     let said = text(&shell.show("who job --verbose").await.stderr);
-    let name = format!("uses {}, prefix billing, from TASKLOCK_URL", server.url());
+    let name = format!("uses {}, prefix billing, from TASKLOCK_URL", server.plain_url());
     assert!(said.contains(&name), "{said}");
 }

@@ -25,7 +25,7 @@ fn says(output: &Output, expected: i32, words: &str) -> bool {
 #[tokio::test]
 async fn a_ticket_in_use_gives_75_unless_the_step_waits() {
     let server = RedisServer::start();
-    let scene = Scene::on(&server).at(format!("{}?wait=1h", server.url()));
+    let scene = Scene::on(&server).at(format!("{}&wait=1h", server.url()));
     let ticket = park(&scene, "--ttl 1h").await;
     let first = scene.start(&format!("run {ticket}"), "echo $TASKLOCK_TOKEN >> tokens; exec sleep 1000");
     scene.lines("tokens", 1).await;

@@ -121,6 +121,11 @@ impl Server for Etcd {
     }
 
     fn url(&self) -> String {
+        // This client accepts no longer limit.
+        format!("{}?timeout=10s", self.plain_url())
+    }
+
+    fn plain_url(&self) -> String {
         self.url_at(self.port)
     }
 

@@ -52,6 +52,10 @@ impl Server for Postgres {
         self.url()
     }
 
+    fn plain_url(&self) -> String {
+        self.plain_url()
+    }
+
     fn parameters(&self) -> &'static str {
         PATIENT
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use tasklock::{QuorumConfig, QuorumLock};
 
-use super::{PATIENT, RedisServer, RedisSettings, Server};
+use super::{PATIENT, RedisServer, RedisSettings, Server, with_parameters};
 use crate::{connected, eventually};
 
 /// Five independent servers.
@@ -23,6 +23,10 @@ impl Server for RedisQuorum {
 
     fn url(&self) -> String {
         self.url()
+    }
+
+    fn plain_url(&self) -> String {
+        self.url_with(&self.parameters.replace(PATIENT, ""))
     }
 
     fn parameters(&self) -> &'static str {
@@ -65,7 +69,8 @@ impl RedisQuorum {
     /// If the servers do not start.
     pub async fn with(parameters: &str, settings: &RedisSettings) -> Self {
         let nodes = (0..5).map(|_| RedisServer::with(settings.clone())).collect();
-        let quorum = RedisQuorum { nodes, parameters: parameters.to_owned() };
+        let patient = if parameters.contains("timeout=") { "" } else { PATIENT };
+        let quorum = RedisQuorum { nodes, parameters: format!("{parameters}&{patient}") };
         // The timeout is long because the machine may be busy.
         let patient = quorum.config().timeout(Duration::from_secs(60)).expect("a time");
         assert_eq!(patient.found().await.expect("five servers"), 5, "marked before");
@@ -81,7 +86,7 @@ impl RedisQuorum {
     fn url_with(&self, parameters: &str) -> String {
         let ports: Vec<_> = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
         let url = format!("redis-quorum://{}", ports.join(","));
-        if parameters.is_empty() { url } else { format!("{url}?{parameters}") }
+        with_parameters(&url, parameters.trim_matches('&'))
     }
 
     /// The settings of a client. They exclude the ttl, which is an option of the locker.

@@ -33,6 +33,10 @@ impl Server for RedisCluster {
         self.url()
     }
 
+    fn plain_url(&self) -> String {
+        self.plain_url()
+    }
+
     fn parameters(&self) -> &'static str {
         PATIENT
     }
@@ -141,9 +145,15 @@ impl RedisCluster {
         self.until_well().await;
     }
 
-    /// The URL, with the addresses of all nodes.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
     #[must_use]
     pub fn url(&self) -> String {
+        format!("{}?{PATIENT}", self.plain_url())
+    }
+
+    /// The URL, with the addresses of all nodes.
+    #[must_use]
+    pub fn plain_url(&self) -> String {
         let nodes: Vec<_> = self.nodes.iter().map(|node| format!("127.0.0.1:{}", node.port())).collect();
         format!("redis-cluster://{}", nodes.join(","))
     }
@@ -163,7 +173,7 @@ impl RedisCluster {
     ///
     /// If it cannot connect.
     pub async fn locker(&self) -> Locker {
-        let connector = connector(self.url()).await.expect("a connection");
+        let connector = connector(self.plain_url()).await.expect("a connection");
         connector.patience(PATIENCE).build().expect("valid options")
     }
 

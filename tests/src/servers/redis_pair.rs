@@ -24,6 +24,10 @@ impl Server for RedisPair {
         self.master.url()
     }
 
+    fn plain_url(&self) -> String {
+        self.master.plain_url()
+    }
+
     fn parameters(&self) -> &'static str {
         "timeout=30s&replicas=1"
     }

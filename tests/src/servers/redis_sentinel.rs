@@ -2,7 +2,7 @@
 
 use tasklock::redis::Value;
 
-use super::{RedisServer, RedisSettings};
+use super::{PATIENT, RedisServer, RedisSettings};
 use crate::eventually;
 
 /// A master and two replicas, monitored by three sentinels. Killed when dropped.
@@ -97,9 +97,15 @@ impl RedisSentinels {
         }
     }
 
-    /// The URL, with the addresses of all sentinels.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
     #[must_use]
     pub fn url(&self) -> String {
+        format!("{}?{PATIENT}", self.plain_url())
+    }
+
+    /// The URL, with the addresses of all sentinels.
+    #[must_use]
+    pub fn plain_url(&self) -> String {
         format!("redis-sentinel://{}", self.hosts())
     }
 

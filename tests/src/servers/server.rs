@@ -26,10 +26,15 @@ pub trait Server: Any + Debug + Send + Sync {
     where
         Self: Sized;
 
-    /// The address.
+    /// The address. If the client has a time limit for requests, this address makes it [`PATIENT`].
     fn url(&self) -> String;
 
-    /// Parameters that the shared scenarios add to the address, such as time limits for a busy machine.
+    /// The address with the time limits of production: for tests of time limits, hanging servers and failovers, and for other clients.
+    fn plain_url(&self) -> String {
+        self.url()
+    }
+
+    /// Parameters that the shared scenarios add to the address, also to that of a proxy.
     fn parameters(&self) -> &'static str {
         ""
     }
@@ -84,7 +89,7 @@ pub trait Remote: Server {
     /// The port that clients connect to.
     fn port(&self) -> u16;
 
-    /// The address for a client that reaches the server through this port of `127.0.0.1`.
+    /// The plain address for a client that reaches the server through this port of `127.0.0.1`.
     fn url_at(&self, port: u16) -> String;
 }
 
@@ -114,14 +119,15 @@ pub trait Records: Server {
 /// The [`parameters`](Server::parameters) of a server of the record backend. The machine has only one clock.
 pub const ONE_CLOCK: &str = "clock_margin=0s";
 
-/// The [`parameters`](Server::parameters) of a server whose client has a time limit. The suite repeats no request.
+/// A time limit for requests that even a busy machine meets.
 pub const PATIENT: &str = "timeout=30s";
 
-/// Appends parameters such as `ttl=2s&prefix=a` to an address.
+/// Adds parameters such as `ttl=2s&prefix=a` to an address. They replace those with the same names.
 #[must_use]
 pub fn with_parameters(url: &str, parameters: &str) -> String {
-    match parameters {
-        "" => url.to_owned(),
-        _ => format!("{url}{}{parameters}", if url.contains('?') { '&' } else { '?' }),
-    }
+    let (place, query) = url.split_once('?').unwrap_or((url, ""));
+    let is_replaced = |old: &str| parameters.split('&').any(|new| new.split('=').next() == old.split('=').next());
+    let kept = query.split('&').filter(|old| !is_replaced(old));
+    let all: Vec<_> = kept.chain([parameters]).filter(|part| !part.is_empty()).collect();
+    if all.is_empty() { place.to_owned() } else { format!("{place}?{}", all.join("&")) }
 }

@@ -60,7 +60,7 @@ impl Renewals {
 /// See [`outlast_a_peak`].
 pub async fn a_peak_costs_no_held_lock(server: &dyn Server) {
     // With the default time limits.
-    outlast_a_peak(Locker::builder(server.backend(&server.url()).await)).await;
+    outlast_a_peak(Locker::builder(server.backend(&server.plain_url()).await)).await;
 }
 
 /// See [`outlast_a_bad_network`].

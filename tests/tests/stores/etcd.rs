@@ -84,7 +84,7 @@ pub(crate) async fn assert_notifies(store: &EtcdStore, key: &str, since: &EtcdVe
 async fn a_lock_is_one_key_in_its_folder() {
     let server = Etcd::shared().await;
     for (path, folder) in [("", "/tasklock/"), ("/shop/locks", "/shop/locks/")] {
-        let lock = tasklock::connect(&format!("{}{path}?prefix=frozen", server.url())).await.unwrap();
+        let lock = tasklock::connect(&format!("{}{path}?prefix=frozen", server.plain_url())).await.unwrap();
         let _guard = lock.acquire("Job/7").await.unwrap();
         let shown = server.ctl(&format!("get {folder}frozen:Job/7 --write-out=fields"));
         assert!(shown.contains(r#"{\"format\":1,\"key\":\"frozen:Job/7\""#), "{shown}");
@@ -95,8 +95,8 @@ async fn a_lock_is_one_key_in_its_folder() {
 #[tokio::test]
 async fn a_list_has_pages_and_only_the_records_of_its_folder() {
     let (server, folder) = (Etcd::shared().await, LeaseId::fresh());
-    let outer = store(&format!("{}/{folder}", server.url())).await;
-    write(&store(&format!("{}/{folder}/inner", server.url())).await, "a", None).await;
+    let outer = store(&format!("{}/{folder}", server.plain_url())).await;
+    write(&store(&format!("{}/{folder}/inner", server.plain_url())).await, "a", None).await;
     server.ctl(&format!("put /{folder}/other text"));
     let writes = (0..250).map(|number| (outer.clone(), format!("é{number:03}")));
     let writes: JoinSet<_> = writes.map(|(store, key)| async move { write(&store, &key, None).await }).collect();
@@ -237,7 +237,7 @@ async fn doctor_finds_a_full_database() {
 #[tokio::test]
 async fn idle_keys_go_after_a_short_command_and_at_a_sweep() {
     let (server, folder) = (Etcd::shared().await, LeaseId::fresh());
-    let url = format!("{}/{folder}", server.url());
+    let url = format!("{}/{folder}", server.plain_url());
     let (store, scene) = (store(&url).await, Scene::on(server).at(&url));
     let create_old = async |key| {
         let text = Record::new(key).encode().replace(r#""written":0"#, r#""written":1"#);

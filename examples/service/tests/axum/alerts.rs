@@ -127,7 +127,7 @@ fn a_hung_holder_behind_a_timeout_layer_causes_an_alert() {
 #[test]
 fn an_outage_behind_a_timeout_layer_causes_an_alert() {
     let server = RedisServer::start();
-    let (service, mut holder) = with_hung_holder(Some(&format!("{}?ttl=6s", server.url())));
+    let (service, mut holder) = with_hung_holder(Some(&format!("{}?ttl=6s", server.plain_url())));
     let before = service.get("/metrics").body;
     server.pause();
     let mut scrapes = scrapes(&service, "/teamspaces/zeta/pages", 504);

@@ -45,7 +45,7 @@ fn requests_take_turns_across_instances() {
 #[test]
 fn one_instance_is_killed_and_the_other_goes_on() {
     let server = RedisServer::start();
-    let url = format!("{}?ttl=2s", server.url());
+    let url = format!("{}&ttl=2s", server.url());
     let (mut killed, other) = (Service::on(Some(&url)), Service::on(Some(&url)));
     let _request = killed.open("POST", ENDLESS);
     other.until_status("/teamspaces/acme", "held");

@@ -6,7 +6,7 @@ use super::{
     programs::{command, hand_over},
     server::Postgres,
 };
-use crate::servers::{Folder, Process, accepts, free_port};
+use crate::servers::{Folder, PATIENT, Process, accepts, free_port};
 
 /// A `pgbouncer` in transaction mode. The pooler ends when dropped, or with the test process.
 #[derive(Debug)]
@@ -58,9 +58,15 @@ impl Bouncer {
         Bouncer { _process: Process::start(folder, pgbouncer, move || accepts(port)), port }
     }
 
-    /// The address for the role `service`.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
     #[must_use]
     pub fn url(&self) -> String {
+        format!("{}?{PATIENT}", self.plain_url())
+    }
+
+    /// The address for the role `service`.
+    #[must_use]
+    pub fn plain_url(&self) -> String {
         format!("postgres://service@127.0.0.1:{}/postgres", self.port)
     }
 }

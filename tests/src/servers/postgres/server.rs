@@ -7,7 +7,7 @@ use tokio_postgres::{Client, NoTls};
 use super::programs::{command, hand_over};
 use crate::{
     eventually,
-    servers::{Folder, Process, free_port, make_certificates, program, run},
+    servers::{Folder, PATIENT, Process, free_port, make_certificates, program, run},
 };
 
 /// `initdb` takes seconds, so each server gets a copy of one data folder. The process only removes that folder at the end.
@@ -128,9 +128,15 @@ impl Postgres {
         self.restart();
     }
 
-    /// The address for the role `service`.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
     #[must_use]
     pub fn url(&self) -> String {
+        format!("{}?{PATIENT}", self.plain_url())
+    }
+
+    /// The address for the role `service`.
+    #[must_use]
+    pub fn plain_url(&self) -> String {
         format!("postgres://service@127.0.0.1:{}/postgres", self.port)
     }
 

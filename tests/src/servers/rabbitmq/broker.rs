@@ -49,6 +49,10 @@ impl Server for Broker {
         self.url()
     }
 
+    fn plain_url(&self) -> String {
+        self.plain_url()
+    }
+
     fn parameters(&self) -> &'static str {
         PATIENT
     }
@@ -117,9 +121,15 @@ impl Broker {
         Broker { process: Process::start(home, server, is_ready), _names, node, port, tls_port, environment }
     }
 
-    /// The address of the broker.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
     #[must_use]
     pub fn url(&self) -> String {
+        format!("{}?{PATIENT}", self.plain_url())
+    }
+
+    /// The address of the broker.
+    #[must_use]
+    pub fn plain_url(&self) -> String {
         format!("amqp://127.0.0.1:{}", self.port)
     }
 

@@ -57,7 +57,7 @@ async fn calls_that_wait_for_a_connection_fail_together() {
     let cluster = RedisCluster::start().await;
     // Enough time for some attempts to connect, but not for one by each call.
     let patience = Duration::from_secs(10);
-    let url = format!("{}?timeout=1s", cluster.url());
+    let url = format!("{}?timeout=1s", cluster.plain_url());
     let lock = connected(|| connector(&url)).await.patience(patience).build().unwrap();
     let master = unused_master(&cluster).await;
     let keys = keys_of(&cluster, master, 20).await;

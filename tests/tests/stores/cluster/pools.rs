@@ -206,7 +206,7 @@ async fn a_pool_does_not_change_while_it_moves_key_by_key() {
 #[tokio::test]
 async fn a_hung_master_does_not_delay_other_renewals() {
     let cluster = RedisCluster::start().await;
-    let url = format!("{}?timeout={}s", cluster.url(), PATIENCE.as_secs());
+    let url = format!("{}?timeout={}s", cluster.plain_url(), PATIENCE.as_secs());
     let client = Arc::new(RedisConfig::from_url(&url).unwrap().connect().await.unwrap());
     let pools = cluster.key_in_each("pool").await;
     let mut claims = Vec::new();

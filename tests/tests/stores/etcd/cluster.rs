@@ -40,7 +40,7 @@ async fn a_holder_and_a_waiter_outlast_a_silent_leader() {
 async fn a_holder_and_a_waiter_outlast_a_leader_that_is_cut_off() {
     let cluster = Cluster::start().await;
     let leader = cluster.leader();
-    let alone = store(&cluster.members[leader].url()).await;
+    let alone = store(&cluster.members[leader].plain_url()).await;
     let version = write(&alone, "watched", None).await;
     outlast(&cluster, leader, async || {
         cluster.cut_off(Some(leader));

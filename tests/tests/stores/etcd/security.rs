@@ -47,7 +47,7 @@ async fn the_documented_role_is_enough_and_mistakes_name_their_repair() {
     assert!(early.delete("job", &early.read("job").await.unwrap().value.unwrap().version).await.unwrap());
     assert_eq!(findings(&early).await, "");
 
-    assert_refused(&server.url(), "demands a login", false).await;
+    assert_refused(&server.plain_url(), "demands a login", false).await;
     assert_refused(&url(&server, "shop:wrong"), "refuses user or password", false).await;
     assert_refused(&url(&server, "shop"), "needs user and password", false).await;
     assert_refused(&format!("{}/other", url(&server, "shop:secret")), &format!("{GRANT} /other/"), false).await;
@@ -80,7 +80,7 @@ async fn an_expired_token_is_replaced_for_writes_and_watches() {
         count.fetch_add(1, SeqCst);
         async { Ok::<_, std::io::Error>(Credentials::new("shop", "secret")) }
     });
-    let lock = EtcdConfig::from_url(&server.url()).unwrap().credentials_from(provider).connect().await.unwrap();
+    let lock = EtcdConfig::from_url(&server.plain_url()).unwrap().credentials_from(provider).connect().await.unwrap();
     let expiry = async || {
         let before = server.process.log().matches("deleted a simple token").count();
         eventually("a token expires", async || server.process.log().matches("deleted a simple token").count() > before)

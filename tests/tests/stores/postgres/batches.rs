@@ -16,7 +16,7 @@ const HELD: &str = "SELECT FROM tasklock.entry WHERE expires > now() AND token I
 
 /// With one connection and one thread, all tasks but the first find the connection busy.
 async fn narrow(server: &Postgres) -> Locker {
-    let url = format!("{}?connections=1&timeout=60s", server.url());
+    let url = format!("{}?connections=1&timeout=60s", server.plain_url());
     builder(&url).await.owner_name("narrow").ttl(LONG).patience(Duration::from_secs(60)).build().unwrap()
 }
 
@@ -121,7 +121,7 @@ async fn grants_and_long_releases_survive_a_crash_and_a_failover() {
 async fn releases_of_short_leases_share_a_statement_and_wait_for_no_disk() {
     let primary = own_server().await;
     let standby = primary.synchronous_standby().await;
-    let lock = builder(&format!("{}?connections=1", primary.url())).await.ttl(Duration::from_secs(59)).build().unwrap();
+    let lock = builder(&format!("{}&connections=1", primary.url())).await.ttl(Duration::from_secs(59)).build().unwrap();
     let guards = try_each(&lock, keys(20)).await;
     primary.admin("UPDATE tasklock.entry SET keep = true").await;
     standby.pause();
@@ -135,8 +135,9 @@ async fn releases_of_short_leases_share_a_statement_and_wait_for_no_disk() {
 async fn a_release_to_a_waiter_that_polls_waits_for_no_disk() {
     let primary = own_server().await;
     let (standby, bouncer) = (primary.synchronous_standby().await, Bouncer::start(&primary));
-    let lock = builder(&format!("{}?timeout=60s", primary.url())).await.ttl(Duration::from_secs(59)).build().unwrap();
-    let poller = builder(&format!("{}?timeout=60s", bouncer.url())).await.patience(Duration::from_secs(60));
+    let lock =
+        builder(&format!("{}?timeout=60s", primary.plain_url())).await.ttl(Duration::from_secs(59)).build().unwrap();
+    let poller = builder(&format!("{}?timeout=60s", bouncer.plain_url())).await.patience(Duration::from_secs(60));
     let poller = poller.build().unwrap().key("job");
     let guard = lock.acquire("job").await.unwrap();
     let waiter = tokio::spawn(async move { poller.acquire().await });
@@ -153,7 +154,7 @@ async fn a_release_to_a_waiter_that_polls_waits_for_no_disk() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_blocked_statement_delays_no_other_key() {
     let server = own_server().await;
-    let (lock, operator) = (locker(&format!("{}?timeout=60s", server.url())).await, server.client().await);
+    let (lock, operator) = (locker(&format!("{}?timeout=60s", server.plain_url())).await, server.client().await);
     let guard = lock.acquire("blocked").await.unwrap();
     operator.batch_execute("BEGIN; SELECT tasklock.revoke('blocked')").await.unwrap();
     drop(guard);

@@ -24,7 +24,7 @@ async fn short(lock: &Locker, key: &str) -> Guard {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_paused_holder_cannot_write() {
     let server = shared().await;
-    let url = format!("{}?ttl=1s&prefix=", server.url());
+    let url = format!("{}&ttl=1s&prefix=", server.url());
     for level in LEVELS {
         let (key, mut client) = (name("paused"), server.client().await);
         let mut paused = Worker::start(&url).await;
@@ -77,7 +77,7 @@ async fn a_release_tells_the_waiter_that_only_a_transaction_is_left() {
     let transaction = client.transaction().await.unwrap();
     guard.check_in(&transaction).await.unwrap();
     let mut psql = program("psql");
-    psql.arg(server.url());
+    psql.arg(server.plain_url());
     for statement in [
         "LISTEN tasklock_7; SET tasklock.inbox = 7".to_owned(),
         format!(

@@ -16,6 +16,6 @@ async fn behind_a_pooler_waiters_poll() {
 async fn behind_a_pooler_with_the_direct_address() {
     let server = shared().await;
     let pooler = Bouncer::start(server);
-    let url = format!("{}?direct={}", pooler.url(), server.url());
+    let url = format!("{}&direct={}", pooler.url(), server.plain_url());
     run_all(async || client(&url).await).await;
 }

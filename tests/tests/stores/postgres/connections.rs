@@ -92,7 +92,7 @@ async fn abandoned_statements_are_cancelled() {
 async fn behind_a_pooler_abandoned_statements_are_cancelled() {
     let server = own_server().await;
     let pooler = Bouncer::start(&server);
-    abandon_statements(&server, &client(&format!("{}?connections=2&timeout=2s", pooler.url())).await).await;
+    abandon_statements(&server, &client(&format!("{}?connections=2&timeout=2s", pooler.plain_url())).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -100,7 +100,7 @@ async fn a_pooler_that_loses_its_server_leaves_the_outcome_unknown() {
     let server = own_server().await;
     let network = Proxy::to(server.port()).await;
     let pooler = Bouncer::before(network.port(), None);
-    let (store, step) = (client(&format!("{}?timeout=60s", pooler.url())).await, server.client().await);
+    let (store, step) = (client(&format!("{}?timeout=60s", pooler.plain_url())).await, server.client().await);
     step.batch_execute("BEGIN; SELECT tasklock.begin_step('job')").await.unwrap();
     let cut = async {
         eventually("a statement waits", async || {

@@ -80,7 +80,7 @@ async fn polling_behind_a_pooler_is_found() {
     let server = shared().await;
     let pooler = Bouncer::start(server);
     the_advice(&pooler.url(), "add `direct=`").await;
-    assert_eq!(advice(&format!("{}?direct={}", pooler.url(), server.url())).await, [""; 0]);
+    assert_eq!(advice(&format!("{}&direct={}", pooler.url(), server.plain_url())).await, [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

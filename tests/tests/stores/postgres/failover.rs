@@ -27,7 +27,7 @@ fn url_of(one: u16, other: u16) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_commit_does_not_delay_other_keys() {
     let server = own_server().await;
-    let (lock, slow) = (locker(&server.url()).await, server.client().await);
+    let (lock, slow) = (locker(&server.plain_url()).await, server.client().await);
     // The sequence is behind the clock before each grant.
     let grant = "SELECT tasklock.acquire('slow', gen_random_uuid(), 0, 30000, false, NULL, '{a,b,1,c}')";
     slow.batch_execute(&format!("BEGIN; {grant}; SELECT pg_sleep(0.02)")).await.unwrap();
@@ -104,7 +104,7 @@ async fn a_grant_waits_for_the_standby_at_every_setting() {
     let mut held = Vec::new();
     for setting in ["local", "off"] {
         primary.admin(&format!("ALTER ROLE service SET synchronous_commit = {setting}")).await;
-        let lock = builder(&format!("{}?timeout=60s", primary.url())).await.patience(Duration::from_secs(60));
+        let lock = builder(&format!("{}?timeout=60s", primary.plain_url())).await.patience(Duration::from_secs(60));
         let lock = lock.ttl(Duration::from_secs(600)).build().unwrap();
         standby.pause();
         let mut acquiring = Box::pin(lock.acquire(setting));
@@ -117,7 +117,7 @@ async fn a_grant_waits_for_the_standby_at_every_setting() {
     }
     primary.kill();
     standby.admin("SELECT pg_promote()").await;
-    let other = locker(&standby.url()).await;
+    let other = locker(&standby.plain_url()).await;
     for guard in held {
         assert!(other.try_acquire(guard.key().as_str()).await.unwrap().is_none(), "two holders");
     }
@@ -128,8 +128,11 @@ async fn a_grant_waits_for_the_standby_at_every_setting() {
 async fn a_commit_that_an_operator_cancels_grants_nothing() {
     let primary = own_server().await;
     let standby = primary.synchronous_standby().await;
-    let lock =
-        builder(&format!("{}?timeout=60s", primary.url())).await.patience(Duration::from_secs(60)).build().unwrap();
+    let lock = builder(&format!("{}?timeout=60s", primary.plain_url()))
+        .await
+        .patience(Duration::from_secs(60))
+        .build()
+        .unwrap();
     standby.pause();
     let mut acquiring = Box::pin(lock.acquire("job"));
     let cancel = WAITS_FOR_THE_STANDBY.replace("SELECT", "SELECT pg_cancel_backend(pid)");

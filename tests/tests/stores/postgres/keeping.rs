@@ -32,7 +32,7 @@ async fn a_renewal_replaces_a_dead_connection_that_is_in_use() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_commits_cost_no_lock() {
     let (server, renewals) = (own_server().await, Renewals::default());
-    let lock = builder(&format!("{}?timeout=1s&connect_timeout=60", server.url())).await;
+    let lock = builder(&format!("{}?timeout=1s&connect_timeout=60", server.plain_url())).await;
     let lock = lock.ttl(TTL).observer(renewals.clone()).build().unwrap();
     let guard = lock.acquire("held").await.unwrap();
     let slow = "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(2); RETURN NULL; END';
@@ -62,7 +62,7 @@ mod load {
     async fn a_peak_costs_no_held_lock_on_one_connection_with_slow_commits() {
         let server = own_server().await;
         server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
-        keeping::outlast_a_peak(builder(&format!("{}?connections=1", server.url())).await).await;
+        keeping::outlast_a_peak(builder(&format!("{}?connections=1", server.plain_url())).await).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

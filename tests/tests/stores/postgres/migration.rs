@@ -96,7 +96,7 @@ async fn every_older_revision_becomes_equal_to_a_new_schema() {
 #[tokio::test]
 async fn an_empty_schema_is_filled() {
     let server = Postgres::start(Settings::default());
-    let migrating = format!("{}?migrate=true", server.url());
+    let migrating = format!("{}&migrate=true", server.url());
     server.admin("CREATE SCHEMA tasklock; GRANT USAGE ON SCHEMA tasklock TO service").await;
     let error = tasklock::connect(&migrating).await.unwrap_err().to_string();
     assert!(error.contains("\"service\" cannot fill the schema") && !error.contains("migrate=true"), "{error}");
@@ -265,7 +265,7 @@ async fn the_callers_transaction_keeps_its_settings() {
 #[tokio::test]
 async fn a_client_works_on_an_older_revision_and_warns_once() {
     let server = old_server().await;
-    for (parameters, cause) in [("", ""), ("?migrate=true", "only the role \"keeper\" and its members")] {
+    for (parameters, cause) in [("", ""), ("&migrate=true", "only the role \"keeper\" and its members")] {
         let (log, _gathering) = logged();
         let lock = locker(&format!("{}{parameters}", server.url())).await;
         lock.acquire("job").await.unwrap().release().await.unwrap();
@@ -276,10 +276,10 @@ async fn a_client_works_on_an_older_revision_and_warns_once() {
     assert!(config(&server.url()).apply_schema().await.unwrap_err().to_string().contains("\"keeper\""));
 
     let (log, _gathering) = logged();
-    drop(locker(&format!("{}?migrate=true", as_role(&server, "keeper"))).await);
+    drop(locker(&format!("{}&migrate=true", as_role(&server, "keeper"))).await);
     // A role that was granted each function by name needs no further right.
     server.admin("REVOKE ALL ON FUNCTION tasklock.revision FROM service").await;
-    drop((locker(&server.url()).await, locker(&format!("{}?migrate=true", server.url())).await));
+    drop((locker(&server.url()).await, locker(&format!("{}&migrate=true", server.url())).await));
     session(&server.url()).await.batch_execute(SCHEMA).await.unwrap();
     assert_eq!(log.count("WARN"), 0, "{:?}", log.lines());
 }
@@ -290,7 +290,7 @@ async fn a_stuck_migration_does_not_stop_a_service_from_starting() {
     let stuck = server.client().await;
     stuck.batch_execute(&format!("BEGIN; {SCHEMA}")).await.unwrap();
     let (log, _gathering) = logged();
-    let lock = soon("the start", locker(&format!("{}?migrate=true", as_role(&server, "keeper")))).await;
+    let lock = soon("the start", locker(&format!("{}&migrate=true", as_role(&server, "keeper")))).await;
     lock.acquire("job").await.unwrap().release().await.unwrap();
     assert_eq!(log.count(WARNING), 1, "{:?}", log.lines());
     until_sessions_wait(&server, 0).await;

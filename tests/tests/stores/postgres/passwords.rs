@@ -69,7 +69,7 @@ async fn a_leader_survives_a_new_password_in_a_file() {
     let (server, folder) = (guarded_server().await, Folder::new());
     let publish = |password: &str| fs::write(folder.file("password"), format!("{password}\n")).unwrap();
     publish("first");
-    let url = format!("{0}?direct={0}&password_file={1}", server.url(), folder.file("password").display());
+    let url = format!("{0}?direct={0}&password_file={1}", server.plain_url(), folder.file("password").display());
     a_leader_survives(&server, PostgresConfig::from_url(&url).unwrap(), publish).await;
 }
 
@@ -80,7 +80,7 @@ async fn a_leader_survives_a_new_password_of_a_provider() {
     let provider = CredentialsProvider::new(move || {
         std::future::ready(Ok::<_, std::io::Error>(Credentials::new("service", &*provided.lock().unwrap())))
     });
-    let url = format!("{0}?direct={0}", server.url().replace("service@", ""));
+    let url = format!("{0}?direct={0}", server.plain_url().replace("service@", ""));
     let config = PostgresConfig::from_url(&url).unwrap().credentials_from(provider);
     a_leader_survives(&server, config, |new| new.clone_into(&mut password.lock().unwrap())).await;
 }
@@ -93,17 +93,17 @@ async fn a_refusal_ends_the_first_connection_and_shows_no_password() {
     fs::File::create(folder.file("huge")).unwrap().set_len(1 << 30).unwrap();
     let huge = folder.file("huge").display().to_string();
     for (url, says) in [
-        (with_login(pooler.url(), "service:hunter2"), "authentication failed"),
-        (with_login(pooler.url(), "nobody:hunter2"), "authentication failed"),
-        (pooler.url(), "password missing"),
-        (with_login(server.url(), "nobody:hunter2"), "role \"nobody\" does not exist"),
+        (with_login(pooler.plain_url(), "service:hunter2"), "authentication failed"),
+        (with_login(pooler.plain_url(), "nobody:hunter2"), "authentication failed"),
+        (pooler.plain_url(), "password missing"),
+        (with_login(server.plain_url(), "nobody:hunter2"), "role \"nobody\" does not exist"),
         // The colon is missing.
-        (with_login(server.url(), "servicehunter2"), "does not exist"),
-        (format!("{}x=hunter2", server.url()), "is not shown"),
-        (format!("{}?options=-c%20nonsense%3D1", server.url()), "nonsense"),
-        (format!("{}?sslmode=require", server.url()), "does not support TLS"),
-        (format!("{}?sslrootcert={huge}", server.url()), "limit of 16 MiB"),
-        (format!("{}?password_file={huge}", server.url()), "limit of 1 MiB"),
+        (with_login(server.plain_url(), "servicehunter2"), "does not exist"),
+        (format!("{}x=hunter2", server.plain_url()), "is not shown"),
+        (format!("{}?options=-c%20nonsense%3D1", server.plain_url()), "nonsense"),
+        (format!("{}?sslmode=require", server.plain_url()), "does not support TLS"),
+        (format!("{}?sslrootcert={huge}", server.plain_url()), "limit of 16 MiB"),
+        (format!("{}?password_file={huge}", server.plain_url()), "limit of 1 MiB"),
     ] {
         let error = tasklock::connect(&url).await.unwrap_err();
         let shown = format!("{error} {error:?}");
@@ -112,7 +112,7 @@ async fn a_refusal_ends_the_first_connection_and_shows_no_password() {
             "{url}: {shown}"
         );
     }
-    tasklock::connect(with_login(pooler.url(), "service:right")).await.unwrap();
+    tasklock::connect(with_login(pooler.plain_url(), "service:right")).await.unwrap();
 }
 
 #[tokio::test]

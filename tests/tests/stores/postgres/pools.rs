@@ -32,14 +32,15 @@ async fn deadpool() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bb8() {
-    let manager = bb8_postgres::PostgresConnectionManager::new_from_stringlike(shared().await.url(), NoTls).unwrap();
+    let manager =
+        bb8_postgres::PostgresConnectionManager::new_from_stringlike(shared().await.plain_url(), NoTls).unwrap();
     let pool = bb8::Pool::builder().build(manager).await.unwrap();
     conforms(|| Bb8(pool.clone())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sqlx() {
-    let pool = sqlx::PgPool::connect(&shared().await.url()).await.unwrap();
+    let pool = sqlx::PgPool::connect(&shared().await.plain_url()).await.unwrap();
     conforms(|| Sqlx(pool.clone())).await;
 }
 

@@ -30,7 +30,7 @@ async fn a_paused_server_answers_after_it_is_resumed() {
 #[tokio::test]
 async fn the_pooler_forwards_the_role() {
     let pooler = Bouncer::start(shared().await);
-    let (client, connection) = tokio_postgres::connect(&pooler.url(), NoTls).await.expect("a connection");
+    let (client, connection) = tokio_postgres::connect(&pooler.plain_url(), NoTls).await.expect("a connection");
     tokio::spawn(connection);
     let row = client.query_one("SELECT current_user::text", &[]).await.expect("a row");
     assert_eq!(row.get::<_, String>(0), "service");

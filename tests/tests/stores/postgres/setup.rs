@@ -21,7 +21,7 @@ async fn refused(url: &str) -> String {
 async fn missing_requirements_are_named() {
     let server = Postgres::start(Settings::default());
     assert!(refused(&server.url()).await.contains("migrate=true"));
-    assert!(refused(&format!("{}?migrate=true", server.url())).await.contains("`CREATE` on the database"));
+    assert!(refused(&format!("{}&migrate=true", server.url())).await.contains("`CREATE` on the database"));
     // Two services start at once.
     let admin = format!("{}?migrate=true", server.admin_url());
     let (one, other) = tokio::join!(tasklock::connect(&admin), tasklock::connect(&admin));
@@ -77,8 +77,8 @@ async fn a_direct_address_without_its_password_is_refused() {
     let rules = "COPY (VALUES ('host all guarded all scram-sha-256'), ('host all all all trust')) TO %L";
     server.admin(&format!("DO $$ BEGIN EXECUTE format($f${rules}$f$, current_setting('hba_file')); END $$")).await;
     server.admin("SELECT pg_reload_conf()").await;
-    let direct = server.url().replace("service", "guarded");
-    assert!(refused(&format!("{}?direct={direct}", server.url())).await.contains("password missing"));
+    let direct = server.plain_url().replace("service", "guarded");
+    assert!(refused(&format!("{}?direct={direct}", server.plain_url())).await.contains("password missing"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -88,7 +88,7 @@ async fn addresses_of_libpq_work() {
     let by_socket =
         format!("postgresql:///postgres?host={}&port={}&user=service", server.socket_folder().display(), server.port());
     let with_a_dead_host = format!("postgres://service@127.0.0.1:{},127.0.0.1:{}/postgres", free_port(), server.port());
-    for url in [&by_socket, &with_a_dead_host, &server.tls_url(), &format!("{}?sslmode=require", server.url())] {
+    for url in [&by_socket, &with_a_dead_host, &server.tls_url(), &format!("{}&sslmode=require", server.url())] {
         let lock: Locker = tasklock::connect(url).await.unwrap_or_else(|error| panic!("{url}: {error}"));
         lock.acquire("job").await.unwrap().release().await.unwrap();
     }

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use tasklock::{LockError, Locker, QuorumConfig, QuorumLock, RedisConfig, Ttl, connect, redis::Value};
-use tasklock_tests::servers::{PATIENCE, RedisQuorum, RedisServer, RedisSettings, connection_to, free_port};
+use tasklock_tests::servers::{
+    PATIENCE, RedisQuorum, RedisServer, RedisSettings, Server as _, connection_to, free_port,
+};
 
 #[tokio::test]
 async fn every_kind_of_address_works() {
@@ -20,7 +22,7 @@ async fn every_kind_of_address_works() {
     for lock in [
         connect(quorum.url()).await.unwrap(),
         connect(quorum.url().replace("redis-", "valkey-")).await.unwrap(),
-        connect(format!("{}?ttl=10s&max_ttl=60s&durable=false&timeout=9s&prefix=p", quorum.url())).await.unwrap(),
+        connect(format!("{}?ttl=10s&max_ttl=60s&durable=false&timeout=9s&prefix=p", quorum.plain_url())).await.unwrap(),
         QuorumLock::connect(quorum.url()).await.unwrap(),
         Locker::new(config.connect().await.unwrap()).unwrap(),
         Locker::new(mixed.unwrap().connect().await.unwrap()).unwrap(),
@@ -150,7 +152,7 @@ async fn passwords() {
     }
     // A wrong password for one server is reported, even though the others are a majority.
     let _: Value = {
-        let mut connection = connection_to(&nodes[0].url().replace("redis://", "redis://:hunter2@")).await;
+        let mut connection = connection_to(&nodes[0].plain_url().replace("redis://", "redis://:hunter2@")).await;
         tasklock::redis::cmd("CONFIG")
             .arg("SET")
             .arg("requirepass")

@@ -379,7 +379,7 @@ async fn a_broken_lock_is_not_renewed() {
 async fn a_failed_break_does_not_notify_the_holder() {
     let node = Node::new().await;
     let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
-    let client = redis::Client::open(format!("{}?protocol=resp3", node.server.url())).unwrap();
+    let client = redis::Client::open(format!("{}?protocol=resp3", node.server.plain_url())).unwrap();
     let config = patient().set_push_sender(sender);
     let mut inbox = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
     inbox.subscribe("tasklock:1:inbox:revoked").await.unwrap();
@@ -426,7 +426,7 @@ async fn a_release_notifies_the_first_waiter() {
 async fn a_notified_waiter_comes_first_for_a_while() {
     let node = Node::new().await;
     let whose = async || node.server.ask::<Option<String>>(&["GET", "{job}:1:next"]).await;
-    let mut inbox = redis::Client::open(node.server.url()).unwrap().get_async_pubsub().await.unwrap();
+    let mut inbox = redis::Client::open(node.server.plain_url()).unwrap().get_async_pubsub().await.unwrap();
     inbox.subscribe(format!("tasklock:1:inbox:{CLIENT}")).await.unwrap();
     assert_eq!(node.step("try", A, 10).await, Said::Yes);
     assert_eq!(node.step("wait", B, 11).await, held(A, 10));

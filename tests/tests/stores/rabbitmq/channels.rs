@@ -25,7 +25,7 @@ async fn add_user(broker: &Broker, user: &str) -> String {
 /// acquisition succeeds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn more_locks_than_channels() {
-    let url = format!("{}?channels=3", Broker::shared().await.url());
+    let url = format!("{}&channels=3", Broker::shared().await.url());
     let lock = locker(&url).await;
     let mut held = Vec::new();
     for _ in 0..3 {

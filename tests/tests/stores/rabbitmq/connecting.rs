@@ -108,7 +108,7 @@ async fn a_password_in_a_file_can_change() {
     let (broker, folder) = (Broker::shared().await, Folder::new());
     add_user(broker, "rotating", "first").await;
     let file = folder.file("password");
-    let url = format!("{}?password_file={}", broker.url().replace("//", "//rotating@"), file.display());
+    let url = format!("{}&password_file={}", broker.url().replace("//", "//rotating@"), file.display());
     assert_refused(&url, "cannot read").await;
     fs::write(&file, "first\n").unwrap();
     let lock = locker(&url).await;

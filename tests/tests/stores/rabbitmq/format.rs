@@ -18,7 +18,7 @@ async fn restricted(name: &str, queues: &str) -> String {
     broker.control(&["add_vhost", name]).await;
     broker.control(&["add_user", name, "p"]).await;
     broker.control(&["set_permissions", "-p", name, name, queues, &format!(r"{queues}|^amq\.default$"), queues]).await;
-    format!("{}/{name}", broker.url().replace("//", &format!("//{name}:p@")))
+    format!("{}/{name}", broker.plain_url().replace("//", &format!("//{name}:p@")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,7 +35,7 @@ async fn users_and_virtual_hosts() {
     broker.control(&["set_permissions", "-p", "team/a", "me", ".*", ".*", ".*"]).await;
     broker.control(&["add_user", "reader", "p"]).await;
     broker.control(&["set_permissions", "-p", "/", "reader", "", "", ".*"]).await;
-    let at = |user: &str, vhost: &str| format!("{}/{vhost}", broker.url().replace("//", &format!("//{user}@")));
+    let at = |user: &str, vhost: &str| format!("{}/{vhost}", broker.plain_url().replace("//", &format!("//{user}@")));
 
     let lock = RabbitLock::connect(at("me:p%40ss%2fword", "team%2fa")).await.unwrap();
     drop(lock.acquire(name("job")).await.unwrap());

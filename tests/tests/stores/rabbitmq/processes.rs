@@ -13,7 +13,7 @@ use tasklock_tests::{
 
 /// Neither a missed heartbeat nor the ttl can end a lease during a test.
 async fn url() -> String {
-    format!("{}?heartbeat=60s&ttl=1h&prefix=", Broker::shared().await.url())
+    format!("{}&heartbeat=60s&ttl=1h&prefix=", Broker::shared().await.url())
 }
 
 /// Waits until the lock has this number of holders and waiters.

@@ -56,7 +56,7 @@ async fn a_holder_ends_its_lease_if_the_broker_does_not_answer() {
 /// heartbeats is lost, even if the timeout for answers is longer.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_is_lost_if_no_answer_confirms_it() {
-    let proxy = Proxy::to(&Broker::shared().await.url()).await;
+    let proxy = Proxy::to(&Broker::shared().await.plain_url()).await;
     let url = format!("{}?heartbeat=1s&timeout=60s", proxy.url());
     let lock = builder(&url).await.ttl(Duration::from_secs(3600)).renew(Renew::Off).build().unwrap();
     let held = lock.acquire(name("unheard")).await.unwrap();
@@ -70,7 +70,7 @@ async fn a_lease_is_lost_if_no_answer_confirms_it() {
 /// A repeated attempt needs an answer from the broker. Otherwise, a paused process could rely on a lock that it has lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_is_not_repeated_without_the_broker() {
-    let proxy = Proxy::to(&Broker::shared().await.url()).await;
+    let proxy = Proxy::to(&Broker::shared().await.plain_url()).await;
     let (store, request) = (client(&format!("{}?{PATIENT}", proxy.url())).await, request(&name("repeated")));
     // A slow broker first answers that the lock is held, even if it is free.
     let is_granted = async || matches!(store.try_acquire(&request).await.unwrap(), AcquireReply::Granted(_));
@@ -88,7 +88,7 @@ async fn a_grant_is_not_repeated_without_the_broker() {
 /// Requests that wait for the same connection fail together if it cannot be established.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_that_wait_for_a_connection_fail_together() {
-    let proxy = Proxy::to(&Broker::shared().await.url()).await;
+    let proxy = Proxy::to(&Broker::shared().await.plain_url()).await;
     let store = client(&format!("{}?{PATIENT}", proxy.url())).await;
     let first = proxy.came();
     let fail_connection = async |number| {
@@ -112,7 +112,7 @@ async fn requests_that_wait_for_a_connection_fail_together() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_grant_is_released() {
     let url = Broker::shared().await.url();
-    let (proxy, other, key) = (Proxy::to(&url).await, locker(&url).await, name("late"));
+    let (proxy, other, key) = (Proxy::to(&Broker::shared().await.plain_url()).await, locker(&url).await, name("late"));
     other.acquire(&key).await.unwrap().release().await.unwrap();
     let late = locker(proxy.url()).await;
     let bystander = late.acquire(name("bystander")).await.unwrap();
@@ -128,7 +128,8 @@ async fn a_late_grant_is_released() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_attempt_dropped_outside_a_runtime_leaves_nothing() {
     let url = Broker::shared().await.url();
-    let (proxy, other, key) = (Proxy::to(&url).await, locker(&url).await, name("outside"));
+    let (proxy, other, key) =
+        (Proxy::to(&Broker::shared().await.plain_url()).await, locker(&url).await, name("outside"));
     other.acquire(&key).await.unwrap().release().await.unwrap();
     let store = Arc::new(client(proxy.url()).await);
     proxy.hold_from_consume();
@@ -147,7 +148,7 @@ async fn an_attempt_dropped_outside_a_runtime_leaves_nothing() {
 /// Renewals that are under way when the connection ends report the reason that every other loss has.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_renewal_reports_the_end_of_the_session() {
-    let proxy = Proxy::to(&Broker::shared().await.url()).await;
+    let proxy = Proxy::to(&Broker::shared().await.plain_url()).await;
     let lock = locker(&format!("{}?{PATIENT}", proxy.url())).await;
     // The broker creates one queue after the other. Concurrent acquisitions would share one time limit.
     let mut held = Vec::new();
@@ -298,7 +299,7 @@ mod long {
         let broker = Broker::shared().await;
         broker.control(&["add_vhost", "closed"]).await;
         broker.control(&["set_permissions", "-p", "closed", "guest", ".*", ".*", ".*"]).await;
-        let url = format!("{}/closed", broker.url());
+        let url = format!("{}/closed", broker.plain_url());
         let (here, there, key) = (locker(&url).await, locker(&url).await, name("closed"));
         let mut held = vec![here.acquire(&key).await.unwrap()];
         for _ in 0..10 {
@@ -358,7 +359,7 @@ mod long {
     async fn a_lease_outlives_a_consumer_timeout_above_recheck() {
         let broker = strict_broker();
         let (log, _gathering) = logged();
-        let often = format!("{}?recheck=1s", broker.url());
+        let often = format!("{}&recheck=1s", broker.url());
         let (leader, rival, seldom) = (locker(&often).await, locker(&often).await, locker(&broker.url()).await);
         let (kept_key, lost_key) = (name("kept"), name("lost"));
         let kept = leader.acquire(&kept_key).await.unwrap();

@@ -111,7 +111,7 @@ async fn a_second_lock_message_causes_no_second_holder() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_much_used_lock_message_is_replaced_and_tokens_rise() {
     let url = Broker::shared().await.url();
-    let (all, raw, key) = (lockers::<2>(&format!("{url}?channels=1")).await, Raw::connect(&url).await, name("busy"));
+    let (all, raw, key) = (lockers::<2>(&format!("{url}&channels=1")).await, Raw::connect(&url).await, name("busy"));
     count_up(&all[..1], &key, 1).await;
     raw.take_token(&key).await.destroy().await;
     let ahead = tasklock::backend::wall_micros() + 3_600_000_000;
@@ -157,7 +157,7 @@ async fn a_missing_lock_message_is_replaced() {
 /// The lock message disappears while clients wait. The waiters notice that after `recheck`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn waiters_notice_a_missing_lock_message() {
-    let url = format!("{}?recheck=1s", Broker::shared().await.url());
+    let url = format!("{}&recheck=1s", Broker::shared().await.url());
     let (all, raw, key) = (lockers::<3>(&url).await, Raw::connect(&Broker::shared().await.url()).await, name("missed"));
     let [here, there, last] = &all;
     let first = here.acquire(&key).await.unwrap();
@@ -234,7 +234,7 @@ mod long {
     async fn a_missing_lock_message_is_noticed_after_one_recheck() {
         const RECHECK: Duration = Duration::from_secs(5);
         let url = Broker::shared().await.url();
-        let (lock, raw, key) = (locker(&format!("{url}?recheck=5s")).await, Raw::connect(&url).await, name("missing"));
+        let (lock, raw, key) = (locker(&format!("{url}&recheck=5s")).await, Raw::connect(&url).await, name("missing"));
         lock.acquire(&key).await.unwrap().release().await.unwrap();
         let taken = raw.take_token(&key).await;
         let waiter = tokio::spawn({

@@ -146,7 +146,7 @@ async fn a_lock_with_many_readers_is_listed() {
 async fn sentinel_and_cluster_need_a_minimum_of_replicas() {
     const SETTING: &str = "min-replicas-to-write 1";
     let (sentinels, cluster) = (RedisSentinels::start().await, RedisCluster::start().await);
-    let of_sentinels = format!("{}?service={}", sentinels.url(), sentinels.service());
+    let of_sentinels = format!("{}&service={}", sentinels.url(), sentinels.service());
     for (url, servers) in [(of_sentinels, sentinels.servers()), (cluster.url(), cluster.nodes())] {
         for is_missing in [true, false] {
             let (log, _gathering) = logged();

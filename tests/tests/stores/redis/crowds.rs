@@ -263,7 +263,7 @@ async fn a_waiter_is_set_aside_only_once() {
     let tokens = both.query_async::<Vec<i64>>(&mut sender.connection).await.unwrap();
     assert!(matches!(tokens[..], [one, other] if one > 0 && other > 0), "both had a lease: {tokens:?}");
     assert!(matches!(lock.try_to(&third).await, Said::Granted(_)));
-    let mut inbox = Client::open(lock.server.url()).unwrap().get_async_pubsub().await.unwrap();
+    let mut inbox = Client::open(lock.server.plain_url()).unwrap().get_async_pubsub().await.unwrap();
     inbox.subscribe(format!("tasklock:1:inbox:{}", &away.member[..32])).await.unwrap();
     assert!(matches!(lock.step("poll", &away.member, TTL).await, Said::Busy { rank: 0, .. }));
     assert_eq!(lock.leave(&third).await, Said::Yes);

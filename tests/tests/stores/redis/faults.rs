@@ -175,7 +175,7 @@ async fn all_names_an_outage_that_prevents_its_confirmations() {
 #[tokio::test]
 async fn calls_to_a_hung_server_time_out() {
     let server = RedisServer::start();
-    let url = format!("{}?timeout=200ms", server.url());
+    let url = format!("{}?timeout=200ms", server.plain_url());
     let lock = connected(|| connect(&url)).await;
     server.pause();
     let waiter = tokio::spawn({

@@ -66,7 +66,7 @@ async fn only_the_marked_prefix_is_refused(url: &str, servers: &[RedisServer], m
 async fn on_one_server() {
     let server = [RedisServer::start()];
     restrict(&server, OF_LOCKS).await;
-    only_the_marked_prefix_is_refused(&format!("{}?", server[0].url()), &server, &server).await;
+    only_the_marked_prefix_is_refused(&format!("{}&", server[0].url()), &server, &server).await;
 }
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn behind_sentinels() {
     let sentinels = RedisSentinels::start().await;
     let master = &sentinels.servers()[..1];
     restrict(master, &format!("{OF_LOCKS} +role")).await;
-    only_the_marked_prefix_is_refused(&format!("{}?service={}&", sentinels.url(), sentinels.service()), master, master)
+    only_the_marked_prefix_is_refused(&format!("{}&service={}&", sentinels.url(), sentinels.service()), master, master)
         .await;
 }
 
@@ -84,7 +84,7 @@ async fn in_a_cluster() {
     restrict(cluster.nodes(), &format!("{OF_LOCKS} +asking +cluster|slots +cluster|myid +ssubscribe +spublish")).await;
     let master = cluster.master_of(cluster.slot(MARKER).await).await;
     only_the_marked_prefix_is_refused(
-        &format!("{}?", cluster.url()),
+        &format!("{}&", cluster.url()),
         cluster.nodes(),
         &cluster.nodes()[master..=master],
     )
@@ -126,7 +126,7 @@ async fn every_kind_of_lock_is_refused() {
 #[tokio::test]
 async fn the_marker_is_read_once() {
     let server = RedisServer::start();
-    let lock = connect(format!("{}?prefix=billing", server.url())).await.unwrap();
+    let lock = connect(format!("{}&prefix=billing", server.url())).await.unwrap();
     mark(&server).await;
     works(&lock).await;
 }
@@ -137,7 +137,7 @@ async fn a_user_that_may_not_read_the_marker_gets_a_warning() {
     let server = [RedisServer::start()];
     restrict(&server, OF_LOCKS).await;
     let (log, _gathering) = logged();
-    let lock = connect(format!("{}?prefix=", server[0].url().replace("://", "://locks:secret@"))).await.unwrap();
+    let lock = connect(format!("{}&prefix=", server[0].url().replace("://", "://locks:secret@"))).await.unwrap();
     lock.acquire("billing:job").await.unwrap().release().await.unwrap();
     assert_eq!(log.count("cannot check the format"), 1, "{:?}", log.lines());
 }
@@ -160,6 +160,6 @@ async fn a_cluster_without_the_master_of_the_marker_still_locks() {
     }
     cluster.nodes()[master_of(&format!("{{p{number}:}}")).await].kill();
     let (log, _gathering) = logged();
-    works(&connect(format!("{}?prefix=p{number}", cluster.url())).await.unwrap()).await;
+    works(&connect(format!("{}&prefix=p{number}", cluster.url())).await.unwrap()).await;
     assert_eq!(log.count("cannot check the format"), 1, "{:?}", log.lines());
 }

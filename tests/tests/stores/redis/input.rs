@@ -43,7 +43,7 @@ async fn refused(url: &str, says: &str) -> LockError {
 #[tokio::test]
 async fn every_kind_of_address_works() {
     let server = RedisServer::with(RedisSettings { tls: true, ..RedisSettings::default() });
-    let url = server.url();
+    let url = server.plain_url();
     for url in [
         url.clone(),
         format!("{url}/3?timeout=20s&ttl=10s&wait=5s&prefix=p"),
@@ -130,7 +130,7 @@ async fn passwords() {
 async fn unreachable_servers() {
     let url = {
         let server = RedisServer::start();
-        let url = server.url();
+        let url = server.plain_url();
         assert!(!refused(&format!("{url}/99"), "no such database").await.is_retryable());
         url
     };
@@ -140,7 +140,7 @@ async fn unreachable_servers() {
     assert!(refused("redis://no-such-host.invalid", "no-such-host.invalid").await.is_retryable());
     let server = RedisServer::start();
     server.pause();
-    assert!(refused(&format!("{}?timeout=100ms", server.url()), "cannot be reached").await.is_retryable());
+    assert!(refused(&format!("{}?timeout=100ms", server.plain_url()), "cannot be reached").await.is_retryable());
 }
 
 /// The error shows the answer of the other program.
@@ -183,7 +183,7 @@ async fn certificates() {
     }
     // Without TLS to a TLS port, and with TLS to a plain port.
     let tls_port = server.tls_url().replace("rediss", "redis").split('?').next().unwrap().to_owned();
-    let plain_port = server.url().replace("redis://127.0.0.1", "rediss://localhost");
+    let plain_port = server.plain_url().replace("redis://127.0.0.1", "rediss://localhost");
     for url in [tls_port, plain_port] {
         assert!(matches!(refused(&url, "TLS").await, LockError::Backend(_)));
     }
@@ -322,7 +322,7 @@ async fn rights() {
 #[tokio::test]
 async fn the_connection_of_the_caller_is_used_until_it_closes() {
     let server = RedisServer::start();
-    let client = Client::open(server.url()).unwrap();
+    let client = Client::open(server.plain_url()).unwrap();
     let mut own = server.connection().await;
     let name: Value = redis::cmd("CLIENT").arg("SETNAME").arg("own").query_async(&mut own).await.unwrap();
     assert_eq!(name, Value::Okay);
@@ -386,7 +386,7 @@ async fn no_secret_is_logged() {
     let (seen, _gathering) = logged();
     let lock = connect(server.url().replace("redis://", "redis://:hunter2@")).await.unwrap();
     works(&lock).await;
-    let mut own = connection_to(&server.url().replace("redis://", "redis://:hunter2@")).await;
+    let mut own = connection_to(&server.plain_url().replace("redis://", "redis://:hunter2@")).await;
     for words in [
         &["CONFIG", "SET", "requirepass", "other"][..],
         &["CLIENT", "KILL", "TYPE", "normal"],

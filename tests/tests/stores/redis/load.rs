@@ -31,7 +31,7 @@ fn a_hundred_thousand_leases() {
 
 async fn leases_leave_nothing() {
     let server = RedisServer::start();
-    let lock = tasklock::connector(&server.url()).await.unwrap().ttl(TTL).build().unwrap();
+    let lock = tasklock::connector(&server.plain_url()).await.unwrap().ttl(TTL).build().unwrap();
     let mut left = Vec::new();
     for round in 0..2 {
         let guards = acquire_all(&lock).await;
@@ -55,7 +55,7 @@ async fn leases_leave_nothing() {
 async fn ten_thousand_waiters() {
     const WAITERS: usize = 10_000;
     let server = RedisServer::start();
-    let lock = tasklock::connect(&server.url()).await.unwrap();
+    let lock = tasklock::connect(&server.plain_url()).await.unwrap();
     let held = lock.acquire("hot").await.unwrap();
     let (begun, mut tasks) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
     for _ in 0..WAITERS {
@@ -83,7 +83,7 @@ fn a_runtime_can_end_with_many_calls_in_progress() {
     const CALLS: usize = 200_000;
     let server = RedisServer::start();
     let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    let lock = runtime.block_on(tasklock::connect(&server.url())).unwrap();
+    let lock = runtime.block_on(tasklock::connect(&server.plain_url())).unwrap();
     server.pause();
     let begun = Arc::new(AtomicUsize::new(0));
     for n in 0..CALLS {

@@ -133,7 +133,7 @@ async fn every_scheme_reads_a_file_of_the_password() {
     fs::write(&of_sentinel, "other\n").unwrap();
     let sentinels = format!("redis-sentinel://127.0.0.1:{}", sentinel.port());
     for (url, servers) in [
-        (format!("{}?", server[0].url()), &server[..]),
+        (format!("{}&", server[0].url()), &server[..]),
         (format!("{}?", server[0].socket_url()), &server),
         (format!("{sentinels}?sentinel_password_file={}&", of_sentinel.display()), &server),
         (format!("redis-cluster://127.0.0.1:{}?", node[0].port()), &node),
@@ -163,7 +163,7 @@ async fn a_holder_and_a_waiter_survive_a_rotation() {
     let file = folder.file("password");
     set_password(&server, "first").await;
     fs::write(&file, "first").unwrap();
-    let url = format!("{}?password_file={}", server[0].url().replace("//", "//locks@"), file.display());
+    let url = format!("{}&password_file={}", server[0].url().replace("//", "//locks@"), file.display());
     let locker = async || connector(&url).await.unwrap().patience(PATIENCE).build().unwrap();
     let (here, there) = (locker().await, locker().await);
     let held = here.key("job").ttl(LONG).acquire().await.unwrap();
@@ -206,7 +206,7 @@ async fn open_connections_log_in_again() {
     let server = [RedisServer::start()];
     let (provider, password) = provider(Some(Duration::from_millis(300)));
     set_password(&server, "first").await;
-    let config = RedisConfig::from_url(&format!("{}?timeout=60s", server[0].url())).unwrap();
+    let config = RedisConfig::from_url(&format!("{}?timeout=60s", server[0].plain_url())).unwrap();
     let lock = Locker::new(config.credentials_from(provider).connect().await.unwrap()).unwrap();
     let (log, _gathering) = logged();
     *password.lock().unwrap() = "second";

@@ -70,7 +70,7 @@ async fn members_of_killed_processes_come_back() {
     let server = RedisServer::start();
     let (_lock, pool) = pool(&server).await;
     pool.assign(["a"]).await.unwrap();
-    let short = format!("{}?ttl=2s", server.url());
+    let short = format!("{}&ttl=2s", server.url());
     let mut holder = Worker::start(&short).await;
     let answer = holder.ask("member licences").await;
     let token: u64 = answer.strip_prefix("member ").unwrap().strip_suffix(" a").unwrap().parse().unwrap();
@@ -256,7 +256,7 @@ async fn a_notified_waiter_that_hangs_is_skipped() {
     let guard = pool.acquire().await.unwrap();
     // This client listens, but never acquires the member.
     let (client, hung) = (LeaseId::fresh(), LeaseId::fresh());
-    let mut listener = redis::Client::open(server.url()).unwrap().get_async_pubsub().await.unwrap();
+    let mut listener = redis::Client::open(server.plain_url()).unwrap().get_async_pubsub().await.unwrap();
     listener.subscribe(format!("tasklock:1:inbox:{client}")).await.unwrap();
     let mut by_hand = ByHand::new(&server).await;
     let hung = format!("{client}.{hung}");

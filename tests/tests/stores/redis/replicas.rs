@@ -19,7 +19,7 @@ use tasklock_tests::{
 
 /// The address with `replicas=1`, and further parameters.
 fn url(master: &RedisServer, parameters: &str) -> String {
-    format!("{}?replicas=1&{parameters}", master.url())
+    format!("{}?replicas=1&{parameters}", master.plain_url())
 }
 
 async fn locker(master: &RedisServer, parameters: &str) -> Locker {

@@ -49,7 +49,7 @@ async fn the_documented_user_causes_no_denial() {
     let server = RedisServer::start();
     let page = include_str!("../../../../docs/stores/redis.md");
     server.set_documented_user(page.lines().find(|line| line.starts_with("ACL SETUSER locks ")).unwrap()).await;
-    let url = format!("{}?timeout=30s", server.url().replace("//", "//locks:secret@"));
+    let url = format!("{}?timeout=30s", server.plain_url().replace("//", "//locks:secret@"));
     let scene = Scene::on(&server).at(&url);
     use_every_feature(&scene).await;
     scene.locker().await.findings().await.unwrap();
@@ -158,7 +158,7 @@ async fn connect_says_that_scripts_need_the_clock() {
 #[tokio::test]
 async fn errors_and_advice_name_the_missing_key_pattern() {
     let server = RedisServer::durable();
-    let lock = connect(format!("{}?prefix=app", user(&server, "~app:* &* +@all").await)).await.unwrap();
+    let lock = connect(format!("{}&prefix=app", user(&server, "~app:* &* +@all").await)).await.unwrap();
     for error in [
         lock.acquire("job").await.unwrap_err(),
         lock.all(["a", "b"]).acquire().await.unwrap_err(),

@@ -56,7 +56,7 @@ async fn in_a_cluster() {
 #[tokio::test]
 async fn behind_sentinels() {
     let sentinels = RedisSentinels::start().await;
-    let url = format!("{}?service={}", sentinels.url(), sentinels.service());
+    let url = format!("{}&service={}", sentinels.url(), sentinels.service());
     let (here, there) = (connect(&url).await.unwrap(), connect(&url).await.unwrap());
     the_body_is_cancelled(&here, &there, "job").await;
 }

@@ -411,7 +411,7 @@ async fn waiters_set_aside_do_not_count_for_the_position() {
 #[tokio::test]
 async fn a_prefix_has_one_fence() {
     let server = RedisServer::start();
-    let [p, q] = ["p", "q"].map(|prefix| tasklock::connect(format!("{}?prefix={prefix}", server.url())));
+    let [p, q] = ["p", "q"].map(|prefix| tasklock::connect(format!("{}&prefix={prefix}", server.url())));
     let (p, q) = (p.await.unwrap(), q.await.unwrap());
     let ahead = 9_000_000_000_000_000_u64;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis();
@@ -437,7 +437,7 @@ async fn a_prefix_has_one_fence() {
 #[tokio::test]
 async fn the_backend_writes_these_keys() {
     let server = RedisServer::start();
-    let lock = tasklock::connect(format!("{}?prefix=p", server.url())).await.unwrap();
+    let lock = tasklock::connect(format!("{}&prefix=p", server.url())).await.unwrap();
     let _guard = lock.acquire("a}{b%").await.unwrap();
     let keys: Vec<_> = server.keys().await.into_keys().collect();
     assert_eq!(keys, ["{p:a%7D%7Bb%25}:1:owner", "{p:}:1:fence"]);
@@ -466,5 +466,5 @@ async fn the_next_waiter_to_poll_is_of_another_client() {
 async fn mute(lock: &mut Lock) {
     let rights = ["ACL", "SETUSER", "mute", "on", "nopass", "~*", "+@all", "resetchannels"];
     let _: Value = lock.server.ask(&rights).await;
-    lock.connection = connection_to(&lock.server.url().replace("redis://", "redis://mute:x@")).await;
+    lock.connection = connection_to(&lock.server.plain_url().replace("redis://", "redis://mute:x@")).await;
 }

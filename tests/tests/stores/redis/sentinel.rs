@@ -20,7 +20,7 @@ use tasklock_tests::{
 const LONG: Duration = Duration::from_secs(600);
 
 fn url(sentinels: &RedisSentinels) -> String {
-    format!("{}?service={}", sentinels.url(), sentinels.service())
+    format!("{}?service={}", sentinels.plain_url(), sentinels.service())
 }
 
 async fn client(sentinels: &RedisSentinels) -> RedisLock {
@@ -301,7 +301,7 @@ async fn a_replica_repeats_no_notifications() {
     })
     .await;
     let (sender, mut messages) = tokio::sync::mpsc::unbounded_channel();
-    let client = Client::open(format!("{}?protocol=resp3", replica.url())).unwrap();
+    let client = Client::open(format!("{}?protocol=resp3", replica.plain_url())).unwrap();
     let config = patient().set_push_sender(sender);
     let mut left_behind = client.get_multiplexed_async_connection_with_config(&config).await.unwrap();
     let inboxes: Vec<String> = master.ask(&["PUBSUB", "CHANNELS", "tasklock:*"]).await;
@@ -384,7 +384,7 @@ async fn a_client_finds_the_master_after_a_missed_notification() {
 #[tokio::test]
 async fn a_master_unknown_to_the_sentinels() {
     let sentinels = RedisSentinels::start().await;
-    let error = connect(format!("{}?service=invoices", sentinels.url())).await.unwrap_err();
+    let error = connect(format!("{}?service=invoices", sentinels.plain_url())).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("no master called `invoices`"), "{error}");
     let server = format!("redis-sentinel://127.0.0.1:{}", sentinels.servers()[0].port());
     let error = connect(server).await.unwrap_err();

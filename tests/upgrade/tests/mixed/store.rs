@@ -62,7 +62,7 @@ impl Store {
             Kind::Sockets => format!("socket://{}", folder.file("locks").display()),
             Kind::Redis => {
                 servers.push(RedisServer::start());
-                format!("{}?timeout=60s", servers[0].url())
+                format!("{}?timeout=60s", servers[0].plain_url())
             }
             Kind::Quorum => {
                 servers.extend((0..3).map(|_| RedisServer::start()));
@@ -78,7 +78,7 @@ impl Store {
                 format!("dynamodb://{TABLE}?region={REGION}&endpoint={endpoint}")
             }
             // A broker takes long to start, so all tests share one.
-            Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().await.url(), LeaseId::fresh()),
+            Kind::RabbitMq => format!("{}?timeout=60s&prefix={}", Broker::shared().await.plain_url(), LeaseId::fresh()),
             Kind::Kubernetes => on_shared::<Kubernetes>().await,
             Kind::S3 => on_shared::<Minio>().await,
             Kind::MySql => on_shared::<MySql>().await,

@@ -17,7 +17,7 @@ async fn a_long_request_keeps_its_lock_through_a_flood() {
     let server = own_server().await;
     // The store then does at most 50 commits a second on each connection.
     server.reconfigure(&["commit_delay = 20000", "commit_siblings = 0"], &[]);
-    let service = Service::on(Some(&format!("{}?ttl=6s&connections=2", server.url())));
+    let service = Service::on(Some(&format!("{}?ttl=6s&connections=2", server.plain_url())));
     let mut long = service.open("POST", "/teamspaces/acme/index/800");
     // Each of its pages waits behind the flood.
     long.set_read_timeout(Some(5 * PATIENCE)).expect("a timeout");

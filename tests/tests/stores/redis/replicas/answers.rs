@@ -155,7 +155,7 @@ async fn a_new_connection_reads_no_value_that_the_replica_lacks() {
 #[tokio::test]
 async fn without_the_setting_no_call_waits_and_no_read_writes() {
     let server = RedisServer::start();
-    let store = client(format!("{}?replicas=0&{PATIENT}", server.url())).await;
+    let store = client(format!("{}?replicas=0&{PATIENT}", server.plain_url())).await;
     store.value(&wanted("job", Mode::Exclusive).key).await.unwrap();
     assert_eq!(server.figure("rdb_changes_since_last_save").await, 0);
     hold_each_mode(&store).await;
@@ -169,7 +169,7 @@ mod long {
 
     async fn cluster() -> (RedisCluster, String) {
         let cluster = <RedisCluster as Server>::start().await;
-        let url = format!("{}?replicas=1&{PATIENT}", cluster.url());
+        let url = format!("{}?replicas=1&{PATIENT}", cluster.plain_url());
         let store = client(url.clone()).await;
         for key in cluster.key_in_each("probe").await {
             eventually("the replica confirms", async || store.value(&wanted(&key, Mode::Exclusive).key).await.is_ok())

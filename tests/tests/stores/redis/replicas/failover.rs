@@ -101,7 +101,7 @@ mod long {
     #[tokio::test]
     async fn after_a_failover_only_the_wait_for_all_replicas_needs_the_old_master() {
         let all = RedisSentinels::start().await;
-        let url = format!("{}?service={}&ttl=10m", all.url(), all.service());
+        let url = format!("{}?service={}&ttl=10m", all.plain_url(), all.service());
         let one = connector(format!("{url}&replicas=1")).await.unwrap().patience(PATIENCE).build().unwrap();
         let both = connector(format!("{url}&replicas=2")).await.unwrap().patience(PATIENCE).build().unwrap();
         let held = both.acquire("held").await.unwrap();

@@ -111,7 +111,7 @@ async fn wait_does_not_block_the_connection_of_the_application() {
     let pair = RedisPair::start().await;
     let mut own = pair.master.connection().await;
     let id: u64 = cmd("CLIENT").arg("ID").query_async(&mut own).await.unwrap();
-    let config = RedisConfig::from_connection(Client::open(pair.url()).unwrap(), own.clone());
+    let config = RedisConfig::from_connection(Client::open(pair.plain_url()).unwrap(), own.clone());
     let store = config.replicas(1).timeout(Duration::from_secs(30)).unwrap().connect().await.unwrap();
     let wanted = request("job", Intent::Try);
     store.try_acquire(&wanted).await.unwrap();

@@ -35,7 +35,7 @@ async fn connect_fails_if_wait_is_refused_for_good() {
         let _: Value = server.ask(&["ACL", "SETUSER", "default", "-wait"]).await;
     }
     for (url, reason) in [(renamed.url(), "unknown command"), (denied.url(), "`+wait`"), (cluster.url(), "`+wait`")] {
-        let error = connect(format!("{url}?replicas=1")).await.unwrap_err();
+        let error = connect(format!("{url}&replicas=1")).await.unwrap_err();
         assert!(!error.is_retryable() && error.to_string().contains(reason), "{error}");
         let _guard = connect(url).await.unwrap().acquire("job").await.unwrap();
     }
@@ -53,7 +53,7 @@ async fn a_client_of_a_replica_locks_after_its_promotion() {
 async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     let pair = RedisPair::start().await;
     let _: Value = pair.master.ask(&["CONFIG", "SET", "appendonly", "yes", "min-replicas-to-write", "1"]).await;
-    let plain = Shell::new(format!("{}?{PATIENT}", pair.url())).show("doctor").await;
+    let plain = Shell::new(format!("{}?{PATIENT}", pair.plain_url())).show("doctor").await;
     let report = text(&plain.stdout);
     let settings: Vec<_> = report.lines().filter(|line| line.contains(" settings ")).collect();
     assert!(matches!(settings[..], [line] if line.starts_with("ok") && line.contains("`replicas=1`")), "{report}");
@@ -62,7 +62,7 @@ async fn doctor_mentions_the_setting_and_reports_what_it_lacks() {
     let findings = lock.findings().await.unwrap();
     assert!(findings.advice.is_empty() && findings.unchecked.is_empty(), "{findings:?}");
     assert!(findings.remarks[0].contains("all locks stop while any of the 2 servers is away"), "{findings:?}");
-    let advice = connect(format!("{}?replicas=2", pair.url())).await.unwrap().advice().await.unwrap();
+    let advice = connect(format!("{}&replicas=2", pair.url())).await.unwrap().advice().await.unwrap();
     assert_eq!(advice[0].found, "too few replicas for `replicas=2`: the master has 1 in sync");
 
     let _: Value = pair.master.ask(&["ACL", "SETUSER", "default", "-wait"]).await;
