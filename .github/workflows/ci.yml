@@ -63,7 +63,7 @@ jobs:
       - if: matrix.part == 'cli' || matrix.part == 'etcd'
         run: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.part == 'checks'
-        run: .ci/run --checks
+        run: .ci/run --checks && cargo xtask stress alone
       - if: matrix.part != 'checks'
         run: cargo xtask test ${{ matrix.part }}
 

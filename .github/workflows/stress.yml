@@ -29,6 +29,7 @@ jobs:
           - bugs
           - upgrade
           - macros
+          - alone
           - versions
           - recipes
           - fuzz

@@ -48,9 +48,7 @@ fn present() -> Result<Entries, Failure> {
     cargo::run(&mut document)?;
 
     let mut found = command::entries()?;
-    let metadata = cargo::output(cargo::command("metadata").args(["--no-deps", "--format-version=1"]))?;
-    let metadata: Value = serde_json::from_str(&metadata)?;
-    for package in elements(&metadata["packages"]).filter(|package| package["publish"].is_null()) {
+    for package in &cargo::published_packages()? {
         found.extend(features(package));
         let is_library = |target: &&Value| target["kind"][0] == "lib" || target["kind"][0] == "proc-macro";
         for library in elements(&package["targets"]).filter(is_library).map(|target| text(&target["name"])) {

@@ -58,6 +58,14 @@ pub(crate) fn from_line(line: &str) -> Result<Command, Failure> {
     Ok(command)
 }
 
+/// The metadata of the crates that people depend on.
+pub(crate) fn published_packages() -> Result<Vec<Value>, Failure> {
+    let metadata = output(command("metadata").args(["--no-deps", "--format-version=1"]))?;
+    let metadata: Value = serde_json::from_str(&metadata)?;
+    let packages = metadata["packages"].as_array().ok_or("cargo lists no packages")?;
+    Ok(packages.iter().filter(|package| package["publish"].is_null()).cloned().collect())
+}
+
 /// A program that cargo has built.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct Artifact {

@@ -1,5 +1,6 @@
 //! `cargo xtask stress`: load, long random runs with fresh seeds, clusters that split, the seeded bugs, and all releases.
 
+mod alone;
 mod fuzz;
 mod macros;
 mod random;
@@ -13,7 +14,7 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
-const PARTS: [(&str, Part); 11] = [
+const PARTS: [(&str, Part); 12] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
@@ -21,6 +22,7 @@ const PARTS: [(&str, Part); 11] = [
     ("bugs", seeded_bugs),
     ("upgrade", upgrade::run),
     ("macros", macros::run),
+    ("alone", alone::run),
     ("versions", versions::run),
     ("recipes", recipes),
     ("fuzz", fuzz::run),
@@ -150,7 +152,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, versions, recipes, fuzz, dist"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, alone, versions, recipes, fuzz, dist"
         );
     }
 }
