@@ -4,9 +4,10 @@ use std::{env, fs, path::Path};
 
 fn main() {
     let out = env::var_os("OUT_DIR").expect("cargo sets OUT_DIR");
-    for (name, path) in
-        [("late-writes", "../docs/protecting-data.md"), ("postgres-pools", "../tasklock-postgres/src/protocol/pool.md")]
-    {
+    for (name, path) in [
+        ("late-writes", "../docs/protecting-data.md"),
+        ("postgres-pools", "../tasklock-postgres/src/protocol/pool.markdown"),
+    ] {
         println!("cargo::rerun-if-changed={path}");
         let text = fs::read_to_string(path).unwrap_or_else(|error| panic!("{path}: {error}"));
         let blocks = text.split("```rust").skip(1).filter_map(|rest| rest.split_once('\n')?.1.split("```").next());

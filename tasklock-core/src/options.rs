@@ -131,7 +131,7 @@ pub enum Fairness {
 
 /// What happens if bodies wait for each other's locks. This is an option of the locker.
 ///
-#[doc = include_str!("locker/deadlock/rules.md")]
+#[doc = include_str!("locker/deadlock/rules.markdown")]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum OnDeadlock {

@@ -23,13 +23,13 @@ mod wrap;
 
 use proc_macro::TokenStream;
 
-#[cfg_attr(not(doctest), doc = include_str!("synchronized.md"))]
+#[cfg_attr(not(doctest), doc = include_str!("synchronized.markdown"))]
 #[proc_macro_attribute]
 pub fn synchronized(args: TokenStream, item: TokenStream) -> TokenStream {
     expand::synchronized(args.into(), item.into()).into()
 }
 
-#[cfg_attr(not(doctest), doc = include_str!("lock_key.md"))]
+#[cfg_attr(not(doctest), doc = include_str!("lock_key.markdown"))]
 #[proc_macro_derive(LockKey, attributes(lock_key))]
 pub fn derive_lock_key(input: TokenStream) -> TokenStream {
     derive::lock_key(input.into()).into()

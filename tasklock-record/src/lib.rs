@@ -74,7 +74,7 @@
 //!   release may then report a lost lock, and a break or a change of a value may deny its effect.
 //!
 // `tests/src/pages.rs` runs the example, because it needs the crate `tasklock`.
-#![cfg_attr(not(doctest), doc = include_str!("example.md"))]
+#![cfg_attr(not(doctest), doc = include_str!("example.markdown"))]
 // On docs.rs, each item shows the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 

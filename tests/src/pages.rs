@@ -27,7 +27,7 @@ mod jobs {}
 mod redis_quorum {}
 
 #[cfg(feature = "record")]
-#[doc = include_str!("../../tasklock-record/src/example.md")]
+#[doc = include_str!("../../tasklock-record/src/example.markdown")]
 mod records {}
 
 #[cfg(feature = "postgres")]
@@ -35,7 +35,7 @@ mod records {}
 mod settings {}
 
 #[cfg(feature = "postgres-pools")]
-#[doc = include_str!("../../tasklock-postgres/src/protocol/pool.md")]
+#[doc = include_str!("../../tasklock-postgres/src/protocol/pool.markdown")]
 mod postgres_pools {}
 
 #[cfg(feature = "postgres-pools")]

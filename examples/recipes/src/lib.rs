@@ -5,5 +5,5 @@
 mod protecting_data {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../tasklock-postgres/src/protocol/pool.md")]
+#[doc = include_str!("../../../tasklock-postgres/src/protocol/pool.markdown")]
 mod postgres_pools {}

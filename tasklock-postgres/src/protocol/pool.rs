@@ -11,7 +11,7 @@ pub type Rows = Vec<Vec<Option<String>>>;
 /// Sends statements to PostgreSQL. Implement this trait to use a connection pool that your service already has.
 ///
 // The tests of PostgreSQL run these examples, because they need the pools' crates.
-#[cfg_attr(not(doctest), doc = include_str!("pool.md"))]
+#[cfg_attr(not(doctest), doc = include_str!("pool.markdown"))]
 pub trait Pool: Send + Sync + 'static {
     /// Executes one statement, and returns all rows as text.
     ///

@@ -6,9 +6,9 @@
 mod valid {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../tasklock-macros/src/synchronized.md")]
+#[doc = include_str!("../../../tasklock-macros/src/synchronized.markdown")]
 mod synchronized {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../tasklock-macros/src/lock_key.md")]
+#[doc = include_str!("../../../tasklock-macros/src/lock_key.markdown")]
 mod lock_key {}

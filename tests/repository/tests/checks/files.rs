@@ -24,10 +24,9 @@ pub(crate) fn published_sources() -> Vec<PathBuf> {
         let entry = entry.expect("an entry");
         if entry.file_name().to_string_lossy().starts_with("tasklock") {
             rust_files(&entry.path().join("src"), &mut files);
-            files_ending("md", &entry.path().join("src"), &mut files);
+            files_ending("markdown", &entry.path().join("src"), &mut files);
         }
     }
-    files.retain(|file| !file.ends_with("README.md"));
     assert!(files.len() > 50, "only {} files were found", files.len());
     files
 }

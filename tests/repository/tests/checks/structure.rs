@@ -186,3 +186,13 @@ fn file_of(from: &Path, path: &str) -> Option<PathBuf> {
     }
     file
 }
+
+/// Many a `.dockerignore` has `**/*.md`. With `cfg(doc)`, the text would be missing where `tasklock` exports the item again.
+#[test]
+fn no_crate_needs_a_file_that_ends_in_md() {
+    for file in crate::files::published_sources() {
+        let source = std::fs::read_to_string(&file).expect("a source file");
+        let included = source.lines().find(|line| line.contains("include_str!") && line.contains(".md\""));
+        assert_eq!(included, None, "{}: let the name of that file end in `.markdown`", file.display());
+    }
+}
