@@ -24,10 +24,13 @@ impl Expansion {
         let mut statements = body.stmts.clone();
         let (cell, share_cell) = self.pass_lease(&mut statements);
         let locked = boxed(self.wrap(&self.terms(), !cell.is_empty()));
+        // Without a box, each future that passes this one on would keep room for it.
+        let store_once = (!is_boxed).then(|| quote!(let #future = ::std::boxed::Box::pin(#future);));
         quote! {
             #cell
             let #terms = #evaluate;
             let #future = #krate::__private::call::<#returns>({ #share_cell move || { #(#statements)* } });
+            #store_once
             #locked
         }
     }
@@ -37,7 +40,11 @@ impl Expansion {
     fn blocking_future(&self, AnyFutureFn { body, returns, .. }: &AnyFutureFn) -> (TokenStream, TokenStream) {
         let (lock, future, made, error) = (&self.lock, hidden("future"), hidden("made"), hidden("error"));
         let (take, lease, edge) = (self.take_lock(&self.terms()), self.lease(), self.return_edge(Some(returns)));
-        let first = quote!(#take let #made = #lock.blocking().synchronized_with(move |#lease| { #edge #body }););
+        let first = quote! {
+            #take
+            let #made = #lock.blocking().synchronized_with(move |#lease| { #edge #body });
+            let #made = ::core::result::Result::map(#made, ::std::boxed::Box::pin);
+        };
         let held = self.run_future(&self.terms(), false);
         let held = quote! {
             match #made {

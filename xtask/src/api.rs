@@ -67,7 +67,9 @@ fn features(package: &Value) -> impl Iterator<Item = String> {
 }
 
 fn check_release(name: &str, released: &Entries, present: &Entries, exceptions: &Entries) -> Result<(), Failure> {
-    let gone = show("-", released.difference(present).filter(|entry| !exceptions.contains(*entry)));
+    let is_kept =
+        |entry: &str| exceptions.contains(entry) || without_async(entry).is_some_and(|same| present.contains(&same));
+    let gone = show("-", released.difference(present).filter(|entry| !is_kept(entry)));
     if gone.is_empty() {
         return Ok(());
     }
@@ -76,6 +78,14 @@ fn check_release(name: &str, released: &Entries, present: &Entries, exceptions: 
          Programs may rely on them, so restore them. If no program can break, add the entries to {EXCEPTIONS}."
     )
     .into())
+}
+
+/// Spells an `async fn` as a function that returns a future. Callers cannot tell them apart.
+fn without_async(entry: &str) -> Option<String> {
+    let (item, function) = entry.split_once("pub async fn ")?;
+    let (parameters, rest) = function.split_once(") -> ")?;
+    let (output, bounds) = rest.split_at(rest.find(" where ").unwrap_or(rest.len()));
+    Some(format!("{item}pub fn {parameters}) -> impl Future<Output = {output}>{bounds}"))
 }
 
 fn check_list(listed: &Entries, present: &Entries) -> Result<(), Failure> {
@@ -112,6 +122,14 @@ mod tests {
         assert!(check("one\ntwo\nthree", "").is_ok());
         assert!(check("one\nthree", "").unwrap_err().to_string().contains("\n- two\n"));
         assert!(check("one\nthree", "# a reason\ntwo").is_ok());
+    }
+
+    #[test]
+    fn an_async_function_may_become_one_that_returns_its_future() {
+        let released = parse("T  pub async fn f<F>(F) -> u8 where F: Send");
+        let check = |present| check_release("abc", &released, &parse(present), &parse(""));
+        assert!(check("T  pub fn f<F>(F) -> impl Future<Output = u8> where F: Send").is_ok());
+        assert!(check("T  pub fn f<F>(F) -> impl Future<Output = u16> where F: Send").is_err());
     }
 
     #[test]

@@ -1,6 +1,13 @@
 //! [`Leader`]: one process leads, and another one takes over when it stops or dies.
 
-use std::{convert::Infallible, fmt, future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    fmt,
+    future::Future,
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::{select, sync::watch, time::sleep};
 use tokio_util::sync::CancellationToken;
@@ -89,7 +96,7 @@ pub enum Leadership {
 #[must_use = "nothing happens until `run` is called"]
 pub struct Campaign<S> {
     leader: Leader,
-    stop: S,
+    stop: Pin<Box<S>>,
 }
 
 impl Locker {
@@ -145,7 +152,7 @@ impl Leader {
     pub fn until<S: Future>(&self, stop: S) -> Campaign<S> {
         // With a minimum hold, this process would take its own lock back, and nobody else could lead.
         let lock = self.lock.clone().wait(Wait::Forever).set(|options| options.min_hold = None);
-        Campaign { leader: Leader { lock: inherit_max_hold(lock), ..self.clone() }, stop }
+        Campaign { leader: Leader { lock: inherit_max_hold(lock), ..self.clone() }, stop: Box::pin(stop) }
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {
@@ -206,7 +213,8 @@ impl Leader {
             drop(leading);
             self.status.send_modify(|_| ()); // watchers ask again whether this process leads
         };
-        term.limit(work(term.clone()), stop, self.grace, lost).await;
+        let work = Box::pin(work(term.clone()));
+        term.limit(work, stop, self.grace, lost).await;
     }
 }
 

@@ -303,9 +303,9 @@ impl RetriedOnce {
     /// As [`OnceKey::run`].
     pub fn run_result<T, E: From<LockError>, F: Future<Output = Result<T, E>>>(
         &self,
-        job: impl FnMut() -> F,
+        mut job: impl FnMut() -> F,
     ) -> impl Future<Output = Result<Once<T>, E>> {
-        self.0.call(job)
+        self.0.call(move || Box::pin(job()))
     }
 }
 

@@ -4,6 +4,7 @@ use std::{
     convert::Infallible,
     fmt,
     future::{Future, Pending, pending},
+    pin::Pin,
     sync::Arc,
     time::{Duration, SystemTime},
 };
@@ -56,7 +57,7 @@ const MAX_DELAY: Duration = Duration::from_secs(3600);
 #[must_use = "nothing runs until `run` is called"]
 pub struct Schedule<S = Pending<()>> {
     plan: Plan,
-    stop: S,
+    stop: Pin<Box<S>>,
 }
 
 impl Locker {
@@ -77,7 +78,7 @@ impl Locker {
         job.lock().locker()?;
         let clock = Arc::new(SystemTime::now);
         let plan = Plan { job, cron, since, catch_up: false, max_delay: MAX_DELAY, observer: None, clock, look: LOOK };
-        Ok(Schedule { plan, stop: pending() })
+        Ok(Schedule { plan, stop: Box::pin(pending()) })
     }
 }
 
@@ -137,7 +138,7 @@ impl<S> Schedule<S> {
 
     /// Says when the schedule stops: for example, at the end of `tokio::signal::ctrl_c()`. A job that runs at that moment may finish.
     pub fn until<T: Future>(self, stop: T) -> Schedule<T> {
-        Schedule { plan: self.plan, stop }
+        Schedule { plan: self.plan, stop: Box::pin(stop) }
     }
 
     /// Replaces the wall clock by one that follows tokio's clock, for a test with paused time. The clock shows `now` at this call.
@@ -204,7 +205,7 @@ impl<S: Future> Schedule<S> {
         E: fmt::Display,
     {
         let job = move |tick| {
-            let job = job(tick);
+            let job = Box::pin(job(tick));
             async move {
                 job.await.map_err(|error| Failed { text: error.to_string(), ..Failed::new((), FailureCause::Error) })
             }

@@ -27,7 +27,12 @@ pub(crate) mod shard;
 mod trust;
 mod vacancies;
 
-use std::{fmt, future::Future, pin::pin, time::Duration};
+use std::{
+    fmt,
+    future::Future,
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
 use tokio::{select, sync::watch};
@@ -148,7 +153,7 @@ pub struct Shards(Settings);
 #[must_use = "nothing happens until `run` is called"]
 pub struct Sharding<S> {
     shards: Shards,
-    stop: S,
+    stop: Pin<Box<S>>,
 }
 
 impl Locker {
@@ -208,7 +213,7 @@ impl Shards {
             options.release = ReleaseMode::Await;
         };
         let lock = inherit_max_hold(self.0.lock.clone()).set(set);
-        Sharding { shards: Shards(Settings { lock, ..self.0.clone() }), stop }
+        Sharding { shards: Shards(Settings { lock, ..self.0.clone() }), stop: Box::pin(stop) }
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {

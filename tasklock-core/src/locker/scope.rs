@@ -55,8 +55,9 @@ pub fn install_default(locker: Locker) -> Result<(), LockError> {
 /// assert!(found);
 /// # Ok(()) }
 /// ```
-pub async fn scope<F: Future>(locker: Locker, body: F) -> F::Output {
-    SCOPED.scope(locker, body).await
+pub fn scope<F: Future>(locker: Locker, body: F) -> impl Future<Output = F::Output> {
+    let body = Box::pin(body);
+    async move { SCOPED.scope(locker, body).await }
 }
 
 /// Takes the [`scope`] of the calling code along to another task.

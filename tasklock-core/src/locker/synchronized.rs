@@ -5,6 +5,9 @@ use crate::error::LockError;
 /// `$lease` is what a body receives. The type needs the methods `acquire`, `wait` and `options`.
 ///
 /// These methods are compiled for each body of a user. Whatever does not depend on the body belongs into `running` or `detached`.
+///
+/// A method that takes a future boxes it first. Each `async fn` that passed it on would keep room for another copy, and nested locks
+/// would multiply those copies until the stack overflows.
 macro_rules! synchronized {
     ($this:ident, ($($receiver:tt)+), $lease:ty) => {
         /// Runs `body` under the lock, and returns what `body` returns: see [`Locker::synchronized`](crate::Locker::synchronized).
@@ -18,8 +21,9 @@ macro_rules! synchronized {
         /// # Cancel safety
         ///
         /// As [`Locker::synchronized`](crate::Locker::synchronized).
-        pub async fn synchronized<F: Future>($($receiver)+, body: F) -> Result<F::Output, LockError> {
-            $this.synchronized_with(|_| body).await
+        pub fn synchronized<F: Future>($($receiver)+, body: F) -> impl Future<Output = Result<F::Output, LockError>> {
+            let body = Box::pin(body);
+            async move { $this.synchronized_with(|_| body).await }
         }
 
         /// [`synchronized`](Self::synchronized) for a `body` that needs its lease, for example to send the fencing token.
@@ -49,8 +53,9 @@ macro_rules! synchronized {
         /// # Cancel safety
         ///
         /// As [`synchronized`](Self::synchronized).
-        pub async fn try_synchronized<F: Future>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError> {
-            $this.try_synchronized_with(|_| body).await
+        pub fn try_synchronized<F: Future>($($receiver)+, body: F) -> impl Future<Output = Result<Option<F::Output>, LockError>> {
+            let body = Box::pin(body);
+            async move { $this.try_synchronized_with(|_| body).await }
         }
 
         /// [`try_synchronized`](Self::try_synchronized) for a `body` that needs its lease.
@@ -80,11 +85,12 @@ macro_rules! synchronized {
         /// # Cancel safety
         ///
         /// As [`Locker::synchronized_detached`](crate::Locker::synchronized_detached).
-        pub async fn synchronized_detached<F>($($receiver)+, body: F) -> Result<F::Output, LockError>
+        pub fn synchronized_detached<F>($($receiver)+, body: F) -> impl Future<Output = Result<F::Output, LockError>>
         where
             F: Future<Output: Send + 'static> + Send + 'static,
         {
-            $this.synchronized_detached_with(|_| body).await
+            let body = Box::pin(body);
+            async move { $this.synchronized_detached_with(|_| body).await }
         }
 
         /// [`synchronized_detached`](Self::synchronized_detached) for a `body` that needs its lease.
@@ -115,11 +121,12 @@ macro_rules! synchronized {
         /// # Cancel safety
         ///
         /// As [`synchronized_detached`](Self::synchronized_detached).
-        pub async fn try_synchronized_detached<F>($($receiver)+, body: F) -> Result<Option<F::Output>, LockError>
+        pub fn try_synchronized_detached<F>($($receiver)+, body: F) -> impl Future<Output = Result<Option<F::Output>, LockError>>
         where
             F: Future<Output: Send + 'static> + Send + 'static,
         {
-            $this.try_synchronized_detached_with(|_| body).await
+            let body = Box::pin(body);
+            async move { $this.try_synchronized_detached_with(|_| body).await }
         }
 
         /// [`try_synchronized_detached`](Self::try_synchronized_detached) for a `body` that needs its lease.

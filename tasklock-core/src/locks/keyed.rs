@@ -76,8 +76,13 @@ impl Locker {
     ///
     /// If this future is dropped, tasklock drops `body` and releases the lock in the background. A statement that `body` has sent,
     /// such as a `COMMIT`, may take effect after that: see [`synchronized_detached`](Locker::synchronized_detached).
-    pub async fn synchronized<F: Future>(&self, key: impl IntoKey, body: F) -> Result<F::Output, LockError> {
-        self.key(key).synchronized(body).await
+    pub fn synchronized<F: Future>(
+        &self,
+        key: impl IntoKey,
+        body: F,
+    ) -> impl Future<Output = Result<F::Output, LockError>> {
+        let body = Box::pin(body);
+        async move { self.key(key).synchronized_with(|_| body).await }
     }
 
     /// Runs `body` under the lock of `key`, in a task of its own. The task keeps the lock until `body` ends, even if the caller is
@@ -113,11 +118,16 @@ impl Locker {
     /// lock.synchronized_detached(format!("account:{account}"), async move { charge_and_commit(&account).await }).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn synchronized_detached<F>(&self, key: impl IntoKey, body: F) -> Result<F::Output, LockError>
+    pub fn synchronized_detached<F>(
+        &self,
+        key: impl IntoKey,
+        body: F,
+    ) -> impl Future<Output = Result<F::Output, LockError>>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.key(key).synchronized_detached(body).await
+        let body = Box::pin(body);
+        async move { self.key(key).synchronized_detached_with(|_| body).await }
     }
 
     /// Runs `body` under the lock of `key` if the lock is free. Returns `None`, without running `body`, if it is held.
@@ -142,12 +152,13 @@ impl Locker {
     /// assert!(ran.is_none());
     /// # Ok(()) }
     /// ```
-    pub async fn try_synchronized<F: Future>(
+    pub fn try_synchronized<F: Future>(
         &self,
         key: impl IntoKey,
         body: F,
-    ) -> Result<Option<F::Output>, LockError> {
-        self.key(key).try_synchronized_with(|_| body).await
+    ) -> impl Future<Output = Result<Option<F::Output>, LockError>> {
+        let body = Box::pin(body);
+        async move { self.key(key).try_synchronized_with(|_| body).await }
     }
 
     /// [`synchronized_detached`](Locker::synchronized_detached) without waiting. Returns `None`, without running `body`, if the lock is
@@ -160,11 +171,16 @@ impl Locker {
     /// # Cancel safety
     ///
     /// As [`synchronized_detached`](Locker::synchronized_detached).
-    pub async fn try_synchronized_detached<F>(&self, key: impl IntoKey, body: F) -> Result<Option<F::Output>, LockError>
+    pub fn try_synchronized_detached<F>(
+        &self,
+        key: impl IntoKey,
+        body: F,
+    ) -> impl Future<Output = Result<Option<F::Output>, LockError>>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.key(key).try_synchronized_detached(body).await
+        let body = Box::pin(body);
+        async move { self.key(key).try_synchronized_detached_with(|_| body).await }
     }
 
     /// Runs `body` under the lock of `key`, and passes it the [`Lease`]: for example, to send the fencing token to a database.

@@ -51,6 +51,7 @@ mod schedules;
 #[cfg(feature = "slow")]
 mod shards;
 mod shutdown;
+mod sizes;
 mod slots;
 mod slow_stores;
 mod spans;

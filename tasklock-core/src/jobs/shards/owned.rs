@@ -95,7 +95,7 @@ where
 
         let shard = Shard { index, count: self.settings.count, term: Term::new(guard.lease().clone()) };
         let shown = Shown::new(self.settings.clone(), shard.clone());
-        let work = (self.work)(shard.clone());
+        let work = Box::pin((self.work)(shard.clone()));
         let run =
             ShardRun { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
         let task = async move {
