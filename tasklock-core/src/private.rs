@@ -243,11 +243,6 @@ impl Unsendable {
     }
 }
 
-/// Makes the compiler warn of a `return` that comes before a variable of the options.
-#[deprecated = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a lock: declare \
-                the variable first, or accept this with the option `early_return = unlocked`"]
-pub fn returns_without_lock() {}
-
 /// A value that the option `lock` accepts.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a locker",

@@ -78,6 +78,10 @@ pub(crate) enum EarlyReturn {
     Unlocked,
 }
 
+/// The advice for a user who reaches for `reentrant`.
+pub(crate) const NESTING: &str = "To nest locked functions, remove `reentrant`, and let both call a helper function without \
+    `#[synchronized]`. Or pass an owner that no concurrent call has";
+
 /// Names in other libraries, and our option for each.
 const SYNONYMS: [(&str, &str); 5] =
     [("timeout", "wait"), ("lease", "ttl"), ("duration", "ttl"), ("expire", "ttl"), ("expiry", "ttl")];

@@ -3,8 +3,8 @@
 //! That block gets the lock inside, like the body of an `async fn`, so keys and options see the variables before it. A future
 //! that an earlier statement returns is wrapped, with the terms as they are before that statement.
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::{ToTokens, quote, quote_spanned};
+use proc_macro2::{Ident, TokenStream};
+use quote::{ToTokens, quote};
 use syn::spanned::Spanned;
 use syn::{Expr, Stmt, Type};
 
@@ -15,6 +15,10 @@ use crate::key::Access;
 use crate::locked::{Expansion, Terms};
 use crate::moved::{self, may_move, mentions};
 use crate::names::{Names, hidden};
+use crate::warning::Warning;
+
+const UNLOCKED_RETURN: &str = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a \
+    lock: declare the variable first, or accept this with the option `early_return = unlocked`";
 
 /// The statements before the last block.
 struct Statements<'a> {
@@ -68,7 +72,8 @@ impl Statements<'_> {
     /// Wraps the value of each `return` in the statement with this index. `first` has the code before each statement.
     fn lock_returns(&self, index: usize, settle: &Option<TokenStream>, first: &mut [TokenStream]) -> TokenStream {
         let Statements { expansion, returns, .. } = self;
-        let (krate, args, mut statement) = (&expansion.krate, &expansion.args, self.all[index].clone());
+        let args = &expansion.args;
+        let mut statement = self.all[index].clone();
         let (terms, future, early) = (hidden("terms"), hidden("future"), hidden(&format!("early_{index}")));
         let needed = [args.key.get(), args.lock.get(), args.permits.get(), args.reentrant.get(), self.on_error()];
         let can_lock = !needed.into_iter().flatten().any(|option| self.is_undeclared(option, index));
@@ -104,8 +109,8 @@ impl Statements<'_> {
                     }
                 }
             } else {
-                let warn = quote_spanned!(Span::mixed_site().located_at(value.span())=> returns_without_lock);
-                quote!(#krate::__private::#warn(); #value)
+                let warning = Warning { at: value.span(), message: UNLOCKED_RETURN.to_owned() };
+                quote!(#warning #value)
             };
             *value = Expr::Verbatim(quote!({ #locked }));
         });

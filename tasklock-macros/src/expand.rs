@@ -21,6 +21,8 @@ use crate::function::{Function, Kind};
 use crate::key::Key;
 use crate::locked::{Answer, Expansion};
 use crate::names::Names;
+use crate::suspicious::Attribute;
+use crate::warning::Warning;
 use crate::{moved, vague};
 
 /// Returns the function with its lock, or the original function with all errors.
@@ -52,6 +54,8 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     let answer = Answer::of(&function);
     check(&function, &args, &answer, &mut cx);
     cx.finish()?;
+    let warnings =
+        Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.warnings();
     let carried = if args.detach.is_given() { carry(&mut function, &args) } else { Carried::default() };
     let expansion = Expansion {
         krate: args.krate(),
@@ -64,7 +68,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
         names,
         carried,
     };
-    Ok(with_lock(&expansion, function))
+    Ok(with_lock(&expansion, function, &warnings))
 }
 
 /// Reports options that do not fit the function.
@@ -132,7 +136,7 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
 }
 
 /// Generates the function with its new body.
-fn with_lock(expansion: &Expansion, function: Function) -> TokenStream {
+fn with_lock(expansion: &Expansion, function: Function, warnings: &[Warning]) -> TokenStream {
     let Function { attrs, vis, mut sig, inner_attrs, kind } = function;
     if expansion.answer.silent && !expansion.args.on_error.is_given() {
         let krate = &expansion.krate;
@@ -150,6 +154,7 @@ fn with_lock(expansion: &Expansion, function: Function) -> TokenStream {
         #(#attrs)*
         #vis #sig {
             #(#inner_attrs)*
+            #(#warnings)*
             #body
         }
     }

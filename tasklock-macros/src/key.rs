@@ -50,6 +50,35 @@ impl Key {
         };
         parsed.map_err(|message| cx.error(literal.span(), message)).ok()
     }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Access> {
+        let (only, pieces) = match self {
+            Self::Param(value) => (Some(value), &[][..]),
+            Self::Template(pieces) => (None, &pieces[..]),
+        };
+        pieces.iter().filter_map(|piece| if let Piece::Value(value) = piece { Some(value) } else { None }).chain(only)
+    }
+
+    /// Spells the key as a template.
+    pub(crate) fn template(&self) -> String {
+        self.spelt(|value| format!("{{{}}}", value.text))
+    }
+
+    /// The template without its values.
+    pub(crate) fn text(&self) -> String {
+        self.spelt(|_| String::new())
+    }
+
+    fn spelt(&self, spell: fn(&Access) -> String) -> String {
+        let piece = |piece: &Piece| match piece {
+            Piece::Text(text) => text.replace('{', "{{").replace('}', "}}"),
+            Piece::Value(value) => spell(value),
+        };
+        match self {
+            Self::Param(value) => format!("{}={}", value.text, spell(value)),
+            Self::Template(pieces) => pieces.iter().map(piece).collect(),
+        }
+    }
 }
 
 impl Access {

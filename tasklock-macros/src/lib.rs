@@ -17,8 +17,11 @@ mod key;
 mod locked;
 mod moved;
 mod names;
+mod roles;
+mod suspicious;
 mod types;
 mod vague;
+mod warning;
 mod wrap;
 
 use proc_macro::TokenStream;

@@ -1,0 +1,29 @@
+//! Attributes that protect nothing get a warning at the user's tokens. An unused function gets none.
+
+#![deny(warnings)]
+
+use tasklock::synchronized;
+
+#[synchronized("account:{id}", reentrant = true)]
+async fn deposit(id: u32) {}
+
+#[synchronized(key = "team", blocking)]
+fn rename(team: &str) {
+    println!("{team}");
+}
+
+#[synchronized("account:{from}", "account:{to}")]
+async fn transfer(from: u32, to: u32) {}
+
+#[synchronized(all("from", "to"), scope = "account")]
+async fn swap(from: u32, to: u32) {}
+
+#[async_trait::async_trait]
+pub trait Users {
+    #[synchronized("user", scope = "{tenant}", on_error = drop)]
+    async fn invite(tenant: u32, user: u32) {
+        println!("{tenant}");
+    }
+}
+
+fn main() {}
