@@ -80,7 +80,7 @@ pub enum LockError {
         reason: LossReason,
     },
     /// The calling body already holds the lock, and would wait for itself.
-    #[error("this task already holds {:?} and would wait for itself for ever", key.name())]
+    #[error("this task already holds {:?} and would wait for itself for ever: lock it only in the outermost call", key.name())]
     WouldDeadlock {
         /// The lock.
         key: Key,

@@ -269,7 +269,9 @@ pub(crate) fn describe(cycle: &[Blocked], show: impl Fn(&Key) -> String) -> Stri
     let more = (cycle.len() > MOST).then(|| format!("and {} more", cycle.len() - MOST));
     let bodies = cycle.iter().take(MOST).map(body).chain(more).collect::<Vec<_>>().join("; ");
     let advice = match cycle {
-        [only] if only.holds == only.wants => "A body must not acquire its own key again, except with `reentrant`",
+        [only] if only.holds == only.wants => {
+            "A body must not acquire its own key again: let both functions call a helper that takes no lock"
+        }
         _ => "Acquire these keys in one order, or together with `all`",
     };
     format!("deadlock: {bodies}. {advice}")

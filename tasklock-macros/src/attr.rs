@@ -10,7 +10,6 @@ use syn::{Expr, ExprLit, Ident, Lit, LitStr, Path, Token, parenthesized, token};
 
 use crate::ctxt::{Ctxt, did_you_mean};
 use crate::names::Names;
-use crate::vague;
 
 #[derive(Default)]
 pub(crate) struct Args {
@@ -78,7 +77,11 @@ pub(crate) enum EarlyReturn {
     Unlocked,
 }
 
-/// The advice for a user who reaches for `reentrant`.
+/// It proposes no parameter, because the first one is often an amount or a connection.
+const MISSING_KEY: &str = "what is locked? Name the kind of value and the parameter that identifies it, as in \
+    `#[synchronized(\"account:{id}\")]`, or write `key = …`";
+
+/// The advice instead of a wrong `reentrant`.
 pub(crate) const NESTING: &str = "To nest locked functions, remove `reentrant`, and let both call a helper function without \
     `#[synchronized]`. Or pass an owner that no concurrent call has";
 
@@ -146,7 +149,7 @@ impl Args {
         }
         // A key with an error must not also be reported as missing.
         if cx.is_empty() && args.keys.is_empty() && !args.key.is_given() && !args.all.is_given() {
-            cx.error(Span::call_site(), missing_key(names));
+            cx.error(Span::call_site(), MISSING_KEY);
         }
         args.check(cx);
         args
@@ -318,10 +321,6 @@ fn unknown(name: &Ident, names: &Names) -> syn::Error {
     syn::Error::new(name.span(), message)
 }
 
-fn missing_key(names: &Names) -> String {
-    format!("what is locked? Name a parameter, as in `#[synchronized({})]`, or write `key = …`", vague::example(names))
-}
-
 /// Reads the keys of `all("account:{from}", "account:{to}")`.
 fn all(input: ParseStream<'_>, at: Span) -> syn::Result<Vec<LitStr>> {
     let example = "`all` takes keys in quotes, as in `all(\"account:{from}\", \"account:{to}\")`";
@@ -352,6 +351,10 @@ fn read_equals(input: ParseStream<'_>, name: &Ident, takes_value: bool) -> syn::
             Ok(())
         }
         (true, false) => Err(syn::Error::new(name.span(), format!("`{name}` takes no value"))),
+        (false, true) if name == "reentrant" => {
+            let message = format!("`reentrant` needs an owner. {NESTING}, as in `reentrant = request_id`");
+            Err(syn::Error::new(name.span(), message))
+        }
         (false, true) => Err(syn::Error::new(name.span(), format!("`{name}` needs a value: `{name} = …`"))),
         (false, false) => Ok(()),
     }

@@ -48,8 +48,8 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     let keys = parse(&args.keys);
     let all = args.all.get().map(|literals| parse(literals));
     if !args.scope.is_given() {
-        vague::check(&keys, &names, &mut cx);
-        all.iter().flatten().for_each(|key| vague::check(std::slice::from_ref(key), &names, &mut cx));
+        vague::check(&keys, &mut cx);
+        all.iter().flatten().for_each(|key| vague::check(std::slice::from_ref(key), &mut cx));
     }
     let answer = Answer::of(&function);
     check(&function, &args, &answer, &mut cx);

@@ -254,10 +254,7 @@ fn template(text: &str, span: Span, names: &Names) -> Result<Vec<Piece>, String>
 
 fn value(placeholder: &str, span: Span, names: &Names) -> Result<Access, String> {
     if placeholder.is_empty() {
-        return Err(match names.params.first() {
-            Some(param) => format!("`{{}}` names no parameter: write `{{{}}}`", param.unraw()),
-            None => "`{}` names no parameter, and the function takes none".to_owned(),
-        });
+        return Err("`{}` names no parameter: put its name between the braces, as in \"account:{id}\"".to_owned());
     }
     if let Some((name, _)) = placeholder.split_once(':') {
         return Err(format!(

@@ -2,13 +2,11 @@
 
 use proc_macro2::{Ident, Span, TokenStream};
 use quote::ToTokens;
-use syn::ext::IdentExt;
 use syn::visit::{self, Visit};
 use syn::{FnArg, Pat, PatIdent, Signature, Stmt, Type};
 
 #[derive(Default)]
 pub(crate) struct Names {
-    pub(crate) function: String,
     pub(crate) params: Vec<Ident>,
     pub(crate) receiver: Option<Span>,
     /// Types of the parameters that are a plain name, not a pattern.
@@ -33,7 +31,7 @@ pub(crate) fn hidden(name: &str) -> Ident {
 
 impl Names {
     pub(crate) fn of(sig: &Signature) -> Self {
-        let mut names = Self { function: sig.ident.unraw().to_string(), ..Self::default() };
+        let mut names = Self::default();
         for input in &sig.inputs {
             match input {
                 FnArg::Receiver(receiver) => names.receiver = Some(receiver.self_token.span),

@@ -4,49 +4,30 @@
 //! call fails or deadlocks for some IDs. With `all("from", "to")`, account 7 would have two locks: `from=7` and `to=7`.
 
 use crate::ctxt::Ctxt;
-use crate::key::{Access, Key, Piece};
-use crate::names::Names;
+use crate::key::Key;
+use crate::roles;
 
 /// Names that occur in functions of all kinds.
 const VAGUE: [&str; 9] = ["id", "key", "name", "uuid", "self", "req", "request", "from", "to"];
 
 /// Reports the first vague value in `keys`, which together name one lock.
-pub(crate) fn check(keys: &[Key], names: &Names, cx: &mut Ctxt) {
-    let mut values: Vec<&Access> = Vec::new();
-    for key in keys {
-        match key {
-            Key::Param(value) => values.push(value),
-            Key::Template(pieces) => {
-                for piece in pieces {
-                    match piece {
-                        Piece::Text(text) if text.contains(char::is_alphabetic) => return,
-                        Piece::Text(_) => {}
-                        Piece::Value(value) => values.push(value),
-                    }
-                }
-            }
-        }
+pub(crate) fn check(keys: &[Key], cx: &mut Ctxt) {
+    if keys.iter().any(|key| matches!(key, Key::Template(_)) && key.text().contains(char::is_alphabetic)) {
+        return;
     }
-    if let Some(vague) = values.iter().find(|value| is_vague(&value.text)) {
-        let example = template(values.iter().map(|value| value.text.as_str()), names);
-        cx.error(
-            vague.span,
-            format!(
-                "`{}` does not say what is locked, so unrelated functions would share this lock: write the key as \
-                 {example}; functions that are to share the lock write the same word before the `:`",
-                vague.text
-            ),
-        );
-    }
-}
-
-/// Returns an example for error messages: a key that is accepted.
-pub(crate) fn example(names: &Names) -> String {
-    match names.params.first().map(|param| syn::ext::IdentExt::unraw(param).to_string()) {
-        None => "\"param\"".to_owned(),
-        Some(param) if is_vague(&param) => template([param.as_str()], names),
-        Some(param) => format!("\"{param}\""),
-    }
+    let values = || keys.iter().flat_map(Key::values);
+    let Some(vague) = values().find(|value| is_vague(&value.text)) else { return };
+    let without = |other: &str| template(values().map(|value| value.text.as_str()).filter(|value| *value != other));
+    let example = match roles::pair_in(keys) {
+        Some([one, other]) => format!("all({}, {})", without(&other.text), without(&one.text)),
+        None => without(""),
+    };
+    let message = format!(
+        "`{}` does not say what is locked, so unrelated functions would share this lock: write `{example}`. For `thing`, put the \
+         kind of value, such as `account`, and use that word in every function that locks such a value",
+        vague.text
+    );
+    cx.error(vague.span, message);
 }
 
 /// Returns whether every part of a path such as `req.id` is vague.
@@ -54,9 +35,10 @@ fn is_vague(path: &str) -> bool {
     path.split('.').all(|part| VAGUE.contains(&part) || part.chars().count() == 1 || part.parse::<u32>().is_ok())
 }
 
-fn template<'a>(values: impl IntoIterator<Item = &'a str>, names: &Names) -> String {
+/// The word must not depend on the function, or two functions that follow the advice would not exclude each other.
+fn template<'a>(values: impl IntoIterator<Item = &'a str>) -> String {
     let values: String = values.into_iter().map(|value| format!(":{{{value}}}")).collect();
-    format!("\"{}{values}\"", names.function)
+    format!("\"thing{values}\"")
 }
 
 #[cfg(test)]
@@ -66,14 +48,14 @@ mod tests {
     use proc_macro2::Span;
     use syn::LitStr;
 
-    const FUNCTION: &str = "async fn rebuild(&self, id: u8, team: u8, doc: Doc, x: u8, req: Req, from: u8) {}";
+    const FUNCTION: &str = "async fn rebuild(&self, id: u8, team: u8, doc: Doc, x: u8, req: Req, from: u8, to: u8) {}";
 
     fn refusal(literals: &[&str]) -> Option<String> {
         let names = syn::parse_str::<Function>(FUNCTION).unwrap().names();
         let mut cx = Ctxt::default();
         let literals = literals.iter().map(|text| LitStr::new(text, Span::call_site()));
         let keys: Vec<_> = literals.filter_map(|literal| Key::parse(&literal, &names, &mut cx)).collect();
-        check(&keys, &names, &mut cx);
+        check(&keys, &mut cx);
         cx.finish().err().map(|error| error.to_string())
     }
 
@@ -110,8 +92,9 @@ mod tests {
 
     #[test]
     fn the_message_shows_a_key_that_is_accepted() {
-        assert!(refusal(&["id"]).unwrap().contains(r#"write the key as "rebuild:{id}";"#));
-        assert!(refusal(&["team", "self.id"]).unwrap().contains(r#"write the key as "rebuild:{team}:{self.id}";"#));
-        assert_eq!(refusal(&["rebuild:{team}:{self.id}"]), None);
+        assert!(refusal(&["id"]).unwrap().contains(r#"write `"thing:{id}"`"#));
+        assert!(refusal(&["team", "self.id"]).unwrap().contains(r#"write `"thing:{team}:{self.id}"`"#));
+        assert!(refusal(&["from", "to"]).unwrap().contains(r#"write `all("thing:{from}", "thing:{to}")`"#));
+        assert_eq!(refusal(&["thing:{team}:{self.id}"]), None);
     }
 }

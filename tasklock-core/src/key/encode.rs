@@ -14,7 +14,8 @@ use super::name::{InvalidKey, Key};
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot name a lock",
     label = "neither `Display` nor `LockKey`",
-    note = "implement `Display` for it, put `#[derive(LockKey)]` on it, or name one of its fields: \"param.field\""
+    note = "name the field that identifies it, as in \"doc:{{doc.id}}\"",
+    note = "or derive `LockKey`, and put `#[lock_key]` on the identifying fields: a field that changes would give another lock"
 )]
 pub trait LockKey {
     /// Writes this value: call either [`value`](KeyWriter::value) once, or [`field`](KeyWriter::field) for each field.

@@ -31,6 +31,7 @@ const MAX_OWNER: usize = 512;
 /// An owner is a name that you choose, such as `request 7`. Its first acquisition takes the lock. Further acquisitions
 /// succeed at once, without a call to the store. The owner's last guard releases the lock.
 ///
+/// - **Calls with one owner do not exclude each other**, even in different tasks. So never use a constant, or the ID of a user.
 /// - **An owner belongs to one `Locker` and its clones.** In another process, an owner with an equal name is another owner, and
 ///   waits.
 /// - All guards of an owner share one lease and one fencing token. If the lease is lost, all guards have lost the lock. The

@@ -94,7 +94,7 @@ fn every_option() {
 #[test]
 fn a_key_is_needed() {
     let (message, _) = error("");
-    assert!(message.contains(r#"`#[synchronized("team")]`"#), "{message}");
+    assert!(message.contains(r#"`#[synchronized("account:{id}")]`"#), "{message}");
     let (message, _) = error("ttl = limit()");
     assert!(message.starts_with("what is locked?"), "{message}");
 }
@@ -255,7 +255,9 @@ fn several_locks() {
 #[test]
 fn re_entry() {
     assert_eq!(shown(&ok(r#""team", reentrant = self.name"#).reentrant), "self . name");
-    assert_eq!(error(r#""team", reentrant"#).0, "`reentrant` needs a value: `reentrant = …`");
+    assert!(
+        error(r#""team", reentrant"#).0.starts_with("`reentrant` needs an owner. To nest locked functions, remove")
+    );
     for other in ["shared", "permits = 2", "blocking"] {
         let (text, _) = error(&format!(r#""team", reentrant = x, {other}"#));
         assert_eq!(text, format!("`{}` can't be combined with `reentrant`", other.split(' ').next().unwrap()));
