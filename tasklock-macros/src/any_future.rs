@@ -2,7 +2,7 @@
 //! whichever path. The function returns a wrapper that runs this future under the lock.
 
 use proc_macro2::TokenStream;
-use quote::quote;
+use quote::{quote, quote_spanned};
 
 use crate::attr::OnError;
 use crate::function::AnyFutureFn;
@@ -24,12 +24,15 @@ impl Expansion {
         let mut statements = body.stmts.clone();
         let (cell, share_cell) = self.pass_lease(&mut statements);
         let locked = boxed(self.wrap(&self.terms(), !cell.is_empty()));
+        // The inner braces are the macro's, so that no lint calls a pair of them needless.
+        let inner = quote!({ #(#statements)* });
+        let block = quote_spanned!(self.braces=> { #inner });
         // Without a box, each future that passes this one on would keep room for it.
         let store_once = (!is_boxed).then(|| quote!(let #future = ::std::boxed::Box::pin(#future);));
         quote! {
             #cell
             let #terms = #evaluate;
-            let #future = #krate::__private::call::<#returns>({ #share_cell move || { #(#statements)* } });
+            let #future = #krate::__private::call::<#returns>({ #share_cell move || #block });
             #store_once
             #locked
         }
@@ -40,9 +43,10 @@ impl Expansion {
     fn blocking_future(&self, AnyFutureFn { body, returns, .. }: &AnyFutureFn) -> (TokenStream, TokenStream) {
         let (lock, future, made, error) = (&self.lock, hidden("future"), hidden("made"), hidden("error"));
         let (take, lease, edge) = (self.take_lock(&self.terms()), self.lease(), self.return_edge(Some(returns)));
+        let block = quote_spanned!(self.braces=> { #edge #body });
         let first = quote! {
             #take
-            let #made = #lock.blocking().synchronized_with(move |#lease| { #edge #body });
+            let #made = #lock.blocking().synchronized_with(move |#lease| #block);
             let #made = ::core::result::Result::map(#made, ::std::boxed::Box::pin);
         };
         let held = self.run_future(&self.terms(), false);

@@ -4,7 +4,7 @@
 //! that an earlier statement returns is wrapped, with the terms as they are before that statement.
 
 use proc_macro2::{Ident, TokenStream};
-use quote::{ToTokens, quote};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::spanned::Spanned;
 use syn::{Expr, Stmt, Type};
 
@@ -63,7 +63,8 @@ impl Expansion {
             }
             false => quote!(match #pending { #none => #future, #some(#terms) => #pin(#wrapped) }),
         };
-        let call = quote!({ #share_cell let #pending = &mut #pending; move || { #body } });
+        let block = quote_spanned!(self.braces=> { #body });
+        let call = quote!({ #share_cell let #pending = &mut #pending; move || #block });
         quote!(#cell let mut #pending = #none; let #future = #krate::__private::call::<#returns>(#call); #either)
     }
 }

@@ -9,8 +9,8 @@
 //! }
 //! ```
 
-use proc_macro2::{Ident, Span, TokenStream};
-use quote::{ToTokens, quote};
+use proc_macro2::{Ident, Span, TokenStream, TokenTree};
+use quote::{ToTokens, quote, quote_spanned};
 use syn::ext::IdentExt;
 use syn::{LitStr, Type};
 
@@ -67,6 +67,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
         answer,
         names,
         carried,
+        braces: function.braces,
     };
     Ok(with_lock(&expansion, function, &warnings))
 }
@@ -137,26 +138,42 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
 
 /// Generates the function with its new body.
 fn with_lock(expansion: &Expansion, function: Function, warnings: &[Warning]) -> TokenStream {
-    let Function { attrs, vis, mut sig, inner_attrs, kind } = function;
+    let Function { attrs, vis, mut sig, inner_attrs, kind, .. } = function;
     if expansion.answer.silent && !expansion.args.on_error.is_given() {
         let krate = &expansion.krate;
         sig.output = syn::parse_quote_spanned! {sig.ident.span()=>
             -> ::core::result::Result<(), #krate::LockError>
         };
     }
+    // These run in the function itself, so coverage needs the user's braces there, too.
+    let has_own_statements = matches!(&kind, Kind::Future(function) if !function.before.is_empty());
     let body = match kind {
         Kind::Async(body) => expansion.locked(&body, true),
         Kind::Sync(body) => expansion.locked(&body, false),
         Kind::Future(function) => expansion.future_at_the_end(*function),
         Kind::AnyFuture(function) => expansion.any_future(&function),
     };
-    quote! {
-        #(#attrs)*
-        #vis #sig {
-            #(#inner_attrs)*
-            #(#warnings)*
-            #body
+    let content = quote!(#(#inner_attrs)* #(#warnings)* #body);
+    let head = quote!(#vis #sig);
+    if has_own_statements {
+        let head = begun_by_the_macro(head);
+        return quote_spanned!(expansion.braces=> #(#attrs)* #head { #content });
+    }
+    quote!(#(#attrs)* #head { #content })
+}
+
+/// Gives the first token the macro's span. Lints such as `dead_code` skip a function whose first or last token is the macro's, and
+/// programs with `deny(warnings)` rely on that.
+fn begun_by_the_macro(head: TokenStream) -> TokenStream {
+    let mut tokens = head.into_iter();
+    match tokens.next() {
+        // The `$vis` of a declarative macro.
+        Some(TokenTree::Group(group)) => begun_by_the_macro(group.stream().into_iter().chain(tokens).collect()),
+        Some(mut first) => {
+            first.set_span(Span::call_site().located_at(first.span()));
+            quote!(#first #(#tokens)*)
         }
+        None => TokenStream::new(),
     }
 }
 

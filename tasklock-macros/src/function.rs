@@ -16,6 +16,8 @@ pub(crate) struct Function {
     pub(crate) sig: Signature,
     pub(crate) inner_attrs: Vec<Attribute>,
     pub(crate) kind: Kind,
+    /// The braces of the function, as the user wrote them.
+    pub(crate) braces: Span,
 }
 
 /// How the function runs its body.
@@ -104,7 +106,7 @@ impl Parse for Function {
         } else {
             Kind::Sync(body)
         };
-        Ok(Self { attrs, vis, sig, inner_attrs, kind })
+        Ok(Self { attrs, vis, sig, inner_attrs, kind, braces: braces.span.join() })
     }
 }
 

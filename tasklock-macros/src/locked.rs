@@ -35,6 +35,8 @@ pub(crate) struct Expansion {
     pub(crate) answer: Answer,
     pub(crate) names: Names,
     pub(crate) carried: Carried,
+    /// The user's braces around the body. Coverage counts the lines of a closure or an async block only if it has these braces.
+    pub(crate) braces: Span,
 }
 
 impl Answer {
@@ -87,7 +89,7 @@ impl Expansion {
         let take = self.take_lock(&self.terms());
         let Carried { before_the_call, captures, .. } = &self.carried;
         let whole = self.args.detach.is_given().then(|| moved::whole(&self.names, body, captures));
-        let answer = self.answer(&self.held(&self.lease(), &quote!(#whole #body), is_async));
+        let answer = self.answer(&self.held(&self.lease(), &quote!(#whole #body), self.braces, is_async));
         let check = self.check_moved(body);
         quote!(#check #take #before_the_call #answer)
     }
@@ -98,7 +100,7 @@ impl Expansion {
     }
 
     /// Generates an expression that runs the body under the lock, and is a `Result<_, LockError>`.
-    pub(crate) fn held(&self, lease: &TokenStream, body: &dyn ToTokens, is_async: bool) -> TokenStream {
+    pub(crate) fn held(&self, lease: &TokenStream, body: &dyn ToTokens, braces: Span, is_async: bool) -> TokenStream {
         let (lock, edge) = (&self.lock, self.return_edge(self.answer.ty.as_ref()));
         let method = match (self.args.skip_if_locked.is_given(), self.args.detach.is_given()) {
             (false, false) => quote!(synchronized_with),
@@ -106,10 +108,11 @@ impl Expansion {
             (false, true) => quote!(synchronized_detached_with),
             (true, true) => quote!(try_synchronized_detached_with),
         };
+        let block = quote_spanned!(braces=> { #edge #body });
         self.skipped(&if is_async {
-            quote!(#lock.#method(move |#lease| async move { #edge #body }).await)
+            quote!(#lock.#method(move |#lease| async move #block).await)
         } else {
-            quote!(#lock.blocking().#method(move |#lease| { #edge #body }))
+            quote!(#lock.blocking().#method(move |#lease| #block))
         })
     }
 

@@ -6,7 +6,7 @@
 //! async move { lock(terms).synchronized(future).await }
 //! ```
 
-use proc_macro2::{Ident, TokenStream};
+use proc_macro2::{Ident, Span, TokenStream};
 use quote::quote;
 use syn::visit_mut::{self, VisitMut};
 use syn::{Expr, Item, Stmt};
@@ -53,7 +53,12 @@ impl Expansion {
         });
         let leases = if self.all.is_some() { quote!(&#lease) } else { quote!(::core::slice::from_ref(&#lease)) };
         let (krate, pass) = (&self.krate, passes_lease.then(|| quote!(#cell.set(#lease);)));
-        let held = self.held(&quote!(#lease), &quote!(#krate::__private::lend(#leases); #pass #future.await), true);
+        let held = self.held(
+            &quote!(#lease),
+            &quote!(#krate::__private::lend(#leases); #pass #future.await),
+            Span::call_site(),
+            true,
+        );
         quote!({ #take #held })
     }
 

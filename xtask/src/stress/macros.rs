@@ -1,4 +1,5 @@
-//! `cargo xtask stress macros`: the present macro compiles each random function that the macro of any release compiles.
+//! `cargo xtask stress macros`: the present macro compiles each random function that the macro of any release compiles. It
+//! adds no warning to those of the newest release, and coverage counts the lines of each kind of body.
 //!
 //! All functions form one crate, with a file for each. An error of one phase of the compiler can hide those of later phases. So the
 //! check removes the functions with errors, and compiles again until no error is left.
@@ -14,7 +15,7 @@ use std::{
 
 use serde_json::Value;
 
-use self::functions::{Choices, KNOWN, PRELUDE};
+use self::functions::{COVERED, Choices, KNOWN, PRELUDE};
 use super::random;
 use crate::{
     Failure, cargo,
@@ -23,6 +24,8 @@ use crate::{
 };
 
 const FUNCTIONS: usize = 500;
+const NO_LINTS: &str = "#![allow(warnings)]";
+const ALL_LINTS: &str = "#![deny(warnings)]";
 /// The other macros that the functions use.
 const DEPENDENCIES: &str = r#"
 async-recursion = "1"
@@ -40,16 +43,28 @@ pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
     let functions: Vec<_> = KNOWN.map(str::to_owned).into_iter().chain(random).collect();
 
     let present = Crate::create("present", &workspace(), &functions)?;
-    let compiled = present.compiling(functions.len())?;
-    println!("the present macro compiles {} of {} functions", compiled.len(), functions.len());
+    let releases = releases::all()?;
+    let newest = &releases[releases.len().saturating_sub(1)..];
+    for (releases, lints) in [(&releases[..], NO_LINTS), (newest, ALL_LINTS)] {
+        compare(&present, releases, &functions, lints)
+            .map_err(|failure| format!("{failure}. To replay: TASKLOCK_SEED={seed} cargo xtask stress macros"))?;
+    }
+    check_coverage()
+}
+
+/// Fails if one of these releases compiles a function under these lints, and the present macro does not.
+fn compare(present: &Crate, releases: &[Release], functions: &[String], lints: &str) -> Result<(), Failure> {
+    let compiled = present.compiling(functions.len(), lints)?;
+    println!("with {lints}, the present macro compiles {} of {} functions", compiled.len(), functions.len());
     let mut released = BTreeSet::new();
-    for release in releases::all()? {
-        let of_release = Crate::of(&release, &functions)?.compiling(functions.len())?;
+    for release in releases {
+        let of_release = Crate::of(release, functions)?.compiling(functions.len(), lints)?;
         let broken = released.difference(&of_release).count();
         println!("release {} compiles {}, and breaks {broken} of earlier releases", release.name(), of_release.len());
         released.extend(of_release);
     }
-    if released.len() < FUNCTIONS / 4 || !(0..KNOWN.len()).all(|known| released.contains(&known)) {
+    let lacks_known = lints == NO_LINTS && !(0..KNOWN.len()).all(|known| released.contains(&known));
+    if released.len() < FUNCTIONS / 4 || lacks_known {
         return Err("the releases compile too few of the functions: the check is broken".into());
     }
 
@@ -57,13 +72,25 @@ pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
     if broken.is_empty() {
         return Ok(());
     }
-    present.select(&broken)?;
-    _ = cargo::run(&mut present.check()?);
-    Err(format!(
-        "the present macro breaks {} functions. To replay: TASKLOCK_SEED={seed} cargo xtask stress macros",
-        broken.len()
-    )
-    .into())
+    present.select(&broken, lints)?;
+    _ = cargo::run(&mut present.cargo("check")?);
+    Err(format!("the present macro breaks {} functions", broken.len()).into())
+}
+
+/// The compiler's MIR lists the lines that have counters, so this check needs no tools of LLVM.
+fn check_coverage() -> Result<(), Failure> {
+    let covered = Crate::create("covered", &workspace(), &[COVERED.to_owned()])?;
+    covered.select(&BTreeSet::from([0]), NO_LINTS)?;
+    cargo::run(covered.cargo("rustc")?.args(["--profile=check", "--", "-Cinstrument-coverage", "--emit=mir=lib.mir"]))?;
+    let mir = fs::read_to_string(covered.0.join("lib.mir"))?;
+    let source = fs::read_to_string(covered.0.join("src/f0.rs"))?;
+    let counted = (1..).zip(source.lines()).filter(|(_, line)| line.trim_start().starts_with("mail("));
+    let has_counter = |number: &u32| mir.contains(&format!("=> src/f0.rs:{number}:"));
+    let missed: Vec<_> = counted.map(|(number, _)| number).filter(|number| !has_counter(number)).collect();
+    if missed.is_empty() {
+        return Ok(());
+    }
+    Err(format!("coverage misses the lines {missed:?} of {}/src/f0.rs", covered.0.display()).into())
 }
 
 /// The folder of a crate with all functions, outside the workspace.
@@ -92,11 +119,11 @@ impl Crate {
     }
 
     /// Returns the numbers of the functions that compile.
-    fn compiling(&self, count: usize) -> Result<BTreeSet<usize>, Failure> {
+    fn compiling(&self, count: usize, lints: &str) -> Result<BTreeSet<usize>, Failure> {
         let mut left = BTreeSet::from_iter(0..count);
         loop {
-            self.select(&left)?;
-            let output = self.check()?.args(["--quiet", "--message-format=json"]).output()?;
+            self.select(&left, lints)?;
+            let output = self.cargo("check")?.args(["--quiet", "--message-format=json"]).output()?;
             if output.status.success() {
                 return Ok(left);
             }
@@ -105,25 +132,25 @@ impl Crate {
                 left.remove(&number);
             }
             if left.len() == before {
-                cargo::run(&mut self.check()?)?;
+                cargo::run(&mut self.cargo("check")?)?;
                 return Err("an error belongs to no function".into());
             }
         }
     }
 
-    fn select(&self, numbers: &BTreeSet<usize>) -> Result<(), Failure> {
+    fn select(&self, numbers: &BTreeSet<usize>, lints: &str) -> Result<(), Failure> {
         let modules: String = numbers.iter().map(|number| format!("pub mod f{number};\n")).collect();
-        Ok(fs::write(self.0.join("src/lib.rs"), format!("#![allow(warnings)]{PRELUDE}{modules}"))?)
+        Ok(fs::write(self.0.join("src/lib.rs"), format!("{lints}{PRELUDE}{modules}"))?)
     }
 
-    fn check(&self) -> Result<Command, Failure> {
-        let mut check = cargo::command("check");
-        check
+    fn cargo(&self, task: &str) -> Result<Command, Failure> {
+        let mut command = cargo::command(task);
+        command
             .current_dir(&self.0)
             .env("CARGO_INCREMENTAL", "0")
             .arg("--target-dir")
             .arg(target()?.join("macros/target"));
-        Ok(check)
+        Ok(command)
     }
 }
 

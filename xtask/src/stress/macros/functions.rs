@@ -30,6 +30,37 @@ pub(super) const KNOWN: [&str; 4] = [
            async { order.id += 1 }.await; let order = order.id; Ok(order) }"#,
 ];
 
+/// Each kind of body. Coverage must count each line that begins with `mail`.
+pub(super) const COVERED: &str = r#"
+#[synchronized("team")] pub async fn plain(team: String) {
+    mail(team);
+}
+#[synchronized("team", detach)] pub async fn detached(team: String) {
+    mail(team);
+}
+#[synchronized("team", blocking)] pub fn blocking(team: String) {
+    mail(team);
+}
+#[synchronized("team")] #[tracing::instrument] pub async fn traced(team: String) {
+    mail(team);
+}
+#[synchronized("team", on_error = drop)] pub fn forwarding(team: String) -> impl Future<Output = ()> {
+    mail(team);
+    pause()
+}
+#[synchronized("team", on_error = drop)] pub fn with_block(team: String) -> impl Future<Output = ()> {
+    mail(team.clone());
+    async move {
+        mail(team);
+    }
+}
+#[async_trait::async_trait] pub trait Api {
+    #[synchronized("team", on_error = drop)] async fn method(team: String) {
+        mail(team);
+    }
+}
+"#;
+
 const LINTS: &[&str] = &[
     "",
     "",
@@ -135,7 +166,7 @@ impl Choices {
         let signature = format!("async fn f({}) -> Result<u32, LockError>", parameters.join(", "));
         let lint = self.of(LINTS);
         match self.of(&["function", "function", "method", "trait"]) {
-            "function" => format!("{lint} {attributes} pub {signature} {{ {body} }}"),
+            "function" => format!("{lint} {attributes} {} {signature} {{ {body} }}", self.of(&["pub", ""])),
             "method" => {
                 format!("pub struct Service; {lint} impl Service {{ {attributes} pub {signature} {{ {body} }} }}")
             }

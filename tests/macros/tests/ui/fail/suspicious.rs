@@ -26,4 +26,10 @@ pub trait Users {
     }
 }
 
+#[synchronized("team", on_error = drop)]
+fn unused(team: u32) -> impl Future<Output = ()> {
+    println!("{team}");
+    async move {}
+}
+
 fn main() {}
