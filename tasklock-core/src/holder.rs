@@ -49,6 +49,10 @@ impl Owner {
         Owner(None)
     }
 
+    pub(crate) fn is_this_process(&self) -> bool {
+        self.pid() == PROCESS.pid && self.host() == PROCESS.host
+    }
+
     /// Returns this process with another name.
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {

@@ -9,7 +9,11 @@ use crate::{
     key::name::Key,
     locker::lease::Lease,
     locks::keyed::KeyLock,
-    report::{observer::Observed, outcome::JobOutcome, reporter::Report},
+    report::{
+        observer::Observed,
+        outcome::JobOutcome,
+        reporter::{Mistake, Report},
+    },
 };
 
 /// Passes a warning to the log, and an overdue tick to observers and metrics, too.
@@ -21,8 +25,16 @@ pub(super) fn report(lock: &KeyLock, warning: &Warning) {
 }
 
 pub(super) fn log(lock: &KeyLock, text: String, is_problem: bool) {
+    send(lock, Report::Job { text, is_problem });
+}
+
+pub(super) fn warn_of(lock: &KeyLock, mistake: Mistake) {
+    send(lock, Report::Mistake(mistake));
+}
+
+fn send(lock: &KeyLock, report: Report) {
     if let (Ok(locker), Ok((key, _))) = (lock.locker(), lock.wanted()) {
-        locker.driver().report(key, Report::Job { text, is_problem });
+        locker.driver().report(key, report);
     }
 }
 

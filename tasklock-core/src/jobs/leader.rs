@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::{
     events::{Leading, log},
     retry_rule::RetryRule,
-    term::{BETWEEN_TERMS, Term, inherit_max_hold, without_max_hold},
+    term::{BETWEEN_TERMS, InstantEnds, Term, inherit_max_hold, without_max_hold},
 };
 use crate::{
     error::LockError,
@@ -76,6 +76,7 @@ const LOOK: Duration = Duration::from_secs(5);
 pub struct Leader {
     lock: KeyLock,
     grace: Duration,
+    instant_ends: InstantEnds,
     status: Arc<watch::Sender<Leadership>>,
 }
 
@@ -104,7 +105,12 @@ impl Locker {
     pub fn leader(&self, key: impl IntoKey) -> Leader {
         // To wait is normal here. It needs no limit and no warnings.
         let lock = self.key(key).wait(Wait::Forever).warn_after(Duration::MAX);
-        Leader { lock: without_max_hold(lock), grace: Duration::ZERO, status: Arc::default() }
+        Leader {
+            lock: without_max_hold(lock),
+            grace: Duration::ZERO,
+            instant_ends: InstantEnds::default(),
+            status: Arc::default(),
+        }
     }
 }
 
@@ -213,7 +219,7 @@ impl Leader {
             drop(leading);
             self.status.send_modify(|_| ()); // watchers ask again whether this process leads
         };
-        let work = Box::pin(work(term.clone()));
+        let work = self.instant_ends.watch(&self.lock, Box::pin(work(term.clone())), |()| true);
         term.limit(work, stop, self.grace, lost).await;
     }
 }

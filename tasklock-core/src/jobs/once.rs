@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     attempts::Failed,
-    events::report,
+    events::{report, warn_of},
     job::Job,
     job_status::FailureCause,
     retry_rule::{LONGEST_REFUSAL, RetryRule, Warn},
@@ -25,6 +25,7 @@ use crate::{
     locker::locker::Locker,
     locks::keyed::KeyLock,
     options::{Options, Wait, setters},
+    report::reporter::Mistake,
 };
 
 /// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made by
@@ -78,6 +79,8 @@ use crate::{
 pub struct OnceKey {
     lock: KeyLock,
     tick: Tick,
+    /// Noted when the job is made, because it may run much later.
+    tick_was_now: bool,
     rules: Rules,
 }
 
@@ -98,7 +101,7 @@ impl Locker {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
         };
-        OnceKey { lock, tick, rules: Rules { period: tick.period(), ..Rules::default() } }
+        OnceKey { lock, tick, tick_was_now: tick.is_now(), rules: Rules { period: tick.period(), ..Rules::default() } }
     }
 }
 
@@ -215,6 +218,9 @@ impl OnceKey {
         let tick = self.tick.number();
         async move {
             let (rules, delay) = self.checked()?;
+            if self.tick_was_now {
+                warn_of(&self.lock, Mistake::TickIsNow);
+            }
             let warn = |warning: Warning| {
                 report(&self.lock, &warning);
                 warn(warning.to_string());

@@ -1,16 +1,22 @@
 //! [`Term`]: the time in which a process leads, or owns a shard.
 
 use std::{
-    future::{Future, pending},
+    future::{Future, pending, poll_fn},
     ops::Deref,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    task::Poll,
     time::Duration,
 };
 
 use tokio::{select, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::events::log;
-use crate::{locker::lease::Lease, locks::keyed::KeyLock};
+use super::events::{log, warn_of};
+use crate::{locker::lease::Lease, locks::keyed::KeyLock, report::reporter::Mistake};
 
 /// After a term, other candidates have this time to take over. Some of them poll once in 1.5 s.
 pub(super) const BETWEEN_TERMS: Duration = Duration::from_secs(2);
@@ -72,6 +78,33 @@ impl Term {
             }
             None => pending().await,
         }
+    }
+}
+
+/// Counts the terms in a row whose work has succeeded at its first poll. Such work has probably only spawned a task.
+#[derive(Clone, Default)]
+pub(super) struct InstantEnds(Arc<AtomicU32>);
+
+impl InstantEnds {
+    const SUSPICIOUS: u32 = 3;
+
+    /// Runs the work of one term.
+    pub(super) async fn watch<F: Future>(
+        &self,
+        lock: &KeyLock,
+        mut work: Pin<Box<F>>,
+        is_success: impl Fn(&F::Output) -> bool,
+    ) -> F::Output {
+        let before = self.0.swap(0, Relaxed);
+        if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
+            let count = if is_success(&output) { before.saturating_add(1) } else { 0 };
+            self.0.store(count, Relaxed);
+            if count == Self::SUSPICIOUS {
+                warn_of(lock, Mistake::WorkEndsAtOnce);
+            }
+            return output;
+        }
+        work.await
     }
 }
 

@@ -54,6 +54,14 @@ impl Tick {
         }
     }
 
+    /// Whether this tick seems to come from `SystemTime::now()`. A time in a schedule has no fraction of a millisecond.
+    pub(super) fn is_now(self) -> bool {
+        const NEAR: Duration = Duration::from_millis(5);
+        let Due::At(due) = self.0 else { return false };
+        let has_fraction = number_of(due).is_ok_and(|number| time_of(number) != due);
+        has_fraction && due.elapsed().unwrap_or_else(|ahead| ahead.duration()) <= NEAR
+    }
+
     pub(super) fn period(self) -> Option<Duration> {
         match self.0 {
             Due::At(_) => None,

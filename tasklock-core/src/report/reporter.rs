@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU8, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -35,6 +35,30 @@ pub(crate) struct Reporter {
     pub(crate) outage: Outage,
     /// When the log may mention overload again, in nanoseconds.
     next_overload: AtomicU64,
+    /// One bit for each [`Mistake`] that the log has named.
+    named_mistakes: AtomicU8,
+}
+
+/// Code that runs, but probably excludes nothing. A locker warns of each kind once.
+#[derive(Clone, Copy)]
+pub(crate) enum Mistake {
+    WorkEndsAtOnce,
+    TickIsNow,
+}
+
+impl Mistake {
+    fn advice(self) -> &'static str {
+        match self {
+            Mistake::WorkEndsAtOnce => {
+                "the work of this leader or shard keeps ending at once, so a task that it spawns runs without the lock: await the \
+                 work itself, without `spawn`"
+            }
+            Mistake::TickIsNow => {
+                "the tick of this job is the current time, so each caller has its own tick and runs the job: pass a period, such \
+                 as `Duration::from_secs(3600)`, or the time in the schedule"
+            }
+        }
+    }
 }
 
 /// One thing that has happened to a lock.
@@ -59,14 +83,22 @@ pub(crate) enum Report {
     PartlySearched { cause: String },
     Panicked { text: String },
     BodyDropped,
+    Mistake(Mistake),
     Job { text: String, is_problem: bool },
 }
 
 impl Reporter {
     pub(crate) fn new(reporting: Reporting, backend: &'static str, if_gone: LossReason) -> Self {
         let redact = reporting.redact;
-        let (outage, next_overload) = Default::default();
-        Reporter { backend, audience: Audience::new(reporting, backend, if_gone), redact, outage, next_overload }
+        let (outage, next_overload, named_mistakes) = Default::default();
+        Reporter {
+            backend,
+            audience: Audience::new(reporting, backend, if_gone),
+            redact,
+            outage,
+            next_overload,
+            named_mistakes,
+        }
     }
 
     /// Whether anybody learns of events that are no problem.
@@ -79,8 +111,11 @@ impl Reporter {
         match event {
             Report::Waiting { position } => self.observe(&Observed::Waiting { key, position }),
             Report::StillWaiting { waited, waiters, holder } => {
+                // After a hand-off, the store knows only the first token of another process.
+                let own = holder.as_ref().filter(|holder| holder.owner.is_this_process());
+                let holder_token = own.and_then(|holder| holder.token).map(FencingToken::get);
                 let holder = holder.map_or_else(|| "unknown".to_owned(), |holder| holder.to_string());
-                tracing::warn!(target: "tasklock", key = %shown, backend, ?waited, waiters, holder, "still waiting");
+                tracing::warn!(target: "tasklock", key = %shown, backend, ?waited, waiters, holder, holder_token, "still waiting");
             }
             Report::Acquired { token, waited } => {
                 tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), ?waited, "acquired");
@@ -147,11 +182,24 @@ impl Reporter {
                 );
                 self.observe(&Observed::BodyDropped { key });
             }
+            Report::Mistake(mistake) => {
+                let bit = 1 << mistake as u8;
+                if self.named_mistakes.fetch_or(bit, Relaxed) & bit == 0 {
+                    tracing::warn!(target: "tasklock", key = %shown, backend, "{}", mistake.advice());
+                }
+            }
             Report::Job { text, is_problem: true } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "{}", Escaped(text));
             }
             Report::Job { text, .. } => tracing::debug!(target: "tasklock", key = %shown, backend, "{text}"),
         }
+    }
+
+    /// A layer has found no key in a request. The path is left out if keys are, because it often contains one.
+    #[cfg(feature = "tower")]
+    pub(crate) fn unlocked_request<B>(&self, request: &http::Request<B>) {
+        let path = (!self.redact).then(|| request.uri().path());
+        tracing::debug!(target: "tasklock", method = %request.method(), path, "the layer found no key, so this request runs without a lock");
     }
 
     /// A call has failed while it waited for admission. An outage has its own lines.

@@ -148,7 +148,10 @@ impl<B: Send + 'static, E: Send + 'static> RequestCall<B, E> {
         let RequestCall { settings, handler } = self;
         let lock = match selection {
             Selection::Locked(lock) => settings.apply_to(lock),
-            Selection::Unlocked => return handler(request).await,
+            Selection::Unlocked => {
+                settings.locker.driver().reporter().unlocked_request(&request);
+                return handler(request).await;
+            }
             #[cfg(feature = "axum")]
             Selection::Rejected(response) => return Ok(response),
         };

@@ -26,6 +26,7 @@ mod jobs;
 mod leader;
 mod many_keys;
 mod min_hold;
+mod mistakes;
 mod modes;
 mod odd_backends;
 mod old_names;

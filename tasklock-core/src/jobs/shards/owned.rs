@@ -7,6 +7,7 @@ use std::{
     collections::BTreeMap,
     future::{Future, pending},
     panic::resume_unwind,
+    pin::Pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -26,7 +27,7 @@ use super::{
     shard::Shard,
 };
 use crate::{
-    jobs::term::{BETWEEN_TERMS, Term},
+    jobs::term::{BETWEEN_TERMS, InstantEnds, Term},
     locker::{guard::Guard, lease::Lease, running, scope},
     mutex::lock,
     report::observer::Observed,
@@ -49,6 +50,7 @@ struct ShardWork {
     stop: CancellationToken,
     since: Instant,
     streak: Arc<Mutex<Streak>>,
+    instant_ends: InstantEnds,
     /// The task has ended, and the lock is to be tried at this time.
     restart: Option<Instant>,
 }
@@ -59,6 +61,7 @@ struct ShardRun {
     shard: Shard,
     stop: CancellationToken,
     streak: Arc<Mutex<Streak>>,
+    instant_ends: InstantEnds,
 }
 
 /// Shows a shard in the status and the gauge, until this is dropped.
@@ -87,8 +90,13 @@ where
 
     /// Starts the work of a shard. `since` and `streak` apply unless this is a restart.
     pub(super) fn start(&mut self, index: u32, guard: Guard, since: Instant, streak: Streak) {
-        let new =
-            || ShardWork { stop: self.stop.child_token(), since, streak: Arc::new(Mutex::new(streak)), restart: None };
+        let new = || ShardWork {
+            stop: self.stop.child_token(),
+            since,
+            streak: Arc::new(Mutex::new(streak)),
+            instant_ends: InstantEnds::default(),
+            restart: None,
+        };
         let slot = self.slots.entry(index).or_insert_with(new);
         slot.restart = None;
         lock(&slot.streak).start(Instant::now());
@@ -96,8 +104,13 @@ where
         let shard = Shard { index, count: self.settings.count, term: Term::new(guard.lease().clone()) };
         let shown = Shown::new(self.settings.clone(), shard.clone());
         let work = Box::pin((self.work)(shard.clone()));
-        let run =
-            ShardRun { settings: self.settings.clone(), shard, stop: slot.stop.clone(), streak: slot.streak.clone() };
+        let run = ShardRun {
+            settings: self.settings.clone(),
+            shard,
+            stop: slot.stop.clone(),
+            streak: slot.streak.clone(),
+            instant_ends: slot.instant_ends.clone(),
+        };
         let task = async move {
             let options = run.settings.lock.body_options();
             let was_held = running::run(guard.into(), options, |_: Lease| run.work_and_pause(work, shown)).await;
@@ -156,9 +169,10 @@ where
 
 impl ShardRun {
     /// Returns whether the lock is still held.
-    async fn work_and_pause(&self, work: impl Future<Output = WorkResult>, shown: Shown) -> bool {
+    async fn work_and_pause(&self, work: Pin<Box<impl Future<Output = WorkResult>>>, shown: Shown) -> bool {
         let mut shown = Some(shown);
         let mut result = None;
+        let work = self.instant_ends.watch(&self.settings.lock, work, Result::is_ok);
         let work = async { result = Some(work.await) };
         self.shard.limit(work, &self.stop, self.settings.grace, || shown = None).await;
 

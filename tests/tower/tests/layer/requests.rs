@@ -1,6 +1,10 @@
 //! Keys, options, errors and disconnects, under axum.
 
-use std::time::Duration;
+use std::{
+    io,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use axum::{
     extract::Path,
@@ -59,7 +63,14 @@ async fn the_handler_has_the_lease_and_the_response_follows_the_release() {
 }
 
 #[tokio::test]
-async fn a_request_without_a_key_takes_no_lock() {
+async fn a_request_without_a_key_takes_no_lock_and_is_logged() {
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber =
+        tracing_subscriber::fmt().with_max_level(tracing::Level::DEBUG).with_writer(move || writer.clone());
+    // With only one subscriber, the thread of another test could turn the line off for all threads.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let _logging = tracing::subscriber::set_default(subscriber.finish());
     let lockers = Lockers::new();
     let layer = LockLayer::new(lockers.server.clone(), |request| (!request.method.is_safe()).then_some(KEY));
     let mut web = Web::start(layer.wait(Wait::Try)).await;
@@ -71,6 +82,20 @@ async fn a_request_without_a_key_takes_no_lock() {
     assert!(visit.lease.is_none() && visit.current.is_none());
     visit.reply(done());
     assert_eq!(client.answer().await, "200 done");
+    assert_eq!(String::from_utf8_lossy(&log.0.lock().unwrap()).matches("the layer found no key").count(), 1);
+}
+
+#[derive(Clone, Default)]
+struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.lock().expect("the log").write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 #[tokio::test]

@@ -1,0 +1,62 @@
+//! The log names code that runs, but excludes nothing or hangs.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use tasklock_tests::{faulty, logged};
+use tokio::{task::yield_now, time::sleep};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const ENDS_AT_ONCE: &str = "keeps ending at once";
+
+#[tokio::test(start_paused = true)]
+async fn work_that_only_spawns_gets_one_warning_for_each_locker() {
+    let (log, _gathering) = logged();
+    let spawn = || async { drop(tokio::spawn(sleep(MINUTE))) };
+    faulty().0.leader("job").until(sleep(MINUTE)).run(|_| spawn()).await.unwrap();
+    assert_eq!(log.count(ENDS_AT_ONCE), 1);
+    faulty().0.shards("job", 4).until(sleep(MINUTE)).run(|_| spawn()).await.unwrap();
+    assert_eq!(log.count(ENDS_AT_ONCE), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn work_that_sometimes_waits_or_that_fails_gets_no_such_warning() {
+    let (log, _gathering) = logged();
+    let (lock, ..) = faulty();
+    let mut terms = 0;
+    let work = |_| {
+        terms += 1;
+        let waits = terms % 3 == 0;
+        async move {
+            if waits {
+                yield_now().await;
+            }
+        }
+    };
+    lock.leader("job").until(sleep(MINUTE)).run(work).await.unwrap();
+    lock.shards("outbox", 4).until(sleep(MINUTE)).run_result(async |_| Err("no database")).await.unwrap();
+    assert!(terms > 6 && log.count(ENDS_AT_ONCE) == 0, "{:?}", log.lines());
+}
+
+#[tokio::test]
+async fn the_current_time_as_a_tick_gets_one_warning() {
+    let (log, _gathering) = logged();
+    let (lock, ..) = faulty();
+    let whole = UNIX_EPOCH + Duration::from_millis(UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
+    for sound in [lock.once("job", whole), lock.once("job", MINUTE), lock.once("job", SystemTime::now() - MINUTE)] {
+        _ = sound.run(async {}).await.unwrap();
+    }
+    assert_eq!(log.count("is the current time"), 0);
+    for _ in 0..20 {
+        _ = lock.once("job", SystemTime::now()).run(async {}).await.unwrap();
+    }
+    assert_eq!(log.count("is the current time"), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_wait_names_the_token_of_a_holder_in_this_process() {
+    let (log, _gathering) = logged();
+    let (lock, ..) = faulty();
+    let guard = lock.acquire("job").await.unwrap();
+    lock.key("job").wait(Duration::from_secs(40)).acquire().await.unwrap_err();
+    assert_eq!(log.count(&format!("holder_token={}", guard.fencing_token())), 1, "{:?}", log.lines());
+}
