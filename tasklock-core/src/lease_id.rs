@@ -6,7 +6,7 @@ use std::{
     hash::{BuildHasher, RandomState},
 };
 
-/// Identifies one acquisition at the store: 128 bits that are never used twice. It is no secret, and the next one is easy to guess.
+/// Identifies one acquisition at the store: 128 bits that are never used twice. It is no secret.
 ///
 /// Core chooses the lease ID before it sends the first request. The store keeps it with the lease, or with the waiter. A
 /// renewal or release takes effect only for this lease ID. So core can safely repeat these calls if the reply is lost.
@@ -17,21 +17,32 @@ pub struct LeaseId(u128);
 const HEX_DIGITS: &[u8; 16] = b"0123456789abcdef";
 
 thread_local! {
-    /// Each thread starts at a random number and counts up, because a system call for each lease ID would be slow.
-    static NEXT: Cell<u128> = Cell::new(seed());
+    /// Each thread starts at a random number and counts up.
+    static NEXT: Cell<u128> = Cell::new(random());
 }
 
 impl LeaseId {
-    /// Returns a new lease ID.
+    /// Returns a new lease ID, from the system's random generator.
+    ///
+    /// Each call asks the system, because a fork or a restored snapshot would share any buffer or counter with its copies.
     #[must_use]
     pub fn fresh() -> Self {
+        #[cfg(feature = "testing")]
+        if crate::replay::start().is_some() {
+            return Self::counted();
+        }
+        LeaseId(random())
+    }
+
+    /// Returns a new ID without a system call. It must not leave this process, because a copy of the process gets the same one.
+    pub(crate) fn counted() -> Self {
         let next = NEXT.try_with(|next| {
             let n = next.get();
             next.set(n.wrapping_add(1));
             n
         });
         // A thread that is ending has no thread-locals.
-        LeaseId(next.unwrap_or_else(|_| seed()))
+        LeaseId(next.unwrap_or_else(|_| random()))
     }
 
     /// Converts a number that was read from the store.
@@ -79,7 +90,7 @@ impl fmt::Debug for LeaseId {
     }
 }
 
-fn seed() -> u128 {
+fn random() -> u128 {
     let mut bytes = [0; 16];
     match getrandom::fill(&mut bytes) {
         Ok(()) => u128::from_le_bytes(bytes),

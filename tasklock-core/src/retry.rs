@@ -111,7 +111,7 @@ impl RetryPolicy {
         // The crate `backoff` takes no seed.
         #[cfg(feature = "testing")]
         if crate::replay::start().is_some() {
-            let variation = crate::lease_id::LeaseId::fresh().jitter() as f64 / 512.0 - 1.0;
+            let variation = crate::lease_id::LeaseId::counted().jitter() as f64 / 512.0 - 1.0;
             return Duration::from_secs_f64(grown * (1.0 + self.jitter * variation));
         }
         self.backoff_from(Duration::from_secs_f64(grown)).next_backoff().unwrap_or(self.cap)

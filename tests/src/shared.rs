@@ -64,6 +64,7 @@ macro_rules! shared_tests {
             $crate::shared_tests! { @if [$processes] $server $type:
                 processes::the_next_waiter_gets_the_lock_of_a_killed_holder
                 processes::processes_take_turns
+                processes::copies_of_a_process_exclude_each_other
             }
             $crate::shared_tests! { @if [$processes $queue] $server $type:
                 processes::a_killed_first_waiter_causes_no_long_delay

@@ -13,7 +13,7 @@ use tasklock_core::{
 use super::{Event, World, receiver::Receiver};
 use crate::{
     clock::TrueTime,
-    ids::{key_of_state, lease_id, number_of, state_of, state_of_task},
+    ids::{key_of_state, state_of, state_of_task},
     store::Notification,
     story::EFFECT,
     trace,
@@ -124,7 +124,6 @@ impl World {
         let clock = self.clocks[process];
         self.trace.note(self.now, || format!("process {process}: {}", trace::input(&input, clock)));
         let now = clock.at(self.now);
-        let mut next_lease = lease_id(process, number, self.next_lease);
         let Process { states, unconfirmed, effects, found_held, .. } = &mut self.processes[process];
         match &input {
             Input::Answered(id, Answer::Released | Answer::NotHeld) => drop(unconfirmed.remove(&id.lease)),
@@ -144,11 +143,12 @@ impl World {
             true_now: self.now,
             now,
             process,
+            state: number,
+            next_lease: &mut self.next_lease,
             found_held,
         };
-        state.step(&mut Context { now, policy, next_lease: &mut next_lease, effects: &mut receiver }, input);
+        state.step(&mut Context { now, policy, effects: &mut receiver }, input);
         let answered = receiver.answered;
-        self.next_lease = number_of(next_lease);
         let (wake_at, is_idle) = (state.wake_at(), state.is_idle());
         for effect in effects.drain(..) {
             self.trace.note(self.now, || format!("{EFFECT}{}", trace::effect(&effect, clock)));

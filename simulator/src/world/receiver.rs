@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tasklock_core::{
     RetryPolicy,
-    backend::Mono,
-    engine::{Answer, Call, CallId, Effect, Effects, Member, StoreCall},
+    backend::{LeaseId, Mono},
+    engine::{Answer, Call, CallId, Effect, Effects, Member, StoreCall, steady_pause},
 };
 
-use crate::{clock::TrueTime, store::Store};
+use crate::{clock::TrueTime, ids::lease_id, store::Store};
 
 /// A step with more effects does not end.
 const MOST_EFFECTS: usize = 10_000;
@@ -21,12 +21,21 @@ pub(super) struct Receiver<'a> {
     pub(super) true_now: TrueTime,
     pub(super) now: Mono,
     pub(super) process: usize,
+    /// The number of the engine's state.
+    pub(super) state: u64,
+    pub(super) next_lease: &'a mut u64,
     pub(super) found_held: &'a mut u32,
 }
 
 impl Effects for Receiver<'_> {
     fn push(&mut self, effect: Effect) {
         self.effects.push(effect);
+    }
+
+    fn new_lease_id(&mut self) -> LeaseId {
+        let id = lease_id(self.process, self.state, *self.next_lease);
+        *self.next_lease += 1;
+        id
     }
 
     fn call(&mut self, call: &StoreCall) -> Option<Answer> {
@@ -47,6 +56,6 @@ impl Effects for Receiver<'_> {
     fn pause(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
         // The time varies enough for a random length: three quarters to five quarters.
         let eighths = 6 + (self.now.as_nanos() >> 10) as u32 % 5;
-        Effects::pause(self.effects, retry, attempts) / 8 * eighths
+        steady_pause(retry, attempts) / 8 * eighths
     }
 }

@@ -23,6 +23,7 @@ use crate::{
     engine::{Answer, Call, Input, StoreCall},
     error::{BackendError, LockError},
     key::name::Key,
+    lease_id::LeaseId,
     mode::Mode,
     report::{
         acquisition::Acquisition,
@@ -48,6 +49,11 @@ impl Driver {
     /// Tells this driver from all others that exist.
     pub(crate) fn id(&self) -> usize {
         std::ptr::from_ref(self).addr()
+    }
+
+    /// Returns an ID that no other client of this store has.
+    pub(crate) fn new_id(&self) -> LeaseId {
+        (self.services.store.new_id)()
     }
 
     pub(crate) fn runtime(&self) -> &Handle {

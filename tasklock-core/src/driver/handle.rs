@@ -9,10 +9,11 @@ use super::{
     slots::SlotTable, store::StoreAdapter,
 };
 use crate::{
-    backend::{Expiry, erased::DynLock},
+    backend::{Expiry, capabilities::Reach, erased::DynLock},
     clock::Clock,
     ending::LossReason,
     engine::Policy,
+    lease_id::LeaseId,
     options::Fairness,
     report::{audience::Reporting, reporter::Reporter},
     stripes::Stripes,
@@ -50,11 +51,14 @@ impl DriverHandle {
             expires_alone: has.expiry == Expiry::Server,
         };
         let strict = can_hand_off && fairness == Fairness::Strict;
+        // The reach alone says too little, because it is the default of a backend that declares none.
+        let is_in_memory = has.backend == "memory" && has.reach == Reach::Process;
+        let new_id = if is_in_memory { LeaseId::counted } else { LeaseId::fresh };
         let (alive, last_dropped) = oneshot::channel();
         let clock = Clock::current();
         let services = Services {
             reporter: Reporter::new(reporting, has.backend, policy.not_held),
-            store: StoreAdapter { backend, policy },
+            store: StoreAdapter { backend, policy, new_id },
             admission: Admission::new(max_in_flight, clock),
             clock,
             runtime: runtime.clone(),

@@ -27,6 +27,7 @@ use crate::{
         AcquireError, Answer, Call, CallId, Effect, Effects, ExtendError, Failure, Granted, Member, StoreCall, TaskId,
     },
     error::{BackendError, LockError},
+    lease_id::LeaseId,
     report::reporter::Report,
     retry::RetryPolicy,
     token::FencingToken,
@@ -90,6 +91,10 @@ impl Effects for Performer<'_> {
             }
             Effect::Cut => _ = self.services.closing.cut_short.fetch_add(1, Ordering::AcqRel),
         }
+    }
+
+    fn new_lease_id(&mut self) -> LeaseId {
+        (self.services.store.new_id)()
     }
 
     fn admit(&mut self, id: CallId, priority: Priority) -> bool {

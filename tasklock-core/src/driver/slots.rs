@@ -18,7 +18,6 @@ use crate::{
     clock::Mono,
     engine::{Context, Input, KeyState, TaskId},
     key::name::Key,
-    lease_id::LeaseId,
 };
 
 pub(super) struct SlotTable {
@@ -30,7 +29,6 @@ pub(super) struct SlotTable {
     /// One for each slot at most.
     timers: BTreeSet<(Mono, u32)>,
     last_task: u64,
-    next_lease: LeaseId,
 }
 
 /// One lock, or with strict order one task's part of it.
@@ -54,10 +52,6 @@ impl SlotTable {
             spares: Vec::new(),
             timers: BTreeSet::new(),
             last_task: 0,
-            // The multiplication spreads consecutive numbers, so that no stripe reaches the lease IDs of another one.
-            next_lease: LeaseId::from_u128(
-                LeaseId::fresh().as_u128().wrapping_mul(0xDA94_2042_E4DD_58B5_9E37_79B9_7F4A_7C15),
-            ),
         }
     }
 
@@ -103,10 +97,9 @@ impl SlotTable {
         }
         let mut effects = Performer { services, place, now, tasks, followup, admitted: Admitted::default() };
         let policy = &services.store.policy;
-        let next_lease = &mut self.next_lease;
-        state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, input);
+        state.step(&mut Context { now, policy, effects: &mut effects }, input);
         while let Some(extension) = effects.tasks.extras.as_mut().and_then(|extras| extras.extensions.pop_due()) {
-            state.step(&mut Context { now, policy, next_lease, effects: &mut effects }, extension);
+            state.step(&mut Context { now, policy, effects: &mut effects }, extension);
         }
         if slot.is_in_use() {
             self.schedule(services, place.slot);

@@ -22,6 +22,7 @@ use crate::{
     error::{Applied, BackendError},
     holder::Holder,
     key::name::Key,
+    lease_id::LeaseId,
     options::{Options, Ttl},
 };
 
@@ -31,6 +32,7 @@ const PANICKED: &str = "the backend panicked";
 pub(super) struct StoreAdapter {
     pub(super) backend: Arc<dyn DynLock>,
     pub(super) policy: Policy,
+    pub(super) new_id: fn() -> LeaseId,
 }
 
 /// A call that the store does not answer at once.

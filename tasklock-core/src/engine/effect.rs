@@ -22,8 +22,6 @@ use crate::{
 pub struct Context<'a> {
     pub now: Mono,
     pub policy: &'a Policy,
-    /// The next unused lease ID. The step takes as many IDs as it needs, and counts up.
-    pub next_lease: &'a mut LeaseId,
     pub effects: &'a mut dyn Effects,
 }
 
@@ -31,6 +29,9 @@ pub struct Context<'a> {
 /// and a test can collect them in a list.
 pub trait Effects {
     fn push(&mut self, effect: Effect);
+
+    /// Returns an ID that no other request to the store has, or will have.
+    fn new_lease_id(&mut self) -> LeaseId;
 
     /// Receives a call. The result is the store's answer, if the store answers without waiting. The step then continues
     /// with this answer.
@@ -47,22 +48,17 @@ pub trait Effects {
 
     /// The pause after this number of attempts. Drivers vary the pauses, so that processes do not call in step.
     fn pause(&mut self, retry: &RetryPolicy, attempts: u32) -> Duration {
-        retry.jitter(0.0).pause(attempts)
+        steady_pause(retry, attempts)
     }
 }
 
-impl Effects for Vec<Effect> {
-    fn push(&mut self, effect: Effect) {
-        self.push(effect);
-    }
+/// The pause after this number of attempts, without jitter.
+#[must_use]
+pub fn steady_pause(retry: &RetryPolicy, attempts: u32) -> Duration {
+    retry.jitter(0.0).pause(attempts)
 }
 
 impl Context<'_> {
-    pub(super) fn take_lease_id(&mut self) -> LeaseId {
-        let next = LeaseId::from_u128(self.next_lease.as_u128().wrapping_add(1));
-        std::mem::replace(self.next_lease, next)
-    }
-
     /// Reports the outcome of a release, if a task waits for it.
     pub(super) fn released(&mut self, task: Option<TaskId>, outcome: Result<ReleaseOutcome, Failure>) {
         if let Some(task) = task {

@@ -362,7 +362,7 @@ impl KeyState {
             first_call = first_call.max(cx.now.after(TURN_PAUSE));
         }
         for _ in 0..missing {
-            let mut request = StoreLease::request(cx.take_lease_id(), options.clone(), cx.now, first_call);
+            let mut request = StoreLease::request(cx.effects.new_lease_id(), options.clone(), cx.now, first_call);
             request.is_begun = is_begun;
             self.leases.push(request);
         }

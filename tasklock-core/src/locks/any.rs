@@ -159,7 +159,7 @@ impl Parts<Vec<Key>> {
 
     /// Returns all keys, from a random start.
     fn in_turn(&self) -> impl Iterator<Item = &Key> {
-        let start = usize::try_from(LeaseId::fresh().jitter()).unwrap_or(0) % self.of.len().max(1);
+        let start = usize::try_from(LeaseId::counted().jitter()).unwrap_or(0) % self.of.len().max(1);
         let (before, from) = self.of.split_at(start);
         from.iter().chain(before)
     }

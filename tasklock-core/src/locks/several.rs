@@ -23,7 +23,6 @@ use crate::{
     },
     error::{BackendError, LockError},
     key::name::Key,
-    lease_id::LeaseId,
     locker::{acquire::acquire, current, guards::Guards, lease::Lease, locker::Locker},
     options::{Options, Wait},
     part::{Millis, Part},
@@ -126,8 +125,14 @@ struct InOneStep {
 impl InOneStep {
     fn new(locker: &Locker, keys: &[Key], options: &Arc<Options>, started: Mono) -> Self {
         let request = |key: &Key| {
-            let request =
-                Request::new(key.clone(), LeaseId::fresh(), options.ttl, Intent::Try, options.owner.clone(), started);
+            let request = Request::new(
+                key.clone(),
+                locker.driver().new_id(),
+                options.ttl,
+                Intent::Try,
+                options.owner.clone(),
+                started,
+            );
             Request { mode: options.mode, ..request }
         };
         let requests = keys.iter().map(request).collect();
@@ -199,7 +204,7 @@ impl InOneStep {
                 Next::Repeat { failures, new_lease_ids } => {
                     drop(guards);
                     if new_lease_ids {
-                        self.requests.iter_mut().for_each(|request| request.lease_id = LeaseId::fresh());
+                        self.requests.iter_mut().for_each(|request| request.lease_id = self.locker.driver().new_id());
                     }
                     sleep(ERROR_PAUSES.pause(failures)).await;
                 }

@@ -2,6 +2,7 @@
 
 mod account;
 pub mod contender;
+mod copies;
 mod jobs;
 mod journal;
 pub(crate) mod nesting;

@@ -33,6 +33,7 @@
 
 use std::{
     collections::HashMap,
+    env,
     error::Error,
     fs,
     pin::pin,
@@ -59,6 +60,7 @@ use super::{
     Journal,
     account::{Account, add},
     contender::Activity,
+    copies,
     jobs::{Job, lead},
     nesting::{Deadlocks, nest},
 };
@@ -70,13 +72,19 @@ pub(super) type Failure = Box<dyn Error + Send + Sync>;
 pub fn main() -> ExitCode {
     // A paused worker would not notice that its input has ended.
     let _ = set_parent_process_death_signal(Some(Signal::KILL));
-    let served = Builder::new_current_thread().enable_all().build().map_err(Failure::from);
-    match served.and_then(|runtime| runtime.block_on(serve())) {
+    match run() {
         Ok(code) => code,
         Err(error) => {
             eprintln!("{error}");
             ExitCode::FAILURE
         }
+    }
+}
+
+fn run() -> Result<ExitCode, Failure> {
+    match &env::args().collect::<Vec<_>>()[..] {
+        [_, task, key] if task == "copies" => copies::run(key).map(|()| ExitCode::SUCCESS),
+        _ => Builder::new_current_thread().enable_all().build()?.block_on(serve()),
     }
 }
 

@@ -11,7 +11,7 @@ use super::{LONG, LONG_TTL, SHORT_TTL};
 use crate::{
     Scene, eventually,
     processes::{Journal, Store, Worker},
-    servers::Server,
+    servers::{Server, built, with_parameters},
     soon, until_waiting,
 };
 
@@ -31,6 +31,17 @@ pub async fn the_next_waiter_gets_the_lock_of_a_killed_holder(server: &dyn Serve
     assert!(taken_soon(&mut next).await > token);
     next.finish().await;
     the_lock_becomes_free(&scene).await;
+}
+
+/// Two copies of one process have the same memory, and must still be two clients.
+pub async fn copies_of_a_process_exclude_each_other(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let mut command = scene.program(built("worker"));
+    command.args(["copies", KEY]).env("TASKLOCK_URL", with_parameters(&scene.url, &format!("ttl={LONG_TTL}")));
+    let mut copies = Worker::spawn(command);
+    assert_eq!(copies.answer().await, "parent true");
+    assert_eq!(copies.answer().await, "child false");
+    copies.finish().await;
 }
 
 /// Only one process holds the lock at a time, even if one of them is killed.

@@ -91,7 +91,7 @@ impl BodyWait {
         let clock = locker.driver().clock();
         let clock_offset = if clock.is_paused() { 0 } else { i128::from(wall_micros()) - micros(clock.now()) };
         BodyWait {
-            id: LeaseId::fresh(),
+            id: locker.driver().new_id(),
             locker: locker.clone(),
             wanted: wanted.key.clone(),
             bodies,
