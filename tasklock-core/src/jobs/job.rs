@@ -10,6 +10,7 @@ use futures_util::future::try_join_all;
 use super::{
     job_index::JobIndex,
     job_status::{FailureCause, JobRun, JobSchedule, JobStatus},
+    last_seen::LastSeen,
     status::{Progress, Start, Status, Times},
     tick::{number_of, time_of},
     ticks::{Record, Ticks},
@@ -216,6 +217,7 @@ impl Job {
     /// Stores the start of a run. Returns the times that the store had, if they differ.
     pub(super) async fn note_start(
         &self,
+        seen: &LastSeen,
         start: &Start,
         ticks: &Ticks,
         times: Option<&Times>,
@@ -223,7 +225,7 @@ impl Job {
     ) -> Result<Option<Times>, LockError> {
         // A released version may have forgotten the job, and left its status.
         let is_new = !ticks.exist();
-        self.change_status(is_new, |status| {
+        self.change_status(seen, is_new, |status| {
             status.begin(start, ticks.latest());
             status.progress.period = period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
             status.set_times(times, start.began)
@@ -231,8 +233,13 @@ impl Job {
         .await
     }
 
-    pub(super) async fn note_failed_attempts(&self, start: &Start, count: u32) -> Result<(), LockError> {
-        self.change_status(false, |status| {
+    pub(super) async fn note_failed_attempts(
+        &self,
+        seen: &LastSeen,
+        start: &Start,
+        count: u32,
+    ) -> Result<(), LockError> {
+        self.change_status(seen, false, |status| {
             if status.running.as_ref().is_some_and(|running| running.run == start.run) {
                 status.progress.failed_attempts = count;
             }
@@ -243,41 +250,51 @@ impl Job {
     /// Without a cause, the run has succeeded.
     pub(super) async fn note_end(
         &self,
+        seen: &LastSeen,
         start: &Start,
         ended: u64,
         cause: Option<FailureCause>,
     ) -> Result<(), LockError> {
         let ended = Some(ended).filter(|_| cause != Some(FailureCause::Interrupted));
-        self.change_status(false, |status| status.end(start, ended, cause)).await
+        self.change_status(seen, false, |status| status.end(start, ended, cause)).await
     }
 
     /// Removes the start of a run whose job does not begin.
-    pub(super) async fn withdraw(&self, start: &Start) -> Result<(), LockError> {
-        self.change_status(false, |status| _ = status.running.take_if(|running| running.run == start.run)).await
+    pub(super) async fn withdraw(&self, seen: &LastSeen, start: &Start) -> Result<(), LockError> {
+        self.change_status(seen, false, |status| _ = status.running.take_if(|running| running.run == start.run)).await
     }
 
     /// Replaces the times of a job that has some. Returns them if they differ.
     #[cfg(feature = "cron")]
     pub(super) async fn note_times(&self, times: &Times, now: u64) -> Result<Option<Times>, LockError> {
         let replace = |status: &mut Status| status.times.is_some().then(|| status.set_times(Some(times), now));
-        self.change_status(false, replace).await.map(Option::flatten)
+        self.change_status(&LastSeen::default(), false, replace).await.map(Option::flatten)
     }
 
     /// `change` must do no harm if it is applied to its own result, because a write may succeed and still report a conflict.
-    async fn change_status<T>(&self, is_new: bool, change: impl Fn(&mut Status) -> T) -> Result<T, LockError> {
+    async fn change_status<T>(
+        &self,
+        seen: &LastSeen,
+        is_new: bool,
+        change: impl Fn(&mut Status) -> T,
+    ) -> Result<T, LockError> {
         let value = self.value("status")?;
         loop {
-            let text = value.get().await?;
+            let remembered = seen.take();
+            let is_read = remembered.is_none();
+            let text = if is_read { value.get().await? } else { remembered };
             let before = Status::read(text.as_deref().unwrap_or_default());
             let mut status = before.clone();
             let result = change(&mut status);
-            if status == before {
+            if is_read && status == before {
                 return Ok(result);
             }
             if is_new || text.is_none() {
                 self.index()?.add(self.0.wanted()?.0.name()).await?;
             }
-            if value.set_if(text.map_or(When::Absent, When::Equal), status.to_string(), Ttl::Never).await? {
+            let changed = status.to_string();
+            if value.set_if(text.map_or(When::Absent, When::Equal), &changed, Ttl::Never).await? {
+                seen.set(&changed);
                 return Ok(result);
             }
         }

@@ -25,6 +25,7 @@ mod follower;
 pub(crate) mod job;
 mod job_index;
 pub(crate) mod job_status;
+mod last_seen;
 pub(crate) mod leader;
 pub(crate) mod once;
 pub(crate) mod retry_rule;

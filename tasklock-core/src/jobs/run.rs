@@ -19,6 +19,21 @@
 //! silence: the run acquires the lock again to settle it, or ends with an error that names the tick.
 //!
 //! The history of starts, ends and failures only informs people. No decision depends on it.
+//!
+//! # The calls of one run
+//!
+//! | call | purpose |
+//! |---|---|
+//! | read the ticks | a caller whose tick is done needs no lock |
+//! | acquire | |
+//! | read the ticks | the previous holder may have done this tick |
+//! | read and write the status | shows the run, and keeps the last failure |
+//! | write the ticks | records the tick |
+//! | write the status | shows the end |
+//! | read and write the details | describes the run, unless a later tick is done |
+//! | release | |
+//!
+//! The first run of a job also creates the record of ticks, and adds the job to the index.
 
 use std::{
     future::{Future, pending},
@@ -37,6 +52,7 @@ use super::{
     events::JobCall,
     job::Job,
     job_status::FailureCause,
+    last_seen::LastSeen,
     retry_rule::{LONGEST_REFUSAL, RetryRule, Warn},
     status::{Start, Times},
     tick::{number_of, time_of, utc},
@@ -122,6 +138,8 @@ pub(super) struct Run<'a> {
     context: RunContext<'a>,
     tick: u64,
     id: u64,
+    seen_ticks: LastSeen,
+    seen_status: LastSeen,
     has_named_an_outage: AtomicBool,
 }
 
@@ -154,7 +172,17 @@ impl<'a> Run<'a> {
     pub(super) fn new(lock: &'a KeyLock, rules: &'a Rules, tick: u64, context: RunContext<'a>) -> Self {
         let job = Job(lock.clone().with_part(Part { is_begun: true, ..Part::default() }));
         let id = LeaseId::fresh().as_u128() as u64;
-        Run { lock, job, rules, context, tick, id, has_named_an_outage: AtomicBool::new(false) }
+        Run {
+            lock,
+            job,
+            rules,
+            context,
+            tick,
+            id,
+            seen_ticks: LastSeen::default(),
+            seen_status: LastSeen::default(),
+            has_named_an_outage: AtomicBool::new(false),
+        }
     }
 
     /// Runs `job` after `delay`, unless the tick is done. After a stop, the result is [`Once::RunningAt`].
@@ -312,6 +340,7 @@ impl<'a> Run<'a> {
             Ok(ticks) => ticks,
             Err(error) => return self.leave(guard, self.after_error(error, claim)).await,
         };
+        self.seen_ticks.set(ticks.text());
         let is_own = self.know(&ticks) == Known::Done(Some(self.id));
         if !is_own && claim == Write::NotSent {
             if let Some(ending) = self.ending_if_done(&ticks) {
@@ -336,7 +365,8 @@ impl<'a> Run<'a> {
                 RunPhase::Ended(Err(self.undone(error.into(), claim)))
             }
             Ok(known) => {
-                let withdraw = async { Ok(self.write_history("end", || self.job.withdraw(&start)).await) };
+                let withdraw =
+                    async { Ok(self.write_history("end", || self.job.withdraw(&self.seen_status, &start)).await) };
                 _ = while_held(guard.lease(), withdraw).await;
                 RunPhase::Ended(self.ending_of(known))
             }
@@ -437,7 +467,7 @@ impl<'a> Run<'a> {
         let record = self.job.record()?;
         let mut retries = RetryRule::after_success(&warn).for_outage(self.context.recording);
         loop {
-            match record.add(self.tick, self.id, self.trusted_now(), write).await {
+            match record.add(self.tick, self.id, self.trusted_now(), &self.seen_ticks, write).await {
                 Ok(known) => return Ok(known),
                 Err(error) => {
                     self.name_outage(&error);
@@ -503,7 +533,8 @@ impl<'a> Run<'a> {
         let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
         let owner = self.lock.wanted()?.1.owner.clone();
         let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner };
-        let note = || self.job.note_start(&start, ticks, self.rules.times.as_ref(), self.rules.period);
+        let note =
+            || self.job.note_start(&self.seen_status, &start, ticks, self.rules.times.as_ref(), self.rules.period);
         let other_times = self.write_history("start", note).await.flatten();
         if let (Some(stored), Some(here)) = (other_times, &self.rules.times) {
             (self.context.warn)(Warning::Differs { here: here.clone(), stored });
@@ -512,7 +543,7 @@ impl<'a> Run<'a> {
     }
 
     async fn note_failed_attempts(&self, start: &Start, count: u32) {
-        self.write_history("failed attempts", || self.job.note_failed_attempts(start, count)).await;
+        self.write_history("failed attempts", || self.job.note_failed_attempts(&self.seen_status, start, count)).await;
     }
 
     /// Records the tick if that is due, and notes the end. Fails only if the tick is not recorded.
@@ -523,7 +554,7 @@ impl<'a> Run<'a> {
         let ended = self.clock();
         let is_done = cause.is_none() || self.rules.at_most_once;
         let note = || async move {
-            self.job.note_end(start, ended, cause).await?;
+            self.job.note_end(&self.seen_status, start, ended, cause).await?;
             if is_done { self.job.describe(self.tick, ended, took, cause.is_some()).await } else { Ok(()) }
         };
         self.write_history("details", note).await;

@@ -5,6 +5,7 @@
 
 use std::{fmt, mem, ops::RangeInclusive};
 
+use super::last_seen::LastSeen;
 use crate::{
     backend::value_store::{MOST, When},
     error::{Applied, LockError},
@@ -14,6 +15,8 @@ use crate::{
 
 /// The number of ticks that the store remembers for each job.
 pub(super) const REMEMBERED: usize = 256;
+/// The text of a record without ticks.
+const EMPTY: &str = "-";
 const MARKS: usize = 8;
 /// By so many ms, correct clocks may differ.
 const CLOCKS: u64 = 60_000;
@@ -55,15 +58,25 @@ impl Record {
 
     /// Makes sure that the store has the record, and returns it if it had one. A store may allow changes, and forbid anything new.
     pub(super) async fn create(&self) -> Result<Ticks, LockError> {
-        if self.0.set_if(When::Absent, "-", Ttl::Never).await? { Ok(Ticks::default()) } else { self.read().await }
+        if self.0.set_if(When::Absent, EMPTY, Ttl::Never).await? { Ok(Ticks::default()) } else { self.read().await }
     }
 
     /// Adds a tick unless it is done, and returns what the record then says. `write` says whether a write may have taken effect.
     ///
     /// The mark lets a run recognize its own write, whatever the reply to that write was.
-    pub(super) async fn add(&self, tick: u64, run: u64, now: u64, write: &mut Write) -> Result<Known, LockError> {
+    pub(super) async fn add(
+        &self,
+        tick: u64,
+        run: u64,
+        now: u64,
+        seen: &LastSeen,
+        write: &mut Write,
+    ) -> Result<Known, LockError> {
         loop {
-            let mut ticks = self.read().await?;
+            let mut ticks = match seen.take().map(|text| Ticks::read(Some(text))) {
+                Some(ticks) if ticks.know(tick, now) == Known::Missing => ticks,
+                _ => self.read().await?,
+            };
             match ticks.know(tick, now) {
                 Known::Missing => ticks.add(tick, run, now),
                 known => return Ok(known),
@@ -107,6 +120,11 @@ impl Ticks {
         };
         let sorted = words().filter_map(|word| word.parse().ok()).collect();
         Ticks { sorted, marks: words().filter_map(mark).collect(), text }
+    }
+
+    /// The text at the store, once the record is created.
+    pub(super) fn text(&self) -> &str {
+        self.text.as_deref().unwrap_or(EMPTY)
     }
 
     pub(super) fn exist(&self) -> bool {

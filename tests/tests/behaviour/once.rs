@@ -289,3 +289,11 @@ async fn a_maximum_hold_that_ends_during_the_claim_skips_no_job_in_silence() {
     }
     assert_eq!(named_skips, 1);
 }
+
+#[tokio::test]
+async fn a_run_does_not_read_again_what_it_knows() {
+    let (lock, faults, store) = faulty();
+    _ = other(&store).once("report", due() - Duration::from_secs(60)).run(async {}).await.unwrap();
+    assert_eq!(job(&lock).run(async {}).await.unwrap(), Once::Ran(()));
+    assert_eq!((faults.count(Op::Value), faults.count(Op::Change)), (4, 4));
+}
