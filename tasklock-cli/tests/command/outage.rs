@@ -82,16 +82,20 @@ async fn a_schedule_says_that_it_retries() {
     until_said(&mut schedule, "; tasklock retries until the store works").await;
 }
 
-#[tokio::test]
-async fn a_job_names_the_outage_that_delays_the_record_of_its_tick() {
-    for words in ["schedule job --catch-up --cron @yearly", "once job --every 1d"] {
-        let server = RedisServer::start();
-        let shell = Shell::new(server.url());
-        let mut command = shell.start(words, "echo in > in; while ! test -e go; do sleep 0.01; done");
-        let _in = shell.written("in").await;
-        let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-        std::fs::write(shell.folder.file("go"), "").unwrap();
-        let said = until_said(&mut command, "the store has not confirmed the tick").await;
-        assert!(said.contains("OOM"), "{said}");
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_job_names_the_outage_that_delays_the_record_of_its_tick() {
+        for words in ["schedule job --catch-up --cron @yearly", "once job --every 1d"] {
+            let server = RedisServer::start();
+            let shell = Shell::new(server.url());
+            let mut command = shell.start(words, "echo in > in; while ! test -e go; do sleep 0.01; done");
+            let _in = shell.written("in").await;
+            let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
+            std::fs::write(shell.folder.file("go"), "").unwrap();
+            let said = until_said(&mut command, "the store has not confirmed the tick").await;
+            assert!(said.contains("OOM"), "{said}");
+        }
     }
 }

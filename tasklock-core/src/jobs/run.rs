@@ -76,6 +76,8 @@ use crate::{
 const LOOK: Duration = Duration::from_secs(5);
 /// How long a write of the history is repeated. The job must not wait long for what only informs people.
 const HISTORY_PATIENCE: Duration = Duration::from_secs(3);
+/// A shorter outage gets no warning, because cron would send a mail for each restart of the store.
+const SILENT_OUTAGE: Duration = Duration::from_secs(5);
 
 /// What happened to a tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -213,7 +215,7 @@ impl<'a> Run<'a> {
                     if !may_pass(&error) || since.elapsed() >= self.context.recording {
                         break Err(self.undone(error, claim));
                     }
-                    self.name_outage(&error);
+                    self.name_outage(&error, since);
                     sleep(ERROR_PAUSES.pause(u32::MAX)).await;
                     RunPhase::Waiting(claim)
                 }
@@ -466,11 +468,12 @@ impl<'a> Run<'a> {
         let warn = |text| self.warn(text);
         let record = self.job.record()?;
         let mut retries = RetryRule::after_success(&warn).for_outage(self.context.recording);
+        let since = Instant::now();
         loop {
             match record.add(self.tick, self.id, self.trusted_now(), &self.seen_ticks, write).await {
                 Ok(known) => return Ok(known),
                 Err(error) => {
-                    self.name_outage(&error);
+                    self.name_outage(&error, since);
                     retries.pause_or_fail(error).await?;
                 }
             }
@@ -478,9 +481,10 @@ impl<'a> Run<'a> {
     }
 
     /// Warns once, because a run can wait for the record of its tick for as long as the outage lasts.
-    fn name_outage(&self, error: &LockError) {
+    fn name_outage(&self, error: &LockError, since: Instant) {
         let is_outage = matches!(error, LockError::Backend(error) if error.is_retryable() && !error.is_overload());
-        if is_outage && !self.has_named_an_outage.swap(true, Ordering::Relaxed) {
+        let is_long_outage = is_outage && since.elapsed() >= SILENT_OUTAGE;
+        if is_long_outage && !self.has_named_an_outage.swap(true, Ordering::Relaxed) {
             let tick = utc(time_of(self.tick));
             self.warn(format!("the store has not confirmed the tick {tick} yet, and tasklock keeps trying: {error}"));
         }

@@ -16,7 +16,7 @@ use tasklock::{
     locks::{Once, OnceKey},
     testing::{Fault, Op, poll_times, until_quiet},
 };
-use tasklock_tests::{Script, faulty, other};
+use tasklock_tests::{Script, faulty, logged, other};
 use tokio::{task::JoinSet, time::Instant};
 
 fn due() -> SystemTime {
@@ -296,4 +296,20 @@ async fn a_run_does_not_read_again_what_it_knows() {
     _ = other(&store).once("report", due() - Duration::from_secs(60)).run(async {}).await.unwrap();
     assert_eq!(job(&lock).run(async {}).await.unwrap(), Once::Ran(()));
     assert_eq!((faults.count(Op::Value), faults.count(Op::Change)), (4, 4));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_long_outage_at_the_end_of_a_job_gets_a_warning() {
+    for (seconds, warnings) in [(2, 0), (10, 1)] {
+        let (log, _gathering) = logged();
+        let (lock, faults, _) = faulty();
+        let job = job(&lock);
+        let outage = async {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            faults.clear();
+        };
+        let (ran, ()) = tokio::join!(job.run(async { faults.always(Op::Change, Fault::Refuse) }), outage);
+        assert_eq!(ran.unwrap(), Once::Ran(()));
+        assert_eq!(log.count("has not confirmed the tick"), warnings);
+    }
 }
