@@ -54,6 +54,8 @@ macro_rules! lock {
 
             /// Acquires the lock if it is free. Returns `None` if it is held.
             ///
+            /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+            ///
             /// # Errors
             ///
             /// As [`acquire`](Self::acquire), without the timeout.

@@ -88,6 +88,8 @@ impl Locker {
 
     /// Acquires the lock of `key` if it is free. Returns `None` if the lock is held: see [`crate::Locker::try_acquire`].
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.

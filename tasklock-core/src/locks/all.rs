@@ -88,6 +88,8 @@ impl AllKeys {
 
     /// Acquires all keys, without waiting. Returns `None` if another holder has one of them.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](AllKeys::acquire), except [`LockError::Timeout`].

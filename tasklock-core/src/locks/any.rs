@@ -82,6 +82,8 @@ impl AnyKey {
 
     /// Acquires one of the keys, without waiting. Returns `None` if all of them are held.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](AnyKey::acquire), except [`LockError::Timeout`].

@@ -48,6 +48,8 @@ impl Locker {
     /// Acquires the lock of `key` if it is free. Returns `None`, without waiting, if the lock is held. An outage is an error, not
     /// `None`.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](Locker::acquire), without the timeout.
@@ -55,6 +57,20 @@ impl Locker {
     /// # Cancel safety
     ///
     /// As [`acquire`](Locker::acquire).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use tasklock_core as tasklock;
+    /// # use tasklock::{Locker, MemoryLock};
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
+    /// # let lock = Locker::new(MemoryLock::new())?;
+    /// let Some(_guard) = lock.try_acquire("nightly-report").await? else {
+    ///     return Ok(()); // another task has the lock
+    /// };
+    /// println!("The lock is held until `_guard` is dropped.");
+    /// # Ok(()) }
+    /// ```
     pub async fn try_acquire(&self, key: impl IntoKey) -> Result<Option<Guard>, LockError> {
         self.key(key).try_acquire().await
     }
@@ -272,6 +288,8 @@ impl KeyLock {
     }
 
     /// Acquires the lock if it is free. Returns `None`, without waiting, if it is held.
+    ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///

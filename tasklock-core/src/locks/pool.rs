@@ -124,6 +124,8 @@ impl Pool {
 
     /// Acquires a free member, without waiting. Returns `None` if no member is free, or if other waiters come first.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](Pool::acquire), except [`LockError::Timeout`].

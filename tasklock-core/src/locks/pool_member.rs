@@ -90,6 +90,8 @@ impl PoolMember {
 
     /// Acquires this member, without waiting. Returns `None` if it is held.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](PoolMember::acquire), except [`LockError::Timeout`].

@@ -99,6 +99,8 @@ impl ReentrantKey {
     /// Acquires the lock, without waiting. Returns `None` if another owner has it, or if another task of this owner is about to
     /// get it.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`acquire`](ReentrantKey::acquire), except [`LockError::Timeout`].

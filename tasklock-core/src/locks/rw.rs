@@ -90,6 +90,8 @@ impl RwKey {
 
     /// Acquires the lock as a reader, without waiting. Returns `None` if a writer holds the lock or waits for it.
     ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
+    ///
     /// # Errors
     ///
     /// As [`KeyLock::try_acquire`].
@@ -118,6 +120,8 @@ impl RwKey {
     }
 
     /// Acquires the lock as a writer, without waiting. Returns `None` if the lock is held.
+    ///
+    /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
