@@ -33,7 +33,6 @@ pub async fn the_next_waiter_gets_the_lock_of_a_killed_holder(server: &dyn Serve
     the_lock_becomes_free(&scene).await;
 }
 
-<<<<<<< /work/main/tests/src/shared/processes.rs
 /// One holder is killed, and one is frozen. Like a function, the next process has observed neither, and does not wait.
 pub async fn a_new_process_gets_an_expired_lock_with_one_try(server: &dyn Server) {
     /// `HOLDING_TTL`, the 8 s that the manual allows a store, and the slow round trips of a busy machine.
@@ -51,7 +50,8 @@ pub async fn a_new_process_gets_an_expired_lock_with_one_try(server: &dyn Server
         next.finish().await;
     }
     frozen.kill().await;
-=======
+}
+
 /// Two copies of one process have the same memory, and must still be two clients.
 pub async fn copies_of_a_process_exclude_each_other(server: &dyn Server) {
     let scene = Scene::on(server);
@@ -61,7 +61,6 @@ pub async fn copies_of_a_process_exclude_each_other(server: &dyn Server) {
     assert_eq!(copies.answer().await, "parent true");
     assert_eq!(copies.answer().await, "child false");
     copies.finish().await;
->>>>>>> /tmp/draft/tests/src/shared/processes.rs
 }
 
 /// Only one process holds the lock at a time, even if one of them is killed.
