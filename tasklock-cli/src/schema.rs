@@ -78,7 +78,8 @@ pub(crate) fn describe(revision: u32) -> String {
 #[cfg(any(feature = "postgres", feature = "mysql"))]
 fn config<C>(cli: &Cli, of: Store, read: fn(&mut Address) -> Result<C, tasklock::LockError>) -> Result<C, Failure> {
     /// The parameters of an address that belong to the locker, not to the store.
-    const OF_THE_LOCKER: [&str; 6] = ["max_in_flight", "on_deadlock", "prefix", "shutdown_timeout", "ttl", "wait"];
+    const OF_THE_LOCKER: [&str; 7] =
+        ["max_in_flight", "on_deadlock", "prefix", "shutdown_timeout", "start_offline", "ttl", "wait"];
 
     let mut address = find(cli)?.address;
     if !belongs_to(&address, of) {

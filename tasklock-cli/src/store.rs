@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tasklock::{
     __private::{
         connect::{Address, Description, Store, with_patience},
-        from_env_with_warning, is_built,
+        connect_cli, from_env_with_warning, is_built,
         jobs::RetryRule,
         times_in_environment,
     },
@@ -32,7 +32,7 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     warn_of_unused_file(source);
     let warning = warning_of_files(&cli.task);
     let connect = async || match source {
-        Source::Flag | Source::File => tasklock::connect(&text).await,
+        Source::Flag | Source::File => connect_cli(&text).await,
         Source::Environment(_) => from_env_with_warning(warning.as_deref()).await,
     };
     let patience = cli.task.patience();

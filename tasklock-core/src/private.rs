@@ -50,7 +50,11 @@ pub mod jobs {
 
 /// What all backends share to reach a store.
 pub mod connect {
-    pub use crate::connect::*;
+    pub use crate::{
+        backend::offline::{Expected, Offline},
+        connect::*,
+        locker::offline::start_offline,
+    };
 }
 
 /// Returns the key of a lock that the store has named. `text` includes the prefix.

@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 use aws_sdk_dynamodb::Client;
 use futures_util::{StreamExt, future::join, stream};
 use tasklock_core::{
-    __private::connect::{CallContext, Priority, warn},
+    __private::connect::{CallContext, Expected, Priority, warn},
     Fencing, LockError, Locker, LockerBuilder, Reach, Ttl,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup,
@@ -79,6 +79,23 @@ impl DynamoBuilder {
             warn(format_args!("{found}: {change}"));
         }
         Ok(Locker::builder(store))
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected {
+            capabilities: CAPABILITIES,
+            extensions: |store| {
+                Extensions::default()
+                    .with_revoke(store)
+                    .with_values(store)
+                    .with_list(store)
+                    .with_checkup(store)
+                    .with_transfer(store)
+            },
+        }
     }
 }
 

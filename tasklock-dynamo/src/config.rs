@@ -31,6 +31,7 @@ use crate::error::invalid_option;
 /// # drop(lock);
 /// # Ok(()) }
 /// ```
+#[derive(Clone)]
 #[must_use]
 pub struct DynamoBuilder {
     pub(crate) table: String,

@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use tasklock_core::{
-    __private::connect::warn,
+    __private::connect::{Expected, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };
@@ -56,6 +56,13 @@ impl EtcdConfig {
             warn(format_args!("locks can be inspected, but a write has failed: {}", failure.text()));
         }
         Ok(RecordLock::new(store, options))
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        EtcdLock::expected(&self.options)
     }
 }
 

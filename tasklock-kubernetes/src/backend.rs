@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tasklock_core::{
-    __private::connect::warn,
+    __private::connect::{Expected, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };
@@ -68,6 +68,13 @@ impl KubernetesConfig {
         }
         store.leases.connection.trust_settings();
         Ok(RecordLock::new(store, self.options))
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        KubernetesLock::expected(&self.options)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use tasklock_core::{
-    __private::connect::{Shown, warn},
+    __private::connect::{Expected, Shown, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };
@@ -70,6 +70,13 @@ impl MySqlConfig {
         let created = store.create_table().await;
         store.close().await;
         Ok(created.map_err(|failure| failure.at(&store.shown))?)
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        MySqlLock::expected(&self.options)
     }
 }
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::lock,
+    __private::{connect::Expected, lock},
     Fencing, LockError, Locker, Reach,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Checkup, Claim, Clock, Event,
@@ -98,6 +98,13 @@ impl RabbitConfig {
     pub async fn connect(self) -> Result<RabbitLock, LockError> {
         self.check_tls()?;
         RabbitLock::open(self).await
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected { capabilities: CAPABILITIES, extensions: |store| Extensions::default().with_checkup(store) }
     }
 }
 

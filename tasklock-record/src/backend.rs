@@ -13,6 +13,7 @@ use std::{fmt, future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use tasklock_core::{
+    __private::connect::Expected,
     Fencing, Reach, Ttl,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions,
@@ -47,6 +48,16 @@ struct Shared {
 impl<S: RecordStore> RecordLock<S> {
     /// Creates the backend, without a request to the store.
     pub fn new(store: S, options: RecordOptions) -> Self {
+        let capabilities = Self::expected(&options).capabilities;
+        let (withdrawn, waiting, sweeps) = Default::default();
+        let shared = Arc::new(Shared { capabilities, withdrawn, waiting, sweeps });
+        RecordLock { writer: Arc::new(Writer::new(store, options)), shared }
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(options: &RecordOptions) -> Expected {
         let capabilities = Capabilities::new(S::NAME)
             .fencing(Fencing::Strong)
             .expiry(Expiry::Server)
@@ -56,9 +67,13 @@ impl<S: RecordStore> RecordLock<S> {
             .notifies(S::WATCHES)
             .fair(options.queue)
             .reserves_tokens(options.queue);
-        let (withdrawn, waiting, sweeps) = Default::default();
-        let shared = Arc::new(Shared { capabilities, withdrawn, waiting, sweeps });
-        RecordLock { writer: Arc::new(Writer::new(store, options)), shared }
+        Expected { capabilities, extensions: Self::extensions_of }
+    }
+
+    fn extensions_of(backend: &(impl Revoke + ValueStore + LockList + Checkup + Transfer + Sweep)) -> Extensions<'_> {
+        let extensions = Extensions::default().with_revoke(backend).with_values(backend).with_list(backend);
+        let extensions = extensions.with_checkup(backend).with_transfer(backend);
+        if S::DELETES { extensions.with_sweep(backend) } else { extensions }
     }
 
     /// Returns the store.
@@ -159,9 +174,7 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     }
 
     fn extensions(&self) -> Extensions<'_> {
-        let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self).with_checkup(self);
-        let extensions = extensions.with_transfer(self);
-        if S::DELETES { extensions.with_sweep(self) } else { extensions }
+        Self::extensions_of(self)
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::connect::warn,
+    __private::connect::{Expected, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };
@@ -74,6 +74,13 @@ impl S3Config {
             }
         }
         Ok(lock)
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        S3Lock::expected(&self.options)
     }
 }
 

@@ -19,8 +19,8 @@ use tasklock_core::{
     errors::InvalidUrl,
 };
 
-use self::schemes::Connecting;
 pub use self::schemes::is_built;
+use self::schemes::{Connecting, Start};
 
 /// Connects to the store with this address. All instances of a service must share one store.
 ///
@@ -57,9 +57,20 @@ pub use self::schemes::is_built;
 /// | `max_in_flight` | most acquisitions [under way at the store](LockerBuilder::max_in_flight) |
 /// | `on_deadlock` | `log` or `fail`: see [`OnDeadlock`] |
 /// | `shutdown_timeout` | longest time that [`Locker::shutdown`] takes |
+/// | `start_offline` | `true` or `false`: see [below](#start-while-the-store-is-down) |
 ///
 /// `RedisConfig`, `QuorumConfig`, `PostgresConfig` and `RabbitConfig` list the parameters of their stores. `socket:` and `file:`
 /// reject directories on network file systems, unless you add `network=allow`.
+///
+/// # Start while the store is down
+///
+/// With `start_offline=true`, this function still tries once, and a permanent error such as a wrong password still fails it. After an
+/// outage, it logs a warning and returns a locker, which keeps connecting with pauses of up to 2 s until it is shut down or dropped.
+///
+/// - Until then, each call behaves as in any outage, and its error names the cause of the last attempt.
+/// - A later permanent error, or an unmet [`demand`](LockerBuilder::demand), is logged, and calls return it as a
+///   [`LockError::Backend`] that is not retryable. That also ends leaders, schedules and shards. The attempts continue, up to 10 s apart.
+/// - Local stores and the CLI ignore the parameter. A [registered scheme](register_scheme) rejects it, unless its backend takes it.
 ///
 /// # Errors
 ///
@@ -87,7 +98,7 @@ pub use self::schemes::is_built;
 /// # Ok(()) }
 /// ```
 pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
-    connect_over(url.as_ref(), Some(DEFAULT_PREFIX), |builder| builder).await?.build()
+    connect_over(url.as_ref(), Caller::Connect, |builder| builder).await?.build()
 }
 
 /// Connects as [`connect`] does, and returns the builder. Use it for options that an address cannot set, such as an observer.
@@ -100,24 +111,39 @@ pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
 ///
 /// As [`connect`].
 pub async fn connector(url: impl AsRef<str>) -> Result<LockerBuilder, LockError> {
-    connect_over(url.as_ref(), None, |builder| builder).await
+    connect_over(url.as_ref(), Caller::Connector, |builder| builder).await
 }
 
 /// The prefix of a locker that sets none.
-pub(crate) const DEFAULT_PREFIX: &str = "tasklock";
+const DEFAULT_PREFIX: &str = "tasklock";
 
-/// The address overrides these defaults. `prefix` is `None` if the caller may still set one.
+/// The entry point that connects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Caller {
+    Connect,
+    /// It may still set a prefix.
+    Connector,
+    /// It ignores `start_offline`, because its flags say how long it waits for a store.
+    Cli,
+}
+
+/// [`connect`] for the CLI.
+pub async fn connect_cli(url: &str) -> Result<Locker, LockError> {
+    connect_over(url, Caller::Cli, |builder| builder).await?.build()
+}
+
+/// The address overrides these defaults.
 pub(crate) async fn connect_over(
     url: &str,
-    prefix: Option<&str>,
+    caller: Caller,
     defaults: impl FnOnce(LockerBuilder) -> LockerBuilder,
 ) -> Result<LockerBuilder, LockError> {
-    let (builder, common) = prepare(url, prefix)?;
+    let (builder, common) = prepare(url, caller)?;
     Ok(common.apply(defaults(builder.await?)))
 }
 
 /// Reads the whole address, so that a mistake in it is reported before the first connection.
-fn prepare(url: &str, prefix: Option<&str>) -> Result<(Connecting, Common), LockError> {
+fn prepare(url: &str, caller: Caller) -> Result<(Connecting, Common), LockError> {
     let mut address = Address::parse(url)?;
     let mut common = Common::take(&mut address)?;
     let make = registered().get(address.url().scheme()).cloned();
@@ -130,12 +156,20 @@ fn prepare(url: &str, prefix: Option<&str>) -> Result<(Connecting, Common), Lock
         }
         (None, Some(scheme)) => {
             common.take_newer(&mut address)?;
-            schemes::own(scheme, &mut address, common.prefix.as_deref().or(prefix))?
+            let offline = take_start_offline(&mut address)? && caller != Caller::Cli;
+            let prefix =
+                common.prefix.as_deref().or((caller != Caller::Connector).then_some(DEFAULT_PREFIX)).map(str::to_owned);
+            schemes::own(scheme, &mut address, Start { prefix, offline })?
         }
         (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
     };
     address.finish()?;
     Ok((builder, common))
+}
+
+fn take_start_offline(address: &mut Address) -> Result<bool, InvalidUrl> {
+    let value = address.take("start_offline").map_or(Ok(false), |text| text.parse());
+    value.map_err(|_| address.wrong("`start_offline`: write `true` or `false`"))
 }
 
 /// Makes a backend from an address, and takes the parameters it knows out of the address.
@@ -265,7 +299,7 @@ impl Common {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(url: &str) -> Option<LockerBuilder> {
     const PASSWORD: &str = "hunter2";
-    let message = match prepare(url, None) {
+    let message = match prepare(url, Caller::Connector) {
         Ok((_, common)) => return Some(common.apply(Locker::builder(tasklock_core::MemoryLock::new()))),
         Err(error) => error.to_string(),
     };

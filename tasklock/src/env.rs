@@ -14,7 +14,7 @@ use tasklock_core::{
 
 pub use self::store::{MACHINE_FILE, Origin};
 use self::variables::Variables;
-use crate::connect::{DEFAULT_PREFIX, connect_over};
+use crate::connect::{Caller, connect_over};
 
 /// Connects to the store that the environment variable `TASKLOCK_URL` names.
 ///
@@ -45,7 +45,7 @@ use crate::connect::{DEFAULT_PREFIX, connect_over};
 ///
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
-    connect_as_in_environment(Some(DEFAULT_PREFIX), None).await?.build()
+    connect_as_in_environment(Caller::Connect, None).await?.build()
 }
 
 /// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an observer.
@@ -58,22 +58,22 @@ pub async fn from_env() -> Result<Locker, LockError> {
 ///
 /// As [`from_env`].
 pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
-    connect_as_in_environment(None, None).await
+    connect_as_in_environment(Caller::Connector, None).await
 }
 
-/// As [`from_env`], for a caller that knows better why files are the wrong store. If no variable names a store, its warning replaces
+/// As [`from_env`], for the CLI, which knows better why files are the wrong store. If no variable names a store, its warning replaces
 /// the usual ones.
 pub async fn from_env_with_warning(of_files: Option<&str>) -> Result<Locker, LockError> {
-    connect_as_in_environment(Some(DEFAULT_PREFIX), of_files).await?.build()
+    connect_as_in_environment(Caller::Cli, of_files).await?.build()
 }
 
-async fn connect_as_in_environment(prefix: Option<&str>, of_files: Option<&str>) -> Result<LockerBuilder, LockError> {
+async fn connect_as_in_environment(caller: Caller, of_files: Option<&str>) -> Result<LockerBuilder, LockError> {
     let variables = Variables::of(env::vars_os());
     let (url, origin) = store::address(&variables)?;
     let settings = Settings::read(&variables)?;
     warnings::of_machine_file(origin).into_iter().for_each(warn);
     warnings::of(&variables, origin, of_files).into_iter().for_each(warn);
-    let connected = connect_over(&url, prefix, |builder| settings.apply(builder)).await;
+    let connected = connect_over(&url, caller, |builder| settings.apply(builder)).await;
     connected.map_err(|error| warnings::explain(error, &variables, &url, origin))
 }
 

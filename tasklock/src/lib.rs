@@ -187,7 +187,7 @@ pub mod __private {
     pub use tasklock_core::__private::*;
 
     pub use crate::{
-        connect::is_built,
+        connect::{connect_cli, is_built},
         env::{MACHINE_FILE, Origin, address_in_environment, from_env_with_warning, times_in_environment},
     };
 }

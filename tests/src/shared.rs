@@ -14,6 +14,7 @@ pub mod holding;
 pub mod jobs;
 pub mod keeping;
 pub mod late;
+pub mod offline;
 pub mod permissions;
 pub mod processes;
 pub mod race;
@@ -71,6 +72,7 @@ macro_rules! shared_tests {
                 processes::a_stopped_first_waiter_causes_no_long_delay
             }
             $crate::shared_tests! { @if [$remote $ttl] $server $type: faults::lost_replies_leave_no_lease_behind }
+            $crate::shared_tests! { @if [$remote] $server $type: offline::a_service_starts_while_its_store_is_down }
             // A restart would disturb other tests on their server.
             $crate::shared_tests! { @if [$durable $queue] own $type: faults::a_restart_keeps_leases_and_tokens }
 

@@ -6,6 +6,7 @@ pub(crate) mod checkup;
 pub(crate) mod erased;
 pub(crate) mod lock_list;
 pub(crate) mod losses;
+pub(crate) mod offline;
 pub(crate) mod pool_store;
 pub(crate) mod request;
 pub(crate) mod sweep;

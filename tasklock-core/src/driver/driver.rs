@@ -36,8 +36,6 @@ use crate::{
 /// All keys of one locker. The locker, its guards and its background tasks share it.
 pub(crate) struct Driver {
     pub(super) services: Services,
-    /// Each task waits in the store's queue.
-    pub(super) strict: bool,
     pub(super) stripes: Stripes<SlotTable>,
 }
 
@@ -177,7 +175,7 @@ impl Driver {
     ) -> Option<OwnCallFuture> {
         let StoreCall { call, options, .. } = &followup.calls.last()?.call;
         // With strict order and in pools, tasks with other slots may need the lock, too.
-        let is_alone = slot.tasks.is_alone() && !self.strict && options.mode != Mode::Member;
+        let is_alone = slot.tasks.is_alone() && !self.services.store.strict && options.mode != Mode::Member;
         if !is_alone || !matches!(call, Call::TryAcquire { .. } | Call::Release { .. }) {
             return None;
         }

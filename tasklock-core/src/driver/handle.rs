@@ -5,12 +5,19 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::{runtime::Handle, sync::oneshot};
 
 use super::{
-    admission::Admission, alarm::Alarm, closing::Closing, driver::Driver, renewer::Renewer, services::Services,
-    slots::SlotTable, store::StoreAdapter,
+    admission::Admission,
+    alarm::Alarm,
+    closing::Closing,
+    driver::Driver,
+    renewer::Renewer,
+    services::{Replaceable, Services},
+    slots::SlotTable,
+    store::StoreAdapter,
 };
 use crate::{
-    backend::{Expiry, capabilities::Reach, erased::DynLock},
+    backend::{BoxFuture, Expiry, capabilities::Reach, erased::DynLock},
     clock::Clock,
+    connect::SETUP,
     ending::LossReason,
     engine::Policy,
     lease_id::LeaseId,
@@ -25,11 +32,15 @@ pub(crate) struct DriverHandle {
     _alive: oneshot::Sender<Infallible>,
 }
 
+/// Connects the backend that replaces the first one.
+type Successor = BoxFuture<'static, Arc<dyn DynLock>>;
+
 /// The settings of a new locker.
 pub(crate) struct Setup {
     pub(crate) backend: Arc<dyn DynLock>,
+    pub(crate) successor: Option<Successor>,
     pub(crate) fairness: Fairness,
-    pub(crate) max_in_flight: usize,
+    pub(crate) max_in_flight: Option<usize>,
     pub(crate) shutdown_timeout: Duration,
     pub(crate) reporting: Reporting,
     pub(crate) runtime: Handle,
@@ -38,39 +49,73 @@ pub(crate) struct Setup {
 impl DriverHandle {
     /// Starts the background task of a locker. It ends after the handle is dropped.
     pub(crate) fn start(setup: Setup) -> Self {
-        let Setup { backend, fairness, max_in_flight, shutdown_timeout, reporting, runtime } = setup;
-        let has = backend.capabilities();
-        // Reserved tokens alone are not enough: a store without order would not know which requests wait.
-        let can_hand_off = has.reserves_tokens && has.fair;
-        let policy = Policy {
-            notifies: has.notifies,
-            queues: !has.keeps_no_queue(),
-            hand_off: can_hand_off && fairness == Fairness::Bounded,
-            not_held: if has.by_session { LossReason::SessionClosed } else { LossReason::Revoked },
-            longest_ttl: has.max_ttl.unwrap_or(Duration::MAX),
-            expires_alone: has.expiry == Expiry::Server,
-        };
-        let strict = can_hand_off && fairness == Fairness::Strict;
-        // The reach alone says too little, because it is the default of a backend that declares none.
-        let is_in_memory = has.backend == "memory" && has.reach == Reach::Process;
-        let new_id = if is_in_memory { LeaseId::counted } else { LeaseId::fresh };
+        let Setup { backend, successor, fairness, max_in_flight, shutdown_timeout, reporting, runtime } = setup;
+        let store = adapter(backend, fairness);
         let (alive, last_dropped) = oneshot::channel();
         let clock = Clock::current();
         let services = Services {
-            reporter: Reporter::new(reporting, has.backend, policy.not_held),
-            store: StoreAdapter { backend, policy, new_id },
-            admission: Admission::new(max_in_flight, clock),
+            reporter: Reporter::new(reporting, store.backend.capabilities().backend, store.policy.not_held),
+            admission: Replaceable::new(admission(&*store.backend, max_in_flight, clock)),
+            store: Replaceable::new(store),
             clock,
             runtime: runtime.clone(),
             alarm: Alarm::new(clock, runtime.clone()),
             closing: Closing::within(shutdown_timeout),
         };
-        let driver = Arc::new(Driver { services, strict, stripes: Stripes::new(SlotTable::new) });
-        runtime.spawn(Renewer::new(driver.clone()).run(last_dropped));
+        let driver = Arc::new(Driver { services, stripes: Stripes::new(SlotTable::new) });
+        let own = driver.clone();
+        let connected = async move {
+            if let Some(successor) = successor {
+                go_online(&own, successor, fairness, max_in_flight).await;
+            }
+            own.services.store.backend.clone()
+        };
+        runtime.spawn(Renewer::new(driver.clone()).run(connected, last_dropped));
         DriverHandle { driver, _alive: alive }
     }
 
     pub(crate) fn driver(&self) -> &Arc<Driver> {
         &self.driver
+    }
+}
+
+fn adapter(backend: Arc<dyn DynLock>, fairness: Fairness) -> StoreAdapter {
+    let has = backend.capabilities();
+    // Reserved tokens alone are not enough: a store without order would not know which requests wait.
+    let can_hand_off = has.reserves_tokens && has.fair;
+    let policy = Policy {
+        notifies: has.notifies,
+        queues: !has.keeps_no_queue(),
+        hand_off: can_hand_off && fairness == Fairness::Bounded,
+        not_held: if has.by_session { LossReason::SessionClosed } else { LossReason::Revoked },
+        longest_ttl: has.max_ttl.unwrap_or(Duration::MAX),
+        expires_alone: has.expiry == Expiry::Server,
+    };
+    let strict = can_hand_off && fairness == Fairness::Strict;
+    // The reach alone says too little, because it is the default of a backend that declares none.
+    let is_in_memory = has.backend == "memory" && has.reach == Reach::Process;
+    let new_id = if is_in_memory { LeaseId::counted } else { LeaseId::fresh };
+    StoreAdapter { backend, policy, strict, new_id }
+}
+
+fn admission(backend: &dyn DynLock, max_in_flight: Option<usize>, clock: Clock) -> Admission {
+    Admission::new(max_in_flight.unwrap_or_else(|| backend.max_in_flight().max(1)), clock)
+}
+
+/// Gives a locker that has started offline its real backend, unless it shuts down first.
+async fn go_online(driver: &Driver, successor: Successor, fairness: Fairness, max_in_flight: Option<usize>) {
+    let backend = tokio::select! {
+        biased;
+        () = driver.closes() => return,
+        backend = successor => backend,
+    };
+    let services = &driver.services;
+    // The limit must apply before the first call can reach the store.
+    services.admission.replace(admission(&*backend, max_in_flight, services.clock));
+    services.store.replace(adapter(backend, fairness));
+    tracing::info!(target: SETUP, backend = services.reporter.backend, "connected after starting offline");
+    // A concurrent shutdown may have closed only the first backend.
+    if services.closing.is_closed() {
+        driver.backend().close().await;
     }
 }

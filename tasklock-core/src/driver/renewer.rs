@@ -43,8 +43,12 @@ impl Renewer {
         Renewer { driver }
     }
 
-    /// Runs until the last locker and the last guard are gone, and all releases are done.
-    pub(super) async fn run(self, last_dropped: oneshot::Receiver<Infallible>) {
+    /// Runs until the last locker and the last guard are gone, and all releases are done. That also ends the attempts of `connected`.
+    pub(super) async fn run(
+        self,
+        connected: impl Future<Output = Arc<dyn DynLock>> + Send + 'static,
+        last_dropped: oneshot::Receiver<Infallible>,
+    ) {
         let renewer = self;
         let driver = &renewer.driver;
         let drained = async {
@@ -54,7 +58,7 @@ impl Renewer {
         let (to, mut reports) = mpsc::channel(REPORTS);
         // A task of its own, so that a panic of the backend ends only these reports.
         let mut listener = JoinSet::new();
-        listener.spawn(listen(driver.services.store.backend.clone(), to));
+        listener.spawn(async { listen(connected.await, to).await });
         let mut reported = Vec::new();
         tokio::pin!(drained);
         loop {

@@ -32,6 +32,8 @@ const PANICKED: &str = "the backend panicked";
 pub(super) struct StoreAdapter {
     pub(super) backend: Arc<dyn DynLock>,
     pub(super) policy: Policy,
+    /// Each task waits in the store's queue.
+    pub(super) strict: bool,
     pub(super) new_id: fn() -> LeaseId,
 }
 

@@ -81,7 +81,7 @@ impl Driver {
         if !needs_release && self.services.closing.is_closed() {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
-        let place = Place { stripe: number as u16, slot: stripe.slot_for(&queue, key, self.strict) };
+        let place = Place { stripe: number as u16, slot: stripe.slot_for(&queue, key, self.services.store.strict) };
         // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still under way.
         let task = task.filter(|task| stripe.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
         let task = task.unwrap_or_else(|| stripe.new_task());

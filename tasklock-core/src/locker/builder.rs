@@ -2,13 +2,14 @@
 
 use std::{fmt, panic, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 
-use super::locker::Locker;
+use super::{locker::Locker, offline::LateConnection};
 #[cfg(feature = "metrics")]
 use crate::key::name::Key;
 use crate::{
-    backend::{AsyncLock, capabilities::Demand, erased::DynLock},
+    backend::{AsyncLock, Capabilities, capabilities::Demand, erased::DynLock},
     driver::handle::{DriverHandle, Setup},
     error::{InvalidOption, LockError},
     holder::Owner,
@@ -43,7 +44,9 @@ pub struct LockerBuilder {
     options: Options,
     demand: Demand,
     fairness: Fairness,
-    max_in_flight: usize,
+    /// `None` leaves the limit to the backend.
+    max_in_flight: Option<usize>,
+    late_connection: Option<LateConnection>,
     shutdown_timeout: Duration,
     reporting: Reporting,
 }
@@ -54,7 +57,7 @@ impl Locker {
     /// # Errors
     ///
     /// [`LockError::NoRuntime`] outside a tokio runtime with timers. [`LockError::InvalidOption`] if the backend supports no
-    /// lease of 30 s ([`Capabilities::max_ttl`](crate::backend::Capabilities::max_ttl)).
+    /// lease of 30 s ([`Capabilities::max_ttl`]).
     pub fn new(backend: impl AsyncLock) -> Result<Self, LockError> {
         Self::builder(backend).build()
     }
@@ -68,7 +71,8 @@ impl Locker {
 impl LockerBuilder {
     pub(crate) fn new(backend: Arc<dyn DynLock>) -> Self {
         LockerBuilder {
-            max_in_flight: backend.max_in_flight().max(1),
+            max_in_flight: None,
+            late_connection: None,
             backend,
             prefix: "tasklock".to_owned(),
             options: Options::new(Owner::this_process()),
@@ -79,7 +83,10 @@ impl LockerBuilder {
         }
     }
 
-    #[cfg(feature = "testing")]
+    pub(super) fn connecting_later(self, connection: LateConnection) -> Self {
+        LockerBuilder { late_connection: Some(connection), ..self }
+    }
+
     pub(crate) fn into_backend(self) -> Arc<dyn DynLock> {
         self.backend
     }
@@ -110,7 +117,7 @@ impl LockerBuilder {
     /// Further acquisitions wait in this process, so that a peak of requests delays no renewal. If their `wait` ends there, the
     /// error [is overload](LockError::is_overloaded). A task that waits for a held lock does not count.
     pub fn max_in_flight(mut self, acquisitions: usize) -> Self {
-        self.max_in_flight = acquisitions;
+        self.max_in_flight = Some(acquisitions);
         self
     }
 
@@ -132,7 +139,8 @@ impl LockerBuilder {
         self
     }
 
-    /// What the store must support. Otherwise [`build`](LockerBuilder::build) fails.
+    /// What the store must support. Otherwise [`build`](LockerBuilder::build) fails. A locker that has started offline checks again when it
+    /// connects, and stays offline with a permanent error if the store falls short.
     pub fn demand(mut self, demand: Demand) -> Self {
         self.demand = demand;
         self
@@ -196,19 +204,30 @@ impl LockerBuilder {
         if self.shutdown_timeout > LONGEST_WAIT {
             return Err(InvalidOption::new("shutdown_timeout", self.shutdown_timeout, "it is at most 30 days").into());
         }
-        if self.max_in_flight == 0 {
+        if self.max_in_flight == Some(0) {
             return Err(InvalidOption::new("max_in_flight", 0, "it is at least 1").into());
         }
-        self.backend.capabilities().check_ttl(self.options.ttl)?;
-        if let Some(what) = self.demand.unmet(self.backend.capabilities()) {
-            return Err(LockError::Unsupported { backend: self.backend.capabilities().backend, what });
-        }
+        let ttl = self.options.ttl;
+        let demand = self.demand;
+        let check = move |has: &Capabilities| {
+            has.check_ttl(ttl)?;
+            demand.unmet(has).map_or(Ok(()), |what| Err(LockError::Unsupported { backend: has.backend, what }))
+        };
+        check(self.backend.capabilities())?;
+        let successor = self.late_connection.map(|connection| connection.establish(check).boxed());
         let runtime = Handle::try_current().map_err(|_| LockError::NoRuntime)?;
         // Only the panic of a new timer shows that a runtime has no timers.
         panic::catch_unwind(|| drop(tokio::time::sleep(Duration::ZERO))).map_err(|_| LockError::NoRuntime)?;
         let LockerBuilder { backend, options, fairness, max_in_flight, shutdown_timeout, reporting, .. } = self;
-        let handle =
-            DriverHandle::start(Setup { backend, fairness, max_in_flight, shutdown_timeout, reporting, runtime });
+        let handle = DriverHandle::start(Setup {
+            backend,
+            successor,
+            fairness,
+            max_in_flight,
+            shutdown_timeout,
+            reporting,
+            runtime,
+        });
         Ok(Locker::of(handle, prefix, options))
     }
 }

@@ -63,7 +63,7 @@ impl Locker {
         Locker(Arc::new(Inner { handle: Arc::new(handle), prefix, options: Arc::new(options), owners }))
     }
 
-    /// Returns what the backend can do.
+    /// Returns what the backend can do. While a locker with `start_offline=true` has not connected, that is the most that its address allows.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
         self.driver().backend().capabilities()

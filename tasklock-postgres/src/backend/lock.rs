@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use tasklock_core::{
-    __private::connect::{CallContext, pool_size},
+    __private::connect::{CallContext, Expected, pool_size},
     Fencing, FencingToken, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
@@ -137,6 +137,24 @@ impl PostgresConfig {
             capabilities: CAPABILITIES.notifies(notifies),
             _background: background,
         })
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected {
+            capabilities: CAPABILITIES.notifies(true),
+            extensions: |store| {
+                Extensions::default()
+                    .with_revoke(store)
+                    .with_values(store)
+                    .with_list(store)
+                    .with_checkup(store)
+                    .with_sweep(store)
+                    .with_transfer(store)
+            },
+        }
     }
 }
 

@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use tasklock_core::{
+    __private::connect::Expected,
     Fencing, LockError, Locker, Reach,
-    backend::{Capabilities, Clock, Expiry, Mode},
+    backend::{Capabilities, Clock, Expiry, Extensions, Mode},
 };
 use tokio::{runtime::Handle, sync::Notify};
 
@@ -55,6 +56,24 @@ impl RedisConfig {
     /// If you drop the future, the connections are closed.
     pub async fn connect(self) -> Result<RedisLock, LockError> {
         RedisLock::open(self).await
+    }
+
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected {
+            capabilities: CAPABILITIES,
+            extensions: |store| {
+                Extensions::default()
+                    .with_revoke(store)
+                    .with_values(store)
+                    .with_pools(store)
+                    .with_list(store)
+                    .with_checkup(store)
+                    .with_transfer(store)
+            },
+        }
     }
 }
 

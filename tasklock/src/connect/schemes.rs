@@ -9,23 +9,51 @@ use tasklock_core::{
 
 pub(super) type Connecting = BoxFuture<'static, Result<LockerBuilder, LockError>>;
 
-/// Takes the parameters of a store out of an address. The text is the prefix of the locker, if known.
-type Prepare = fn(&mut Address, Option<String>) -> Result<Connecting, LockError>;
+/// What a backend needs of the parameters that every address accepts.
+#[allow(dead_code)] // without the features of servers
+pub(super) struct Start {
+    /// The prefix of the locker, if known.
+    pub(super) prefix: Option<String>,
+    pub(super) offline: bool,
+}
 
-/// Returns the connection to make. `prefix` is that of the locker, if known.
-pub(super) fn own(scheme: Scheme, address: &mut Address, prefix: Option<&str>) -> Result<Connecting, LockError> {
+/// Takes the parameters of a store out of an address.
+type Prepare = fn(&mut Address, Start) -> Result<Connecting, LockError>;
+
+/// Returns the connection to make.
+pub(super) fn own(scheme: Scheme, address: &mut Address, start: Start) -> Result<Connecting, LockError> {
     let Some(prepare) = backend(scheme.store) else {
         let feature = scheme.feature();
         let reason = format!("needs the feature `{feature}`: run `cargo add tasklock --features {feature}`");
         return Err(InvalidUrl::new(address.to_string(), reason).into());
     };
-    prepare(address, prefix.map(str::to_owned))
+    prepare(address, start)
 }
 
 /// Returns whether this program has the backend of a store.
 #[must_use]
 pub fn is_built(store: Store) -> bool {
     backend(store).is_some()
+}
+
+/// Makes the [`Prepare`] of a server from the type of its settings, and from the way to connect with them.
+#[allow(unused_macros)] // without the features of servers
+macro_rules! server {
+    ($config:ty) => {
+        server!($config, |config: $config, _| builder(config.connect()))
+    };
+    ($config:ty, $connect:expr) => {
+        |address, Start { prefix, offline }| {
+            let config = <$config>::from_address(address)?;
+            let connect: fn($config, Option<String>) -> Connecting = $connect;
+            if !offline {
+                return Ok(connect(config, prefix));
+            }
+            let expected = config.expected();
+            let attempt = Box::new(move || connect(config.clone(), prefix.clone()));
+            Ok(Box::pin(tasklock_core::__private::connect::start_offline(expected, attempt)))
+        }
+    };
 }
 
 fn backend(store: Store) -> Option<Prepare> {
@@ -38,27 +66,25 @@ fn backend(store: Store) -> Option<Prepare> {
         #[cfg(feature = "local")]
         Store::File | Store::Socket => |address, _| local(address),
         #[cfg(feature = "redis")]
-        Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster => redis,
+        Store::Redis | Store::RedisSocket | Store::RedisSentinel | Store::RedisCluster => {
+            server!(tasklock_redis::RedisConfig, redis)
+        }
         #[cfg(feature = "redis")]
-        Store::RedisQuorum => redis_quorum,
+        Store::RedisQuorum => server!(tasklock_redis::QuorumConfig, redis_quorum),
         #[cfg(feature = "dynamodb")]
-        Store::DynamoDb => |address, _| Ok(Box::pin(tasklock_dynamo::DynamoBuilder::from_address(address)?.connect())),
+        Store::DynamoDb => server!(tasklock_dynamo::DynamoBuilder, |config, _| Box::pin(config.connect())),
         #[cfg(feature = "s3")]
-        Store::S3 => |address, _| Ok(builder(tasklock_s3::S3Config::from_address(address)?.connect())),
+        Store::S3 => server!(tasklock_s3::S3Config),
         #[cfg(feature = "mysql")]
-        Store::MySql => |address, _| Ok(builder(tasklock_mysql::MySqlConfig::from_address(address)?.connect())),
+        Store::MySql => server!(tasklock_mysql::MySqlConfig),
         #[cfg(feature = "kubernetes-unversioned")]
-        Store::Kubernetes => {
-            |address, _| Ok(builder(tasklock_kubernetes::KubernetesConfig::from_address(address)?.connect()))
-        }
+        Store::Kubernetes => server!(tasklock_kubernetes::KubernetesConfig),
         #[cfg(feature = "rabbitmq")]
-        Store::RabbitMq => |address, _| Ok(builder(tasklock_rabbitmq::RabbitConfig::from_address(address)?.connect())),
+        Store::RabbitMq => server!(tasklock_rabbitmq::RabbitConfig),
         #[cfg(feature = "postgres")]
-        Store::Postgres => {
-            |address, _| Ok(builder(tasklock_postgres::PostgresConfig::from_address(address)?.connect()))
-        }
+        Store::Postgres => server!(tasklock_postgres::PostgresConfig),
         #[cfg(feature = "etcd")]
-        Store::Etcd => |address, _| Ok(builder(tasklock_etcd::EtcdConfig::from_address(address)?.connect())),
+        Store::Etcd => server!(tasklock_etcd::EtcdConfig),
         #[allow(unreachable_patterns)] // with all features
         _ => return None,
     })
@@ -92,27 +118,24 @@ fn local(address: &mut Address) -> Result<Connecting, LockError> {
     }))
 }
 
-/// The parameters depend on the scheme, so the backend lists them.
 #[cfg(feature = "redis")]
-fn redis(address: &mut Address, prefix: Option<String>) -> Result<Connecting, LockError> {
-    let config = tasklock_redis::RedisConfig::from_address(address)?;
-    Ok(Box::pin(async {
+fn redis(config: tasklock_redis::RedisConfig, prefix: Option<String>) -> Connecting {
+    builder(async {
         let backend = config.connect().await?;
         if let Some(prefix) = prefix {
             backend.check_format(&prefix).await?;
         }
-        Ok(Locker::builder(backend))
-    }))
+        Ok(backend)
+    })
 }
 
 #[cfg(feature = "redis")]
-fn redis_quorum(address: &mut Address, prefix: Option<String>) -> Result<Connecting, LockError> {
-    let config = tasklock_redis::QuorumConfig::from_address(address)?;
-    Ok(Box::pin(async {
+fn redis_quorum(config: tasklock_redis::QuorumConfig, prefix: Option<String>) -> Connecting {
+    builder(async {
         let backend = config.connect().await?;
         if let Some(prefix) = prefix {
             backend.check_format(&prefix).await?;
         }
-        Ok(Locker::builder(backend))
-    }))
+        Ok(backend)
+    })
 }

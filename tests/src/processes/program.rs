@@ -29,6 +29,7 @@
 //! | `fork KEY drop` | forks a child that drops its copy of the guard, and sleeps | `forked PID` |
 //! | `fork KEY keep` | forks a child that keeps its copy of the guard, and sleeps | `forked PID` |
 //! | `fork KEY try` | forks a child that tries to acquire the lock, and sleeps | `forked PID` |
+//! | `features` | describes what the locker supports | one line |
 //! | `descriptors` | counts the open file descriptors | the number |
 
 use std::{
@@ -140,6 +141,7 @@ impl Process {
                 Ok(guard) => self.keep(key, guard),
                 Err(error) => failed(&error),
             },
+            ["features"] => crate::shared::offline::features(&self.lock),
             ["read", key] => match self.lock.rw(*key).reader().acquire().await {
                 Ok(guard) => self.keep(key, guard),
                 Err(error) => failed(&error),

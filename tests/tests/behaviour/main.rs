@@ -29,6 +29,7 @@ mod min_hold;
 mod mistakes;
 mod modes;
 mod odd_backends;
+mod offline;
 mod old_names;
 mod once;
 mod outages;

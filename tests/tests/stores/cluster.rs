@@ -20,3 +20,13 @@ shared_tests!(RedisCluster {
     remote: false,
     durable: false,
 });
+
+#[tokio::test]
+async fn a_service_starts_while_its_store_is_down() {
+    use tasklock_tests::{
+        servers::Server,
+        shared::offline::{Gates, start_behind},
+    };
+    let server = &<RedisCluster as Server>::start().await;
+    start_behind(server, Gates::before(&server.url())).await;
+}

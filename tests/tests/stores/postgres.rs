@@ -14,6 +14,7 @@ mod late;
 mod late_writes;
 mod migration;
 mod notifications;
+mod offline;
 mod partitions;
 mod passwords;
 mod pools;

@@ -22,3 +22,13 @@ shared_tests!(RedisQuorum {
     remote: false,
     durable: false,
 });
+
+#[tokio::test]
+async fn a_service_starts_while_its_store_is_down() {
+    use tasklock_tests::{
+        servers::Server,
+        shared::offline::{Gates, start_behind},
+    };
+    let server = &<RedisQuorum as Server>::start().await;
+    start_behind(server, Gates::before(&server.url())).await;
+}

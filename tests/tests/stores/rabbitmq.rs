@@ -23,3 +23,13 @@ shared_tests!(Broker {
     remote: false,
     durable: false,
 });
+
+#[tokio::test]
+async fn a_service_starts_while_its_store_is_down() {
+    use tasklock_tests::{
+        servers::Server,
+        shared::offline::{Gates, start_behind},
+    };
+    let server = <Broker as Server>::shared().await;
+    start_behind(server, Gates::before(&server.url())).await;
+}

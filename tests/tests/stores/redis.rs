@@ -14,6 +14,7 @@ mod load;
 mod logins;
 mod long;
 mod modes;
+mod offline;
 mod outage;
 mod partitions;
 mod pools;

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use tasklock_core::{
-    __private::ceil_millis,
+    __private::{ceil_millis, connect::Expected},
     Fencing, FencingToken, LockError, Reach, Ttl,
     backend::{
         AcquireReply, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Claim, Clock, Event, Expiry, Extensions,
@@ -65,6 +65,18 @@ pub struct QuorumLock {
     waiters: Arc<Waiters>,
     revocations: Arc<Revocations>,
     pub(super) runtime: Handle,
+}
+
+impl QuorumConfig {
+    /// For `start_offline=true`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expected(&self) -> Expected {
+        Expected {
+            capabilities: CAPABILITIES.max_ttl(self.max_ttl),
+            extensions: |store| Extensions::default().with_revoke(store).with_list(store).with_checkup(store),
+        }
+    }
 }
 
 impl QuorumLock {

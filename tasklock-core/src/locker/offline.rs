@@ -1,0 +1,80 @@
+//! `start_offline=true`: a locker that begins without its store, and keeps connecting.
+//!
+//! The locker runs on [`Offline`], so the engine, jobs and metrics see an ordinary outage. Each attempt is a whole `connect`, with all
+//! its checks. The driver then replaces the backend, together with all that it has derived from the capabilities. No lease and no
+//! queued waiter exists before that, so nothing has to move.
+
+use std::{sync::Arc, time::Duration};
+
+use super::builder::LockerBuilder;
+use crate::{
+    backend::{
+        BoxFuture, Capabilities,
+        erased::DynLock,
+        offline::{Expected, Offline},
+    },
+    connect::{Pauses, SETUP, warn},
+    error::LockError,
+    escape::Escaped,
+};
+
+/// Makes one attempt to connect.
+pub type Connect = Box<dyn Fn() -> BoxFuture<'static, Result<LockerBuilder, LockError>> + Send + Sync>;
+
+/// Tries once. After an outage, returns a builder whose locker keeps trying.
+///
+/// # Errors
+///
+/// A permanent error of the first attempt.
+pub async fn start_offline(expected: Expected, connect: Connect) -> Result<LockerBuilder, LockError> {
+    let outage = match connect().await {
+        Err(error) if error.is_retryable() => error,
+        outcome => return outcome,
+    };
+    warn(format_args!("starting offline, so locks fail until the store answers: {}", Escaped(&outage)));
+    let offline = Offline::new(expected, &outage);
+    Ok(LockerBuilder::new(Arc::new(offline.clone())).connecting_later(LateConnection { offline, connect }))
+}
+
+pub(super) struct LateConnection {
+    offline: Offline,
+    connect: Connect,
+}
+
+impl LateConnection {
+    /// Returns the first backend that passes `check`.
+    pub(super) async fn establish(
+        self,
+        check: impl Fn(&Capabilities) -> Result<(), LockError> + Sync,
+    ) -> Arc<dyn DynLock> {
+        let mut after_outage = Pauses::new(Duration::from_millis(100), Duration::from_secs(2));
+        // Servers count and log failed logins.
+        let mut after_refusal = Pauses::new(Duration::from_secs(1), Duration::from_secs(10));
+        let mut is_refused = false;
+        loop {
+            let pauses = if is_refused { &mut after_refusal } else { &mut after_outage };
+            pauses.wait().await;
+            let error = match self.attempt(&check).await {
+                Ok(backend) => return backend,
+                Err(error) => error,
+            };
+            self.offline.set_cause(&error);
+            if !error.is_retryable() && !is_refused {
+                tracing::error!(target: SETUP, "still offline after a permanent error; tasklock keeps trying: {}", Escaped(&error));
+            }
+            is_refused = !error.is_retryable();
+        }
+    }
+
+    async fn attempt(
+        &self,
+        check: impl Fn(&Capabilities) -> Result<(), LockError>,
+    ) -> Result<Arc<dyn DynLock>, LockError> {
+        let backend = (self.connect)().await?.into_backend();
+        if let Err(unfit) = check(backend.capabilities()) {
+            backend.close().await;
+            return Err(unfit);
+        }
+        Ok(backend)
+    }
+}
