@@ -24,13 +24,14 @@ impl Released {
         let mut values =
             json!({":me": text(me), ":zero": number(0), ":one": number(1), ":seed": number(wall_micros())});
         values[":ld"] = number(ttl.as_millis());
+        values[":holder"] = json!({"M": {"name": {"S": "released"}}});
         let mut free = "attribute_not_exists(own)";
         if let Some((own, beat)) = self.stale_heartbeat() {
             free = "(attribute_not_exists(own) OR (own = :seen AND hb = :beat))";
             (values[":seen"], values[":beat"]) = (own, beat);
         }
-        let update =
-            "SET own = :me, hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, ld = :ld";
+        let update = "SET own = :me, hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, \
+                      holder = :holder, ld = :ld";
         let condition = format!("{free} AND NOT contains(gone, :me) AND NOT contains(gone_before, :me)");
         read_number(&self.write(update, &condition, values)?["Attributes"]["tok"])
     }
