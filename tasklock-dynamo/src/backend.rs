@@ -157,7 +157,8 @@ impl AsyncLock for DynamoLock {
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
-        let renew = |claim: Claim| async move { self.locks.renew(&claim).await };
+        let renew =
+            |claim: Claim| async move { self.locks.renew(&claim).await.map_err(|error| self.backend_error(error)) };
         // One slow item must not delay the replies for the others. After failures, core renews each lease alone.
         let context = if claims.len() == 1 { CallContext::current() } else { CallContext::new(Priority::Held) };
         context.scope(stream::iter(claims.to_vec()).map(renew).buffered(MAX_CONCURRENT).collect()).await

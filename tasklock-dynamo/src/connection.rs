@@ -7,31 +7,35 @@ mod date;
 mod endpoint;
 mod profile;
 mod repeat;
+mod store_clock;
 
 use std::{
     error::Error,
     future::Future,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use aws_sdk_dynamodb::{
     Client,
     error::{ProvideErrorMetadata, SdkError},
-    operation::update_item::UpdateItemError,
+    operation::{get_item::builders::GetItemFluentBuilder, update_item::UpdateItemError},
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
 };
 use tasklock_aws::sdk::MissingProvider;
 use tasklock_core::{
-    __private::connect::reply_within,
+    __private::{connect::reply_within, lock},
     backend::{BackendError, Keys},
 };
 
 pub(crate) use self::date::{DateReader, Snapshot};
-use self::{endpoint::Endpoint, repeat::repeat_if};
+use self::{endpoint::Endpoint, repeat::repeat_if, store_clock::StoreClock};
 use crate::{
     error::DynamoError,
-    layout::{self, Change, Item},
+    layout::{self, Change, Item, note::ReplyTime},
 };
 
 /// The number of items that one page of a scan reads. DynamoDB takes some milliseconds for them.
@@ -48,6 +52,7 @@ pub(crate) struct Connection {
     /// Whether AWS has accepted the credentials before.
     was_accepted: AtomicBool,
     endpoint: Endpoint,
+    clock: Mutex<StoreClock>,
 }
 
 /// The result of a conditional write.
@@ -71,7 +76,19 @@ impl Connection {
             }
             None => (client.clone(), Duration::MAX),
         };
-        Connection { client, writer, table, repeats, was_accepted: AtomicBool::new(false), endpoint }
+        Connection {
+            client,
+            writer,
+            table,
+            repeats,
+            was_accepted: AtomicBool::new(false),
+            endpoint,
+            clock: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn clock(&self) -> MutexGuard<'_, StoreClock> {
+        lock(&self.clock)
     }
 
     /// Classifies an error of the SDK.
@@ -115,15 +132,24 @@ impl Connection {
     pub(crate) async fn check(&self) -> Result<(), DynamoError> {
         let Connection { client, table, .. } = self;
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(layout::UNUSED_KEY));
-        get.send().await.map_err(|error| self.failure("GetItem", &error))?;
+        self.get(get).await?;
         self.was_accepted.store(true, Ordering::Relaxed);
         Ok(())
     }
 
     pub(crate) async fn write(&self, key: &str, change: Change, reply: ReturnValue) -> Result<Written, DynamoError> {
+        Ok(self.write_with_time(key, change, reply).await?.0)
+    }
+
+    /// Also returns the time of the reply, even if it has no item.
+    pub(crate) async fn write_with_time(
+        &self,
+        key: &str,
+        change: Change,
+        reply: ReturnValue,
+    ) -> Result<(Written, Option<ReplyTime>), DynamoError> {
         let Connection { writer: (client, limit), table, .. } = self;
         let date = DateReader::start();
-        let snapshot = |item: Option<Item>| item.map(|item| date.snapshot(item));
         let write = client
             .update_item()
             .table_name(table)
@@ -139,15 +165,16 @@ impl Connection {
         match reply_within(*limit, write).await.ok_or_else(|| DynamoError::unanswered_write(*limit))? {
             Ok(output) => {
                 self.was_accepted.store(true, Ordering::Relaxed);
-                Ok(Written::Done(snapshot(output.attributes)))
+                let time = date.finish(&mut self.clock());
+                Ok((Written::Done(output.attributes.map(|item| Snapshot { item, time })), time))
             }
             Err(SdkError::ServiceError(refused)) if refused.err().is_conditional_check_failed_exception() => {
-                match refused.into_err() {
-                    UpdateItemError::ConditionalCheckFailedException(refused) => {
-                        Ok(Written::Refused(snapshot(refused.item)))
-                    }
-                    _ => Ok(Written::Refused(None)),
-                }
+                let time = date.finish(&mut self.clock());
+                let item = match refused.into_err() {
+                    UpdateItemError::ConditionalCheckFailedException(refused) => refused.item,
+                    _ => None,
+                };
+                Ok((Written::Refused(item.map(|item| Snapshot { item, time })), time))
             }
             Err(error) => Err(self.name_damaged_item(key, self.failure("UpdateItem", &error))),
         }
@@ -156,10 +183,15 @@ impl Connection {
     pub(crate) async fn read(&self, key: &str) -> Result<Option<Snapshot>, DynamoError> {
         let Connection { client, table, .. } = self;
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(key)).consistent_read(true);
+        self.get(get).await
+    }
+
+    async fn get(&self, get: GetItemFluentBuilder) -> Result<Option<Snapshot>, DynamoError> {
         let date = DateReader::start();
         let get = get.customize().interceptor(date.clone());
         let output = get.send().await.map_err(|error| self.failure("GetItem", &error))?;
-        Ok(output.item.map(|item| date.snapshot(item)))
+        let time = date.finish(&mut self.clock());
+        Ok(output.item.map(|item| Snapshot { item, time }))
     }
 
     /// Reads one page of the table, and returns the keys of the held locks on it.

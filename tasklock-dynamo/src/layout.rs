@@ -6,6 +6,7 @@ pub(crate) mod group;
 mod item;
 pub(crate) mod lock;
 pub(crate) mod note;
+pub(crate) mod stamp;
 pub(crate) mod value;
 
 pub(crate) use self::{

@@ -13,7 +13,8 @@
 //! | `tok` (N) | last fencing token |
 //! | `gone`, `gone_before` (SS) | withdrawn lease IDs: those of the quarter-hour `gone_at`, and earlier ones |
 //! | `gone_at` (N) | quarter-hour of the last withdrawal |
-//! | `holder` (M) | name, host, pid, application and time of the last holder; after a transfer also a note `nt`, as for a member below |
+//! | `holder` (M) | name, host, pid, application and time of the last holder, and its stamp; after a transfer also a note `nt`, as for a member below |
+//! | `st`, `wt` (N), in `holder` | the *stamp*: the second of the last grant or renewal, by DynamoDB's clock and by the holder's |
 //! | `fmt` (N) | format: 1 |
 //! | `purge_at` (N) | time of deletion by DynamoDB: 30 days after the last use; the year 9999 if the lease never expires |
 //!
@@ -24,7 +25,7 @@
 //! | `grp` (S) | a random stand-in, which is also in `own`. The group exists only while both are equal. |
 //! | `gm` (S) | `shared` or `permit` |
 //! | `gt` (N) | the token at the start of the group |
-//! | `hs` (M) | for `m` and the lease ID of each member: its writes `b`, its ttl `ld` or 0, the time `wt` of its last write, the fields of `holder`, and perhaps a note `nt` |
+//! | `hs` (M) | for `m` and the lease ID of each member: its writes `b`, its ttl `ld` or 0, the fields of `holder` with its own stamp, and perhaps a note `nt` |
 //! | `nt` (M), in an entry of `hs` | the member had made its write `b` by the second `s` of DynamoDB's clock, and `c` of the clock of the note's writer |
 //! | `ht` (M) | for each member: its token, or 0 for `gt` |
 //! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members out, and its lease ID |
@@ -46,12 +47,11 @@
 //! 1. *Acquire.* Condition: there is no `own`, and the lease ID is not withdrawn. The write sets `own` and raises `hb`
 //!    and `tok`.
 //! 2. *Wait.* DynamoDB cannot notify waiters, so they poll with consistent reads.
-//! 3. *Replace a dead holder.* A waiter measures with its own clock how long `own` and `hb` have not changed. After the
-//!    holder's ttl, it acquires the lock, on condition that both are still unchanged. This step compares no clocks of
-//!    different machines. If `purge_at` shows that the last renewal is older than the ttl, the holder is *overdue*. That
-//!    only tells core that an observation is worth its time.
-//! 4. *Renew.* Condition: `own` is the lease ID, and `tok` is the token of the grant. The write raises `hb`. The ID alone is not
-//!    enough, because a late copy of an attempt can get the lock again after other holders.
+//! 3. *Replace a dead holder.* A holder is dead if its [stamp](#stamps) has expired, or if a waiter has seen `own` and `hb` unchanged
+//!    for the holder's ttl, by its own clock. The write of step 1 then requires that both are still unchanged. If `purge_at` shows that
+//!    the last renewal is older than the ttl, the holder is *overdue*. That only tells core that an observation is worth its time.
+//! 4. *Renew.* Condition: `own` is the lease ID, and `tok` is the token of the grant. The write raises `hb` and the stamp. The ID alone
+//!    is not enough, because a late copy of an attempt can get the lock again after other holders.
 //! 5. *Release.* The condition is that of step 4, and the write removes `own`. If the lease ID has a later grant, a second write ends
 //!    that one, and the release reports a lost lock.
 //! 6. *Repeat after a lost reply.* The condition fails, and the reply shows the caller's own lease ID. The lease counts
@@ -66,8 +66,8 @@
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
 //! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are unchanged. The write sets
-//!     `own`, `ld` and `holder`, and raises `hb` and `tok`. Its note has the new `hb` as `b`, and ends the lease by rule 3 of notes below.
-//!     Clients before 0.1.2 ignore that note, and observe a parked lock for its whole ttl.
+//!     `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp, and for version 0.1.2 a note with the new `hb` as `b`.
+//!     Earlier clients ignore both, and observe a parked lock for its whole ttl.
 //!
 //! A member of a group chooses its write by the last item that its client has seen. A refusal returns the item, and it chooses again.
 //!
@@ -75,20 +75,39 @@
 //! |---|---|---|
 //! | open | as in steps 1 and 3; no writer waits | as in step 1, with a new stand-in and one member |
 //! | join | the group exists, has the mode, and has room; no writer waits; the lease ID is new and not withdrawn | adds the member; raises `tok` and `hb` |
-//! | renew | the lease ID is a member, with the token of its grant | raises its `b`, and `hb` |
+//! | renew | the lease ID is a member, with the token of its grant | raises its `b`, its stamp, and `hb` |
 //! | leave | the lease ID is a member with this token, as in step 5, and it is or is not the last one | removes the member, or else `own` and the group |
 //! | downgrade | `own` is the lease ID | a new stand-in, with this one member; raises `hb` |
 //! | wait as a writer | the group exists | sets `ww` to 4 s from now |
 //! | note | the group exists; `b` and the token of each silent member are unchanged | sets `nt` for up to 25 members; `hb` stays |
 //!
-//! `ld` never falls within a group. A member is dead if a client has seen its `b` and its token unchanged for its ttl. A join or a
-//! renewal also removes dead members, on condition that they are still unchanged. If all members are dead, step 3 replaces the group.
+//! `ld` never falls within a group. A member is dead by its stamp, or if a client has seen its `b` and its token unchanged for its ttl.
+//! A join or a renewal also removes dead members, on condition that they are still unchanged. If all members are dead, step 3 replaces the group.
 //!
-//! A short process cannot observe a member for its ttl, so processes share their observations through *notes*:
+//! ## Stamps
+//!
+//! A short process cannot observe a holder for its ttl, so each grant and renewal dates itself:
+//!
+//! 1. `st` is the last header `Date`, plus 1 s for its resolution, that reply's round trip, and the time since. Before the first reply,
+//!    the wall clock stands in. After an idle hour, a grant takes the earlier of the two.
+//! 2. A holder is dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since `st`, and the
+//!    client's clock since `wt`. In a group, only the stamps of the members count.
+//! 3. A renewal or downgrade requires that neither stored time is later than its own, because it may arrive late. After such a refusal,
+//!    the holder writes again with at least the stored times.
+//! 4. The reply checks the stamp, because the holder's clocks may have stood still. If `Date` + 1 s is later than `st`, the lease is
+//!    shorter by that lag. The holder writes again if the lag exceeds 30 % of the ttl, or the round trip and 1 s. Until then, a grant is
+//!    provisional.
+//! 5. A reply without a `Date` confirms no stamp. The holder then writes the year 9999 as `st`, so no stamp ends this lease.
+//!
+//! Clients before 0.1.3 neither read nor write stamps. Their grants replace `holder`, so they inherit none.
+//!
+//! ## Notes
+//!
+//! For members without a usable stamp, and for older clients, processes share their observations through *notes*:
 //!
 //! 1. An attempt writes a note for each member whose `wt` differs from the client's clock by more than half the member's ttl and 1 s.
 //!    `s` is the header `Date` of the reply that has shown `b`, plus 1 s for its resolution, plus the round trip.
-//! 2. A note counts only while it has the member's `b`. It is part of the entry, so the third release removes it with its member, too.
+//! 2. A note counts only while it has the member's `b`. It is part of the entry, so every version removes it with its member.
 //! 3. The member is also dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since `s`, and the
 //!    client's clock since `c` or `wt`, whichever is earlier. So a single wrong clock ends no lease.
 //! 4. A client neither writes nor uses notes after a reply without a `Date`. It replaces a note whose `s` is in the future.
@@ -101,6 +120,8 @@
 //! | operation | requests | US$ |
 //! |---|---|---|
 //! | acquire, renew or release; the first attempt at a held lock | 1 write | 0.63 |
+//! | replace a holder whose stamp has expired | 2 writes | 1.25 |
+//! | repair a stamp, as after a thaw | 1 more write | 0.63 |
 //! | acquire or release a reader or permit, after another process's change | usually 2 writes | 1.25 |
 //! | wait as a writer for readers or permits | 1 more write every 2 to 3 s | 0.63 |
 //! | find readers or permits unrenewed for half their ttl | 1 more write per 25 without a note | 0.63 |
@@ -118,7 +139,7 @@
 //! A waiter polls within 50 ms after the holder changes, and then backs off. Waiters poll even for a permit that their own process
 //! holds, so for many short calls within one process, add a `tokio::sync::Semaphore`.
 //!
-//! Each member of a group adds about 170 bytes to the item, and each write is billed for all of it. If 100 members renew every 10 s,
+//! Each member of a group adds about 180 bytes to the item, and each write is billed for all of it. If 100 members renew every 10 s,
 //! they use a fifth of an item's limit of 1,000 units per second.
 //!
 //! # Failure modes
@@ -126,14 +147,15 @@
 //! The manual's page "DynamoDB" has the main ones.
 //!
 //! - *A renewal gets no answer*: the client retries it after an eighth of the ttl, at most 4 s. `connect` and reads make four attempts.
-//! - *A holder dies*: `inspect` sets `Holder::overdue`, and `remaining` says how much longer this process must watch. `take_over` also
-//!   extends a `wait` that is shorter than the ttl.
-//! - *A member dies*: it is also freed by the first attempt that comes its ttl and 8 s after its note. `inspect` writes no note, but an
-//!   existing one shortens `remaining`. Clock skew between clients, or up to 5 s between DynamoDB's servers, keeps it that much longer.
-//!   With skewed clients, each renewal of a live member may also cost a note.
-//! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead member may stay until a process has watched it for its ttl.
-//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a note can end the lease of a member
-//!   before its deadline. The next holder has a higher token.
+//! - *A holder dies*: from 8 s after its ttl, the first attempt of any process replaces it. Until then, `inspect` sets `Holder::overdue`,
+//!   and `remaining` has the rest of that time. Slow round trips of the holder, clock skew between clients, or up to 5 s between
+//!   DynamoDB's servers, keep it that much longer.
+//! - *A holder without a stamp dies*: a process must watch it for its ttl, for which `take_over` extends a shorter `wait`. A member is also
+//!   freed by the first attempt that comes its ttl and 8 s after its note. `inspect` writes no note. With skewed clients, each renewal of
+//!   a live member may cost a note.
+//! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead holder may stay until a process has watched it for its ttl.
+//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a stamp or a note can end any lease before
+//!   its deadline, also an exclusive one. The next holder has a higher token.
 //! - *A process dies while its attempt is in flight*: the lock may stay taken for one ttl, without a holder.
 //! - *An item is deleted*: its holder loses the lock at the next renewal.
 //! - *The table is deleted*: holders lose their locks at their deadline. New tokens start at the clock and are higher, unless the clock

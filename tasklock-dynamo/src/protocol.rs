@@ -3,6 +3,7 @@
 mod attempt;
 mod notes;
 mod observations;
+mod renewal;
 mod transaction;
 mod transfer;
 mod values;
@@ -14,9 +15,8 @@ use std::{
 
 use aws_sdk_dynamodb::types::ReturnValue;
 use tasklock_core::{
-    __private::connect::reply_within,
     FencingToken,
-    backend::{Claim, Clock, Keys, LeaseId, Mode, Mono, ReleaseReply, RenewReply, StepResult, Validity},
+    backend::{Claim, Clock, Keys, LeaseId, Mode, Mono, ReleaseReply},
     inspect::LockState,
     keys::Key,
 };
@@ -24,7 +24,7 @@ use tasklock_core::{
 use crate::{
     connection::{Connection, Snapshot, Written},
     error::DynamoError,
-    layout::{Change, StoredLock, group::MOST_REMOVED},
+    layout::{Change, StoredLock},
 };
 
 use self::observations::{Observation, Observations};
@@ -33,10 +33,6 @@ use self::observations::{Observation, Observations};
 pub(crate) const MAX_TRANSACTION: usize = 100;
 /// The number of requests that one call sends at the same time.
 pub(crate) const MAX_CONCURRENT: usize = 64;
-/// A renewal may take an eighth of the ttl, and at most `MAX_RENEWAL_TIME`. Core receives the replies of a batch
-/// together, so one slow renewal delays the others.
-const RENEWAL_PART: u32 = 8;
-const MAX_RENEWAL_TIME: Duration = Duration::from_secs(4);
 /// The write of a member depends on the last item seen. A refusal shows the present item, and the step chooses again, at most this often.
 const MOST_WRITES: usize = 8;
 const CONFLICT: DynamoError = DynamoError::Conflict { action: "UpdateItem" };
@@ -58,53 +54,12 @@ impl Locks {
         self.observations.len()
     }
 
-    pub(crate) async fn renew(&self, claim: &Claim) -> StepResult<RenewReply> {
-        let limit = claim.ttl.duration().map_or(MAX_RENEWAL_TIME, |ttl| (ttl / RENEWAL_PART).min(MAX_RENEWAL_TIME));
-        let mut change = self.first_renewal(claim);
-        for _ in 0..MOST_WRITES {
-            let until = Validity::Until(claim.ttl.duration().map_or(Mono::NEVER, |ttl| self.now().after(ttl)));
-            // A member learns which other members are dead. Without a token in the condition, the caller must compare it.
-            let needs_item = claim.mode != Mode::Exclusive || claim.token.is_none();
-            let reply = if needs_item { ReturnValue::AllNew } else { ReturnValue::None };
-            let written = reply_within(limit, self.connection.write(claim.key.as_str(), change, reply)).await;
-            let written = written.ok_or_else(|| DynamoError::unanswered_write(limit))?;
-            let next = match written.map_err(|error| self.connection.backend_error(error))? {
-                Written::Done(None) => return Ok(RenewReply::held(until, claim.token)),
-                Written::Done(item) => {
-                    let seen = self.observe(&claim.key, item.as_ref())?;
-                    let token = seen.lock.holder(claim.lease_id).map(|holder| FencingToken::new(holder.token));
-                    return Ok(RenewReply::held(until, token));
-                }
-                Written::Refused(item) => self.next_renewal(claim, item).await,
-            };
-            let Some(next) = next.map_err(|error| self.connection.backend_error(error))? else {
-                return Ok(RenewReply::NotHeld);
-            };
-            change = next;
-        }
-        Err(self.connection.backend_error(CONFLICT))
-    }
-
-    /// Returns the write that probably renews this lease.
-    fn first_renewal(&self, claim: &Claim) -> Change {
-        if claim.mode == Mode::Exclusive {
-            return Change::renew(claim);
-        }
-        let seen = self.observations.last(&claim.key);
-        seen.and_then(|seen| renewal(claim, &seen)).unwrap_or_else(|| Change::renew_member(claim, None))
-    }
-
-    /// Returns the write to try after a refusal, or `None` if the lease is lost.
-    async fn next_renewal(&self, claim: &Claim, item: Option<Snapshot>) -> Result<Option<Change>, DynamoError> {
-        Ok(self.refusal(claim, item).await?.and_then(|seen| renewal(claim, &seen)))
-    }
-
     /// Returns the item that has refused a write of this claim. `None` if this version cannot read it: then it has no lease of
     /// this version.
     async fn refusal(&self, claim: &Claim, item: Option<Snapshot>) -> Result<Option<Arc<Observation>>, DynamoError> {
         let item = match item {
             // Some emulators do not return the item.
-            None if claim.mode != Mode::Exclusive => self.connection.read(claim.key.as_str()).await?,
+            None => self.connection.read(claim.key.as_str()).await?,
             item => item,
         };
         Ok(self.observe(&claim.key, item.as_ref()).ok())
@@ -216,23 +171,4 @@ impl Locks {
     fn now(&self) -> Mono {
         self.clock.get_or_init(Clock::current).now()
     }
-}
-
-/// Returns the write that renews a lease in this item, or `None` if the item lacks the lease.
-fn renewal(claim: &Claim, seen: &Observation) -> Option<Change> {
-    let (lease_id, ttl) = (claim.lease_id, claim.ttl.duration());
-    let holder = seen.lock.holder(lease_id)?;
-    // The lease has ended, and a late copy of its attempt has got a new one. Others may have held the lock in between.
-    if !claim.matches_token(FencingToken::new(holder.token)) {
-        return None;
-    }
-    Some(match &seen.lock.group {
-        Some(group) => {
-            let dead: Vec<_> =
-                seen.dead().filter(|dead| dead.heartbeat.lease_id != lease_id).take(MOST_REMOVED).collect();
-            Change::renew_member(claim, Some((group, &dead)))
-        }
-        None if claim.mode == Mode::Shared => Change::downgrade(holder, ttl),
-        None => Change::renew(claim),
-    })
 }

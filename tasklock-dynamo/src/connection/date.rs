@@ -15,6 +15,7 @@ use tasklock_core::{
     backend::{Clock, Mono},
 };
 
+use super::StoreClock;
 use crate::layout::{Item, note::ReplyTime};
 
 /// An item, as one reply has shown it.
@@ -40,11 +41,12 @@ impl DateReader {
         DateReader { clock, sent: clock.now(), date: Arc::default() }
     }
 
-    /// Adds the time to an item of the reply.
-    pub(crate) fn snapshot(&self, item: Item) -> Snapshot {
-        let round_trip = self.clock.now().since(self.sent);
-        let time = lock(&self.date).map(|date| ReplyTime::new(date, round_trip));
-        Snapshot { item, time }
+    /// Returns the time of the reply, and sets the clock by it. Call this only for DynamoDB's own replies: an error may come from a proxy.
+    pub(crate) fn finish(&self, store_clock: &mut StoreClock) -> Option<ReplyTime> {
+        let now = self.clock.now();
+        let time = lock(&self.date).map(|date| ReplyTime::new(date, now.since(self.sent)));
+        store_clock.record(time, now);
+        time
     }
 }
 

@@ -10,7 +10,7 @@ use tasklock_core::{
 
 use super::item::{
     Change, FORMAT, FORMAT_IS_KNOWN, Heartbeat, Item, MAX_NUMBER, NOT_WITHDRAWN, NUMBERS_ARE_VALID, PURGE_AT,
-    YEAR_9999, details, number, purge_at, text,
+    YEAR_9999, number, purge_at, text,
 };
 
 #[derive(Default)]
@@ -42,11 +42,10 @@ impl Draft {
         self
     }
 
-    /// The part of an acquisition that a single holder and a new group have in common.
+    /// The part of an acquisition that a single holder and a new group have in common. The caller adds the value `:holder`.
     pub(super) fn take_lock(&mut self, request: &Request, stale: Option<Heartbeat>) -> &mut Self {
         self.set("hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, fmt = :fmt, holder = :holder");
         self.value(":one", number(1)).value(":seed", number(wall_micros()));
-        self.value(":holder", AttributeValue::M(details(&request.owner)));
         if let Some(stale) = stale {
             self.require("(attribute_not_exists(own) OR (own = :seen AND hb = :beat))");
             self.value(":seen", text(stale.lease_id.to_string())).value(":beat", number(stale.count));

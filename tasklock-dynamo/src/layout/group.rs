@@ -21,6 +21,7 @@ use super::{
         read_owner, text,
     },
     note::{NOTE, Note},
+    stamp::Stamp,
 };
 
 /// Each write of a member pays for the entries of all members.
@@ -80,6 +81,7 @@ impl Group {
                 owner,
                 acquired_at,
                 written_at: read_number(fields, "wt").ok()??,
+                stamp: Stamp::read(fields),
             })
         };
         let mut members: Vec<_> =
@@ -120,21 +122,22 @@ impl WaitingWriter {
 
 impl Change {
     /// Begins a group with one member, if the lock is free, or if `stale` is still the last heartbeat of its holder.
-    pub(crate) fn open(request: &Request, stale: Option<Heartbeat>) -> Self {
+    pub(crate) fn open(request: &Request, stale: Option<Heartbeat>, stamp: Stamp) -> Self {
         let mut draft = Draft::default();
         draft.set("own = :group, gt = if_not_exists(tok, :seed) + :one").take_lock(request, stale).pass_no_writer();
-        let entry = entry(&request.owner, Some(wall_micros() / 1_000_000), request.ttl.duration());
+        let entry = entry(&request.owner, Some(wall_micros() / 1_000_000), request.ttl.duration(), stamp);
+        draft.value(":holder", AttributeValue::M(details(&request.owner)));
         draft.begin_group(request.lease_id, request.mode, entry);
         draft.finish()
     }
 
     /// Adds a member, and removes the `dead` ones.
-    pub(crate) fn join(request: &Request, seen: &Group, dead: &[&StoredLease]) -> Self {
+    pub(crate) fn join(request: &Request, seen: &Group, dead: &[&StoredLease], stamp: Stamp) -> Self {
         let (mut draft, me, ttl) = (Draft::default(), name_of(request.lease_id), request.ttl.duration());
         draft
             .set(format!("hs.{me} = :entry, ht.{me} = tok + :one, tok = tok + :one, hb = hb + :one, holder = :holder"));
         draft.require(EXISTS).require(format!("gm = :mode AND size(hs) < :room AND attribute_not_exists(hs.{me})"));
-        draft.value(":entry", entry(&request.owner, Some(wall_micros() / 1_000_000), ttl));
+        draft.value(":entry", entry(&request.owner, Some(wall_micros() / 1_000_000), ttl, stamp));
         draft.value(":holder", AttributeValue::M(details(&request.owner)));
         draft.value(":mode", mode_name(seen.has_permits)).value(":room", number(room_of(request.mode) + dead.len()));
         draft.value(":one", number(1)).may_grant(request.lease_id).pass_no_writer();
@@ -143,15 +146,15 @@ impl Change {
     }
 
     /// Renews the lease of a member. If the group was `seen`, removes its `dead` members.
-    pub(crate) fn renew_member(claim: &Claim, seen: Option<(&Group, &[&StoredLease])>) -> Self {
+    pub(crate) fn renew_member(claim: &Claim, seen: Option<(&Group, &[&StoredLease])>, stamp: Stamp) -> Self {
         let (mut draft, me) = (Draft::default(), name_of(claim.lease_id));
         let ttl = claim.ttl.duration();
-        draft
-            .set("hb = hb + :one")
-            .set(format!("hs.{me}.b = hs.{me}.b + :one, hs.{me}.ld = :ttl, hs.{me}.wt = :written"));
+        draft.set("hb = hb + :one");
+        draft.set(format!("hs.{me}.b = hs.{me}.b + :one, hs.{me}.ld = :ttl"));
+        draft.raise_stamp(&format!("hs.{me}"), stamp);
         draft.require_member(claim.lease_id, claim.token);
         draft.value(":one", number(1)).value(":ttl", number(ttl.map_or(0, ceil_millis)));
-        draft.value(":written", number(wall_micros() / 1_000_000)).cover(ttl, seen.map(|(group, _)| group));
+        draft.cover(ttl, seen.map(|(group, _)| group));
         if let Some((group, dead)) = seen {
             draft.remove_dead(group, dead);
         }
@@ -172,11 +175,12 @@ impl Change {
     }
 
     /// Turns a writer into the only member of a group of readers. It keeps its token.
-    pub(crate) fn downgrade(writer: &StoredLease, ttl: Option<Duration>) -> Self {
+    pub(crate) fn downgrade(writer: &StoredLease, ttl: Option<Duration>, stamp: Stamp) -> Self {
         let (mut draft, lease_id) = (Draft::default(), writer.heartbeat.lease_id);
         draft.set("hb = hb + :one, own = :group, gt = tok").require("own = :me AND tok = :token").store_ttl(ttl);
         draft.value(":one", number(1)).value(":me", text(lease_id.to_string())).value(":token", number(writer.token));
-        draft.begin_group(lease_id, Mode::Shared, entry(&writer.owner, writer.acquired_at, ttl));
+        draft.begin_group(lease_id, Mode::Shared, entry(&writer.owner, writer.acquired_at, ttl, stamp));
+        draft.require_no_later_stamp("holder", stamp);
         draft.finish()
     }
 
@@ -290,12 +294,12 @@ fn mode_name(has_permits: bool) -> AttributeValue {
 }
 
 /// Each byte is paid for in each write of the group, so the entry leaves out a name that follows from the other details.
-fn entry(owner: &Owner, acquired_at: Option<u64>, ttl: Option<Duration>) -> AttributeValue {
+fn entry(owner: &Owner, acquired_at: Option<u64>, ttl: Option<Duration>, stamp: Stamp) -> AttributeValue {
     let (mut entry, now) = (details(owner), wall_micros() / 1_000_000);
     if owner.name() == format!("{}@{}:{}", owner.application(), owner.host(), owner.pid()) {
         entry.remove("name");
     }
-    let numbers = [("b", 1), ("ld", ttl.map_or(0, ceil_millis)), ("wt", now), ("since", acquired_at.unwrap_or(now))];
+    let numbers = [("b", 1), ("ld", ttl.map_or(0, ceil_millis)), ("since", acquired_at.unwrap_or(now))];
     entry.extend(numbers.map(|(name, value)| (name.to_owned(), number(value))));
-    AttributeValue::M(entry)
+    stamp.added_to(entry)
 }

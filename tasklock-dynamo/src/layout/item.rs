@@ -9,6 +9,7 @@ use tasklock_core::{
     inspect::{Holder, Owner},
 };
 
+use super::stamp::Stamp;
 use crate::error::DynamoError;
 
 /// The format that this version writes. It reads no other.
@@ -65,6 +66,7 @@ pub(crate) struct StoredLease {
     pub(super) acquired_at: Option<u64>,
     /// The last write of the holder, by its clock, in seconds since 1970. No grant depends on it alone.
     pub(super) written_at: u64,
+    pub(crate) stamp: Option<Stamp>,
 }
 
 /// Identifies one write of a holder. Every acquisition and every renewal changes it, and no value repeats.

@@ -15,7 +15,8 @@ use super::{
         Change, FORMAT, FORMAT_IS_KNOWN, Heartbeat, ITEM_LIFETIME, Item, PURGE_AT, StoredLease, check_format, damaged,
         details, number, parse_lease_id, purge_at, read_number, read_owner, text, values,
     },
-    note::{NOTE, Note},
+    note::{NOTE, Note, ReplyTime},
+    stamp::Stamp,
 };
 use crate::error::DynamoError;
 
@@ -41,29 +42,32 @@ pub(crate) struct StoredLock {
 
 impl Change {
     /// Acquires the lock if it is free, or if `stale` is still the last heartbeat of its holder.
-    pub(crate) fn acquire(request: &Request, stale: Option<Heartbeat>) -> Self {
+    pub(crate) fn acquire(request: &Request, stale: Option<Heartbeat>, stamp: Stamp) -> Self {
         let mut draft = Draft::default();
         draft.set("own = :me").take_lock(request, stale).remove(GROUP).remove(WRITER);
+        draft.value(":holder", stamp.added_to(details(&request.owner)));
         draft.finish()
     }
 
     /// Renews a lease. Waiters see the new heartbeat, and count the ttl anew.
-    pub(crate) fn renew(claim: &Claim) -> Self {
+    pub(crate) fn renew(claim: &Claim, stamp: Stamp) -> Self {
         let mut draft = Draft::default();
         draft.set("hb = hb + :one").value(":one", number(1)).store_ttl(claim.ttl.duration());
+        draft.raise_stamp("holder", stamp);
         draft.require_holder(claim.lease_id, claim.token);
         draft.finish()
     }
 
     /// Replaces this holder, if it has not written since. The note is part of `holder`, which each acquisition of any version replaces.
-    pub(crate) fn transfer(from: &StoredLease, to: &Request, note: Option<Note>) -> Self {
+    pub(crate) fn transfer(from: &StoredLease, to: &Request, time: Option<ReplyTime>) -> Self {
         let Heartbeat { lease_id, count } = from.heartbeat;
         let mut holder = details(&to.owner);
-        holder.extend(note.map(|note| (NOTE.to_owned(), note.stored(count + 1))));
+        holder.extend(time.map(|time| (NOTE.to_owned(), Note::at(time).stored(count + 1))));
+        let stamp = Stamp::new(time.map(|time| time.latest));
         let mut draft = Draft::default();
         draft.set("own = :next, hb = hb + :one, tok = tok + :one, holder = :holder").store_ttl(to.ttl.duration());
         draft.value(":next", text(to.lease_id.to_string())).value(":one", number(1));
-        draft.value(":holder", AttributeValue::M(holder));
+        draft.value(":holder", stamp.added_to(holder));
         draft.require("hb = :beat").value(":beat", number(count));
         draft.require_holder(lease_id, Some(FencingToken::new(from.token)));
         draft.finish()
@@ -151,7 +155,8 @@ impl StoredLock {
         let (owner, acquired_at) = read_owner(item.get("holder"));
         let written_at = number(PURGE_AT).ok().flatten().unwrap_or(0).saturating_sub(ITEM_LIFETIME.as_secs());
         let heartbeat = Heartbeat { lease_id, count };
-        let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at };
+        let stamp = item.get("holder").and_then(|holder| Stamp::read(holder.as_m().ok()?));
+        let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at, stamp };
         let note = item.get("holder").and_then(|holder| Note::read(holder.as_m().ok()?, count));
         Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, note, ..free })
     }
@@ -213,12 +218,13 @@ pub fn fuzz(text: &str) {
     }
     _ = super::value::StoredValue::read("table", "key", Some(&item)).map(|value| value.text().is_some());
     let Ok(lock) = StoredLock::read("table", "key", Some(&item)) else { return };
-    let now = super::note::ReplyTime::new(Duration::from_micros(wall_micros()), Duration::ZERO);
+    let now = ReplyTime::new(Duration::from_micros(wall_micros()), Duration::ZERO);
     for holder in lock.holders() {
         let note = lock.note_of(holder);
         _ = (
             holder.describe_holder(note.and_then(|note| note.time_left(holder, now))).to_string(),
             now.suspects(holder),
+            holder.stamp.zip(holder.ttl).map(|(stamp, ttl)| stamp.time_left(ttl, now)),
         );
     }
 }

@@ -21,7 +21,7 @@ pub(super) const NOTE: &str = "nt";
 /// The clocks of DynamoDB's servers may differ by this time.
 const MARGIN: Duration = Duration::from_secs(5);
 /// The header `Date` and the attribute `wt` are rounded down to whole seconds.
-const RESOLUTION: Duration = Duration::from_secs(1);
+pub(crate) const RESOLUTION: Duration = Duration::from_secs(1);
 
 /// The clocks at the arrival of a reply, as times since 1970.
 #[derive(Debug, Clone, Copy)]
@@ -29,7 +29,8 @@ pub(crate) struct ReplyTime {
     /// DynamoDB's clock shows at least this time.
     earliest: Duration,
     /// DynamoDB's clock shows at most this time.
-    latest: Duration,
+    pub(crate) latest: Duration,
+    pub(crate) round_trip: Duration,
     /// The wall clock of this client.
     wall: Duration,
 }
@@ -47,7 +48,20 @@ impl ReplyTime {
     /// read the item.
     pub(crate) fn new(date: Duration, round_trip: Duration) -> Self {
         let latest = date.saturating_add(RESOLUTION).saturating_add(round_trip);
-        ReplyTime { earliest: date, latest, wall: Duration::from_micros(wall_micros()) }
+        ReplyTime { earliest: date, latest, round_trip, wall: Duration::from_micros(wall_micros()) }
+    }
+
+    /// When the request was sent, DynamoDB's clock showed at most this time.
+    pub(crate) fn sent_by(self) -> Duration {
+        self.earliest.saturating_add(RESOLUTION)
+    }
+
+    /// Returns the time from this reply until both clocks show that the ttl and the margin have passed since a write.
+    pub(super) fn left_by_both_clocks(self, ttl: Duration, by_store: Duration, by_client: Duration) -> Duration {
+        let lifetime = ttl.saturating_add(MARGIN);
+        let left_by_store = by_store.saturating_add(lifetime).saturating_sub(self.earliest);
+        let left_by_clients = by_client.saturating_add(lifetime).saturating_sub(self.wall);
+        left_by_store.max(left_by_clients)
     }
 
     /// Whether the member is silent for so long that a note is worth a write. A healthy member renews after a third of its ttl.
@@ -77,7 +91,7 @@ impl Note {
 
     /// Returns the attribute for a member with `count` writes.
     pub(super) fn stored(self, count: u64) -> AttributeValue {
-        let rounded_up = |time: Duration| number(time.as_secs() + u64::from(time.subsec_nanos() > 0));
+        let rounded_up = |time| number(ceil_seconds(time));
         let fields = [("b", number(count)), ("s", rounded_up(self.by_store)), ("c", rounded_up(self.by_client))];
         AttributeValue::M(values(fields))
     }
@@ -88,11 +102,12 @@ impl Note {
         if self.by_store > now.latest.saturating_add(MARGIN) {
             return None;
         }
-        let lifetime = member.ttl?.saturating_add(MARGIN);
-        let left_by_store = self.by_store.saturating_add(lifetime).saturating_sub(now.earliest);
         // Either time is late enough if the clocks are right. With the earlier one, a single clock that is ahead delays nothing.
         let written_by = self.by_client.min(Duration::from_secs(member.written_at) + RESOLUTION);
-        let left_by_clients = written_by.saturating_add(lifetime).saturating_sub(now.wall);
-        Some(left_by_store.max(left_by_clients))
+        Some(now.left_by_both_clocks(member.ttl?, self.by_store, written_by))
     }
+}
+
+pub(crate) fn ceil_seconds(time: Duration) -> u64 {
+    time.as_secs() + u64::from(time.subsec_nanos() > 0)
 }

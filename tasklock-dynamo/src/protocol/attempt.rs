@@ -15,6 +15,7 @@ use crate::{
     layout::{
         Change, Heartbeat,
         group::{MOST_MEMBERS, MOST_REMOVED, WRITER_MARK, room_of},
+        stamp::{Stamp, StampCheck},
     },
 };
 
@@ -25,6 +26,7 @@ pub(super) enum Status {
     /// This write grants the lock, unless the item changes. The lock is free, is stale, or has a group with room.
     Open {
         change: Change,
+        stamp: Stamp,
         is_free: bool,
     },
     Busy(Busy),
@@ -36,17 +38,20 @@ impl Locks {
         let key = request.key.as_str();
         let mut status = match request.intent {
             Intent::Poll { .. } => self.status(request, self.connection.read(key).await?).await?,
-            _ => Status::Open { change: self.first_attempt(request), is_free: true },
+            _ => {
+                let stamp = self.connection.clock().stamp_for_grant(self.now());
+                Status::Open { change: self.first_attempt(request, stamp), stamp, is_free: true }
+            }
         };
         for _ in 0..MOST_WRITES {
-            let change = match status {
+            let (change, stamp) = match status {
                 Status::Granted(grant) => return Ok(AcquireReply::Granted(grant)),
                 Status::Busy(busy) => return self.mark_if_writer(request, busy).await.map(AcquireReply::Busy),
-                Status::Open { change, .. } => change,
+                Status::Open { change, stamp, .. } => (change, stamp),
             };
             let sent = self.now();
             let item = match self.connection.write(key, change, ReturnValue::AllNew).await? {
-                Written::Done(item) => return self.granted(request, item.as_ref(), sent),
+                Written::Done(item) => return self.granted(request, item.as_ref(), stamp, sent),
                 Written::Refused(Some(item)) => Some(item),
                 // Some emulators do not return the item.
                 Written::Refused(None) => self.connection.read(key).await?,
@@ -57,16 +62,22 @@ impl Locks {
     }
 
     /// Returns the write that probably grants the lock, by the last item seen.
-    pub(super) fn first_attempt(&self, request: &Request) -> Change {
+    pub(super) fn first_attempt(&self, request: &Request, stamp: Stamp) -> Change {
         let seen = self.observations.last(&request.key);
-        let change = seen.and_then(|seen| admission(request, &seen, self.now()));
-        change.unwrap_or_else(|| take_lock(request, None))
+        let change = seen.and_then(|seen| admission(request, &seen, stamp, self.now()));
+        change.unwrap_or_else(|| take_lock(request, None, stamp))
     }
 
-    fn granted(&self, request: &Request, item: Option<&Snapshot>, sent: Mono) -> Result<AcquireReply, DynamoError> {
+    fn granted(
+        &self,
+        request: &Request,
+        item: Option<&Snapshot>,
+        stamp: Stamp,
+        sent: Mono,
+    ) -> Result<AcquireReply, DynamoError> {
         let lock = self.stored_lock(&request.key, item)?;
-        let grant = Grant::new(Some(lock.token()), Validity::Until(request.until(sent)));
         let time = item.and_then(|snapshot| snapshot.time);
+        let grant = checked_grant(request, Some(lock.token()), stamp.check(request.ttl.duration(), sent, time));
         match lock.group {
             Some(_) => drop(self.observations.record(&request.key, lock, time, self.now())),
             None => self.observations.forget(&request.key),
@@ -94,8 +105,9 @@ impl Locks {
             let until = Validity::Until(request.until(request.first_sent));
             return Ok(Status::Granted(Grant::new(Some(FencingToken::new(holder.token)), until).provisional()));
         }
-        Ok(match admission(request, &seen, now) {
-            Some(change) => Status::Open { change, is_free: lock.lease.is_none() },
+        let stamp = self.connection.clock().stamp_for_grant(now);
+        Ok(match admission(request, &seen, stamp, now) {
+            Some(change) => Status::Open { change, stamp, is_free: lock.lease.is_none() },
             None => Status::Busy(busy(request.mode, &seen, now)),
         })
     }
@@ -115,6 +127,15 @@ impl Locks {
     }
 }
 
+/// A grant without a good stamp is provisional. Core then confirms it with a renewal, which writes a new stamp.
+pub(super) fn checked_grant(request: &Request, token: Option<FencingToken>, check: StampCheck) -> Grant {
+    match check {
+        StampCheck::Good(validity) => Grant::new(token, validity),
+        StampCheck::Stale(validity) => Grant::new(token, validity).provisional(),
+        StampCheck::Unconfirmed => Grant::new(token, Validity::Until(request.first_sent)).provisional(),
+    }
+}
+
 fn check_mode(mode: Mode) -> Result<(), DynamoError> {
     if mode == Mode::Exclusive || (1..=MOST_MEMBERS).contains(&room_of(mode)) {
         return Ok(());
@@ -122,22 +143,27 @@ fn check_mode(mode: Mode) -> Result<(), DynamoError> {
     Err(DynamoError::Unsupported { what: format!("a lock in mode {mode:?}") })
 }
 
-fn take_lock(request: &Request, stale: Option<Heartbeat>) -> Change {
-    if request.mode == Mode::Exclusive { Change::acquire(request, stale) } else { Change::open(request, stale) }
+fn take_lock(request: &Request, stale: Option<Heartbeat>, stamp: Stamp) -> Change {
+    if request.mode == Mode::Exclusive {
+        Change::acquire(request, stale, stamp)
+    } else {
+        Change::open(request, stale, stamp)
+    }
 }
 
 /// Returns the write that grants the lock in this state, or `None` if the request must wait.
-fn admission(request: &Request, seen: &Observation, now: Mono) -> Option<Change> {
+fn admission(request: &Request, seen: &Observation, stamp: Stamp, now: Mono) -> Option<Change> {
     let (lock, stale) = (&seen.lock, seen.stale_heartbeat(now));
     if request.mode != Mode::Exclusive && lock.writer.is_some_and(|writer| !writer.left().is_zero()) {
         return None;
     }
     if lock.lease.is_none() || stale.is_some() {
-        return Some(take_lock(request, stale));
+        return Some(take_lock(request, stale, stamp));
     }
     let (group, dead) = (lock.group.as_ref()?, seen.dead().filter(|dead| dead.heartbeat.lease_id != request.lease_id));
     let dead: Vec<_> = dead.take(MOST_REMOVED).collect();
-    (group.members.len() - dead.len() < group.room_for(request.mode)).then(|| Change::join(request, group, &dead))
+    (group.members.len() - dead.len() < group.room_for(request.mode))
+        .then(|| Change::join(request, group, &dead, stamp))
 }
 
 /// Names the holder that the request waits for, and the time until enough holders are dead, unless they renew their leases.

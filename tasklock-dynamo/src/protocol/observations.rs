@@ -15,8 +15,8 @@ use crate::layout::{
 
 /// The locks that other clients hold, and the groups that this client has met.
 ///
-/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client or by a [`Note`]. A lock is
-/// *stale* if all its holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder
+/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client, its stamp or a [`Note`].
+/// A lock is *stale* if all its holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder
 /// that an earlier call has observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations(Mutex<Table>);
@@ -46,6 +46,8 @@ struct Silence {
     first_seen: Mono,
     /// When the holder is dead by its note.
     noted_end: Option<Mono>,
+    /// When the holder is dead by its stamp.
+    stamped_end: Option<Mono>,
 }
 
 /// A cleanup removes observations of this age. It is longer than any ttl.
@@ -69,10 +71,12 @@ impl Observations {
         let known = table.observations.get(key).filter(|known| known.lock.group.is_some() == item.group.is_some());
         let silence = |holder| {
             let earlier = known.and_then(|known| known.silence(holder));
-            let mut silence = earlier.unwrap_or(Silence { first_seen: now, noted_end: None });
+            let mut silence = earlier.unwrap_or(Silence { first_seen: now, noted_end: None, stamped_end: None });
             let noted_end = left_by_note(&item, holder, time).map(|left| now.after(left));
+            let stamped_end = left_by_stamp(holder, time).map(|left| now.after(left));
             // Dates are coarse, but the end must never move back: `take_over` would take that for a renewal.
             silence.noted_end = silence.noted_end.into_iter().chain(noted_end).min();
+            silence.stamped_end = silence.stamped_end.into_iter().chain(stamped_end).min();
             silence
         };
         let silences = item.holders().iter().map(silence).collect();
@@ -158,7 +162,8 @@ impl Silence {
     /// Returns the time until the holder is dead, or `None` if its lease never expires.
     fn left(self, holder: &StoredLease, now: Mono) -> Option<Duration> {
         let observed = holder.ttl?.saturating_sub(now.since(self.first_seen));
-        Some(self.noted_end.map_or(observed, |end| observed.min(end.since(now))))
+        let ends = self.noted_end.into_iter().chain(self.stamped_end);
+        Some(ends.map(|end| end.since(now)).fold(observed, Duration::min))
     }
 
     fn is_dead(self, holder: &StoredLease, now: Mono) -> bool {
@@ -169,6 +174,11 @@ impl Silence {
 /// Returns the time from a reply until a holder is dead by its note.
 fn left_by_note(item: &StoredLock, holder: &StoredLease, time: Option<ReplyTime>) -> Option<Duration> {
     item.note_of(holder)?.time_left(holder, time?)
+}
+
+/// Returns the time from a reply until a holder is dead by its stamp.
+fn left_by_stamp(holder: &StoredLease, time: Option<ReplyTime>) -> Option<Duration> {
+    Some(holder.stamp?.time_left(holder.ttl?, time?))
 }
 
 #[cfg(test)]

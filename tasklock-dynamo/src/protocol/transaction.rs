@@ -8,22 +8,25 @@ use aws_sdk_dynamodb::{
     types::{CancellationReason, ReturnValuesOnConditionCheckFailure, TransactWriteItem, Update},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Request, Validity};
+use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Mono, Request};
 
-use super::{Locks, MAX_CONCURRENT, MAX_TRANSACTION, attempt::Status};
+use super::{
+    Locks, MAX_CONCURRENT, MAX_TRANSACTION,
+    attempt::{Status, checked_grant},
+};
 use crate::{
-    connection::DateReader,
+    connection::{DateReader, Snapshot},
     error::DynamoError,
-    layout::{self, Change},
+    layout::{self, Change, note::ReplyTime, stamp::Stamp},
 };
 
 const ACTION: &str = "TransactWriteItems";
 
-/// The result of a transaction.
+/// The result of a transaction, with the time of its reply.
 pub(super) enum Outcome {
-    Committed,
+    Committed(Option<ReplyTime>),
     /// Nothing was written. There is one reason for each write.
-    Cancelled(Vec<CancellationReason>, DateReader),
+    Cancelled(Vec<CancellationReason>, Option<ReplyTime>),
 }
 
 impl Locks {
@@ -43,10 +46,11 @@ impl Locks {
 
     async fn attempt_all(&self, requests: &[Request]) -> Result<AcquireAllReply, DynamoError> {
         let sent = self.now();
-        let writes: Result<Vec<_>, _> = requests.iter().map(|request| self.acquisition(request)).collect();
+        let stamp = self.connection.clock().stamp_for_grant(sent);
+        let writes: Result<Vec<_>, _> = requests.iter().map(|request| self.acquisition(request, stamp)).collect();
         match self.send_transaction(writes?).await? {
-            Outcome::Committed => self.read_grants(requests, sent).await,
-            Outcome::Cancelled(reasons, date) => self.explain_cancellation(requests, &reasons, &date).await,
+            Outcome::Committed(time) => self.read_grants(requests, stamp, sent, time).await,
+            Outcome::Cancelled(reasons, time) => self.explain_cancellation(requests, &reasons, time).await,
         }
     }
 
@@ -56,19 +60,20 @@ impl Locks {
         let call = self.connection.client.transact_write_items().set_transact_items(Some(writes));
         let date = DateReader::start();
         let error = match call.customize().interceptor(date.clone()).send().await {
-            Ok(_) => return Ok(Outcome::Committed),
+            Ok(_) => return Ok(Outcome::Committed(date.finish(&mut self.connection.clock()))),
             Err(error) => error,
         };
         if let SdkError::ServiceError(reply) = &error
             && let TransactWriteItemsError::TransactionCanceledException(cancelled) = reply.err()
         {
-            return Ok(Outcome::Cancelled(cancelled.cancellation_reasons().to_vec(), date));
+            let time = date.finish(&mut self.connection.clock());
+            return Ok(Outcome::Cancelled(cancelled.cancellation_reasons().to_vec(), time));
         }
         Err(self.connection.failure(ACTION, &error))
     }
 
-    fn acquisition(&self, request: &Request) -> Result<TransactWriteItem, DynamoError> {
-        self.transaction_item(request.key.as_str(), self.first_attempt(request))
+    fn acquisition(&self, request: &Request, stamp: Stamp) -> Result<TransactWriteItem, DynamoError> {
+        self.transaction_item(request.key.as_str(), self.first_attempt(request, stamp))
     }
 
     /// Returns one write of a transaction.
@@ -94,15 +99,16 @@ impl Locks {
     async fn read_grants(
         &self,
         requests: &[Request],
-        sent: tasklock_core::backend::Mono,
+        stamp: Stamp,
+        sent: Mono,
+        time: Option<ReplyTime>,
     ) -> Result<AcquireAllReply, DynamoError> {
         let read = |request: Request| async move {
             let item = self.connection.read(request.key.as_str()).await?;
             match self.status(&request, item).await? {
-                Status::Granted(mut grant) => {
-                    grant.validity = Validity::Until(request.until(sent));
-                    grant.provisional = false;
-                    Ok(grant)
+                Status::Granted(grant) => {
+                    let check = stamp.check(request.ttl.duration(), sent, time);
+                    Ok(checked_grant(&request, grant.token, check))
                 }
                 _ => Err(unknown_outcome("a lock was lost before its token was read")),
             }
@@ -118,7 +124,7 @@ impl Locks {
         &self,
         requests: &[Request],
         reasons: &[CancellationReason],
-        date: &DateReader,
+        time: Option<ReplyTime>,
     ) -> Result<AcquireAllReply, DynamoError> {
         let (mut granted, mut busy): (Vec<Grant>, Vec<(usize, Busy)>) = Default::default();
         for (n, request) in requests.iter().enumerate() {
@@ -127,7 +133,7 @@ impl Locks {
                 continue;
             }
             let item = match reason.item() {
-                Some(item) => Some(date.snapshot(item.clone())),
+                Some(item) => Some(Snapshot { item: item.clone(), time }),
                 None => self.connection.read(request.key.as_str()).await?,
             };
             match self.status(request, item).await? {

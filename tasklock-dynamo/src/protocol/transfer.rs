@@ -7,14 +7,10 @@ use tasklock_core::{
 };
 
 use super::{CONFLICT, Locks, MOST_WRITES};
-use crate::{
-    connection::Written,
-    error::DynamoError,
-    layout::{Change, note::Note},
-};
+use crate::{connection::Written, error::DynamoError, layout::Change};
 
 impl Locks {
-    /// Begins with a read, because the note needs DynamoDB's time from after the start of this call. With the time of an earlier reply,
+    /// Begins with a read, because the note and the stamp need DynamoDB's time from after the start of this call. With the time of an earlier reply,
     /// the lease would end too soon.
     pub(crate) async fn transfer(&self, from: &Claim, to: &Request) -> Result<TransferReply, DynamoError> {
         let key = from.key.as_str();
@@ -29,8 +25,8 @@ impl Locks {
             if holder.heartbeat.lease_id != from.lease_id || !from.matches_token(token) {
                 return Ok(TransferReply::NotHeld);
             }
-            let note = item.and_then(|snapshot| snapshot.time).map(Note::at);
-            item = match self.connection.write(key, Change::transfer(&holder, to, note), ReturnValue::None).await? {
+            let time = item.and_then(|snapshot| snapshot.time);
+            item = match self.connection.write(key, Change::transfer(&holder, to, time), ReturnValue::None).await? {
                 Written::Done(_) => {
                     self.observations.forget(&from.key);
                     return Ok(TransferReply::Transferred(Some(FencingToken::new(holder.token + 1))));

@@ -3,16 +3,17 @@
 use aws_sdk_dynamodb::types::CancellationReason;
 use tasklock_core::{
     Ttl,
-    backend::{Claim, LeaseId, Mono, RenewReply, Validity, ValueChange},
+    backend::{Claim, LeaseId, RenewReply, Validity, ValueChange},
     keys::Key,
 };
 
 use super::{Locks, transaction::Outcome};
 use crate::{
-    connection::Written,
+    connection::{Snapshot, Written},
     error::DynamoError,
     layout::{
         Change,
+        stamp::StampCheck,
         value::{self, StoredValue},
     },
 };
@@ -54,36 +55,51 @@ impl Locks {
         text: &str,
         keep: Ttl,
     ) -> Result<RenewReply, DynamoError> {
-        let (mut renewal, key) = (self.first_renewal(claim), value::key(&claim.key));
+        let key = value::key(&claim.key);
+        let mut seen = self.observations.last(&claim.key);
         // Another client may write one of the items at that moment, for example to try the lock.
         let is_refused = |key: &str, reason: &CancellationReason| match self.is_refused(key, reason) {
             Err(DynamoError::Conflict { .. }) => Ok(false),
             refused => refused,
         };
         loop {
-            let until = claim.ttl.duration().map_or(Mono::NEVER, |ttl| self.now().after(ttl));
+            let sent = self.now();
+            let (renewal, stamp) = self.renewal(claim, seen.as_deref());
             let writes = vec![
-                self.transaction_item(claim.key.as_str(), renewal.clone())?,
+                self.transaction_item(claim.key.as_str(), renewal)?,
                 self.transaction_item(&key, Change::set_value(text, keep, LeaseId::fresh()))?,
             ];
-            let (mut reasons, date) = match self.send_transaction(writes).await {
-                Ok(Outcome::Committed) => return Ok(RenewReply::held(Validity::Until(until), claim.token)),
-                Ok(Outcome::Cancelled(reasons, date)) => (reasons.into_iter(), date),
+            let (mut reasons, time) = match self.send_transaction(writes).await {
+                Ok(Outcome::Committed(time)) => {
+                    return self.value_written(claim, stamp.check(claim.ttl.duration(), sent, time)).await;
+                }
+                Ok(Outcome::Cancelled(reasons, time)) => (reasons.into_iter(), time),
                 Err(DynamoError::Conflict { .. }) => continue,
                 Err(error) => return Err(error),
             };
             if let Some(reason) = reasons.next()
                 && is_refused(claim.key.as_str(), &reason)?
             {
-                let item = reason.item.map(|item| date.snapshot(item));
-                let Some(next) = self.next_renewal(claim, item).await? else { return Ok(RenewReply::NotHeld) };
-                renewal = next;
+                let item = reason.item.map(|item| Snapshot { item, time });
+                let Some(present) = self.item_if_held(claim, item).await? else { return Ok(RenewReply::NotHeld) };
+                seen = Some(present);
             } else if let Some(reason) = reasons.next()
                 && is_refused(&key, &reason)?
             {
                 // Fails, because the value has a later format.
                 self.stored_value(&key).await?;
             }
+        }
+    }
+
+    async fn value_written(&self, claim: &Claim, check: StampCheck) -> Result<RenewReply, DynamoError> {
+        if let StampCheck::Good(validity) = check {
+            return Ok(RenewReply::held(validity, claim.token));
+        }
+        match self.repair_stamp(claim).await? {
+            // This reply would say that the value is unchanged. The lease has ended only after the transaction.
+            RenewReply::NotHeld => Ok(RenewReply::held(Validity::Until(self.now()), claim.token)),
+            held => Ok(held),
         }
     }
 

@@ -17,6 +17,8 @@ use crate::{
 };
 
 pub(crate) async fn is_granted(client: &DynamoLock, request: &Request) -> bool {
+    // As after `connect`, the client knows DynamoDB's time. So its grant needs no confirmation.
+    client.check().await.unwrap();
     matches!(client.try_acquire(request).await.unwrap(), AcquireReply::Granted(_))
 }
 

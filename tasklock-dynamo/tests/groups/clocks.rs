@@ -3,14 +3,14 @@
 //! The real wall clock does not follow paused time, and is the same for all clients. So the network translates: the item has
 //! simulated times, and a client sees each of them as far from its real clock as it is from its simulated one.
 
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
 
 use aws_sdk_dynamodb::primitives::{DateTime, DateTimeFormat};
 use serde_json::Value;
 use tasklock_core::backend::wall_micros;
 
-/// The simulated time at the start of a test, in seconds since 1970.
-const START: i64 = 1_800_000_000;
+/// The simulated time at the start of a test, in seconds since 1970. It is a year ahead, so a stamp from the real wall clock is stale.
+static START: LazyLock<i64> = LazyLock::new(|| real() + 365 * 86_400);
 
 /// The errors of both clocks in seconds. A positive error means that the clock is ahead.
 #[derive(Clone, Copy, Debug)]
@@ -34,16 +34,20 @@ impl Clocks {
     }
 
     pub(crate) fn translate_reply(self, reply: &mut Value, elapsed: Duration) {
-        let real = i64::try_from(wall_micros() / 1_000_000).unwrap();
+        let real = real();
         change_times(reply, &|time| time - (simulated(elapsed) + self.client) + real);
     }
 }
 
-fn simulated(elapsed: Duration) -> i64 {
-    START + i64::try_from(elapsed.as_secs()).unwrap()
+fn real() -> i64 {
+    i64::try_from(wall_micros() / 1_000_000).unwrap()
 }
 
-/// Changes the times of members and notes that come from the clock of a client.
+fn simulated(elapsed: Duration) -> i64 {
+    *START + i64::try_from(elapsed.as_secs()).unwrap()
+}
+
+/// Changes the times of stamps, members and notes that come from the clock of a client.
 fn change_times(value: &mut Value, change: &dyn Fn(i64) -> i64) {
     for element in value.as_array_mut().into_iter().flatten() {
         change_times(element, change);

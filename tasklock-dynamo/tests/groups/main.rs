@@ -1,5 +1,5 @@
-//! Readers and permits beside clients that know no groups, on an emulator, with paused time.
-//! `cargo xtask stress bugs group` removes each rule of the protocol, and these tests must fail.
+//! Readers, permits and stamps beside clients that know none of them, on an emulator, with paused time.
+//! `cargo xtask stress bugs group` and `… stamp` remove each rule of the protocol, and these tests must fail.
 
 #![allow(clippy::unwrap_used)]
 
@@ -9,5 +9,7 @@ mod notes;
 mod random;
 mod released;
 mod short_processes;
+mod stamp_worlds;
+mod stamps;
 mod table;
 mod tickets;

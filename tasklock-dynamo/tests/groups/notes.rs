@@ -1,4 +1,4 @@
-//! The rules of notes, and their cost. Each attempt comes from a new process.
+//! The rules of notes, and their cost. Each attempt comes from a new process, and finds leases without stamps.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -22,6 +22,7 @@ const BEHIND: Clocks = Clocks { client: -3_600, ..Clocks::RIGHT };
 
 /// Tries the lock in a new process, and releases it at once.
 async fn run(table: &Table, clocks: Clocks, mode: Mode) -> bool {
+    table.remove_stamps();
     let (client, request) = (table.process(clocks), request(mode, TTL));
     let is_granted = is_granted(&client, &request).await;
     if is_granted {
@@ -35,6 +36,7 @@ async fn die_holding(table: &Table, mode: Mode, count: usize) {
     for _ in 0..count {
         hold(&client, mode, TTL).await;
     }
+    table.remove_stamps();
 }
 
 /// Lets a process write notes at the earliest time that the manual states, and waits until they have ended.

@@ -1,4 +1,4 @@
-//! Random worlds in which each attempt comes from a new process, so that only notes can free a dead member.
+//! Random worlds in which each attempt comes from a new process. Leases have no stamps, so only notes can free a dead member.
 
 use std::{collections::HashMap, num::NonZeroU32, slice, time::Duration};
 
@@ -112,6 +112,7 @@ impl World {
     async fn attempt(&mut self) {
         let clocks = self.clocks();
         let client = self.table.process(clocks);
+        client.check().await.unwrap();
         let mode = self.dice.pick(&[Mode::Exclusive, self.mode, self.mode]);
         let mut request = request(mode, self.dice.pick(&[seconds(10) / 3, seconds(10), seconds(20)]));
         // A poll begins with a read, so the fault can hit a note.
@@ -171,6 +172,7 @@ impl World {
     }
 
     fn read_heartbeats(&mut self) {
+        self.table.remove_stamps();
         let item = self.table.item();
         // A late or unanswered request of a writer can take the lock. A single holder gets no note, so an operator breaks the lock.
         if item.get("own").is_some_and(|own| *own != item["grp"]) {

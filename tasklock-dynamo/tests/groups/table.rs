@@ -43,7 +43,25 @@ pub(crate) struct Network {
     pub(crate) slow: Option<Duration>,
     /// Writes that have not arrived.
     pub(crate) late: Vec<Value>,
+    /// Without those of `check`.
     pub(crate) requests: usize,
+    /// The request with this number is throttled.
+    pub(crate) throttled: Option<usize>,
+    pub(crate) dates: Dates,
+    /// Refusals lack the item, as with some emulators.
+    pub(crate) hides_items: bool,
+    /// The sum of all freezes.
+    frozen: Duration,
+}
+
+/// What a proxy does to the header `Date` of all replies.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) enum Dates {
+    #[default]
+    Forwarded,
+    Removed,
+    /// By this many seconds.
+    Shifted(i64),
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -79,7 +97,9 @@ impl Table {
 
     fn connect(&self, clocks: Option<Clocks>) -> DynamoLock {
         let table = self.clone();
+        let frozen_before = self.network().frozen;
         let http = infallible_client_fn(move |request| {
+            let clocks = clocks.map(|clocks| table.disturb(clocks, frozen_before));
             table.answer(serde_json::from_slice(request.body().bytes().unwrap()).unwrap(), clocks)
         });
         let config = Config::builder()
@@ -91,13 +111,42 @@ impl Table {
         DynamoLock::new(Client::from_conf(config.http_client(http).build()), "locks").unwrap()
     }
 
+    /// Time passes for DynamoDB, while both clocks of all present processes stand still.
+    pub(crate) fn freeze(&self, time: Duration) {
+        self.network().frozen += time;
+    }
+
+    /// The true time since the start.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.elapsed() + self.network().frozen
+    }
+
+    /// Adds the errors from the proxy, and from the freezes since the start of a process.
+    fn disturb(&self, clocks: Clocks, frozen_before: Duration) -> Clocks {
+        let network = self.network();
+        let missed = network.frozen.saturating_sub(frozen_before).as_secs() as i64;
+        let date = match network.dates {
+            Dates::Forwarded => clocks.date,
+            Dates::Removed => None,
+            Dates::Shifted(by) => clocks.date.map(|date| date + by),
+        };
+        Clocks { client: clocks.client - missed, date }
+    }
+
     fn answer(&self, mut request: Value, clocks: Option<Clocks>) -> http::Response<String> {
         let mut response = http::Response::builder();
         if let Some(clocks) = clocks {
-            clocks.translate_request(&mut request, self.started.elapsed());
-            if let Some(date) = clocks.date_header(self.started.elapsed()) {
+            clocks.translate_request(&mut request, self.elapsed());
+            if let Some(date) = clocks.date_header(self.elapsed()) {
                 response = response.header("date", date);
             }
+        }
+        if request["Key"]["pk"]["S"] == "\u{1}check" {
+            return response.body("{}".to_owned()).unwrap();
+        }
+        let number = self.network().requests + 1;
+        if self.network().throttled.take_if(|throttled| *throttled == number).is_some() {
+            return response.status(400).body(json!({"__type": "ThrottlingException"}).to_string()).unwrap();
         }
         self.wait_if_slow();
         let (status, mut reply) = match self.send(request) {
@@ -105,8 +154,11 @@ impl Table {
             Some(Err(error)) => (error.status_code(), serde_json::from_str(&error.to_json()).unwrap()),
             None => (500, json!({"__type": "InternalServerError"})),
         };
+        if status == 400 && self.network().hides_items {
+            reply.as_object_mut().unwrap().remove("Item");
+        }
         if let Some(clocks) = clocks {
-            clocks.translate_reply(&mut reply, self.started.elapsed());
+            clocks.translate_reply(&mut reply, self.elapsed());
         }
         response.status(status).body(reply.to_string()).unwrap()
     }
@@ -157,7 +209,19 @@ impl Table {
         self.database.delete_item(from_value(address()).unwrap()).unwrap();
     }
 
-    /// Dates the last write of a single holder back. [`Clocks`] only translates the times of members.
+    /// Makes all leases look like those of version 0.1.2.
+    pub(crate) fn remove_stamps(&self) {
+        let item = self.item();
+        let members = item["hs"]["M"].as_object().into_iter().flatten();
+        let stamped = members.filter(|(_, entry)| entry["M"].get("st").is_some()).map(|(name, _)| format!("hs.{name}"));
+        for path in stamped.chain(item.get("holder").map(|_| "holder".to_owned())) {
+            let mut write = address();
+            write["UpdateExpression"] = format!("REMOVE {path}.st").into();
+            self.write(write).unwrap();
+        }
+    }
+
+    /// Dates the last write of a single holder back. [`Clocks`] does not translate the purge time.
     pub(crate) fn age_purge_time(&self, by: Duration) {
         let mut write = address();
         write["UpdateExpression"] = "SET purge_at = purge_at - :age".into();

@@ -37,6 +37,8 @@ async fn a_new_process_ends_an_abandoned_ticket_at_once() {
     let ticket = park(&table, Clocks::RIGHT).await;
     sleep(PARKED_FOR / 2).await;
     process(&table, Clocks::RIGHT).ticket(KEY, &ticket).renew().await.unwrap();
+    // Version 0.1.2 writes and reads only the note.
+    table.remove_stamps();
     sleep(PARKED_FOR).await;
     assert!(!is_free(&table, Clocks::RIGHT).await);
     sleep(SLACK).await;

@@ -194,6 +194,16 @@ impl Emulator {
         self.database.put_item(from(&json!({"TableName": TABLE, "Item": item}))).expect("an item");
     }
 
+    /// Makes the leases of a lock look like those of version 0.1.2, which end only by observation or by notes.
+    ///
+    /// # Panics
+    ///
+    /// If the lock has no item.
+    pub fn remove_stamps(&self, key: &str) {
+        let item = json!(self.item(key).expect("an item")).to_string();
+        self.put(&serde_json::from_str(&item.replace(r#""st":"#, r#""unused":"#)).expect("an item"));
+    }
+
     /// Deletes the item of a lock, as an operator would.
     ///
     /// # Panics

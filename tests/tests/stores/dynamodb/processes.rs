@@ -62,13 +62,14 @@ async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
     assert!(next > first);
 }
 
-/// Each run of a cron line is a new process, which has observed nothing.
+/// Each run of a cron line is a new process, which has observed nothing. The holder has an older version.
 #[tokio::test]
 async fn a_new_process_that_only_tries_replaces_a_killed_holder() {
     let emulator = Emulator::start().await;
     let mut holder = start(&emulator, "3s").await;
     let (first, pid) = (holder.take("job").await, holder.pid());
     holder.kill().await;
+    emulator.remove_stamps("tasklock:job");
     let is_overdue = async || quiet(&emulator).inspect("job").await.unwrap().holder.unwrap().overdue;
     soon("the next step", async {
         while !is_overdue().await {

@@ -1,4 +1,4 @@
-//! Commands that end before they could observe a killed holder for its ttl.
+//! Commands that end before they could observe a killed holder of an older version for its ttl.
 
 use std::time::Duration;
 
@@ -24,6 +24,7 @@ async fn short_commands_free_the_permits_of_killed_holders() {
     for mut holder in killed {
         holder.kill().await.unwrap();
     }
+    emulator.remove_stamps(&format!("{}:k", scene.prefix()));
 
     // `who` only reads, so nothing has begun to count the ttl.
     eventually("`who` shows two overdue holders", async || {
