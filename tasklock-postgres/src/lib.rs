@@ -31,15 +31,15 @@
 //! 6. *Polling.* Behind a connection pooler there are no notifications, nor while the server's queue for them is full. Waiters
 //!    then poll, and keep their order.
 //! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. Renewals and the release pass this row lock. The next
-//!    grant does not.
+//!    grant does not, so the first waiter polls until the commit. A waiter for a permit counts the holders to notice that case.
 //! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous standbys. Most
 //!    other commits do not, because their loss only costs time.
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts, confirmations, and
 //!    releases. The batch skips each key that is busy, and the client sends that step alone.
 //! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token that it has
-//!     ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements add these rules to the old functions.
-//!     There, only two things remain: a renewal can extend a second grant of its lease ID until the release, and a late try can
-//!     cost a waiter its position.
+//!     ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the tokens, and `all`
+//!     acquires one key at a time. There, only two things remain: a renewal can extend a second grant of its lease ID until the
+//!     release, and a late try can cost a waiter its position.
 //! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. Like a grant, it does not pass the row lock
 //!     of a check. It then keeps the old lease for 5 s, and the client tries again. Only revision 5 has this step.
 //!

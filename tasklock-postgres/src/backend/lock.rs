@@ -7,7 +7,7 @@ use tasklock_core::{
     Fencing, FencingToken, LockError, Locker, Reach, Ttl, When,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities,
-        Checkup, Claim, Clock, Event, Expiry, Extensions, Findings, Grant, Intent, Keys, LeaseId, LockList, Mono,
+        Checkup, Claim, Clock, Event, Expiry, Extensions, Findings, Grant, Intent, Keys, LeaseId, LockList, Mode, Mono,
         ReleaseReply, RenewReply, Request, Revoke, StepResult, Sweep, Transfer, TransferReply, Validity, ValueChange,
         ValueStore, WaitReply,
     },
@@ -32,7 +32,7 @@ use crate::{
         isolation::ReadCommitted,
         ordered::Ordered,
         pool::Pool,
-        statement::{self, Entry, Functions, Step, read_token, single},
+        statement::{self, Entry, Functions, Step, is_true, read_token, single},
     },
 };
 
@@ -53,15 +53,14 @@ const SWEEP: Duration = Duration::from_secs(60);
 const SHARES_THE_LISTENER: u32 = 3;
 /// From this revision on, the schema has `tasklock.batch`.
 const HAS_BATCHES: u32 = 4;
-/// From this revision on, a refused `tasklock.acquire_all` changes nothing.
+/// From this revision on, a refused `tasklock.acquire_all` changes nothing. Before, a late copy would end the leases of its holder.
 const ROLLS_BACK_SETS: u32 = 5;
 /// The acquisitions under way for each connection, with batches and without.
 const IN_FLIGHT: (usize, usize) = (24, 4);
 /// A removal of this many rows has left some.
 const SWEPT: u64 = 500;
-
-/// Writes the statement that acquires several locks.
-type SetStatement = fn(&[Request], Option<i64>) -> StepResult<String>;
+/// The shortest and the longest pause of a waiter behind a transaction, as in `tasklock.acquire`.
+const COMMIT_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
@@ -69,8 +68,8 @@ pub struct PostgresLock {
     dialer: Arc<Dialer>,
     batches: Option<Arc<Batches>>,
     functions: Functions,
-    /// `None` if no statement is safe for this role and this schema. Core then acquires the locks one by one.
-    acquire_all: Option<SetStatement>,
+    /// Otherwise core acquires several locks one by one.
+    has_acquire_all: bool,
     may_transfer: bool,
     max_in_flight: usize,
     inbox: Arc<Inbox>,
@@ -117,18 +116,13 @@ impl PostgresConfig {
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
         let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
-        let acquire_all: Option<SetStatement> = match revision {
-            ROLLS_BACK_SETS.. => Some(statement::acquire_all),
-            _ if setup.may_run_blocks => Some(statement::acquire_all_or_roll_back),
-            _ => None,
-        };
         Ok(PostgresLock {
             pool,
             dialer,
             max_in_flight: connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
             batches,
             functions: setup.functions,
-            acquire_all,
+            has_acquire_all: revision >= ROLLS_BACK_SETS,
             may_transfer: setup.may_transfer,
             inbox,
             listener,
@@ -201,10 +195,30 @@ impl PostgresLock {
         if let Some(token) = read_token(token.as_deref()) {
             return granted(token);
         }
-        let retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
+        let mut retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
         let holder = Entry::read(holder).filter(|entry| !entry.waits).map(|entry| Arc::new(entry.holder));
         let ahead = ahead.as_deref().and_then(|ahead| ahead.parse().ok()).unwrap_or_default();
+        if ahead == 0 && retry > Some(COMMIT_PAUSES.1) {
+            retry = self.pause_for_a_commit(request).await.or(retry);
+        }
         Ok(AcquireReply::Busy(Busy::new(holder, retry).position(ahead)))
+    }
+
+    /// Returns a short pause if only an open transaction may keep the first waiter from a permit. No notification follows its commit.
+    ///
+    /// `tasklock.acquire` notices such a transaction only in the oldest holder. That is enough for all other modes.
+    async fn pause_for_a_commit(&self, request: &Request) -> Option<Duration> {
+        let Mode::Permit { of } = request.mode else { return None };
+        let (shortest, longest) = COMMIT_PAUSES;
+        match request.intent {
+            Intent::Try => return None,
+            Intent::Poll { .. } => {}
+            // Most waits for a contended semaphore end sooner, and so need no query.
+            _ => return Some(longest / 2),
+        }
+        let answer = self.pool.query(&statement::has_fewer_holders(request.key.as_str(), of.get())).await;
+        let is_stuck = answer.and_then(single).map_or_else(|error| error.is_retryable(), |fewer| is_true(&fewer));
+        is_stuck.then(|| (self.inbox.stuck_for(request.lease_id) / 4).clamp(shortest, longest))
     }
 }
 
@@ -321,7 +335,7 @@ impl AsyncLock for PostgresLock {
         let extensions = Extensions::default().with_revoke(self).with_values(self).with_list(self);
         let extensions = extensions.with_checkup(self).with_sweep(self);
         let extensions = if self.may_transfer { extensions.with_transfer(self) } else { extensions };
-        if self.acquire_all.is_some() { extensions.with_acquire_all(self) } else { extensions }
+        if self.has_acquire_all { extensions.with_acquire_all(self) } else { extensions }
     }
 }
 
@@ -358,8 +372,8 @@ impl AcquireAll for PostgresLock {
     fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>> {
         Box::pin(async move {
             let sent = self.clock.now();
-            let statement = self.acquire_all.unwrap_or(statement::acquire_all_or_roll_back);
-            let rows = self.pool.query(&statement(requests, self.inbox.address())?).await?;
+            let statement = statement::acquire_all(requests, self.inbox.address(), self.functions)?;
+            let rows = self.pool.query(&statement).await?;
             let tokens: Vec<_> = rows.iter().map(|row| row.first().and_then(Option::as_deref)).collect();
             if tokens.len() != requests.len() {
                 return Err(BackendError::unknown("postgres: the answer does not have one row for each lock"));

@@ -30,13 +30,19 @@ enum News {
     Retry(Mono),
 }
 
+#[derive(Default)]
+struct Recipient {
+    news: watch::Sender<News>,
+    stuck_since: Option<Mono>,
+}
+
 pub(crate) struct Inbox {
     /// Names the channel, and the advisory lock that shows the server that this client lives. A negative number tells the server
     /// that this client confirms each grant before it starts.
     pub(super) number: i64,
     is_open: AtomicBool,
     clock: Clock,
-    waiters: Mutex<HashMap<LeaseId, watch::Sender<News>>>,
+    waiters: Mutex<HashMap<LeaseId, Recipient>>,
     events: UnboundedSender<Event>,
 }
 
@@ -61,12 +67,19 @@ impl Inbox {
     pub(super) fn close(&self) {
         self.is_open.store(false, Ordering::Release);
         let retry = News::Retry(self.clock.now());
-        self.waiters().values().for_each(|waiter| _ = waiter.send_replace(retry));
+        self.waiters().values().for_each(|waiter| _ = waiter.news.send_replace(retry));
     }
 
     /// Call this before each attempt of a waiter, so that no notification is missed.
     pub(crate) fn expect(&self, lease_id: LeaseId) {
-        self.waiters().entry(lease_id).or_default().send_replace(News::None);
+        self.waiters().entry(lease_id).or_default().news.send_replace(News::None);
+    }
+
+    /// Notes that a transaction keeps this waiter from its permit, and returns the time since the first such note.
+    pub(crate) fn stuck_for(&self, lease_id: LeaseId) -> Duration {
+        let now = self.clock.now();
+        let since = self.waiters().get_mut(&lease_id).map(|waiter| *waiter.stuck_since.get_or_insert(now));
+        now.since(since.unwrap_or(now))
     }
 
     pub(crate) fn forget(&self, lease_id: LeaseId) {
@@ -75,7 +88,7 @@ impl Inbox {
 
     /// Waits for the lock, or until this waiter has to call `acquire` again.
     pub(crate) async fn notified(&self, request: &Request) -> WaitReply {
-        let Some(mut news) = self.waiters().get(&request.lease_id).map(watch::Sender::subscribe) else {
+        let Some(mut news) = self.waiters().get(&request.lease_id).map(|waiter| waiter.news.subscribe()) else {
             return WaitReply::Retry;
         };
         loop {
@@ -114,10 +127,10 @@ impl Inbox {
             ("next", ..) => News::Retry(received.after(TO_CONFIRM)),
             _ => return,
         };
-        waiter.send_replace(news);
+        waiter.news.send_replace(news);
     }
 
-    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, watch::Sender<News>>> {
+    fn waiters(&self) -> MutexGuard<'_, HashMap<LeaseId, Recipient>> {
         lock(&self.waiters)
     }
 }
@@ -126,7 +139,7 @@ impl Inbox {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     let inbox = Inbox::new(Clock::current(), tokio::sync::mpsc::unbounded_channel().0);
-    inbox.waiters().insert(LeaseId::from_u128(1), watch::Sender::default());
+    inbox.waiters().insert(LeaseId::from_u128(1), Recipient::default());
     inbox.deliver(text);
 }
 
@@ -142,7 +155,7 @@ mod tests {
             inbox.expect(lease_id);
             let before = inbox.clock.now();
             inbox.deliver(&format!("next 00000000-0000-0000-0000-000000000001{mark}"));
-            let News::Retry(at) = *inbox.waiters()[&lease_id].borrow() else { panic!("no retry") };
+            let News::Retry(at) = *inbox.waiters()[&lease_id].news.borrow() else { panic!("no retry") };
             assert_eq!(at < before.after(TO_CONFIRM), is_due);
         }
     }

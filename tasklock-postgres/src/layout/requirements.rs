@@ -17,8 +17,6 @@ const OLDEST: u32 = 130_000;
 pub(crate) struct Setup {
     pub(crate) default_isolation: String,
     pub(crate) functions: Functions,
-    /// Every role may execute `DO`, unless an administrator has revoked that.
-    pub(crate) may_run_blocks: bool,
     /// The schema has `tasklock.transfer`, and the role may call it.
     pub(crate) may_transfer: bool,
 }
@@ -33,13 +31,12 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
              (SELECT count(*) = 3 FROM pg_proc WHERE pronamespace = to_regnamespace('tasklock') \
                AND proname IN ('renew_grants', 'renew_grant_with_value', 'release_grant') \
                AND has_function_privilege(oid, 'EXECUTE')), \
-             has_language_privilege('plpgsql', 'USAGE'), \
              EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('tasklock') AND proname = 'transfer' \
                AND has_function_privilege(oid, 'EXECUTE'))",
         )
         .await?;
     let row = rows.first().map_or(&[][..], Vec::as_slice);
-    let [version, isolation, exists, usage, replica, has_grants, may_run_blocks, may_transfer] = row else {
+    let [version, isolation, exists, usage, replica, has_grants, may_transfer] = row else {
         return Err(BackendError::unknown("postgres: no answer"));
     };
     let version = version.as_deref().and_then(|version| version.parse::<u32>().ok()).unwrap_or_default();
@@ -64,7 +61,6 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
     Ok(Setup {
         default_isolation: isolation.clone().unwrap_or_default(),
         functions: if is_true(has_grants) { Functions::ByGrant } else { Functions::ByLeaseId },
-        may_run_blocks: is_true(may_run_blocks),
         may_transfer: is_true(may_transfer),
     })
 }

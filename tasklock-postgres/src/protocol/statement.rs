@@ -20,7 +20,7 @@ pub(crate) enum Functions {
     ByLeaseId,
 }
 
-/// No acquisition has this ID. A call with it changes nothing, but begins the step on its key.
+/// No acquisition has this ID. A call with it has no lease to change, but begins the step on its key.
 const NO_LEASE_ID: LeaseId = LeaseId::from_u128(0);
 
 /// Quotes a text, whatever the settings of the server are. PostgreSQL has no character 0.
@@ -84,29 +84,19 @@ pub(crate) fn acquire(request: &Request, inbox: Option<i64>) -> StepResult<Strin
     ))
 }
 
-pub(crate) fn acquire_all(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
-    Ok(format!("SELECT unnest({})", call_of_acquire_all(requests, inbox)?))
-}
-
-/// Before revision 5, a refused `acquire_all` releases all its lease IDs, even if an earlier call has granted them. So this statement
-/// rolls a refused call back. A block has no result, so it leaves the tokens in a setting of its transaction.
-pub(crate) fn acquire_all_or_roll_back(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
-    let block = format!(
-        "DECLARE tokens bigint[]; BEGIN \
-         BEGIN tokens := {}; IF array_position(tokens, NULL) IS NOT NULL OR 0 = ANY (tokens) THEN RAISE SQLSTATE 'TL000'; END IF; \
-         EXCEPTION WHEN SQLSTATE 'TL000' THEN END; \
-         PERFORM set_config('tasklock.tokens', tokens::text, true); END",
-        call_of_acquire_all(requests, inbox)?
-    );
-    Ok(format!("DO {}; SELECT unnest(current_setting('tasklock.tokens')::bigint[])", literal(&block)))
-}
-
-fn call_of_acquire_all(requests: &[Request], inbox: Option<i64>) -> StepResult<String> {
+/// The first column has a token for each request.
+///
+/// A refused call rolls back, and so also undoes its grants to waiters. A frozen waiter would then never use up its turn. So a release
+/// of no lease serves the queue of each busy key again. It cannot deadlock, because the call has begun the steps of all keys.
+pub(crate) fn acquire_all(requests: &[Request], inbox: Option<i64>, functions: Functions) -> StepResult<String> {
     let modes = requests.iter().map(|request| mode(request.mode)).collect::<StepResult<Vec<_>>>()?;
     let (ttl, owner) = requests.first().map_or((Ttl::Never, String::new()), |first| (first.ttl, owner(&first.owner)));
+    let keys = array("text", requests, |request| literal(request.key.as_str()));
+    let release = if functions == Functions::ByGrant { "release_grant" } else { "release" };
     Ok(format!(
-        "tasklock.acquire_all({}, {}, {}, {}, {}, {owner})",
-        array("text", requests, |request| literal(request.key.as_str())),
+        "SELECT token, CASE WHEN token IS NULL THEN tasklock.{release}(key, {}, false) END \
+         FROM unnest(tasklock.acquire_all({keys}, {}, {}, {}, {}, {owner}), {keys}) AS answer(token, key)",
+        id(NO_LEASE_ID),
         array("uuid", requests, |request| id(request.lease_id)),
         array("integer", modes, |mode| mode.to_string()),
         ms(ttl),
@@ -220,6 +210,11 @@ pub(crate) fn revoke(key: &str, seen: Option<LeaseId>) -> String {
 
 pub(crate) fn inspect(key: &str) -> String {
     format!("SELECT * FROM tasklock.inspect({})", literal(key))
+}
+
+/// Leases that were released or have expired do not count, even if a transaction keeps their rows.
+pub(crate) fn has_fewer_holders(key: &str, than: u32) -> String {
+    format!("SELECT count(token) < {than} FROM tasklock.inspect({})", literal(key))
 }
 
 pub(crate) fn list(prefix: &str, from: Option<&str>) -> String {

@@ -30,14 +30,6 @@ async fn a_late_acquisition_harms_nobody_on_revision_4() {
     late::a_late_acquisition_harms_nobody(&with_revision(4).await).await;
 }
 
-/// Without `DO`, no statement is safe for `all`, so the client acquires the keys one by one.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_acquisition_harms_nobody_on_revision_4_without_blocks() {
-    let server = with_revision(4).await;
-    server.admin("REVOKE USAGE ON LANGUAGE plpgsql FROM PUBLIC").await;
-    late::a_late_acquisition_harms_nobody(&server).await;
-}
-
 /// A script that lists the functions of 0.1.1 may set up a new database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_acquisition_harms_nobody_without_the_new_functions() {
