@@ -17,6 +17,7 @@ pub mod late;
 pub mod offline;
 pub mod permissions;
 pub mod processes;
+pub mod progress;
 pub mod race;
 pub mod shards;
 pub mod suites;
@@ -101,6 +102,9 @@ macro_rules! shared_tests {
                     shards::a_restart_loop_disturbs_no_shard
                     shards::work_that_ends_stays_on_its_process
                 }
+                $crate::shared_tests! { @if [$processes $ttl] $server $type:
+                    processes::a_new_process_gets_an_expired_lock_with_one_try
+                }
                 $crate::shared_tests! { @if [$processes] $server $type: race::the_race_finds_no_violation }
                 $crate::shared_tests! { @if [$remote $ttl] $server $type: late::no_late_request_harms_a_holder }
                 $crate::shared_tests! { @if [$durable] own $type: race::a_restart_during_the_race_is_an_outage }
@@ -133,10 +137,11 @@ macro_rules! shared_tests {
             holding::slow_confirmations_starve_no_waiter
         }
         $crate::shared_tests! { @if [$queue $readers] $server $type: holding::a_reader_inside_a_reader_does_not_wait }
-        // Memory runs the suites and the dropped acquisitions on paused time instead.
+        // Memory runs the suites, the table of progress and the dropped acquisitions on paused time instead.
         $crate::shared_tests! { @if [$processes] $server $type:
             suites::the_suite_passes_with_late_requests_and_replies
             suites::the_suite_passes_with_repeated_requests
+            progress::every_waiter_starts_when_its_way_is_free
             faults::dropped_acquisitions_leave_nothing
             faults::failed_withdrawals_leave_nothing
             jobs::there_is_one_leader_at_a_time

@@ -6,7 +6,11 @@ use tasklock::{
 };
 use tasklock_tests::{
     local::Memory,
-    shared::suites::{run_all, run_late, run_twice},
+    servers::Server as _,
+    shared::{
+        progress,
+        suites::{run_all, run_late, run_twice},
+    },
     shared_tests,
 };
 
@@ -53,4 +57,9 @@ async fn memory_with_every_acquisition_sent_twice() {
     let store = MemoryLock::new();
     run_twice(Fault::Duplicate, async || store.clone()).await;
     assert!(store.is_empty(), "the suite left {store:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_waiter_starts_when_its_way_is_free() {
+    progress::every_waiter_starts_when_its_way_is_free(&Memory::start().await).await;
 }

@@ -19,6 +19,7 @@ mod partitions;
 mod passwords;
 mod pools;
 mod processes;
+mod progress;
 mod psql;
 mod server;
 mod setup;
