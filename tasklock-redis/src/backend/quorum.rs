@@ -11,7 +11,7 @@
 //! | `{prefix:name}:1:vote` | `lease_id ballot since names`: the holder that this node votes for | with the lease |
 //! | `{prefix:name}:1:ballots` | the *counter*, which is the highest ballot that was voted for or ended, and the highest ballot that was held and has ended | an hour after the last use; later if the counter is ahead of the clock |
 //! | `{prefix:name}:1:waiters` | sorted set: waiters by their first ballot | 60 s after the last request |
-//! | `{prefix:name}:1:next` | the lease ID for which the vote is reserved | after 0.5 s |
+//! | `{prefix:name}:1:next` | the lease ID for which the vote is reserved; for a mend, `lease_id counter run_id` | after 0.5 s |
 //! | `tasklock:1:boot` | the *boot mark* `run_id max_ttl since floor`: the `run_id` of the server that wrote the mark, the highest `max_ttl` received, the start of the quarantine (0: none), and the lowest counter | never |
 //!
 //! # Protocol
@@ -32,7 +32,8 @@
 //!    and all lower ballots of its lease ID, so a request that arrives later has no effect.
 //! 6. **Renew.** Lease ID and ballot are the condition. A node that missed the acquisition votes now.
 //!    - With a majority, the client *mends* nodes that have lost their vote. It first checks that the majority still exists, after
-//!      these nodes have reported their counters. They then vote below their counter, unless that has risen or the ballot has ended.
+//!      these nodes have reported their counters. They then vote below their counter, unless they may have voted since, or the ballot
+//!      has ended. Meanwhile they reserve their votes, so that the failed attempts of other clients do not prevent the mend.
 //!    - Without a majority, the lease is lost if another client could have one. If nodes are silent, the deadline decides.
 //! 7. **Quarantine.** A node may have lost votes if its boot mark is missing or has another `run_id`. It then votes again after
 //!    `max_ttl`, and its counters start at its clock. Until then, it cannot say whether a released lease had its vote.

@@ -98,7 +98,9 @@ end
 -- Whether this lease ID has the vote for this ballot.
 local function has_vote(record) return record and record:find(lease_id .. ' ' .. ballot .. ' ', 1, true) == 1 end
 
+-- Each vote ends the reservation. `mend` relies on that.
 local function vote(counter, ended)
+  call('DEL', base .. 'next')
   call('SET', key, lease_id .. ' ' .. ballot .. ' ' .. ms_text .. ' ' .. names, 'PX', ttl)
   write_counters(higher(counter, ballot), ended)
   return 1
@@ -121,15 +123,23 @@ local function reserved_for_another()
   return next and next ~= lease_id and call('PTTL', base .. 'next') or 0
 end
 
+-- The value of a reservation for the mend of this lease, which a renewal has made at this counter.
+local function mend_reservation(counter) return lease_id .. ' ' .. counter .. ' ' .. run_id end
+
 -- Votes for a lease ID that does not have the vote, if possible. Otherwise adds the waiter to the list.
 local function request_vote(record)
   if quarantine_left() > 0 then return quarantined() end
   local counter, ended = read_counters()
   local reserved = not record and what ~= 'renew' and reserved_for_another() or 0
   if not record and reserved <= 0 and tonumber(ballot) > tonumber(counter) then
-    call('DEL', base .. 'next')
     if what == 'poll' then call('ZREM', base .. 'waiters', client .. '.' .. lease_id) end
     return vote(counter, ended)
+  end
+  -- Only a mend can restore this vote, and the attempts of other clients must not get in its way.
+  local is_outbid = tonumber(ended) < tonumber(ballot) and tonumber(ballot) < tonumber(counter)
+  if what == 'renew' and not record and is_outbid then
+    call('DEL', base .. 'next') -- as in `write_mark`
+    call('SET', base .. 'next', mend_reservation(counter), 'PX', RESERVATION)
   end
   if client ~= '' then
     call('ZADD', base .. 'waiters', first_ballot, client .. '.' .. lease_id)
@@ -173,6 +183,8 @@ local function end_ballot(record, was_held)
   local has_ended = voted_lease_id == lease_id and tonumber(voted_ballot) <= tonumber(ballot)
   -- As in `write_mark`, another write has to come before `SET`. This `ZREM` has no other purpose.
   if has_ended then call('DEL', key) else call('ZREM', base .. 'waiters', '') end
+  local awaits_mend = not record and (call('GET', base .. 'next') or ''):match('^(%x+) ') == lease_id
+  if awaits_mend then call('DEL', base .. 'next') end
   write_counters(higher(counter, ballot), was_held and higher(ended, ballot) or ended)
   return has_ended and 1 or 0
 end
@@ -195,12 +207,15 @@ end
 
 -- Restores the vote for a lease, although its ballot may be below the counter. The client has seen this counter, and then
 -- a majority for the lease. So no ballot up to that counter has had a majority since. A higher one may have, because this request
--- may be late.
+-- may be late. So this node must not have voted for an attempt since. Either the counter is unchanged, or only withdrawals have
+-- raised it: the reservation for the seen counter is still there. In every version, such a vote deletes the reservation and raises
+-- the counter, so not even a late renewal can make the same reservation again.
 function steps.mend(record)
   if has_vote(record) then return extend_vote() end
   local seen_counter = first_ballot
   local counter, ended = read_counters()
-  if tonumber(counter) > tonumber(seen_counter) then return 0 end
+  local is_reserved = call('GET', base .. 'next') == mend_reservation(seen_counter)
+  if tonumber(counter) > tonumber(seen_counter) and not is_reserved then return 0 end
   if record or quarantine_left() > 0 or tonumber(ballot) <= tonumber(ended) then return 0 end
   return vote(counter, ended)
 end

@@ -85,6 +85,42 @@ async fn a_late_renewal_causes_no_mend_over_a_later_lease() {
     assert!(matches!(renewed, Err(LockError::Lost { .. })), "{renewed:?}");
 }
 
+/// A node has lost its vote, as in a rolling restart. Another client tries the lock between each renewal and its mend.
+#[tokio::test]
+async fn failed_tries_do_not_prevent_a_mend() {
+    let nodes = [(); 3].map(|()| RedisServer::start());
+    let [first, second, third] = [0, 1, 2].map(|node| nodes[node].port());
+    QuorumConfig::from_url(&url([first, second, third])).unwrap().found().await.unwrap();
+    let (proxy, mut mends) = Proxy::stopping_at(third, b"$4\r\nmend").await;
+    let holder = connect(url([first, second, proxy.port()])).await.unwrap();
+    // Each try needs the answer of the last node.
+    let other = connect(url([first, free_port(), third])).await.unwrap();
+    let held = holder.key("job").ttl(TTL).renew(Renew::Off).acquire().await.unwrap();
+    let has_all_votes = async || {
+        held.extend(TTL).await.unwrap();
+        let mut votes = Vec::new();
+        for node in &nodes {
+            votes.extend(node.ask::<Option<String>>(&["GET", VOTE]).await);
+        }
+        // Without a pause, mends would pile up at the proxy.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        votes.iter().filter(|vote| vote.contains(&format!(" {} ", held.fencing_token()))).count() == 3
+    };
+    eventually("all nodes have voted", has_all_votes).await;
+    nodes[2].ask::<u8>(&["DEL", VOTE]).await;
+    let try_in_vain = async || assert!(!matches!(other.try_acquire("job").await, Ok(Some(_))));
+    try_in_vain().await;
+    let disturb = async {
+        while let Some(_mend) = mends.recv().await {
+            try_in_vain().await;
+        }
+    };
+    tokio::select! {
+        () = disturb => panic!("the proxy has ended"),
+        () = eventually("the holder has its vote again", has_all_votes) => {}
+    }
+}
+
 mod long {
     use tasklock_tests::{
         servers::{RedisQuorum, Remote, Server},

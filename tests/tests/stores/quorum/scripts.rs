@@ -280,6 +280,48 @@ async fn a_mend_is_refused_if_the_counter_has_risen() {
     assert_eq!(node.step("mend after 50", A, 10).await, Said::No);
 }
 
+/// Returns a node at which A has renewed the ballot 10, after a failed try with the ballot 50. A's reservation does not expire.
+async fn reserved_for_a_mend() -> Node {
+    let node = Node::new().await;
+    assert_eq!(node.step("drop", B, 50).await, Said::No);
+    let is_reserved = async || {
+        assert_eq!(node.step("renew", A, 10).await, low(50));
+        node.server.ask::<bool>(&["PEXPIRE", "{job}:1:next", "600000"]).await
+    };
+    eventually("a renewal reserves the vote", is_reserved).await;
+    node
+}
+
+#[tokio::test]
+async fn a_reservation_lets_a_mend_pass_failed_tries() {
+    let node = reserved_for_a_mend().await;
+    assert_ne!(node.step("try", B, 60).await, Said::Yes);
+    assert_eq!(node.step("drop", B, 60).await, Said::No);
+    assert_eq!(node.step("mend after 50", A, 10).await, Said::Yes);
+}
+
+/// A late copy of the renewal reserves the vote again, after a later holder.
+#[tokio::test]
+async fn a_reservation_lets_no_mend_pass_a_later_vote() {
+    let node = reserved_for_a_mend().await;
+    assert_eq!(node.step("renew", C, 60).await, Said::Yes);
+    node.expire().await;
+    assert_eq!(node.step("mend after 50", A, 10).await, Said::No);
+    assert_eq!(node.step("renew", A, 10).await, low(60));
+    assert_eq!(node.step("mend after 50", A, 10).await, Said::No);
+}
+
+#[tokio::test]
+async fn a_reservation_ends_with_its_lease() {
+    for steps in [&["leave", "renew"][..], &["drop"], &["mend after 50", "revoke"]] {
+        let node = reserved_for_a_mend().await;
+        for step in steps {
+            node.step(step, A, 10).await;
+        }
+        assert_eq!(node.step("try", B, 60).await, Said::Yes, "{steps:?}");
+    }
+}
+
 /// A node without its data may have voted for any lease. So it does not vote for the longest ttl, not even for a
 /// renewal. After that its ballots start at its clock, above all earlier ones.
 #[tokio::test]
