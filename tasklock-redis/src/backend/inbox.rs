@@ -39,7 +39,7 @@ struct Recipient {
     signal: Option<Arc<Notify>>,
 }
 
-/// A grant or a queue position of a lease ID that does not wait here. This client must release it.
+/// A grant or a queue position of a lease ID that does not wait here. This client must release it, unless core is doing so.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Unwanted {
     pub(crate) owner: OwnerKey,

@@ -192,7 +192,6 @@ impl AsyncLock for RedisLock {
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        // From now on, a grant to this lease ID is unwanted.
         self.inbox.forget(claim.lease_id);
         if claim.mode == Mode::Member {
             return Box::pin(self.release_member(claim)).await;

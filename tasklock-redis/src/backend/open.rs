@@ -108,13 +108,16 @@ impl RedisLock {
         let on_message = {
             let nodes = nodes.clone();
             let inbox = inbox.clone();
+            let releases = releases.clone();
             let runtime = runtime.clone();
             OnMessage(Arc::new(move |notice: Notification<'_>| {
                 // Until the nodes are set, this client has sent no requests, so no message matters.
                 let nodes = nodes.get().and_then(Weak::upgrade);
                 match notice {
                     Notification::Message(message) => {
-                        if let (Some(unwanted), Some(nodes)) = (inbox.deliver(message), nodes) {
+                        // Core releases a lease that is in use. If a second release came first, the holder would see a loss.
+                        let unwanted = inbox.deliver(message).filter(|grant| !releases.in_use.has(grant.lease_id));
+                        if let (Some(unwanted), Some(nodes)) = (unwanted, nodes) {
                             runtime.spawn(release_unwanted(nodes, client, unwanted));
                         }
                     }

@@ -10,6 +10,7 @@ mod format;
 mod handoff;
 mod input;
 mod late;
+mod late_notifications;
 mod load;
 mod logins;
 mod long;
