@@ -34,7 +34,7 @@ use crate::{
     protocol::reply::text,
 };
 
-/// The longest wait for a sentinel, if no majority answers.
+/// The longest wait for a majority, once a sentinel has named a master.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Channel for a new master. Messages are `service old-host old-port new-host new-port`.
 const SWITCHED: &str = "+switch-master";
@@ -78,9 +78,15 @@ impl Sentinel {
             questions.spawn(async move { named_by(&sentinel, &service).await });
         }
         let (mut named, mut error): (Vec<Master>, Option<BackendError>) = (Vec::new(), None);
-        while let Some(answer) = questions.join_next().await {
+        let mut first_named: Option<Instant> = None;
+        loop {
+            let left = first_named.map_or(Duration::MAX, |first| PATIENCE.saturating_sub(first.elapsed()));
+            let Ok(Some(answer)) = tokio::time::timeout(left, questions.join_next()).await else { break };
             match answer.unwrap_or_else(|panic| Err(BackendError::transient(format!("redis: {panic}")))) {
-                Ok(master) => named.push(master),
+                Ok(master) => {
+                    first_named.get_or_insert_with(Instant::now);
+                    named.push(master);
+                }
                 Err(failed) => error = error.into_iter().chain([failed]).max_by_key(weight),
             }
             // A majority with an old view would lead back to the former master.
@@ -201,7 +207,7 @@ async fn subscribe(sentinel: &Endpoint, told: impl Fn(Option<&str>) + Send + Syn
 /// Returns the master that this sentinel names.
 async fn named_by(sentinel: &Endpoint, service: &str) -> StepResult<Master> {
     let at = &sentinel.address;
-    let answers = tokio::time::timeout(PATIENCE.min(sentinel.timeout), sentinel.ask(&questions(service))).await;
+    let answers = tokio::time::timeout(sentinel.timeout, sentinel.ask(&questions(service))).await;
     let cause = if sentinel.uses_tls() { ", or does not use TLS on this port" } else { "" };
     let silent = |_| Err(BackendError::transient(format!("redis: sentinel {at} is silent{cause}")));
     named_in(answers.unwrap_or_else(silent), at, service)

@@ -15,8 +15,6 @@ use tasklock::testing::{AnyLock, Fault};
 use tasklock_record::{RecordLock, RecordStore};
 use tokio::sync::OnceCell;
 
-use crate::connected;
-
 /// A store on this machine. Implement this trait, and call [`shared_tests!`](crate::shared_tests).
 ///
 /// Each test has its own runtime, so the value must keep no connection.
@@ -59,7 +57,7 @@ pub trait Server: Any + Debug + Send + Sync {
 
     /// Connects a new client to an address of this server.
     fn backend<'a>(&'a self, url: &'a str) -> LocalBoxFuture<'a, AnyLock> {
-        Box::pin(async move { connected(|| tasklock::connector(url)).await.into() })
+        Box::pin(async move { tasklock::connector(url).await.expect("a connection").into() })
     }
 
     /// Checks that the store has nothing left of released locks. Only a server that tests do not share can check that.

@@ -27,6 +27,7 @@ mod script_batches;
 mod scripts;
 mod sentinel;
 mod sets;
+mod slow_sentinels;
 mod tls;
 mod waiting;
 
