@@ -156,6 +156,11 @@ pub(crate) fn is_strange(error: &RedisError) -> bool {
     error.kind() == ErrorKind::Parse || error.is_connection_dropped()
 }
 
+/// Returns whether `min-replicas-to-write` has rejected a step. An error within a script has its code only in its text.
+pub(crate) fn lacks_replicas(error: &BackendError) -> bool {
+    error.to_string().contains("NOREPLICAS")
+}
+
 /// Converts an error that the server has returned, to a call or within a script. The step had no effect.
 pub(crate) fn server_error(message: &str) -> BackendError {
     let has = |code: &str| message.split(|c: char| !c.is_ascii_alphabetic()).any(|word| word == code);

@@ -11,7 +11,7 @@
 //! Each failure is an unknown outcome, because the master has carried out the step, and its successor may or may not know that. Core
 //! then acts as after a lost reply.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use redis::aio::MultiplexedConnection;
 use tasklock_core::{
@@ -21,7 +21,6 @@ use tasklock_core::{
 use tokio::{
     sync::{Notify, mpsc, watch},
     task::JoinSet,
-    time::Instant,
 };
 
 use crate::{config::replicas::Replicas, error, protocol::call::Few};
@@ -33,10 +32,6 @@ type WaitOutcome = Option<StepResult<()>>;
 #[derive(Debug)]
 pub(crate) struct Confirmer {
     requests: mpsc::UnboundedSender<watch::Sender<WaitOutcome>>,
-    /// The first failure since the last confirmation.
-    pub(super) failing_since: watch::Receiver<Option<Instant>>,
-    /// A key that this user may write, for [`successor`](super::successor). A call notes it while confirmations fail.
-    pub(super) probe_key: OnceLock<String>,
     _task: JoinSet<()>,
 }
 
@@ -52,34 +47,29 @@ pub(crate) struct Tentative<A> {
 }
 
 impl Confirmer {
-    /// Notifies `broken` if the connection fails.
+    /// Notifies `broken` if the connection fails, and `failed_write` after each missing confirmation.
     pub(crate) fn start(
         mut connection: MultiplexedConnection,
         master: Shown,
         replicas: Replicas,
         broken: Arc<Notify>,
+        failed_write: Arc<Notify>,
     ) -> Self {
         let (requests, mut received) = mpsc::unbounded_channel::<watch::Sender<WaitOutcome>>();
-        let (failing, failing_since) = watch::channel(None);
         let mut task = JoinSet::new();
         task.spawn(async move {
             let mut covered = Vec::new();
             while received.recv_many(&mut covered, usize::MAX).await > 0 {
                 let outcome = wait(&mut connection, &master, replicas, &broken).await;
-                let before = *failing.borrow();
-                if before.is_some() != outcome.is_err() {
-                    failing.send_replace(outcome.is_err().then(Instant::now));
+                if outcome.is_err() {
+                    failed_write.notify_one();
                 }
                 for request in covered.drain(..) {
                     request.send_replace(Some(outcome.clone()));
                 }
             }
         });
-        Confirmer { requests, failing_since, probe_key: OnceLock::new(), _task: task }
-    }
-
-    pub(crate) fn is_failing(&self) -> bool {
-        self.failing_since.borrow().is_some()
+        Confirmer { requests, _task: task }
     }
 
     /// Requests the confirmation of all calls that this connection has answered.

@@ -73,15 +73,13 @@ impl Link {
                 return steps.map(|_| Tentative::new(Err(error.clone()), None)).collect();
             }
         };
-        if let (Some(confirmer), Some(call)) = (&session.confirmer, calls.first()) {
-            successor::note_key(confirmer, call);
-        }
         let replies = session.run_script(calls).await;
         let mut answers = Few::with_capacity(calls.iter().map(|call| call.steps.len()).sum());
         // All answers share one request, which the first of them makes.
         let mut requested = None;
         for (call, reply) in calls.iter().zip(replies) {
             for (step, answer) in call.answers(self.settle(&session, reply)) {
+                successor::note_answer(&session, step, &answer);
                 let is_needed = answer.as_ref().is_ok_and(|answer| step.needs_confirmation(answer));
                 let confirmer = session.confirmer.as_ref().filter(|_| is_needed);
                 let confirmation =

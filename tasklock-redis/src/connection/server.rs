@@ -179,13 +179,22 @@ impl Server {
         let (inbox, deafness) = inbox.map_or_else(|deafness| (None, Some(deafness)), |wire| (Some(wire), None));
         // The end of a refused connection for notifications does not break the session.
         let broken = if inbox.is_some() { broken } else { Arc::default() };
-        let confirmer = self
-            .replicas
-            .map(|replicas| Confirmer::start(commands.handle(), endpoint.address.clone(), replicas, broken.clone()));
+        let failed_write = Arc::new(Notify::new());
+        let confirmer = self.replicas.map(|replicas| {
+            Confirmer::start(
+                commands.handle(),
+                endpoint.address.clone(),
+                replicas,
+                broken.clone(),
+                failed_write.clone(),
+            )
+        });
         let session = Session {
             number: Session::next_number(),
             commands,
             confirmer,
+            failed_write,
+            probe_key: OnceLock::new(),
             broken,
             failure: OnceLock::new(),
             inbox,

@@ -42,6 +42,10 @@ pub(crate) struct Session {
     pub(crate) commands: Wire,
     /// With the setting `replicas`: sends `WAIT` on the connection for commands.
     pub(crate) confirmer: Option<Confirmer>,
+    /// Notified when a write fails for lack of replicas, for [`successor`](super::successor).
+    pub(crate) failed_write: Arc<Notify>,
+    /// A key that this user may write, for the same purpose.
+    pub(crate) probe_key: OnceLock<String>,
     pub(crate) inbox: Option<Wire>,
     /// Why the server sends no notifications. It is set if there is no inbox.
     pub(crate) deafness: OnceLock<Deafness>,

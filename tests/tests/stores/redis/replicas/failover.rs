@@ -68,9 +68,23 @@ mod long {
     };
     use tokio::select;
 
-    /// The proxy stands for a name in the DNS: its old connections stay with the old master.
     #[tokio::test]
     async fn a_client_leaves_an_abandoned_master() {
+        leave_an_abandoned_master("replicas=1&", "0").await;
+    }
+
+    #[tokio::test]
+    async fn a_client_leaves_an_abandoned_master_that_rejects_writes() {
+        leave_an_abandoned_master("replicas=1&", "1").await;
+    }
+
+    #[tokio::test]
+    async fn a_client_leaves_an_abandoned_master_without_the_setting_replicas() {
+        leave_an_abandoned_master("", "1").await;
+    }
+
+    /// The proxy stands for a name in the DNS: its old connections stay with the old master.
+    async fn leave_an_abandoned_master(parameters: &str, min_replicas_to_write: &str) {
         let RedisPair { master, replica } = RedisPair::start().await;
         let page = include_str!("../../../../../docs/stores/redis-replicas.md");
         let user = page.lines().find(|line| line.starts_with("ACL SETUSER locks on")).unwrap();
@@ -78,12 +92,15 @@ mod long {
             server.set_documented_user(&format!("{user} +wait")).await;
         }
         let address = Proxy::to(master.port()).await;
-        let url = format!("redis://locks:secret@127.0.0.1:{}?replicas=1&prefix=test-moved", address.port());
+        let url = format!("redis://locks:secret@127.0.0.1:{}?{parameters}prefix=test-moved", address.port());
         let lock = connector(url).await.unwrap().patience(PATIENCE).build().unwrap();
         let held = lock.key("held").ttl(PATIENCE * 10).acquire().await.unwrap();
+        let is_replicated = async || replica.keys().await.keys().any(|key| key.ends_with(":owner"));
+        eventually("the replica has the lock", is_replicated).await;
         let (log, _gathering) = logged();
 
         master.cut_off_replicas().await;
+        master.ask::<()>(&["CONFIG", "SET", "min-replicas-to-write", min_replicas_to_write]).await;
         let promoted = RedisPair::of(replica).await;
         let mut next = Box::pin(lock.acquire("next"));
         select! {
@@ -94,6 +111,7 @@ mod long {
 
         address.lead_to(promoted.master.port());
         let _next = soon("the client finds the new master", next).await.unwrap();
+        assert_eq!(log.count("connection lost"), 1);
         held.extend(PATIENCE).await.unwrap();
         assert_eq!(promoted.master.denials().await, [""; 0]);
     }
