@@ -39,8 +39,8 @@ fn instead(what: &str) -> &'static str {
         missing::DOWNGRADE => "only the writer of `rw` can become a reader",
         missing::VALUE_OF_MEMBER => "use `Locker::value` with a key of its own",
         missing::TICKETS => {
-            "choose Redis without a quorum, PostgreSQL from revision 5 of its schema (`tasklock schema --apply`), DynamoDB, \
-             Kubernetes, S3, MySQL or etcd"
+            "choose Redis without a quorum, PostgreSQL from revision 5 of its schema (run `tasklock schema --apply`, and then \
+             restart this process), DynamoDB, Kubernetes, S3, MySQL or etcd"
         }
         missing::SHARED_TICKET => "park the only guard of an exclusive lock",
         _ => "choose another store",
@@ -267,6 +267,8 @@ struct Details {
     retryable: bool,
     applied: Applied,
     is_overload: bool,
+    /// A time limit of the core has ended the call, so the message names no cause.
+    is_own_timeout: bool,
     is_throttled: bool,
     /// The store has answered this acquisition before.
     ends_a_wait: bool,
@@ -308,6 +310,7 @@ impl BackendError {
             retryable,
             applied,
             is_overload: false,
+            is_own_timeout: false,
             is_throttled: false,
             ends_a_wait: false,
             repair: None,
@@ -320,6 +323,21 @@ impl BackendError {
     #[must_use]
     pub fn later_format(message: String) -> Self {
         Self::fatal(message).with_repair("upgrade tasklock in this program")
+    }
+
+    pub(crate) fn own_timeout(message: impl Into<String>) -> Self {
+        let mut error = Self::unknown(message);
+        error.0.is_own_timeout = true;
+        error
+    }
+
+    /// Keeps the store's error from the call before, if this one is only our own timeout. The last retries before a deadline often
+    /// have too little time to receive that error again. The outcome stays unknown.
+    pub(crate) fn or_cause_of(self, earlier: Option<BackendError>) -> Self {
+        let cause = earlier.filter(|earlier| self.0.is_own_timeout && !earlier.0.is_own_timeout);
+        cause.map_or(self, |cause| {
+            BackendError(Box::new(Details { retryable: true, applied: Applied::Unknown, ..*cause.0 }))
+        })
     }
 
     pub(crate) fn overloaded(message: String) -> Self {

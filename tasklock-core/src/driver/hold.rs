@@ -177,7 +177,9 @@ impl Hold {
     }
 
     pub(super) fn note_renewal(&self, error: Option<BackendError>) {
-        self.end().renewal_error = error;
+        let mut end = self.end();
+        let earlier = end.renewal_error.take();
+        end.renewal_error = error.map(|error| error.or_cause_of(earlier));
     }
 
     pub(crate) fn renewal_error(&self) -> Option<BackendError> {

@@ -46,8 +46,13 @@ impl Tasks {
                 if error.is_retryable() {
                     followup.report(&self.key, Report::CallFailed { call: call.call.name(), error: error.clone() });
                 }
-                self.extras_mut().error = Some(error.clone());
+                let extras = self.extras_mut();
+                let earlier = extras.error.take().filter(|_| extras.is_failing);
+                extras.error = Some(error.clone().or_cause_of(earlier));
             }
+        }
+        if let Some(extras) = &mut self.extras {
+            extras.is_failing = error.is_some();
         }
         match (answer, &call.call) {
             (Answer::Busy { .. }, Call::TryAcquire { intent, .. }) => {

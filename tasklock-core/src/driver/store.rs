@@ -182,7 +182,7 @@ pub(super) fn runtime_ended() -> BackendError {
 }
 
 pub(super) fn no_answer(within: Duration) -> Reply {
-    BackendError::unknown(format!("the store did not answer within {within:?}")).into()
+    BackendError::own_timeout(format!("the store did not answer within {within:?}")).into()
 }
 
 fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {

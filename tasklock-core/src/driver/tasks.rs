@@ -45,6 +45,8 @@ pub(super) struct Extras {
     pub(super) holder: Option<(Mono, Arc<Holder>)>,
     /// The last error of the store.
     pub(super) error: Option<BackendError>,
+    /// No call has succeeded since that error.
+    pub(super) is_failing: bool,
 }
 
 pub(super) struct Task {

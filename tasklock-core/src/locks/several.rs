@@ -144,6 +144,7 @@ impl InOneStep {
     async fn run(mut self, caller: &mut oneshot::Sender<Outcome>) -> Outcome {
         let driver = self.locker.driver().clone();
         let mut priority = Priority::New;
+        let mut last_error = None;
         loop {
             let mut guards = Guards::none();
             let mut busy = Vec::new();
@@ -175,8 +176,8 @@ impl InOneStep {
             if let Some(error) = error.clone().filter(|_| driver.check_open().is_ok()) {
                 driver.report(&self.requests[0].key, Report::StoreFailed { operation: "acquisition", error });
             }
-            let error = error.or(failed_confirmation);
-            let error = || match (error.clone(), tried) {
+            last_error = error.or(failed_confirmation).map(|error| error.or_cause_of(last_error));
+            let error = || match (last_error.clone(), tried) {
                 (Some(error), _) => error,
                 (None, Tried::Busy) => BackendError::transient("a late grant is still being released: try again"),
                 (None, _) => BackendError::transient("the grant arrived after its lease had ended: set a longer ttl"),
@@ -258,7 +259,7 @@ impl InOneStep {
             reply = driver.timed(timer, now, call, |_| {}) => reply.ok(),
             () = driver.closes() => None,
         };
-        match reply.ok_or_else(|| BackendError::unknown("the store did not answer in time"))??? {
+        match reply.ok_or_else(|| BackendError::own_timeout("the store did not answer in time"))??? {
             AcquireAllReply::Granted(grants) if grants.len() != self.requests.len() => {
                 Err(BackendError::fatal("not one grant for each lock"))
             }

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tasklock::{
-    Locker, LossReason, MemoryLock, Renew,
-    testing::{Fault, Op},
+    LockError, Locker, LossReason, MemoryLock, Renew,
+    backend::Applied,
+    testing::{Fault, Faulty, Op},
 };
-use tasklock_tests::{faulty, is_lost, logged};
+use tasklock_tests::{faulty, is_lost, local::files, logged, servers::Folder};
 
 /// Blocks the only thread for longer than the ttl. The watchdog sees that from the first renewal that is overdue.
 #[tokio::test]
@@ -43,6 +44,49 @@ async fn a_loss_names_the_error_of_the_last_renewal() {
     for message in [error.to_string(), format!("{error:?}"), logged] {
         assert!(message.contains("not renewed in time: injected: not sent"), "{message}");
     }
+}
+
+/// Returns the error of a call during which the store first refuses this operation, and then stops answering.
+async fn error_after_silence(op: Op, call: impl AsyncFnOnce(&Locker) -> LockError) -> LockError {
+    // Unlike memory, files acquire several keys in one step.
+    let folder = Folder::new();
+    let (backend, faults) = Faulty::new(files(folder.path()));
+    let lock = Locker::builder(backend).patience(Duration::from_secs(30)).build().unwrap();
+    faults.always(op, Fault::Refuse);
+    let fall_silent = async {
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        faults.clear();
+        faults.always(op, Fault::Hang);
+    };
+    tokio::join!(call(&lock), fall_silent).0
+}
+
+#[tokio::test(start_paused = true)]
+async fn our_own_timeout_does_not_replace_the_error_of_the_store() {
+    let body = std::future::pending::<()>();
+    let errors = [
+        error_after_silence(Op::Renew, async |lock| lock.synchronized("job", body).await.unwrap_err()).await,
+        error_after_silence(Op::TryAcquire, async |lock| lock.acquire("job").await.unwrap_err()).await,
+        error_after_silence(Op::TryAcquireAll, async |lock| lock.all(["a", "b"]).acquire().await.unwrap_err()).await,
+    ];
+    assert!(errors.iter().all(|error| error.to_string().contains("injected: not sent")), "{errors:#?}");
+    for error in &errors[1..] {
+        assert!(matches!(error, LockError::Backend(error) if error.applied() == Applied::Unknown), "{error:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_that_is_over_explains_no_later_timeout() {
+    let (lock, faults, _) = faulty();
+    let ttl = Duration::from_secs(600);
+    let guard = lock.key("job").ttl(ttl).acquire().await.unwrap();
+    faults.always(Op::Renew, Fault::Refuse);
+    guard.extend(ttl).await.unwrap_err();
+    faults.clear();
+    guard.extend(ttl).await.unwrap();
+    faults.always(Op::Renew, Fault::Hang);
+    let error = guard.extend(ttl).await.unwrap_err().to_string();
+    assert!(error.contains("did not answer"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -79,7 +79,10 @@ async fn an_older_revision_names_the_upgrade() {
         matches!(refused, LockError::Unsupported { .. }) && refused.to_string().contains("schema --apply"),
         "{refused}"
     );
+    let guard = locker(&server.url()).await.acquire(name("job")).await.unwrap();
     // The upgrade itself grants the new function.
     server.admin(tasklock::postgres::SCHEMA).await;
+    let refused = guard.park(&ticket, "").await.unwrap_err();
+    assert!(refused.to_string().contains("restart"), "{refused}");
     park().await.unwrap();
 }

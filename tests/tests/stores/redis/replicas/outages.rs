@@ -125,6 +125,17 @@ mod long {
 
     use super::*;
 
+    /// The last renewals have less time than `WAIT` takes.
+    #[tokio::test]
+    async fn a_loss_names_the_missing_replica() {
+        let RedisPair { master, replica } = RedisPair::start().await;
+        let guard = locker(&master, "ttl=6s&timeout=3s").await.acquire("job").await.unwrap();
+        replica.kill();
+        soon("the lock is lost", guard.lost()).await;
+        let error = guard.check().unwrap_err();
+        assert!(error.to_string().contains("only 0 of 1 replicas"), "{error}");
+    }
+
     #[tokio::test]
     async fn a_replica_that_pauses_for_a_quarter_of_the_ttl_costs_no_lock() {
         const TTL: Duration = Duration::from_secs(8);
