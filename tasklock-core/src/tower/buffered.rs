@@ -35,7 +35,7 @@ impl LockLayer {
     /// | body | HTTP | gRPC |
     /// |---|---|---|
     /// | larger than `limit` | 413 | `RESOURCE_EXHAUSTED` |
-    /// | fails, as after a disconnect, or is shorter than announced | 400 | `INVALID_ARGUMENT` |
+    /// | fails, as after a disconnect, or is shorter than the size on which `content-length` and its size hint agree | 400 | `INVALID_ARGUMENT` |
     ///
     /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is neither buffered nor
     /// limited. An upload has no time limit, so put a timeout outside this layer. Each waiting request keeps its body in memory.
@@ -123,8 +123,9 @@ async fn read(body: LockBody, headers: &HeaderMap, limit: usize) -> Result<LockB
     if body.size_hint().lower() > limit as u64 {
         return Err(TOO_LARGE);
     }
-    // The body's own size comes first, because an outer layer may have replaced the body and left the header.
-    let announced = body.size_hint().exact().or_else(|| headers.get(CONTENT_LENGTH)?.to_str().ok()?.parse().ok());
+    // An outer layer that decodes the body may leave the old header or the old hint, so a size counts only if both agree.
+    let in_header = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+    let announced = body.size_hint().exact().filter(|size| in_header == Some(*size));
     let mut body = Limited::new(body, limit);
     let mut data = Vec::new();
     let mut trailers: Option<HeaderMap> = None;

@@ -143,14 +143,21 @@ async fn a_body_that_is_shorter_than_announced_is_rejected() {
     let lockers = Lockers::new();
     for (body, answer) in [
         (Body::new(Truncated(Some("four".into()))), REJECTED),
-        (of_frames([data(4)]), REJECTED),
         (of_frames([data(4), data(6)]), "200 Some(10) 10 None"),
         // An outer layer has replaced the body.
         (Body::from("four"), "200 Some(4) 4 None"),
+        (of_frames([data(4)]), "200 Some(4) 4 None"),
     ] {
         let request = Request::builder().header("content-length", 10).body(body).expect("a request");
         assert_eq!(describe_request(locking(&lockers), request).await, answer);
     }
+}
+
+/// tonic-web decodes the base64 of `application/grpc-web-text` and removes the header, but keeps the size hint.
+#[tokio::test]
+async fn a_decoded_body_with_an_outdated_size_hint_is_served() {
+    let decoded = Body::new(Truncated(Some("four".into())));
+    assert_eq!(describe(locking(&Lockers::new()), decoded).await, "200 Some(4) 4 None");
 }
 
 /// Each piece of a real upload keeps a read buffer of the server alive.
