@@ -17,7 +17,11 @@ pub(crate) async fn perform(lock: &Locker, wanted: &Break) -> Result<u8, Failure
         (None, None) => lock.break_lock(key).await,
     };
     let broken = broken.map_err(failure)?;
-    let seen = seen.inspect_err(|error| say!("warning: cannot name the holder of {key:?}: {error}"));
+    // A crontab makes this check regularly, and mails each line on stderr.
+    let is_routine = wanted.if_silent.is_some() && !broken;
+    if let (Err(error), false) = (&seen, is_routine) {
+        say!("warning: cannot name the holder of {key:?}: {error}");
+    }
     let holders = seen.iter().flat_map(LockState::holders);
     // The other holders of a shared lock are still there.
     let holders = holders.filter(|holder| !broken || token.is_none() || holder.token == token);
@@ -27,7 +31,7 @@ pub(crate) async fn perform(lock: &Locker, wanted: &Break) -> Result<u8, Failure
     } else {
         print(&format!("{key} is {}\n", if broken { "broken" } else { why_not(wanted) }))?;
         // Scripts may compare the line on stdout, so the holders go to stderr.
-        for holder in holders {
+        for holder in holders.filter(|_| !is_routine) {
             let token = holder.token.map_or_else(|| "an unknown token".to_owned(), |token| format!("token {token}"));
             say!("{key:?} was last seen held by {}, with {token}", holder.owner);
         }

@@ -56,3 +56,13 @@ async fn a_store_without_lease_ids_refuses_a_token() {
     assert!(status(&refused) == 64 && text(&refused.stderr).contains("leave out `--if-token`"), "{refused:?}");
     assert_eq!(status(&shell.show("break job").await), 0);
 }
+
+/// cron would mail each line.
+#[tokio::test]
+async fn if_silent_prints_no_message_about_a_healthy_holder() {
+    let server = RedisServer::start();
+    let shell = Shell::new(server.url());
+    let _holder = holder(&shell, "first", "").await;
+    let spared = shell.show("break job --if-silent 1h").await;
+    assert_eq!((status(&spared), text(&spared.stderr).as_str()), (1, ""));
+}
