@@ -7,15 +7,20 @@
 //! | `token` | checks the token files that the AWS SDK reads |
 //! | `loader` | loads credentials in the background |
 //! | `refusal` | which replies of a service are permanent |
+//! | `signature`, `reconnecting` | replace old signatures and dead connections, as after a freeze |
 //! | `sdk` | loads credentials with the AWS SDK, and tells its outages from its permanent errors |
 
 mod files;
 mod identity;
 mod loader;
+#[cfg(feature = "sdk")]
+#[doc(hidden)]
+pub mod reconnecting;
 mod refusal;
 #[cfg(feature = "sdk")]
 #[doc(hidden)]
 pub mod sdk;
+mod signature;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -26,6 +31,7 @@ pub use self::{
     files::{Files, Texts},
     loader::Loader,
     refusal::is_refusal,
+    signature::with_fresh_signature,
     token::TokenFile,
 };
 

@@ -173,7 +173,7 @@ impl AsyncLock for DynamoLock {
     }
 
     async fn ping(&self) -> StepResult<()> {
-        Ok(self.connection().repeat(|| self.check()).await?)
+        Ok(self.connection().repeat(|| self.connection().check()).await?)
     }
 
     fn extensions(&self) -> Extensions<'_> {

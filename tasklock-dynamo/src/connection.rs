@@ -25,7 +25,7 @@ use aws_sdk_dynamodb::{
     operation::{get_item::builders::GetItemFluentBuilder, update_item::UpdateItemError},
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
 };
-use tasklock_aws::sdk::MissingProvider;
+use tasklock_aws::{sdk::MissingProvider, with_fresh_signature};
 use tasklock_core::{
     __private::{connect::reply_within, lock},
     backend::{BackendError, Keys},
@@ -117,7 +117,8 @@ impl Connection {
         E: Error + ProvideErrorMetadata + 'static,
         F: Future<Output = Result<T, SdkError<E>>> + Send,
     {
-        self.repeat(|| async { send().await.map_err(|error| self.failure(action, &error)) }).await
+        let send_once = || async { send().await.map_err(|error| self.failure(action, &error)) };
+        self.repeat(|| with_fresh_signature(DynamoError::is_about_date, send_once)).await
     }
 
     /// Writes, and repeats the write after temporary errors that had no effect.
@@ -132,7 +133,7 @@ impl Connection {
     pub(crate) async fn check(&self) -> Result<(), DynamoError> {
         let Connection { client, table, .. } = self;
         let get = client.get_item().table_name(table).key(layout::KEY, layout::key(layout::UNUSED_KEY));
-        self.get(get).await?;
+        self.get(get).await.map_err(DynamoError::of_check)?;
         self.was_accepted.store(true, Ordering::Relaxed);
         Ok(())
     }
@@ -143,6 +144,15 @@ impl Connection {
 
     /// Also returns the time of the reply, even if it has no item.
     pub(crate) async fn write_with_time(
+        &self,
+        key: &str,
+        change: Change,
+        reply: ReturnValue,
+    ) -> Result<(Written, Option<ReplyTime>), DynamoError> {
+        with_fresh_signature(DynamoError::is_about_date, || self.write_once(key, change.clone(), reply.clone())).await
+    }
+
+    async fn write_once(
         &self,
         key: &str,
         change: Change,
@@ -187,6 +197,10 @@ impl Connection {
     }
 
     async fn get(&self, get: GetItemFluentBuilder) -> Result<Option<Snapshot>, DynamoError> {
+        with_fresh_signature(DynamoError::is_about_date, || self.get_once(get.clone())).await
+    }
+
+    async fn get_once(&self, get: GetItemFluentBuilder) -> Result<Option<Snapshot>, DynamoError> {
         let date = DateReader::start();
         let get = get.customize().interceptor(date.clone());
         let output = get.send().await.map_err(|error| self.failure("GetItem", &error))?;

@@ -31,10 +31,10 @@ pub enum DynamoError {
         /// Name of the table.
         table: String,
     },
-    /// The credentials do not allow the operation.
+    /// The credentials do not allow the operation. The message of the [`BackendError`] also has the reason that AWS gives.
     #[error(
         "not allowed to {action} on table `{table}` ({code}): allow dynamodb:{action}, as the policy on \
-         the manual's page \"DynamoDB\" does"
+         the manual's page \"DynamoDB\" does, and any other action that AWS names"
     )]
     Denied {
         /// The operation, as a policy names it.
@@ -183,6 +183,27 @@ impl DynamoError {
         }
     }
 
+    /// Within this crate, the `code` of a denial is followed by its reason, because the variant cannot get another field. Programs may
+    /// compare that code, so each error passes through this method before a program can match it.
+    pub(crate) fn with_bare_code(mut self) -> Self {
+        if let Self::Denied { code, .. } = &mut self {
+            code.truncate(code.find(':').unwrap_or(code.len()));
+        }
+        self
+    }
+
+    /// Adds the key to the denial of a check. AWS does not name it, and a policy may allow only the keys of locks.
+    pub(crate) fn of_check(mut self) -> Self {
+        if let Self::Denied { code, .. } = &mut self {
+            code.push_str(r#"; a policy with dynamodb:LeadingKeys must also allow the key "\u0001check""#);
+        }
+        self
+    }
+
+    pub(crate) fn is_about_date(&self) -> bool {
+        matches!(self, Self::Clock { .. })
+    }
+
     pub(crate) fn unanswered_write(limit: Duration) -> Self {
         Self::Unanswered { action: "UpdateItem", message: format!("no answer within {limit:?}") }
     }
@@ -192,7 +213,9 @@ impl DynamoError {
         let (name, table) = (code.unwrap_or("no code").to_owned(), table.to_owned());
         match name.as_str() {
             "ResourceNotFoundException" => Self::NoTable { table },
-            "AccessDeniedException" => Self::Denied { action: permission_for(action), table, code: name },
+            "AccessDeniedException" => {
+                Self::Denied { action: permission_for(action), table, code: format!("{name}: {message}") }
+            }
             "RequestExpired" | "RequestTimeTooSkewed" => Self::Clock { message: message.to_owned() },
             // DynamoDB has one code for a wrong key and for a wrong clock.
             "InvalidSignatureException" if is_about_time(message) => Self::Clock { message: message.to_owned() },
@@ -241,7 +264,7 @@ impl From<DynamoError> for BackendError {
             other if other.is_retryable() => BackendError::transient(message),
             _ => BackendError::fatal(message),
         };
-        converted.throttled_if(matches!(error, DynamoError::Throttled { .. })).with_source(error)
+        converted.throttled_if(matches!(error, DynamoError::Throttled { .. })).with_source(error.with_bare_code())
     }
 }
 

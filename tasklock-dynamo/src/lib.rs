@@ -147,6 +147,8 @@
 //! The manual's page "DynamoDB" has the main ones.
 //!
 //! - *A renewal gets no answer*: the client retries it after an eighth of the ttl, at most 4 s. `connect` and reads make four attempts.
+//! - *A connection is dead*: after a request without a reply, the client gives up all idle connections, unless it is your own client.
+//! - *AWS rejects the date of a signature*: the client signs the request again, up to three times. Then the error names the clock.
 //! - *A holder dies*: from 8 s after its ttl, the first attempt of any process replaces it. Until then, `inspect` sets `Holder::overdue`,
 //!   and `remaining` has the rest of that time. Slow round trips of the holder, clock skew between clients, or up to 5 s between
 //!   DynamoDB's servers, keep it that much longer.

@@ -101,6 +101,10 @@ impl Connection {
         self.signer.transport.server()
     }
 
+    pub(crate) fn was_idle(&self) -> bool {
+        self.signer.transport.was_idle()
+    }
+
     pub(crate) fn close(&self) {
         self.signer.transport.close_idle();
     }

@@ -54,7 +54,10 @@ pub(crate) enum Action {
 /// The source of an error that a missing right has caused.
 #[derive(Debug, thiserror::Error)]
 #[error("access denied")]
-struct Denied(Action);
+struct Denied {
+    action: Action,
+    reason: String,
+}
 
 /// What messages say about a client.
 #[derive(Debug)]
@@ -82,6 +85,10 @@ impl Failure {
 
     pub(crate) fn has_code(&self, code: &str) -> bool {
         self.refusal().is_some_and(|refusal| refusal.code == code)
+    }
+
+    pub(crate) fn is_about_date(&self) -> bool {
+        self.refusal().is_some_and(Refusal::is_about_date)
     }
 
     /// Returns whether the same request may succeed later.
@@ -117,6 +124,10 @@ impl Refusal {
         let document = document.error.take().map_or(document, |inner| *inner);
         let region = region.or(document.region.as_deref()).filter(|region| !region.is_empty()).map(printable);
         Refusal { status, code: printable(&document.code), message: printable(&document.message), region, time }
+    }
+
+    fn is_about_date(&self) -> bool {
+        matches!(self.code.as_str(), "RequestTimeTooSkewed" | "RequestExpired")
     }
 
     fn is_throttling(&self) -> bool {
@@ -166,7 +177,7 @@ impl Subject {
                     Action::List => ("list", "s3:ListBucket on the bucket"),
                 };
                 let text = format!("no right to {verb} {place} with the keys of {keys} ({message}): allow {rights}");
-                return BackendError::fatal(text).with_source(Denied(action));
+                return BackendError::fatal(text).with_source(Denied { action, reason: message.clone() });
             }
             ("ExpiredToken", _) if self.renews_keys => {
                 return BackendError::transient(format!("the keys of {keys} have expired, and await their renewal"));
@@ -180,7 +191,7 @@ impl Subject {
             ("NoSuchBucket", _) => format!(
                 "the bucket of {place} does not exist at {host}: create it with `aws s3 mb`, or correct the address"
             ),
-            ("RequestTimeTooSkewed", _) => {
+            _ if refusal.is_about_date() => {
                 format!("the clock of this machine is too far from that of S3 at {host}: set the clock")
             }
             (
@@ -210,7 +221,16 @@ fn is_about_style(code: &str, message: &str) -> bool {
 }
 
 pub(crate) fn is_denied(action: Action, error: &BackendError) -> bool {
-    error.source().and_then(|source| source.downcast_ref()).is_some_and(|Denied(denied)| *denied == action)
+    denial(error).is_some_and(|denied| denied.action == action)
+}
+
+/// Returns the server's message for a denial. It may name a permission of another service, such as KMS.
+pub(crate) fn reason_of_denial(error: &BackendError) -> &str {
+    denial(error).map_or("", |denied| &denied.reason)
+}
+
+fn denial(error: &BackendError) -> Option<&Denied> {
+    error.source()?.downcast_ref()
 }
 
 pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {

@@ -14,7 +14,7 @@ use object_store::{
     path::Path,
 };
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::connect::{CallContext, Pauses, Priority, reply_within},
     backend::{BackendError, StepResult},
 };
 use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};
@@ -66,7 +66,7 @@ impl Connection {
             let put = self.objects.put_opts(&path, record.encode().into(), options.clone()).await;
             put.map_err(|error| Failure::of(&error))
         };
-        let mut outcome = put().await;
+        let mut outcome = self.unless_connection_is_dead(put()).await;
         // Such a write had no effect. A try would otherwise fail at the write after its own create.
         let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
         if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
@@ -84,6 +84,19 @@ impl Connection {
             Some(refusal) if refusal.is_conflict() => Ok(Reply::new(Write::Conflict(None), refusal.time)),
             _ => Err(self.subject.explain(Action::Write, failure)),
         }
+    }
+
+    /// A dead connection would use up the whole time of a try. So a first attempt on an idle connection ends early, and core retries it
+    /// on a new one. All other writes keep their time, because the server may only be slow.
+    async fn unless_connection_is_dead<T>(
+        &self,
+        write: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        if CallContext::current().priority() != Priority::New || !self.was_idle() {
+            return write.await;
+        }
+        let unanswered = || Err(Failure::Broken(format!("no answer within {FIRST_ATTEMPT:?}")));
+        reply_within(FIRST_ATTEMPT, write).await.unwrap_or_else(unanswered)
     }
 
     /// Returns the text for `If-Match`. A weak `ETag` would never match: a proxy that compresses makes one from the real one.

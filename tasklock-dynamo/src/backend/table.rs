@@ -78,13 +78,14 @@ impl DynamoLock {
         }
         match self.connection().send_repeatedly("CreateTable", || create.clone().send()).await {
             Err(DynamoError::Refused { code, .. }) if code == "ResourceInUseException" => {}
-            created => drop(created?),
+            created => drop(created.map_err(DynamoError::with_bare_code)?),
         }
-        self.wait_until_ready().await?;
-        self.enable_time_to_live().await
+        self.wait_until_ready().await.map_err(DynamoError::with_bare_code)?;
+        self.enable_time_to_live().await.map_err(DynamoError::with_bare_code)
     }
 
-    /// Checks with one read that the table exists, can store locks, and allows this service to read.
+    /// Checks with one read that the table exists, can store locks, and allows this service to read. The key of that read is the
+    /// character U+0001 and `check`. `Locker::ping` makes the same read, and its error also has the reason that AWS gives for a denial.
     ///
     /// # Errors
     ///
@@ -96,7 +97,7 @@ impl DynamoLock {
     ///
     /// You can drop the future at any time.
     pub async fn check(&self) -> Result<(), DynamoError> {
-        self.connection().check().await
+        self.connection().check().await.map_err(DynamoError::with_bare_code)
     }
 
     async fn wait_until_ready(&self) -> Result<(), DynamoError> {

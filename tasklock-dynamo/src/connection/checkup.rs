@@ -26,10 +26,11 @@ impl Connection {
 
     /// Checks the right to write, with a write that changes nothing.
     pub(crate) async fn check_write(&self) -> Result<Option<Advice>, DynamoError> {
-        match self.repeat(|| self.write(layout::UNUSED_KEY, Change::nothing(), ReturnValue::None)).await {
-            Err(DynamoError::Denied { table, .. }) => Ok(Some(Advice::new(
+        let written = self.repeat(|| self.write(layout::UNUSED_KEY, Change::nothing(), ReturnValue::None)).await;
+        match written.map_err(DynamoError::of_check) {
+            Err(DynamoError::Denied { table, code, .. }) => Ok(Some(Advice::new(
                 format!("no right to UpdateItem on table `{table}`"),
-                "allow dynamodb:UpdateItem on the table: without it, no lock can be acquired",
+                format!("allow dynamodb:UpdateItem on the table: without it, no lock can be acquired ({code})"),
             ))),
             written => written.map(|_| None),
         }

@@ -7,7 +7,10 @@ use aws_sdk_dynamodb::{
     Client,
     config::{Builder, retry::RetryConfig, timeout::TimeoutConfig},
 };
-use tasklock_aws::sdk::{authorities, http_client, observed};
+use tasklock_aws::{
+    reconnecting::Reconnecting,
+    sdk::{authorities, http_client, observed},
+};
 use tasklock_core::LockError;
 
 use super::{credentials::BackgroundCredentials, profile};
@@ -18,7 +21,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Returns a client that does not repeat requests.
 pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
     let Settings { region, endpoint, call_timeout } = settings;
-    let http = http_client(Some(authorities()));
+    let tls = authorities();
+    let http = http_client(Some(tls.clone()));
     let loader = || {
         let loader = aws_config::defaults(BehaviorVersion::latest()).http_client(observed(http.clone()));
         match region.clone() {
@@ -34,15 +38,17 @@ pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
         .connect_timeout(CONNECT_TIMEOUT.min(call_timeout))
         .operation_attempt_timeout(call_timeout)
         .build();
-    let mut config =
-        Builder::from(&aws).http_client(http).retry_config(RetryConfig::disabled()).timeout_config(timeouts);
+    let mut config = Builder::from(&aws)
+        .http_client(Reconnecting::new(Some(tls)))
+        .retry_config(RetryConfig::disabled())
+        .timeout_config(timeouts);
     if let Some(provider) = aws.credentials_provider() {
         config = config.credentials_provider(BackgroundCredentials::new(provider, token_file));
     }
     if let Some(endpoint) = endpoint {
         // Without TLS, a machine needs no certificate authorities.
         if endpoint.scheme() == "http" {
-            config = config.http_client(http_client(None));
+            config = config.http_client(Reconnecting::new(None));
         }
         config = config.endpoint_url(endpoint);
     }

@@ -8,6 +8,7 @@ use aws_sdk_dynamodb::{
     types::{CancellationReason, ReturnValuesOnConditionCheckFailure, TransactWriteItem, Update},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tasklock_aws::with_fresh_signature;
 use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Mono, Request};
 
 use super::{
@@ -55,6 +56,10 @@ impl Locks {
     }
 
     pub(super) async fn send_transaction(&self, writes: Vec<TransactWriteItem>) -> Result<Outcome, DynamoError> {
+        with_fresh_signature(DynamoError::is_about_date, || self.transact_once(writes.clone())).await
+    }
+
+    async fn transact_once(&self, writes: Vec<TransactWriteItem>) -> Result<Outcome, DynamoError> {
         // The SDK adds a new idempotency token to each call. With the token of an earlier call, DynamoDB would repeat
         // the old reply, even if the locks were released since. The lease IDs show whether an earlier call was granted.
         let call = self.connection.client.transact_write_items().set_transact_items(Some(writes));

@@ -15,6 +15,7 @@ use object_store::{
     aws::AwsAuthorizer,
     client::{HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService},
 };
+use tasklock_aws::with_fresh_signature;
 
 use super::{keys::Keys, transport::Transport};
 use crate::error::Failure;
@@ -40,9 +41,14 @@ impl Signer {
 
 #[async_trait]
 impl HttpService for Signer {
-    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        self.sign(&mut request).await.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))?;
-        self.transport.call(request).await
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let sign_and_send = || async {
+            let mut request = request.clone();
+            self.sign(&mut request).await?;
+            self.transport.send(request).await
+        };
+        let reply = with_fresh_signature(Failure::is_about_date, sign_and_send).await;
+        reply.map_err(|failure| HttpError::new(HttpErrorKind::Unknown, failure))
     }
 }
 

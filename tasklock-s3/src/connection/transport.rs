@@ -42,6 +42,8 @@ use crate::{
 const IDLE: Duration = Duration::from_secs(15);
 /// A request that is dropped or overdue after this time casts doubt on all open connections.
 const SILENCE: Duration = Duration::from_secs(1);
+/// A request that follows a reply within this time probably gets the connection of that reply, which is alive.
+const JUST_USED: Duration = Duration::from_millis(100);
 
 type Pool = Client<Dialer, HttpRequestBody>;
 
@@ -59,6 +61,7 @@ struct Shared {
     pool: Option<Pool>,
     /// When the last overdue request got its reply.
     answered_late: Option<Instant>,
+    last_reply: Option<Instant>,
 }
 
 /// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
@@ -80,6 +83,11 @@ impl Transport {
         self.shared().pool = None;
     }
 
+    /// Whether the next request may get a connection that has been idle.
+    pub(super) fn was_idle(&self) -> bool {
+        self.shared().last_reply.is_some_and(|reply| (JUST_USED..=IDLE).contains(&reply.elapsed()))
+    }
+
     fn shared(&self) -> MutexGuard<'_, Shared> {
         lock(&self.shared)
     }
@@ -92,16 +100,23 @@ impl Transport {
         self.shared().pool.get_or_insert_with(new).clone()
     }
 
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
+    pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
         let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
         let pool = self.pool();
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
+        // A network that has forgotten all connections may end each one only at its next use.
+        if reply.as_ref().is_err_and(|error| !error.is_connect()) {
+            self.close_idle();
+        }
         let (mut head, body) = reply.map_err(|error| unsent_or_lost(&error))?.into_parts();
         // The server is only slow, and a new connection would be slow to open.
         if unanswered.is_none() {
-            *self.shared() = Shared { pool: Some(pool), answered_late: Some(Instant::now()) };
+            let mut shared = self.shared();
+            shared.pool = Some(pool);
+            shared.answered_late = Some(Instant::now());
         }
+        self.shared().last_reply = Some(Instant::now());
         mem::forget(unanswered);
         // MinIO closes the connection after a refused write, and does not announce it.
         if is_write && !head.status.is_success() {

@@ -5,7 +5,7 @@ use tasklock_record::Record;
 
 use crate::{
     connection::Connection,
-    error::{Action, WRITE_RIGHTS, is_denied},
+    error::{Action, WRITE_RIGHTS, is_denied, reason_of_denial},
     layout::{MISSING, PROBE},
 };
 
@@ -19,7 +19,8 @@ impl Connection {
         }
         match self.write(&Record::new(PROBE), None).await {
             Err(error) if is_denied(Action::Write, &error) => {
-                findings.advise(format!("no right to write {place}"), format!("allow {WRITE_RIGHTS}"));
+                let reason = reason_of_denial(&error);
+                findings.advise(format!("no right to write {place}"), format!("allow {WRITE_RIGHTS} ({reason})"));
                 findings.skip("the conditional writes of the server", "the right s3:PutObject");
             }
             // A server that throttles has just taken the writes of `connect`.
@@ -34,7 +35,8 @@ impl Connection {
         match listed.map_err(|failure| self.subject.explain(Action::List, failure)) {
             Err(error) if is_denied(Action::List, &error) => {
                 let change = "allow s3:ListBucket on the bucket: without it, locks and jobs cannot be listed";
-                findings.advise(format!("no right to list {place}"), change);
+                let reason = reason_of_denial(&error);
+                findings.advise(format!("no right to list {place}"), format!("{change} ({reason})"));
             }
             listed => drop(listed?),
         }

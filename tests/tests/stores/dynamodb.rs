@@ -11,6 +11,7 @@ mod processes;
 mod requests;
 mod stale;
 mod take_over;
+mod thawing;
 mod values;
 
 use tasklock_tests::{servers::dynamodb::Emulator, shared_tests};

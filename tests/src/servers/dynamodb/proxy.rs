@@ -51,7 +51,7 @@ pub enum Kind {
 /// A fault that the proxy injects into a request.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// The proxy answers with this status and error. The emulator does not receive the request.
+    /// The proxy answers with this status and error: a code, or `code: message`. The emulator does not receive the request.
     Answer(u16, &'static str),
     /// The emulator executes the request. The proxy replaces the answer by this status and error.
     AnswerAfter(u16, &'static str),
@@ -308,8 +308,9 @@ async fn message(stream: &mut TcpStream, rest: &mut Vec<u8>) -> io::Result<Optio
     }
 }
 
-fn refusal(status: u16, code: &str) -> Vec<u8> {
-    let body = format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}","message":"injected"}}"#);
+fn refusal(status: u16, error: &str) -> Vec<u8> {
+    let (code, message) = error.split_once(": ").unwrap_or((error, "injected"));
+    let body = format!(r#"{{"__type":"com.amazonaws.dynamodb.v20120810#{code}","message":"{message}"}}"#);
     let length = body.len();
     let head = format!(
         "HTTP/1.1 {status} Injected\r\ncontent-type: application/x-amz-json-1.0\r\ncontent-length: {length}\r\n\r\n"

@@ -1,8 +1,8 @@
 //! Reaching the table: temporary errors, credentials that expire, ARNs and proxies.
 
-use std::{fs, process::Stdio, time::Duration};
+use std::{error::Error as _, fs, process::Stdio, time::Duration};
 
-use tasklock::Locker;
+use tasklock::{LockError, Locker, dynamodb::DynamoError};
 use tasklock_tests::{
     eventually,
     processes::Worker,
@@ -77,6 +77,26 @@ async fn a_permanent_error_ends_connect_at_once() {
         let said = Worker::spawn(worker(&url(&emulator, "30s"))).answer().await;
         assert!(said.starts_with("failed false") && said.contains(code), "{said}");
         assert_eq!(emulator.proxy().count(Kind::Check), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_denial_keeps_the_reason_and_names_the_key_of_the_check() {
+    let emulator = Emulator::start().await;
+    for kind in [Kind::Check, Kind::CheckWrite, Kind::Acquire] {
+        emulator.proxy().always(kind, "", Fault::Answer(400, "AccessDeniedException: no policy allows kms:Decrypt"));
+    }
+    let lock = Locker::new(emulator.store()).unwrap();
+    let of_connect = Worker::spawn(worker(&url(&emulator, "30s"))).answer().await;
+    let of_doctor = lock.advice().await.unwrap().remove(0).change;
+    for said in [of_connect, of_doctor] {
+        assert!(said.contains("kms:Decrypt") && said.contains(r#""\u0001check""#), "{said}");
+    }
+    let Err(LockError::Backend(error)) = lock.acquire("job").await else { panic!("no denial") };
+    assert!(error.to_string().contains("kms:Decrypt") && !error.to_string().contains("u0001"), "{error}");
+    // Programs may compare the code.
+    for error in [error.source().unwrap().downcast_ref().unwrap(), &emulator.store().check().await.unwrap_err()] {
+        assert!(matches!(error, DynamoError::Denied { code, .. } if code == "AccessDeniedException"), "{error}");
     }
 }
 

@@ -86,7 +86,6 @@ async fn each_write_is_sent_once_and_its_failure_has_the_right_meaning() {
         (refusal(404, "NoSuchBucket"), "aws s3 mb"),
         (refusal(404, ""), "not like S3"),
         (refusal(403, "AccessDenied"), "s3:PutObject"),
-        (refusal(403, "RequestTimeTooSkewed"), "set the clock"),
         (refusal(400, "ExpiredToken"), "get new keys"),
         (refusal(501, "NotImplemented"), "no conditional writes"),
     ] {
@@ -103,6 +102,36 @@ async fn each_write_is_sent_once_and_its_failure_has_the_right_meaning() {
             assert!(found.contains(meaning), "{reply:?}: {found}");
         }
         assert_eq!(planned.methods(), ["PUT", "PUT"], "{reply:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_old_signature_is_replaced_and_a_wrong_clock_is_named() {
+    let planned = Planned::new().await;
+    for old in [refusal(403, "RequestTimeTooSkewed"), refusal(400, "RequestExpired")] {
+        let record = new_record();
+        planned.answer([old.clone()]);
+        assert!(matches!(planned.store.create(&record).await.unwrap().value, Write::Written(_)));
+        planned.answer([old.clone()]);
+        assert!(planned.store.read(record.key()).await.unwrap().value.is_some());
+        planned.answer(vec![old; 4]);
+        let error = planned.store.create(&record).await.unwrap_err();
+        assert!(!error.is_retryable() && error.to_string().contains("set the clock"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_denial_keeps_the_reason() {
+    let server = Minio::shared().await;
+    let gateway = server.gateway(move |request| async move {
+        let mut denial = Message::refusal(403, "AccessDenied");
+        denial.body = denial.body.replace("No.", "no policy allows kms:GenerateDataKey");
+        Some(if request.method() == "PUT" { denial } else { server.send(request).await })
+    });
+    let gateway = gateway.await;
+    let lock = Scene::on(server).locker_at(&server.url_at(gateway.port())).await;
+    for said in [lock.acquire("job").await.unwrap_err().to_string(), format!("{:?}", lock.advice().await.unwrap())] {
+        assert!(said.contains("kms:GenerateDataKey"), "{said}");
     }
 }
 
@@ -251,5 +280,49 @@ async fn a_free_lock_costs_two_writes_and_deletes_nothing() {
         // A busy machine repeats slow reads.
         let changes: Vec<_> = planned.methods().into_iter().filter(|method| method != "GET").collect();
         assert_eq!(changes, vec!["PUT"; writes]);
+    }
+}
+
+/// Returns a locker with many idle connections through this network. It knows the record of `job`, so a try begins with a write.
+async fn with_idle_connections(network: &Proxy) -> tasklock::Locker {
+    let server = Minio::shared().await;
+    let lock = Scene::on(server).locker_at(&server.url_at(network.port())).await;
+    lock.acquire("job").await.unwrap().release().await.unwrap();
+    let reads = (0..24).map(|number| lock.inspect(format!("key-{number}")));
+    futures_util::future::try_join_all(reads).await.unwrap();
+    lock
+}
+
+/// A NAT gateway that has forgotten a connection ends it only when the client sends something.
+#[tokio::test]
+async fn a_try_succeeds_if_each_idle_connection_breaks_at_its_next_use() {
+    let (forget, forgotten) = tokio::sync::watch::channel(());
+    let network = Proxy::with(Minio::shared().await.port(), move |mut client, mut server| {
+        let mut forgotten = forgotten.clone();
+        forgotten.mark_unchanged();
+        async move {
+            tokio::select! {
+                biased;
+                _ = forgotten.changed() => drop(client.read_u8().await),
+                _ = io::copy_bidirectional(&mut client, &mut server) => {}
+            }
+        }
+    });
+    let network = network.await;
+    let lock = with_idle_connections(&network).await;
+    forget.send_replace(());
+    assert!(lock.try_acquire("job").await.unwrap().is_some());
+}
+
+mod long {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_try_succeeds_after_the_network_has_forgotten_all_connections() {
+        let network = Proxy::to(Minio::shared().await.port()).await;
+        let lock = with_idle_connections(&network).await;
+        network.freeze();
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        assert!(lock.try_acquire("job").await.unwrap().is_some());
     }
 }

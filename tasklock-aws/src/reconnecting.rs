@@ -1,0 +1,125 @@
+//! [`Reconnecting`]: an HTTP client for the SDK that gives up all idle connections when one of them fails.
+//!
+//! If the network has forgotten one connection, it has usually forgotten all. The SDK's pool would give each retry the next dead one. It
+//! cannot close its idle connections, so this client replaces the whole pool. Requests in flight keep their connections.
+
+use std::{
+    error::Error,
+    io, iter, mem,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use aws_smithy_http_client::tls::TlsContext;
+use aws_smithy_runtime_api::{
+    box_error::BoxError,
+    client::{
+        http::{
+            HttpClient, HttpConnector, HttpConnectorFuture, HttpConnectorSettings, SharedHttpClient,
+            SharedHttpConnector,
+        },
+        orchestrator::HttpRequest,
+        result::ConnectorError,
+        runtime_components::{RuntimeComponents, RuntimeComponentsBuilder},
+    },
+};
+use aws_smithy_types::config_bag::ConfigBag;
+use tasklock_core::__private::{connect::when_overdue, lock};
+use tokio::time::Instant;
+
+use crate::sdk::http_client;
+
+/// A request that is dropped or overdue after this time casts doubt on its pool. A renewal with a ttl of 2 s has 250 ms.
+const SILENCE: Duration = Duration::from_millis(200);
+
+/// Clones share the connections.
+#[derive(Clone, Debug)]
+pub struct Reconnecting {
+    tls: Arc<Option<TlsContext>>,
+    pool: Arc<Mutex<Arc<SharedHttpClient>>>,
+}
+
+/// Sends a request through the pool that was current at its start.
+#[derive(Clone, Debug)]
+struct Route {
+    client: Reconnecting,
+    pool: Arc<SharedHttpClient>,
+    connector: SharedHttpConnector,
+}
+
+/// A request that has had no reply since this moment.
+struct Unanswered<'a>(&'a Route, Instant);
+
+impl Reconnecting {
+    /// Each pool is an [`http_client`] with these CAs.
+    #[must_use]
+    pub fn new(tls: Option<TlsContext>) -> Self {
+        let pool = Arc::new(http_client(tls.clone()));
+        Reconnecting { tls: Arc::new(tls), pool: Arc::new(Mutex::new(pool)) }
+    }
+}
+
+impl HttpClient for Reconnecting {
+    fn http_connector(&self, settings: &HttpConnectorSettings, components: &RuntimeComponents) -> SharedHttpConnector {
+        let pool = lock(&self.pool).clone();
+        let connector = pool.http_connector(settings, components);
+        SharedHttpConnector::new(Route { client: self.clone(), pool, connector })
+    }
+
+    /// The SDK loads the system's CAs here, so that they take no time from the first request.
+    fn validate_base_client_config(
+        &self,
+        components: &RuntimeComponentsBuilder,
+        config: &ConfigBag,
+    ) -> Result<(), BoxError> {
+        lock(&self.pool).validate_base_client_config(components, config)
+    }
+}
+
+impl Route {
+    /// Many requests fail together, and only the first of them replaces the pool.
+    fn give_up_pool(&self) {
+        let mut current = lock(&self.client.pool);
+        if Arc::ptr_eq(&current, &self.pool) {
+            *current = Arc::new(http_client(Option::clone(&self.client.tls)));
+        }
+    }
+}
+
+impl HttpConnector for Route {
+    fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
+        let route = self.clone();
+        HttpConnectorFuture::new(async move {
+            let mut unanswered = Some(Unanswered(&route, Instant::now()));
+            let reply = when_overdue(route.connector.call(request), || drop(unanswered.take())).await;
+            match &reply {
+                Err(error) if is_broken_connection(error) => route.give_up_pool(),
+                // The server is only slow, and a new connection would be slow to open.
+                Ok(_) if unanswered.is_none() => *lock(&route.client.pool) = route.pool.clone(),
+                _ => {}
+            }
+            mem::forget(unanswered);
+            reply
+        })
+    }
+}
+
+impl Drop for Unanswered<'_> {
+    fn drop(&mut self) {
+        let Unanswered(route, since) = self;
+        if since.elapsed() >= SILENCE {
+            route.give_up_pool();
+        }
+    }
+}
+
+/// If a new connection cannot be opened, the idle ones may be all that still works. The SDK reports that as a timeout, or as an I/O error
+/// of another kind than these.
+fn is_broken_connection(error: &ConnectorError) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+
+    let causes = iter::successors(Error::source(error), |cause| (*cause).source());
+    let mut kinds = causes.filter_map(|cause| cause.downcast_ref().map(io::Error::kind));
+    error.is_other()
+        || kinds.any(|kind| matches!(kind, BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
+}
