@@ -6,6 +6,7 @@ mod groups;
 mod migration;
 mod peer;
 mod scenarios;
+mod stamps;
 mod store;
 mod tickets;
 
