@@ -74,6 +74,14 @@ pub fn check_ticket(locker: &Locker, ticket: &crate::tickets::ticket::Ticket) ->
     crate::tickets::calls::check_store(locker.driver(), ticket)
 }
 
+/// Parks the lock again, and waits at least this long for a store that fails. The CLI cannot leave that to the background.
+pub async fn park_with_patience(
+    guard: crate::tickets::resumed::ResumedGuard,
+    patience: std::time::Duration,
+) -> Result<(), LockError> {
+    guard.park_with_patience(patience).await
+}
+
 /// `tasklock break --if-token`. `seen` is the result of `inspect` for this key.
 pub async fn break_if_token(
     locker: &Locker,

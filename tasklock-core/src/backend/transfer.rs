@@ -1,7 +1,7 @@
 //! [`Transfer`]: the optional step by which a lock changes hands without becoming free.
 
 use super::request::{BoxFuture, Claim, Request, StepResult};
-use crate::token::FencingToken;
+use crate::{holder::LockState, key::name::Key, token::FencingToken};
 
 /// Replaces one exclusive lease by another, in one atomic step. [Tickets](crate::Ticket) need this extension, and
 /// [`Revoke`](crate::backend::Revoke).
@@ -19,6 +19,12 @@ pub trait Transfer: Send + Sync {
     /// - If [`to.owner.is_parked()`](crate::inspect::Owner::is_parked), the new lease belongs to no client. It must outlast this one.
     ///   Otherwise, this client renews and releases it like any other lease.
     fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>>;
+
+    /// Inspects the key on a server that has just proved to be the master. Returns `None` if `inspect` is as reliable as a write.
+    #[doc(hidden)]
+    fn inspect_confirmed<'a>(&'a self, _key: &'a Key) -> BoxFuture<'a, StepResult<Option<LockState>>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 /// The reply to [`Transfer::transfer`].

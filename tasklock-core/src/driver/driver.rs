@@ -10,6 +10,7 @@ use super::{
     admission::Admitted,
     followup::{Followup, QueuedAttempt},
     hold::Place,
+    in_transit::InTransit,
     own_call::{CallFuture, OwnCall, OwnCallFuture},
     services::Services,
     slots::{KeySlot, SlotTable},
@@ -37,6 +38,7 @@ use crate::{
 pub(crate) struct Driver {
     pub(super) services: Services,
     pub(super) stripes: Stripes<SlotTable>,
+    pub(crate) in_transit: InTransit,
 }
 
 impl Driver {

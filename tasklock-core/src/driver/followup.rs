@@ -20,6 +20,7 @@ use crate::{
     error::{BackendError, LockError},
     key::name::Key,
     report::reporter::Report,
+    token::FencingToken,
 };
 
 #[derive(Default)]
@@ -66,6 +67,11 @@ impl Followup {
     /// For a step in which this task releases its lock, and waits for the outcome.
     pub(super) fn release_of(task: Option<TaskId>) -> Self {
         Followup { releases: task, ..Followup::default() }
+    }
+
+    /// Drops the report that the holder with this token has released its lock.
+    pub(super) fn omit_release(&mut self, of: FencingToken) {
+        self.later.retain(|later| !matches!(later, Later::Report(_, Report::Released { token, .. }) if *token == of));
     }
 
     /// For the step that follows the admission of this attempt.

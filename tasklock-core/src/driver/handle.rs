@@ -9,6 +9,7 @@ use super::{
     alarm::Alarm,
     closing::Closing,
     driver::Driver,
+    in_transit::InTransit,
     renewer::Renewer,
     services::{Replaceable, Services},
     slots::SlotTable,
@@ -62,7 +63,8 @@ impl DriverHandle {
             alarm: Alarm::new(clock, runtime.clone()),
             closing: Closing::within(shutdown_timeout),
         };
-        let driver = Arc::new(Driver { services, stripes: Stripes::new(SlotTable::new) });
+        let stripes = Stripes::new(SlotTable::new);
+        let driver = Arc::new(Driver { services, stripes, in_transit: InTransit::default() });
         let own = driver.clone();
         let connected = async move {
             if let Some(successor) = successor {

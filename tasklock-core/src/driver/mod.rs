@@ -30,6 +30,7 @@ mod extension_queue;
 mod followup;
 pub(crate) mod handle;
 pub(crate) mod hold;
+pub(crate) mod in_transit;
 pub(crate) mod inspect;
 pub(crate) mod mailbox;
 mod notes;

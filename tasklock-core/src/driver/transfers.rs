@@ -12,17 +12,19 @@ use super::{
 };
 use crate::{
     backend::{Claim, Grant, Request, Validity},
+    ending::ReleaseOutcome,
     engine::{Answer, Input, StoredGrant},
-    error::{LockError, missing},
+    error::{BackendError, LockError, missing},
     mode::Mode,
     options::Options,
     part::Part,
+    report::reporter::Report,
     token::FencingToken,
 };
 
 impl Driver {
     /// Ends a hold, and returns its grant. The engine forgets the lease, so the caller must transfer it, release it or let it expire.
-    /// After an error, nothing has changed.
+    /// The caller must also [report the outcome](Driver::report_transfer). After an error, nothing has changed.
     pub(crate) fn disown(self: &Arc<Self>, hold: &Hold) -> Result<Claim, LockError> {
         let now = self.now();
         let mut followup = Followup::default();
@@ -38,6 +40,7 @@ impl Driver {
         slot.tasks.end(hold.task);
         slot.tasks.overdue_ended(lease);
         stripe.step(&self.services, hold.place, now, Input::Disown(hold.task), &mut followup);
+        followup.omit_release(hold.token);
         let has_watchers = hold.finish(HoldStatus::Released);
         drop(stripe);
         self.finish(&mut followup);
@@ -45,6 +48,23 @@ impl Driver {
             hold.signal();
         }
         Ok(Claim { token, ttl: ttl(longest), in_doubt, ..Claim::for_release(hold.key.clone(), lease) })
+    }
+
+    /// Reports the end of a disowned hold. Only its transfer shows whether the store still had the lease.
+    pub(crate) fn report_transfer(&self, hold: &Hold, outcome: &Result<(), LockError>) {
+        // A loss was the last event of its lease.
+        if matches!(hold.status(), HoldStatus::Lost(_)) {
+            return;
+        }
+        let token = hold.token;
+        let held = self.now().since(hold.acquired);
+        let report = match outcome.clone() {
+            Ok(()) => Report::Released { token, held, outcome: ReleaseOutcome::Released },
+            Err(LockError::Lost { reason, .. }) => Report::Lost { token, held, reason, cause: hold.cause(reason) },
+            Err(LockError::Backend(error)) => Report::ReleaseFailed { held, error },
+            Err(error) => Report::ReleaseFailed { held, error: BackendError::unknown(error.to_string()) },
+        };
+        self.report(&hold.key, report);
     }
 
     /// Gives the engine the lease that a transfer has granted to this request. Returns `None` if the locker is shut down or the lease is

@@ -436,6 +436,10 @@ impl<B: AsyncLock> Transfer for Faulty<B> {
         };
         Box::pin(self.send(fault, call))
     }
+
+    fn inspect_confirmed<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<LockState>>> {
+        Box::pin(async move { self.inner.extensions().transfer.ok_or_else(gone)?.inspect_confirmed(key).await })
+    }
 }
 
 /// Only changes can fail.

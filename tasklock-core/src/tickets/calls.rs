@@ -14,7 +14,7 @@ use crate::{
     connect::Priority,
     driver::{driver::Driver, questions::Asking},
     error::{BackendError, LockError, missing},
-    holder::{LockState, Owner},
+    holder::{Holder, LockState, Owner},
     key::name::Key,
     lease_id::LeaseId,
     options::Ttl,
@@ -72,12 +72,9 @@ impl Calls {
         Request::new(key.clone(), LeaseId::fresh(), ttl, Intent::Try, owner, self.driver.now())
     }
 
-    pub(super) async fn inspect(&mut self, key: &Key) -> Result<LockState, LockError> {
-        let inspect = |store: Arc<dyn DynLock>| {
-            let key = key.clone();
-            async move { store.inspect(&key).await }
-        };
-        self.repeat(Access::Read, inspect).await
+    /// Returns the holder that has this ticket, or `None` if the ticket has ended.
+    pub(super) async fn find(&mut self, key: &Key, ticket: &Ticket) -> Result<Option<Arc<Holder>>, LockError> {
+        self.repeat(Access::Read, |store| find(store, key.clone(), ticket.clone())).await
     }
 
     pub(super) async fn transfer(&mut self, from: &Claim, to: &Request) -> Result<TransferReply, LockError> {
@@ -151,4 +148,15 @@ impl Calls {
     fn failure(&self, error: LockError) -> LockError {
         if self.in_doubt { error.in_doubt("the call may have taken effect") } else { error }
     }
+}
+
+/// A write follows if the ticket is found. Its absence is final, so that answer must not come from a deposed master.
+async fn find(store: Arc<dyn DynLock>, key: Key, ticket: Ticket) -> StepResult<Option<Arc<Holder>>> {
+    let with_ticket = |state: LockState| state.holder.filter(|holder| ticket.state_in(&holder.owner).is_some());
+    if let Some(holder) = with_ticket(store.inspect(&key).await?) {
+        return Ok(Some(holder));
+    }
+    // A locker that has started offline learns only now whether its store has tickets.
+    let Some(transfer) = store.extensions().transfer else { return Ok(None) };
+    Ok(transfer.inspect_confirmed(&key).await?.and_then(with_ticket))
 }

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::sleep;
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use super::{
     calls::{Calls, check_store},
@@ -20,12 +23,15 @@ use crate::{
     locker::locker::Locker,
     locks::target::{Parts, Target},
     options::{Options, Ttl, Wait},
+    time_limits::QUESTION,
 };
 
 /// The lock of a [`Ticket`], in any process. Made by [`Locker::ticket`].
 ///
 /// While a [`ResumedGuard`] has the lock, the ticket is *in use*, and all calls return [`LockError::Held`]. They wait only if you set
 /// [`wait`](ParkedLock::wait) here. A resumed lock has the options of the locker.
+///
+/// If this locker is parking the lock in the background, as after the drop of a guard, each call first waits for that.
 ///
 /// No call touches a lease that lacks this ticket.
 #[derive(Clone, Debug)]
@@ -72,7 +78,7 @@ impl ParkedLock {
     ///
     /// If this future is dropped, the ticket may be renewed or not.
     pub async fn renew(&self) -> Result<(), LockError> {
-        let mut operation = self.begin()?;
+        let mut operation = self.begin().await?;
         loop {
             let found = operation.find().await?.ok_or_else(|| operation.ended())?;
             let owner = operation.owner(State::Parked, &found);
@@ -94,7 +100,7 @@ impl ParkedLock {
     ///
     /// If this future is dropped, the lock stays parked, or is parked again in the background.
     pub async fn resume(&self) -> Result<ResumedGuard, LockError> {
-        let mut operation = self.begin()?;
+        let mut operation = self.begin().await?;
         loop {
             let found = operation.find().await?.ok_or_else(|| operation.ended())?;
             let owner = operation.owner(State::Resumed, &found);
@@ -103,10 +109,14 @@ impl ParkedLock {
             let in_background = InBackground::new(driver);
             driver.check_open()?;
             let taking_up = take_up(operation.locker.clone(), operation.ticket.clone(), found, options);
+            let in_transit = driver.in_transit.mark(operation.key);
+            let (caller, outcome) = oneshot::channel();
             // If the caller drops this future, the task goes on, and its guard parks the lock.
-            let task = driver.runtime().spawn(async move { (taking_up.await, in_background) });
-            let (outcome, _) = task.await.map_err(|_| LockError::ShutDown)?;
-            if let Some(guard) = outcome? {
+            driver.runtime().spawn(async move {
+                drop(caller.send(taking_up.await));
+                drop((in_transit, in_background));
+            });
+            if let Some(guard) = outcome.await.map_err(|_| LockError::ShutDown)?? {
                 guard.spare_if_detached();
                 return Ok(guard);
             }
@@ -125,7 +135,7 @@ impl ParkedLock {
     ///
     /// If this future is dropped, the ticket may have ended or not.
     pub async fn release(&self) -> Result<ReleaseOutcome, LockError> {
-        let mut operation = self.begin()?;
+        let mut operation = self.begin().await?;
         while let Some(found) = operation.find().await? {
             if operation.calls.revoke(&found.grant).await? {
                 return Ok(ReleaseOutcome::Released);
@@ -135,12 +145,15 @@ impl ParkedLock {
         Ok(if operation.calls.in_doubt { ReleaseOutcome::Released } else { ReleaseOutcome::AlreadyLost })
     }
 
-    fn begin(&self) -> Result<Operation<'_>, LockError> {
+    async fn begin(&self) -> Result<Operation<'_>, LockError> {
         let Parts { locker, of: (key, ticket), options } = self.0.get()?;
         check_store(locker.driver(), ticket)?;
         options.check()?;
         let started = locker.driver().now();
-        Ok(Operation { locker, key, ticket, options, started, calls: Calls::new(locker.driver(), options.patience) })
+        let calls = Calls::new(locker.driver(), options.patience);
+        let mut operation = Operation { locker, key, ticket, options, started, calls };
+        operation.await_own_transfers().await;
+        Ok(operation)
     }
 
     pub(crate) fn locker(&self) -> Result<&Locker, LockError> {
@@ -165,6 +178,24 @@ struct Found {
 }
 
 impl Operation<'_> {
+    /// Until these transfers end, the store shows the ticket as in use, or does not show it yet.
+    async fn await_own_transfers(&mut self) {
+        let driver = self.locker.driver();
+        let key = self.key;
+        if !driver.in_transit.has(key) {
+            return;
+        }
+        let ended = async {
+            driver.in_transit.until_ended(key).await;
+            // A cancelled `resume` begins to park only now.
+            driver.in_transit.until_ended(key).await;
+        };
+        if timeout(self.options.patience.max(QUESTION), ended).await.is_err() {
+            // The store has failed for all of that time.
+            self.calls.patience = Duration::ZERO;
+        }
+    }
+
     /// Returns the parked lease, or `None` if the ticket has ended. While the ticket is in use, the options say how long to poll.
     async fn find(&mut self) -> Result<Option<Found>, LockError> {
         let driver = self.locker.driver();
@@ -172,11 +203,9 @@ impl Operation<'_> {
         let mut last_remaining = Duration::MAX;
         let mut polls = 0;
         loop {
-            let Some(holder) = self.calls.inspect(self.key).await?.holder else { return Ok(None) };
-            match self.ticket.state_in(&holder.owner) {
-                None => return Ok(None),
-                Some(State::Parked) => return self.found(holder).map(Some),
-                Some(State::Resumed) => {}
+            let Some(holder) = self.calls.find(self.key, self.ticket).await? else { return Ok(None) };
+            if holder.owner.is_parked() {
+                return self.found(holder).map(Some);
             }
             // As for an acquisition: a holder that seems dead is observed until it renews its lease, or the store has ended it.
             let remaining = holder.remaining.unwrap_or(Duration::MAX);

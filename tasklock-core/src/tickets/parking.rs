@@ -1,5 +1,7 @@
 //! [`Parking`]: a guard leaves its lock to a ticket.
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 
 use super::{
@@ -9,7 +11,7 @@ use super::{
 use crate::{
     backend::{Claim, Request, TransferReply},
     clock::Mono,
-    driver::shutdown::InBackground,
+    driver::{in_transit::TransferMark, shutdown::InBackground},
     error::{InvalidOption, LockError},
     holder::Owner,
     locker::{guard::Guard, lease::Lease},
@@ -24,7 +26,7 @@ impl Guard {
     ///
     /// After a success, no other holder gets the lock for the ttl of the ticket, counted from before this call. Waiters and operators see
     /// `message` as the name of the holder; an empty one keeps that name. The options `min_hold` and `max_hold` end with this guard,
-    /// and an [`Observer`](crate::Observer) sees a release.
+    /// and an [`Observer`](crate::Observer) sees a release, or the loss that this call discovers.
     ///
     /// # Errors
     ///
@@ -72,6 +74,7 @@ pub(super) struct Parking {
     to: Request,
     occasion: Occasion,
     calls: Calls,
+    _in_transit: TransferMark,
     _in_background: InBackground,
 }
 
@@ -83,7 +86,23 @@ impl Parking {
         let from = guard.disown()?;
         let calls = Calls::of_holder(guard.driver(), guard.lease().0.patience());
         let to = calls.successor(&from.key, owner, ticket.ttl());
-        Ok(Parking { guard, ticket: ticket.clone(), from, to, occasion, calls, _in_background: in_background })
+        let in_transit = guard.driver().in_transit.mark(&from.key);
+        Ok(Parking {
+            guard,
+            ticket: ticket.clone(),
+            from,
+            to,
+            occasion,
+            calls,
+            _in_transit: in_transit,
+            _in_background: in_background,
+        })
+    }
+
+    /// Lets the caller wait at least this long for a store that fails.
+    pub(super) fn with_patience(mut self, patience: Duration) -> Self {
+        self.calls.patience = self.calls.patience.max(patience);
+        self
     }
 
     /// Parks in a task of its own. The future returns the outcome, and may be dropped.
@@ -98,12 +117,17 @@ impl Parking {
 
     async fn run(mut self, caller: oneshot::Sender<Result<(), LockError>>) {
         let mut outcome = self.park().await;
-        let is_heard = caller.send(outcome.clone()).is_ok();
         let store_fails = matches!(&outcome, Err(LockError::Backend(error)) if error.is_retryable());
         let tries_again = store_fails && self.occasion == Occasion::Again;
+        // Observers come first, as after a release.
+        if !tries_again {
+            self.report(&outcome);
+        }
+        let is_heard = caller.send(outcome.clone()).is_ok();
         self.calls.patience = self.deadline().since(self.guard.driver().now());
         if tries_again {
             outcome = self.park().await;
+            self.report(&outcome);
         }
         if let (Err(error), true) = (&outcome, tries_again || !is_heard) {
             self.warn(error);
@@ -122,13 +146,14 @@ impl Parking {
             return Ok(());
         }
         // A call without a reply may have parked the lock, and another process may have used the ticket since.
-        if self.calls.in_doubt {
-            let state = self.calls.inspect(&self.from.key).await?;
-            if state.holder.is_some_and(|holder| self.ticket.state_in(&holder.owner).is_some()) {
-                return Ok(());
-            }
+        if self.calls.in_doubt && self.calls.find(&self.from.key, &self.ticket).await?.is_some() {
+            return Ok(());
         }
         Err(self.lost())
+    }
+
+    fn report(&self, outcome: &Result<(), LockError>) {
+        self.guard.driver().report_transfer(&self.guard.lease().0, outcome);
     }
 
     fn deadline(&self) -> Mono {

@@ -1,6 +1,6 @@
 //! [`ResumedGuard`]: the guard of a lock that a ticket has resumed.
 
-use std::{fmt, ops::Deref};
+use std::{fmt, ops::Deref, time::Duration};
 
 use super::{
     parking::{Occasion, Parking},
@@ -64,6 +64,10 @@ impl ResumedGuard {
     pub async fn release(mut self) -> Result<ReleaseOutcome, LockError> {
         let Some(guard) = self.guard.take() else { return Ok(ReleaseOutcome::AlreadyLost) };
         guard.release().await
+    }
+
+    pub(crate) async fn park_with_patience(mut self, patience: Duration) -> Result<(), LockError> {
+        self.begin_parking()?.with_patience(patience).start().await
     }
 
     pub(super) fn spare_if_detached(&self) {

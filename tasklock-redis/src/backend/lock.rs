@@ -44,6 +44,8 @@ const FIRST_LEASE: Duration = Duration::from_secs(10);
 pub struct RedisLock {
     pub(super) address: Shown,
     pub(super) capabilities: Capabilities,
+    /// Whether the setting `replicas` is on.
+    pub(super) awaits_replicas: bool,
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) inbox: Arc<Inbox>,
     pub(crate) releases: Arc<Releases>,

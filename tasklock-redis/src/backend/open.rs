@@ -175,6 +175,7 @@ impl RedisLock {
         let _ = nodes.set(Arc::downgrade(&opened));
         let notifies = !opened.is_deaf();
         Ok(RedisLock {
+            awaits_replicas,
             address,
             capabilities: CAPABILITIES.notifies(notifies).fair(notifies),
             nodes: opened,

@@ -2,7 +2,11 @@
 
 use tasklock_core::{
     FencingToken,
-    backend::{Applied, BoxFuture, Claim, Request, StepResult, Transfer, TransferReply},
+    backend::{
+        Applied, AsyncLock as _, BoxFuture, Claim, LeaseId, Request, Revoke as _, StepResult, Transfer, TransferReply,
+    },
+    inspect::LockState,
+    keys::Key,
 };
 
 use crate::{
@@ -46,6 +50,17 @@ impl Transfer for RedisLock {
                 LockAnswer::Yes { token } => TransferReply::Transferred(Some(FencingToken::new(token))),
                 _ => TransferReply::NotHeld,
             })
+        })
+    }
+
+    fn inspect_confirmed<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<LockState>>> {
+        Box::pin(async move {
+            if !self.awaits_replicas {
+                return Ok(None);
+            }
+            // No lease has this ID, so nothing ends. But the replicas must confirm each revocation.
+            self.revoke(key, Some(LeaseId::fresh())).await?;
+            self.inspect(key).await.map(Some)
         })
     }
 }

@@ -10,7 +10,7 @@ use tasklock::{
     locks::{ParkedLock, ReleaseOutcome},
     testing::{Fault, Op, until_quiet},
 };
-use tasklock_tests::{Script, faulty, faulty_with, is_lost, logged, other};
+use tasklock_tests::{Script, Seen, faulty, faulty_with, is_lost, logged, other};
 use tokio::{
     join,
     time::{Instant, sleep, timeout},
@@ -321,5 +321,67 @@ async fn a_waiter_sees_the_message_and_the_end_but_not_the_ticket() {
         assert_eq!(error.to_string(), format!(r#""doc:7" is held by freeze\n (parked), {end}"#));
         assert!(!format!("{error:?}").contains(&ticket.to_string()[..32]), "{error:?}");
         lock.break_lock(KEY).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_wait_for_the_parking_of_their_own_locker() {
+    let (lock, faults, store) = faulty_with(|builder| builder.patience(Duration::ZERO));
+    let (parked, _) = park(&lock).await;
+    faults.always(Op::Renew, Fault::DelayRequest(SECOND));
+    drop(parked.resume().await.unwrap());
+    parked.renew().await.unwrap();
+    drop(parked.resume().await.unwrap());
+    drop(parked.resume().await.unwrap());
+    assert_eq!(parked.release().await.unwrap(), ReleaseOutcome::Released);
+    assert!(store.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_waits_for_a_cancelled_park() {
+    let (lock, faults, _) = faulty();
+    let ticket = ticket();
+    let guard = lock.acquire(KEY).await.unwrap();
+    faults.next(Op::Renew, Fault::DelayRequest(2 * SECOND));
+    timeout(SECOND, guard.park(&ticket, "")).await.unwrap_err();
+    assert_eq!(lock.ticket(KEY, &ticket).release().await.unwrap(), ReleaseOutcome::Released);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_waits_for_a_cancelled_resume() {
+    let (lock, faults, _) = faulty();
+    let (parked, _) = park(&lock).await;
+    faults.next(Op::Renew, Fault::DelayReply(2 * SECOND));
+    faults.next(Op::Renew, Fault::DelayRequest(2 * SECOND));
+    timeout(SECOND, parked.resume()).await.unwrap_err();
+    assert_eq!(parked.release().await.unwrap(), ReleaseOutcome::Released);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_parking_does_not_prolong_the_patience() {
+    let (lock, faults, _) = faulty();
+    let (parked, _) = park(&lock).await;
+    let guard = parked.resume().await.unwrap();
+    [Op::Inspect, Op::Renew].into_iter().for_each(|op| faults.always(op, Fault::Refuse));
+    drop(guard);
+    let released = timeout(12 * SECOND, parked.release()).await.unwrap();
+    assert!(matches!(released, Err(LockError::Backend(_))), "{released:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_observer_sees_one_end_with_the_outcome_of_a_park() {
+    const ENDS: [&str; 3] = ["released doc:7 Released", "lost doc:7 Revoked", "NotReleased"];
+    let delay = |seconds| Fault::DelayRequest(Duration::from_secs(seconds));
+    for (fault, expected) in [(delay(1), [1, 0, 0]), (delay(3), [0, 1, 0]), (Fault::Fatal, [0, 0, 1])] {
+        let seen = Seen::default();
+        let (lock, faults, store) = faulty_with(|builder| builder.observer(seen.clone()));
+        let ticket = ticket();
+        let guard = lock.acquire(KEY).await.unwrap();
+        faults.next(Op::Renew, fault);
+        _ = join!(guard.park(&ticket, ""), async {
+            sleep(2 * SECOND).await;
+            other(&store).break_lock(KEY).await.unwrap();
+        });
+        assert_eq!(ENDS.map(|end| seen.count(end)), expected, "{:?}", seen.lines());
     }
 }

@@ -6,6 +6,7 @@ mod maintenance;
 mod outages;
 mod setup;
 mod sweep;
+mod tickets;
 
 use tasklock::{
     Locker,
