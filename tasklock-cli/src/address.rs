@@ -8,6 +8,7 @@ use tasklock::{
     __private::{
         MACHINE_FILE, Origin, address_in_environment,
         connect::{Address, PASSWORD_LIMIT, as_text, read_file, warn},
+        has_only_service_link, warning_of_directory,
     },
     LockError,
 };
@@ -50,12 +51,13 @@ pub(crate) fn find(cli: &Cli) -> Result<Found, Failure> {
 }
 
 fn without_flag() -> Result<(String, Source), Failure> {
-    let (text, origin) = address_in_environment()?;
-    if origin == Origin::Default
-        && let Some(text) = IN_FILE.clone().map_err(|problem| Failure::new(USAGE, problem))?
-    {
+    let in_environment = address_in_environment();
+    // Without the file, a service link stays an error, because local files would exclude no other pod.
+    let names_no_store = matches!(in_environment, Ok((_, Origin::Default))) || has_only_service_link();
+    if names_no_store && let Some(text) = IN_FILE.clone().map_err(|problem| Failure::new(USAGE, problem))? {
         return Ok((text, Source::File));
     }
+    let (text, origin) = in_environment?;
     Ok((text, Source::Environment(origin)))
 }
 
@@ -119,6 +121,15 @@ pub(crate) fn warn_of_unused_file(source: Source) {
         warn(format_args!(
             "{source} come before {MACHINE_FILE}, so this call may not exclude those under cron or sudo: unset them, or set TASKLOCK_URL"
         ));
+    }
+}
+
+/// The file is there to give a shell and cron one store, but their default directories can differ.
+pub(crate) fn warn_of_default_directory(address: &Address, source: Source) {
+    let Some(scheme) = address.scheme().filter(|scheme| matches!(scheme.name, "file" | "socket")) else { return };
+    if source == Source::File && matches!(address.url().path(), "" | "/") {
+        let advice = format!("write {}:///directory into {MACHINE_FILE}", scheme.name);
+        warning_of_directory(&advice).into_iter().for_each(warn);
     }
 }
 

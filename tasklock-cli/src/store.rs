@@ -14,7 +14,7 @@ use tasklock::{
 use tokio::time::timeout;
 
 use crate::{
-    address::{Found, Source, find, warn_of_unused_file, warning_of_files},
+    address::{Found, Source, find, warn_of_default_directory, warn_of_unused_file, warning_of_files},
     args::{Cli, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
     outage,
@@ -30,6 +30,7 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     let explain = |failure| if shows_source { source.name_in(failure) } else { source.name_file(failure) };
     check(&address).map_err(explain)?;
     warn_of_unused_file(source);
+    warn_of_default_directory(&address, source);
     let warning = warning_of_files(&cli.task);
     let connect = async || match source {
         Source::Flag | Source::File => connect_cli(&text).await,

@@ -82,6 +82,16 @@ pub fn address_in_environment() -> Result<(String, Origin), LockError> {
     store::address(&Variables::of(env::vars_os()))
 }
 
+/// Returns whether no variable names a host, and `REDIS_PORT` is the one that Kubernetes sets for a Service called `redis`.
+pub fn has_only_service_link() -> bool {
+    store::has_only_service_link(&Variables::of(env::vars_os()))
+}
+
+/// Returns a warning with this advice, if other processes of this user may have another default directory.
+pub fn warning_of_directory(advice: &str) -> Option<String> {
+    warnings::of_directory(&Variables::of(env::vars_os()), advice)
+}
+
 /// Returns the longest wait and the ttl that [`from_env`] uses, unless the address has them.
 pub fn times_in_environment() -> Result<(Option<Duration>, Option<Duration>), LockError> {
     Settings::read(&Variables::of(env::vars_os())).map(|settings| (settings.wait, settings.ttl))

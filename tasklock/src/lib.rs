@@ -188,7 +188,10 @@ pub mod __private {
 
     pub use crate::{
         connect::{connect_cli, is_built},
-        env::{MACHINE_FILE, Origin, address_in_environment, from_env_with_warning, times_in_environment},
+        env::{
+            MACHINE_FILE, Origin, address_in_environment, from_env_with_warning, has_only_service_link,
+            times_in_environment, warning_of_directory,
+        },
     };
 }
 

@@ -169,6 +169,31 @@ async fn local_files_are_not_selected_in_silence() {
     assert_eq!(machine.run(&variables, "once job --every 1d -- true").await, (0, String::new()));
 }
 
+#[tokio::test]
+async fn a_file_that_names_no_directory_keeps_the_warning_of_two_directories() {
+    let machine = Machine::new(Shell::of_files());
+    for (address, warnings) in [("file:", 1), ("file:?ttl=10s", 1), ("socket:", 1), (&machine.0.url, 0)] {
+        machine.save(address, 0o644);
+        let (_, said) = machine.run("", "run job true").await;
+        assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), warnings, "{address}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn the_port_variable_of_a_kubernetes_service_does_not_hide_the_file() {
+    let server = RedisServer::start();
+    let link = format!("REDIS_PORT=tcp://127.0.0.1:{}", server.port());
+    let machine = Machine::new(Shell::of_files());
+    assert_eq!(machine.run(&link, "run job true").await.0, 64, "local files are no substitute");
+    machine.save(server.url(), 0o644);
+    let (status, said) = machine.run(&link, "-v run job true").await;
+    assert!(status == 0 && said.contains("from /etc/tasklock/url") && !said.contains("warning"), "{said}");
+    for mistake in [format!("{link} REDIS_HOST=127.0.0.1"), format!("{link} TASKLOCK_URL="), "REDIS_PORT=x".to_owned()]
+    {
+        assert_eq!(machine.run(&mistake, "run job true").await.0, 64, "{mistake}");
+    }
+}
+
 /// The test starts itself on the machine.
 #[tokio::test]
 async fn a_service_ignores_the_file_and_warns() {

@@ -56,6 +56,12 @@ pub(super) fn has_port_only_in_host(variables: &Variables) -> bool {
     !variables.has(PORT) && port.is_some_and(|port| port != 6379)
 }
 
+pub(super) fn has_only_service_link(variables: &Variables) -> bool {
+    let is_link = variables.given(PORT).ok().flatten().is_some_and(|port| port.starts_with("tcp://"));
+    let names_store = variables.text(URL) != Ok(None) || variables.has(HOST);
+    is_link && !names_store
+}
+
 fn redis(variables: &Variables) -> Result<String, LockError> {
     let mut host = host(variables.given(HOST)?.as_deref().unwrap_or("localhost"))?;
     if let Some(text) = variables.given(PORT)? {

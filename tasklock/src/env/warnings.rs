@@ -92,10 +92,14 @@ fn of_default(variables: &Variables, of_caller: Option<&str>) -> Option<String> 
              {URL}=file:///directory to keep files"
         ));
     }
+    of_directory(variables, &format!("give all of them {URL}=file:///directory"))
+}
+
+pub(super) fn of_directory(variables: &Variables, advice: &str) -> Option<String> {
     let name = directory_variable(variables)?;
     Some(format!(
         "the directory of the locks depends on {name}, so cron, services and terminals may not exclude each \
-         other: give all of them {URL}=file:///directory"
+         other: {advice}"
     ))
 }
 
