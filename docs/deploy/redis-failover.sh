@@ -11,18 +11,25 @@ set -u
 own_sentinel=("$1" "$2")
 name=$3
 options=("${@:4}")
+sentinel_options=("${options[@]}")
 
 fail() { echo "$2" >&2; exit "$1"; }
 # Not the wall clock: if that were set back, the pause could end during a failover of the sentinels.
 now_ms() { read -r seconds _ </proc/uptime && echo $((10#${seconds/./} * 10)); }
-server() { timeout 2 redis-cli "${options[@]}" -e -h "$1" -p "$2" "${@:3}"; }
+server() { timeout 2 "$cli" "${options[@]}" -e -h "$1" -p "$2" "${@:3}"; }
 sentinel_at() (
-    unset REDISCLI_AUTH
+    unset REDISCLI_AUTH VALKEYCLI_AUTH
     [[ -z ${SENTINEL_AUTH-} ]] || export REDISCLI_AUTH=$SENTINEL_AUTH
-    server "$1" "$2" SENTINEL "${@:3}"
+    timeout 2 "$cli" "${sentinel_options[@]}" -e -h "$1" -p "$2" SENTINEL "${@:3}"
 )
 sentinel() { sentinel_at "${own_sentinel[@]}" "$@"; }
 field() { awk -v name="$1" 'NR % 2 && $0 == name { getline; print }'; }
+# Prints the host and the port of each of the REPLICAS, or of the other SENTINELS.
+addresses_of() {
+    local list
+    list=$(sentinel "$1" "$name")
+    paste -d ' ' <(field ip <<<"$list") <(field port <<<"$list")
+}
 setting() { sentinel MASTER "$name" | field "$1"; }
 find_master() { mapfile -t master < <(sentinel_at "$1" "$2" GET-MASTER-ADDR-BY-NAME "$name"); ((${#master[@]} == 2)); }
 offset_of() { server "$1" "$2" INFO replication | awk -F'[:\r]' '$1 == "master_repl_offset" { print $2 }'; }
@@ -31,14 +38,46 @@ replicas_at() {
     server "$1" "$2" INFO replication |
         awk -v least="$3" '/state=online/ { sub(/.*offset=/, ""); count += $0 + 0 >= least } END { print count + 0 }'
 }
+# Sentinels have their own users. With `requirepass`, they reject the login of the servers.
+drop_login_for_sentinels() {
+    sentinel_options=()
+    set -- "${options[@]}"
+    while (($#)); do
+        case $1 in --user | --pass | -a) shift ;; *) sentinel_options+=("$1") ;; esac
+        shift
+    done
+}
+# Sentinel promotes a replica in one transaction with CONFIG REWRITE. If the replica rejects that command, the failover never ends.
+check_replica() {
+    local user verdict
+    [[ $(server "$@" ROLE) == slave* ]] ||
+        fail 1 "the replica at $* does not answer ROLE as a replica: check that server, and that it has the same user as the master"
+    server "$@" CONFIG REWRITE >/dev/null ||
+        fail 1 "CONFIG REWRITE fails on the replica at $*: allow that command, and give the server a configuration file that it may write"
+    while read -r user; do
+        if ! verdict=$(server "$@" ACL DRYRUN "$user" CONFIG REWRITE 2>&1); then
+            echo "cannot check whether the sentinels may run CONFIG REWRITE at $*: $verdict"
+        elif [[ $verdict != *OK ]]; then
+            fail 1 "the sentinels' user $user may not run CONFIG REWRITE on the replica at $*: add +config|rewrite on all servers"
+        fi
+    done < <(server "$@" CLIENT LIST | awk '/ name=sentinel-/ && sub(/.* user=/, "") && !seen[$1]++ { print $1 }')
+}
 
-sentinel MYID >/dev/null || fail 1 "no sentinel answers at ${own_sentinel[*]}: check that address and SENTINEL_AUTH"
+cli=$(type -P redis-cli || type -P valkey-cli) || fail 1 "install redis-cli or valkey-cli"
+for program in awk paste sleep tail timeout; do
+    type -P "$program" >/dev/null || fail 1 "install $program"
+done
+if ! reply=$(sentinel MYID 2>&1); then
+    drop_login_for_sentinels
+    sentinel MYID &>/dev/null ||
+        fail 1 "cannot use the sentinel at ${own_sentinel[*]}, so check that address and SENTINEL_AUTH: ${reply:-no answer within 2 s}"
+fi
 find_master "${own_sentinel[@]}" || fail 1 "the sentinel names no master called $name"
 old=("${master[@]}")
 server "${old[@]}" CLIENT PAUSE 0 WRITE >/dev/null ||
     fail 1 "the master at ${old[*]} does not answer CLIENT PAUSE: check that server, REDISCLI_AUTH and the user's permissions"
-others=$(sentinel SENTINELS "$name")
-sentinels=$(echo "${own_sentinel[*]}"; paste -d ' ' <(field ip <<<"$others") <(field port <<<"$others"))
+sentinels=$(echo "${own_sentinel[*]}"; addresses_of SENTINELS)
+candidates=$(addresses_of REPLICAS)
 replicas=$(setting num-slaves)
 down_after_ms=$(setting down-after-milliseconds)
 [[ $(setting flags) == master ]] || fail 1 "the master is down, or a failover is in progress"
@@ -46,6 +85,7 @@ sentinel CKQUORUM "$name" >/dev/null || fail 1 "too few sentinels are running"
 # Sentinel may promote any replica that it knows, by offsets that are up to 30 s old. So all of them must have all data.
 ((replicas > 0 && $(replicas_at "${old[@]}" 0) == replicas)) ||
     fail 1 "not all $replicas replicas follow the master: start them, or remove retired ones with SENTINEL RESET"
+while read -r host port; do check_replica "$host" "$port"; done <<<"$candidates"
 
 # The pause outlasts a failover even if this script is killed. Sentinel then replaces the master as after a crash.
 pause() { server "${old[@]}" CLIENT PAUSE $((down_after_ms + 60000)) WRITE >/dev/null; }
@@ -80,9 +120,35 @@ find_successor() {
     done <<<"$sentinels"
     return 1
 }
-echo "waiting for the sentinels to replace ${old[*]}, which stays paused; if that lasts, read their logs"
+explain_wait() {
+    echo "no new master is found yet, and all writes stay paused"
+    while read -r host port; do
+        echo "  the sentinel at $host $port says: $(sentinel_at "$host" "$port" CKQUORUM "$name" 2>&1 || echo "(failed)")"
+    done <<<"$sentinels"
+    while read -r host port; do
+        reply=$(server "$host" "$port" ROLE 2>&1 | awk '!/^Warning/ { print; exit }')
+        echo "  the server at $host $port answers ROLE with: ${reply:-nothing}"
+        server "$host" "$port" INFO errorstats 2>/dev/null |
+            awk '/EXECABORT/ { print "    it has aborted a transaction, as it does if a command of Sentinel is renamed or denied" }'
+        server "$host" "$port" ACL LOG 3 2>/dev/null |
+            awk '$0 == "object" { getline denied } $0 == "username" { getline; print "    it has denied " denied " to the user " $0 }'
+    done <<<"$candidates"
+    echo "Read the sentinels' logs, and repair the cause: they retry within twice their failover-timeout. Or keep the old master:
+  1. Stop all sentinels, so that none promotes a replica later.
+  2. Check that ROLE says 'slave' on every replica. If not, start the sentinels again, and DO NOT go on.
+  3. End this script: kill -KILL $$
+  4. Send CLIENT UNPAUSE to ${old[*]}.
+  5. Start the sentinels."
+}
+echo "waiting for the sentinels to replace ${old[*]}, which stays paused"
+explain_after_ms=$((down_after_ms + 10000))
 until find_successor 2>/dev/null; do
     pause
+    if ! is_within "$explain_after_ms"; then
+        # In the background, so that slow servers or a blocked terminal cannot let the pause run out.
+        explain_wait >&2 &
+        explain_after_ms=$((explain_after_ms + 300000))
+    fi
     sleep 0.05
 done
 

@@ -1,5 +1,7 @@
 //! The planned failover of the manual, in the set-up that it recommends.
 
+mod obstacles;
+
 use tasklock_tests::{servers::program, text};
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/deploy/redis-failover.sh");
