@@ -170,6 +170,9 @@ pub(crate) struct Ticketed {
     // Not parsed here, because the parser would repeat a damaged ticket in its message.
     #[arg(long, value_name = "TICKET")]
     pub(crate) ticket: String,
+    /// Longest time to wait while another process uses the ticket, such as 5min. Default: do not wait
+    #[arg(long, value_name = "TIME", value_parser = parse_wait)]
+    pub(crate) wait: Option<tasklock::Wait>,
 }
 
 #[derive(Args, Debug)]

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// How long a command waits for a store that fails.
-const PATIENCE: Duration = Duration::from_secs(3600);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(3600);
 
 /// `tasklock run`.
 pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bool) -> Result<u8, Failure> {

@@ -172,6 +172,9 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
         ended = supervisor.supervise(Box::pin(use_locks(&cli, &lock, due, link))) => ended,
         never = announce, if awaited.is_some() => match never {},
     };
+    if link.stop.is_cancelled() {
+        tickets::release_printed(cli.verbose).await;
+    }
     store::leave(&lock).await;
     ended
 }

@@ -1,19 +1,30 @@
 //! Locks that outlive the command: `acquire`, `renew`, `release` and `run --ticket`.
 
+use std::{pin::pin, sync::OnceLock, time::Duration};
+
 use tasklock::{
-    __private::check_ticket,
+    __private::{check_ticket, park_with_patience},
     LockError, Locker, Ticket, Wait,
-    locks::{ParkedLock, ReleaseOutcome},
+    locks::{ParkedLock, ReleaseOutcome, ResumedGuard},
 };
+use tokio::time::timeout;
 
 use crate::{
     args::{self, Acquire, Ticketed},
     exit::{Failure, HELD, LOST, STORE},
-    guarded::{acquire, status},
+    guarded::{PATIENCE, acquire, status},
     nesting::check_parents,
     output,
     supervisor::{Limits, Link, Outcome},
 };
+
+/// A shorter outage at the end of a step prints nothing, because cron mails each line.
+const SHORT_OUTAGE: Duration = Duration::from_secs(10);
+/// How long a cancelled `acquire` tries to release its ticket.
+const LAST_RELEASE: Duration = Duration::from_secs(5);
+
+/// The lock of the ticket that this process has printed. It outlives the future of `acquire`, which a signal drops.
+static PRINTED: OnceLock<ParkedLock> = OnceLock::new();
 
 /// `tasklock acquire`. The ticket is printed first, so that no lock is ever parked under a ticket that nobody has.
 pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: bool) -> Result<u8, Failure> {
@@ -25,6 +36,7 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
     if output::write(&format!("{ticket}\n")).is_err() {
         return Err(Failure::new(1, format!("cannot print the ticket, so {key:?} is released")));
     }
+    _ = PRINTED.set(lock.ticket(key, &ticket));
     guard.park(&ticket, name.clone().unwrap_or_default()).await.inspect_err(|error| {
         if let LockError::Backend(_) = error {
             say!("{key:?} may be parked despite this failure: release the ticket on stdout, or see `tasklock who`");
@@ -36,16 +48,30 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
     Ok(0)
 }
 
+/// Undoes an `acquire` that a signal has interrupted. Its parking continues in the background, and could end after the caller's clean-up.
+pub(crate) async fn release_printed(verbose: bool) {
+    let Some(parked) = PRINTED.get() else { return };
+    if verbose {
+        say!("releases the ticket after a signal");
+    }
+    if !matches!(timeout(LAST_RELEASE, parked.release()).await, Ok(Ok(_))) {
+        say!("the lock may be parked despite the signal: release the ticket on stdout, or see `tasklock who`");
+    }
+}
+
 /// `tasklock renew`.
-pub(crate) async fn renew(lock: &Locker, Ticketed { key, ticket }: &Ticketed) -> Result<u8, Failure> {
-    parked(lock, key, ticket)?.renew().await.map_err(|error| failure(error, |text| Failure::new(HELD, text)))?;
+pub(crate) async fn renew(lock: &Locker, Ticketed { key, ticket, wait }: &Ticketed) -> Result<u8, Failure> {
+    let renewed = parked(lock, key, ticket, *wait).await?.renew().await;
+    renewed.map_err(|error| failure(error, |text| Failure::new(HELD, text)))?;
     Ok(0)
 }
 
 /// `tasklock release`. An ended ticket is no failure, so that a step that cleans up can always run.
-pub(crate) async fn release(lock: &Locker, Ticketed { key, ticket }: &Ticketed) -> Result<u8, Failure> {
-    let released = parked(lock, key, ticket)?.release().await;
-    if released.map_err(|error| failure(error, |text| Failure::new(HELD, text)))? == ReleaseOutcome::AlreadyLost {
+pub(crate) async fn release(lock: &Locker, Ticketed { key, ticket, wait }: &Ticketed) -> Result<u8, Failure> {
+    let advice = "that process may park the lock again, so repeat `release` with a --wait that outlasts it";
+    let in_use = |text| Failure::new(HELD, text).followed_by(advice);
+    let released = parked(lock, key, ticket, *wait).await?.release().await;
+    if released.map_err(|error| failure(error, in_use))? == ReleaseOutcome::AlreadyLost {
         say!("the ticket for {key:?} had already ended, or belongs to another key or store: nothing is released");
     }
     Ok(0)
@@ -59,15 +85,14 @@ pub(crate) async fn run(
     link: &Link,
     verbose: bool,
 ) -> Result<u8, Failure> {
-    let wait = run.wait.wait.filter(|_| !run.wait.r#try).unwrap_or(Wait::Try);
-    check_parents(lock, &run.key, wait).await?;
-    let parked = parked(lock, &run.key, ticket)?.ttl(Limits::of(&run.guarded).ttl).wait(wait);
+    let wait = run.wait.wait.filter(|_| !run.wait.r#try);
+    let parked = parked(lock, &run.key, ticket, wait).await?.ttl(Limits::of(&run.guarded).ttl);
     let guard = parked.resume().await.map_err(|error| failure(error, |text| run.wait.conflict(text)))?;
     if verbose {
         say!("has resumed {:?} with token {}", run.key, guard.fencing_token());
     }
     let ran = link.run(&run.guarded, guard.lease(), None).await;
-    let parked_again = guard.park().await;
+    let parked_again = park_again(guard, &run.key).await;
     let is_lost = matches!(ran, Ok(Outcome::Lost));
     let status = ran.map_or_else(Failure::report, |outcome| status(outcome, link));
     let key = &run.key;
@@ -85,9 +110,25 @@ pub(crate) async fn run(
     Ok(if status == 0 { failure.code } else { status })
 }
 
-/// A ticket that has passed through a file may end with a line break.
-fn parked(lock: &Locker, key: &str, ticket: &str) -> Result<ParkedLock, LockError> {
-    Ok(lock.ticket(key, &ticket.trim().parse()?).take_over(true))
+/// Tries for the rest of the lease, because the ticket ends with it. After a signal, the supervisor drops this future.
+async fn park_again(guard: ResumedGuard, key: &str) -> Result<(), LockError> {
+    let patience = guard.remaining().min(PATIENCE);
+    let mut parking = pin!(park_with_patience(guard, patience));
+    if let Ok(outcome) = timeout(SHORT_OUTAGE, &mut parking).await {
+        return outcome;
+    }
+    if let Some(left) = patience.checked_sub(SHORT_OUTAGE) {
+        say!("{key:?} is not parked yet, because the store fails; tasklock retries for up to {}s", left.as_secs() + 1);
+    }
+    parking.await
+}
+
+async fn parked(lock: &Locker, key: &str, ticket: &str, wait: Option<Wait>) -> Result<ParkedLock, Failure> {
+    let wait = wait.unwrap_or(Wait::Try);
+    check_parents(lock, key, wait).await?;
+    // A ticket that has passed through a file may end with a line break.
+    let ticket = ticket.trim().parse::<Ticket>().map_err(LockError::from)?;
+    Ok(lock.ticket(key, &ticket).take_over(true).wait(wait))
 }
 
 fn failure(error: LockError, in_use: impl FnOnce(String) -> Failure) -> Failure {

@@ -52,9 +52,9 @@ impl Exits {
 /// Ends the long help and the manual page of each command for tickets.
 pub(super) const TICKETS: &str = "\
 Example:
-  T=$(tasklock acquire deploy --ttl 1h --name 'release 42')
+  T=$(tasklock acquire deploy --ttl 1h --name 'release 42' -v --wait 30min)
   tasklock run deploy --ticket \"$T\" -- ./deploy.sh
-  tasklock release deploy --ticket \"$T\"
+  [ -z \"$T\" ] || tasklock release deploy --ticket \"$T\" --wait 5min
 
 Exit status:
     0  success

@@ -4,9 +4,14 @@ use std::process::Output;
 
 use rustix::process::Signal;
 use tasklock::redis::Value;
-use tasklock_tests::{Scene, processes::signal, servers::RedisServer, until_waiting};
+use tasklock_tests::{
+    Scene,
+    processes::signal,
+    servers::{Proxy, RedisServer},
+    soon, until_waiting,
+};
 
-use super::{Shell, ended, status, text};
+use super::{Shell, ended, status, text, until_said};
 
 /// Returns the arguments that name the parked lock.
 async fn park(shell: &Shell, flags: &str) -> String {
@@ -115,5 +120,81 @@ async fn mistakes_get_advice() {
     ] {
         let failed = scene.show(words).await;
         assert!(says(&failed, 64, advice) && !text(&failed.stderr).contains("SECRET"), "{words}: {failed:?}");
+    }
+}
+
+#[tokio::test]
+async fn only_the_flag_lets_release_and_renew_wait() {
+    let server = RedisServer::start();
+    let scene = Scene::on(&server);
+    let ticket = park(&scene, "--ttl 1h").await;
+    let nested = scene.run(&format!("run {ticket}"), &format!("{} release {ticket} --wait 1h", super::TASKLOCK)).await;
+    assert!(says(&nested, 64, "would never be free"), "{nested:?}");
+
+    let step = scene.start(&format!("run {ticket}"), "echo > started; exec sleep 1000");
+    scene.written("started").await;
+    let renewal = scene.command(&format!("renew {ticket} --wait 1h")).spawn().unwrap();
+    for words in [format!("release {ticket}"), format!("release {ticket} --wait 0.2")] {
+        let refused = ended(scene.command(&words).env("DEFAULT_TIMEOUT_SEC", "3600").spawn().unwrap()).await;
+        assert!(says(&refused, 75, "may park the lock again") && says(&refused, 75, "--wait"), "{refused:?}");
+    }
+    signal(step.id().unwrap(), Signal::TERM);
+    assert_eq!(status(&ended(renewal).await), 0);
+}
+
+/// The signal may also have ended the shell that has read the ticket.
+#[tokio::test]
+async fn an_acquire_that_is_cancelled_while_it_parks_leaves_no_lock() {
+    let server = RedisServer::start();
+    let (proxy, mut stopped) = Proxy::stopping_at(server.port(), b"ticket:parked:").await;
+    let scene = Scene::on(&server).at(format!("redis://127.0.0.1:{}?timeout=30s", proxy.port()));
+    let mut acquire = scene.command("acquire deploy --ttl never -v").spawn().unwrap();
+    let parking = soon("the command parks", stopped.recv()).await;
+    signal(acquire.id().unwrap(), Signal::TERM);
+    until_said(&mut acquire, "releases the ticket").await;
+    drop((stopped, parking));
+    assert_eq!(status(&ended(acquire).await), 143);
+    assert_eq!(status(&scene.show("who deploy").await), 1);
+}
+
+mod long {
+    use std::{fs, time::Duration};
+
+    use tokio::{process::Child, time::sleep};
+
+    use super::*;
+
+    /// Returns the step once it has tried in vain to park the lock.
+    async fn step_that_ends_in_an_outage(server: &RedisServer, shell: &Shell, ticket: &str) -> Child {
+        let script = "echo > started; until test -e go; do sleep 0.01; done";
+        let mut step = shell.start(&format!("run {ticket} --ttl 10min"), script);
+        shell.written("started").await;
+        server.stop();
+        fs::write(shell.folder.file("go"), "").unwrap();
+        until_said(&mut step, "is not parked yet").await;
+        step
+    }
+
+    #[tokio::test]
+    async fn a_step_tries_to_park_for_the_rest_of_its_lease() {
+        let server = RedisServer::durable();
+        let scene = Scene::on(&server);
+        let ticket = park(&scene, "--ttl never").await;
+        let step = step_that_ends_in_an_outage(&server, &scene, &ticket).await;
+        // Beyond the locker's patience and its shutdown.
+        sleep(Duration::from_secs(6)).await;
+        server.restart();
+        assert_eq!(status(&ended(step).await), 0);
+        assert_eq!(status(&scene.show(&format!("renew {ticket}")).await), 0);
+    }
+
+    #[tokio::test]
+    async fn a_signal_ends_the_attempts_to_park() {
+        let server = RedisServer::start();
+        let scene = Scene::on(&server);
+        let ticket = park(&scene, "--ttl never").await;
+        let step = step_that_ends_in_an_outage(&server, &scene, &ticket).await;
+        signal(step.id().unwrap(), Signal::TERM);
+        assert_eq!(status(&ended(step).await), 143);
     }
 }
