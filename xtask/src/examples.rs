@@ -5,7 +5,7 @@ use std::process::Command;
 use crate::{Failure, cargo::Artifact};
 
 /// Examples that serve until they are stopped: built like the others, not run.
-const ENDLESS: &[&str] = &["axum", "monitoring", "tutorial"];
+const ENDLESS: &[&str] = &["axum", "monitoring", "tickets", "tutorial"];
 
 /// Longer than any example takes, in seconds: reaching it means that the example hangs.
 const PATIENCE: &str = "120";

@@ -81,7 +81,7 @@ fn run_modules(module: &str, profile: &str, filters: &[String], variables: &[(&s
     // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
     let mut build = cargo::command("build");
     build.args(cargo::EVERYTHING).args(["--profile", profile, "--bin", "tasklock", "--bin", "worker"]);
-    build.args(["--example", "axum", "--example", "monitoring", "--example", "tutorial"]);
+    build.args(["--example", "axum", "--example", "monitoring", "--example", "tickets", "--example", "tutorial"]);
     let built = cargo::artifacts(build.args(test::WITH_STRESS.iter().flat_map(|program| ["--test", program])))?;
     let mut jobs = Vec::new();
     for program in built.iter().filter(|program| program.is_test) {

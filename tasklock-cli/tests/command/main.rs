@@ -18,6 +18,7 @@ mod loss;
 mod machine;
 mod other_users;
 mod outage;
+mod pipelines;
 mod revoke;
 #[cfg(feature = "postgres")]
 mod schema;

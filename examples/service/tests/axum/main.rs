@@ -14,6 +14,8 @@ mod postgres;
 #[cfg(feature = "redis-tests")]
 mod redis;
 mod service;
+#[cfg(feature = "redis-tests")]
+mod tickets;
 #[cfg(feature = "otel-tests")]
 mod traces;
 #[cfg(feature = "redis-tests")]

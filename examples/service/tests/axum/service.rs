@@ -32,10 +32,15 @@ impl Service {
     /// Any example that listens on `ADDR`, and prints its address first.
     pub(crate) fn of_example(name: &str, url: Option<&str>) -> Self {
         let mut command = Command::new(program(name));
-        command.env("ADDR", "127.0.0.1:0").env_remove("TASKLOCK_URL").stdout(Stdio::piped());
+        command.env_remove("TASKLOCK_URL");
         if let Some(url) = url {
             command.env("TASKLOCK_URL", url);
         }
+        Self::of_command(&mut command)
+    }
+
+    pub(crate) fn of_command(command: &mut Command) -> Self {
+        command.env("ADDR", "127.0.0.1:0").stdout(Stdio::piped());
         let mut process = command.spawn().expect("the example runs");
         let mut output = BufReader::new(process.stdout.take().expect("its output is piped"));
         let mut line = String::new();
