@@ -17,8 +17,11 @@ async fn main() -> Result<(), LockError> {
     for _ in 0..20 {
         often.tick().await;
         let job = lock.once("clean-up", PERIOD).max_hold(60 * PERIOD);
-        if let Once::Ran(files) = job.run(delete_old_files()).await? {
-            println!("process {} deleted {files} files", process::id());
+        match job.run(delete_old_files()).await {
+            Ok(Once::Ran(files)) => println!("process {} deleted {files} files", process::id()),
+            Ok(_) => {}
+            // With `?`, one outage would end all later runs.
+            Err(error) => eprintln!("no clean-up: {error}"),
         }
     }
     lock.shutdown().await;
