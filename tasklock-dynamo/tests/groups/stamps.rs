@@ -5,7 +5,7 @@ use std::{mem::take, slice, time::Duration};
 use serde_json::json;
 use tasklock_core::{
     Locker,
-    backend::{AcquireReply, Applied, AsyncLock as _, Clock, LeaseId, Mode, RenewReply, Validity},
+    backend::{AcquireReply, Applied, AsyncLock as _, Clock, LeaseId, Mode, RenewReply, Validity, ValueStore as _},
     locks::Once,
 };
 use tasklock_dynamo::DynamoLock;
@@ -226,6 +226,39 @@ async fn a_stamp_that_no_date_confirms_ends_no_lease() {
     table.network().dates = Dates::Forwarded;
     sleep(ALMOST_TTL).await;
     assert!(!is_free(&table).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_renewal_does_not_date_a_later_one_without_a_date() {
+    let table = Table::new();
+    let client = table.process(Clocks::RIGHT);
+    let claim = hold(&client, Mode::Exclusive, TTL).await;
+    table.network().next = Some(Fault::Repeat);
+    assert!(is_renewed(&client, &claim).await);
+    sleep(seconds(20)).await;
+    table.network().dates = Dates::Removed;
+    assert!(is_renewed(&client, &claim).await);
+    table.deliver(0);
+    table.network().dates = Dates::Forwarded;
+    sleep(ALMOST_TTL).await;
+    assert!(!is_free(&table).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_or_a_downgrade_after_a_thaw_lasts_one_ttl() {
+    for sets_value in [true, false] {
+        let table = Table::new();
+        let client = table.process(Clocks::RIGHT);
+        let mut claim = hold(&client, Mode::Exclusive, TTL).await;
+        table.freeze(seconds(20));
+        if sets_value {
+            assert_ne!(client.update(&claim, "value", TTL.into()).await.unwrap(), RenewReply::NotHeld);
+        } else {
+            claim.mode = Mode::Shared;
+            assert!(is_renewed(&client, &claim).await);
+        }
+        assert_lasts_one_ttl(&table).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
