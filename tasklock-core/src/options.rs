@@ -302,8 +302,8 @@ macro_rules! setters {
         /// Whether a call that would give up first observes a holder that seems dead, and then replaces it. This is off by
         /// default. The call can then take one ttl of that holder longer than its `wait`.
         ///
-        /// Only DynamoDB needs this option, because it does not end leases itself. Without the option, a process that tries once
-        /// and ends never replaces a dead holder.
+        /// Only a lease that does not show its expiry needs this option, such as that of a client before 0.1.3 on DynamoDB. The
+        /// manual's page "Limits and timings" lists them.
         pub fn take_over(self, take_over: bool) -> Self {
             self.set(|options| options.take_over = take_over)
         }
