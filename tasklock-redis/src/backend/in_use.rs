@@ -27,10 +27,16 @@ pub(crate) struct InUse {
 
 #[derive(Debug, Default)]
 struct LeaseTable {
-    /// When each entry expires. Core does not release a lease that is lost or is meant to expire.
-    ends: HashMap<LeaseId, Mono>,
+    leases: HashMap<LeaseId, Usage>,
     /// The number of entries after the last removal of expired ones, or the lowest number since.
     kept: usize,
+}
+
+#[derive(Debug)]
+struct Usage {
+    /// When the entry expires. Core does not release a lease that is lost or is meant to expire.
+    end: Mono,
+    is_lost: bool,
 }
 
 impl InUse {
@@ -42,45 +48,52 @@ impl InUse {
     pub(crate) fn add(&self, lease_id: LeaseId, ttl: Ttl) -> bool {
         let end = self.end_of(ttl);
         let mut table = self.table();
-        if table.ends.len() >= SMALL.max(table.kept * 2) {
+        if table.leases.len() >= SMALL.max(table.kept * 2) {
             let now = self.clock.now();
-            table.ends.retain(|_, end| *end > now);
-            table.kept = table.ends.len();
+            table.leases.retain(|_, usage| usage.end > now);
+            table.kept = table.leases.len();
         }
-        let count = table.ends.len();
-        table.ends.entry(lease_id).and_modify(|known| *known = end.max(*known)).or_insert(end);
-        table.ends.len() > count
+        let count = table.leases.len();
+        let end = table.leases.get(&lease_id).map_or(end, |usage| end.max(usage.end));
+        table.leases.insert(lease_id, Usage { end, is_lost: false });
+        table.leases.len() > count
     }
 
     /// Call this before a renewal. If the renewal fails, the holder still relies on the former ttl.
     pub(crate) fn may_last(&self, lease_id: LeaseId, ttl: Ttl) {
         let end = self.end_of(ttl);
-        self.table().ends.entry(lease_id).and_modify(|known| *known = end.max(*known));
+        self.table().leases.entry(lease_id).and_modify(|usage| usage.end = end.max(usage.end));
     }
 
     /// Notes the ttl that the server has confirmed.
     pub(crate) fn lasts(&self, lease_id: LeaseId, ttl: Ttl) {
         let end = self.end_of(ttl);
-        self.table().ends.entry(lease_id).and_modify(|known| *known = end);
+        self.table().leases.entry(lease_id).and_modify(|usage| usage.end = end);
     }
 
     /// Notes a loss. The entry stays for the margin, because a waiter that has lost a provisional grant continues with its ID.
     pub(crate) fn note_loss(&self, lease_id: LeaseId) {
-        self.lasts(lease_id, Ttl::For(Duration::ZERO));
+        let end = self.end_of(Ttl::For(Duration::ZERO));
+        self.table().leases.entry(lease_id).and_modify(|usage| *usage = Usage { end, is_lost: true });
     }
 
     pub(crate) fn remove(&self, lease_id: LeaseId) {
         let mut table = self.table();
-        table.ends.remove(&lease_id);
-        let count = table.ends.len();
+        table.leases.remove(&lease_id);
+        let count = table.leases.len();
         table.kept = table.kept.min(count);
-        if table.ends.capacity() > SMALL.max(count) * 8 {
-            table.ends.shrink_to(count * 2);
+        if table.leases.capacity() > SMALL.max(count) * 8 {
+            table.leases.shrink_to(count * 2);
         }
     }
 
     pub(crate) fn has(&self, lease_id: LeaseId) -> bool {
-        self.table().ends.contains_key(&lease_id)
+        self.table().leases.contains_key(&lease_id)
+    }
+
+    /// Whether core is going to release this lease ID, or is doing so now.
+    pub(crate) fn awaits_release(&self, lease_id: LeaseId) -> bool {
+        self.table().leases.get(&lease_id).is_some_and(|usage| !usage.is_lost)
     }
 
     fn end_of(&self, ttl: Ttl) -> Mono {

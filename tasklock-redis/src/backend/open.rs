@@ -115,8 +115,9 @@ impl RedisLock {
                 let nodes = nodes.get().and_then(Weak::upgrade);
                 match notice {
                     Notification::Message(message) => {
-                        // Core releases a lease that is in use. If a second release came first, the holder would see a loss.
-                        let unwanted = inbox.deliver(message).filter(|grant| !releases.in_use.has(grant.lease_id));
+                        // If a second release overtook that of core, the holder would see a loss.
+                        let is_stray = |grant: &Unwanted| !releases.in_use.awaits_release(grant.lease_id);
+                        let unwanted = inbox.deliver(message).filter(is_stray);
                         if let (Some(unwanted), Some(nodes)) = (unwanted, nodes) {
                             runtime.spawn(release_unwanted(nodes, client, unwanted));
                         }
