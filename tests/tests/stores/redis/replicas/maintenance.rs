@@ -51,6 +51,15 @@ mod long {
     #[allow(clippy::future_not_send)] // a test runs on one thread
     impl Scene {
         async fn start(replicas: u32) -> Self {
+            Self::with_ttl_of_commands(replicas, "30s").await
+        }
+
+        /// On a busy machine, the sentinels' own failover takes over 10 s. With the default ttl, the CLI then ends its child.
+        async fn for_slow_failover(replicas: u32) -> Self {
+            Self::with_ttl_of_commands(replicas, "2min").await
+        }
+
+        async fn with_ttl_of_commands(replicas: u32, ttl: &str) -> Self {
             let all = RedisSentinels::recommended().await;
             let lags = watch::Sender::new(false);
             let lagging = lags.subscribe();
@@ -70,7 +79,7 @@ mod long {
             drop(soon("both replicas confirm", locker(2).await.acquire("ready")).await.unwrap());
             let lockers = [locker(replicas).await, locker(replicas).await];
             let held = vec![lockers[0].acquire("old").await.unwrap()];
-            let shell = Shell::new(url(replicas));
+            let shell = Shell::new(format!("{}&ttl={ttl}", url(replicas)));
             let commands =
                 ["run long", "leader lead"].map(|words| shell.start(words, "echo >> started; exec sleep 1000"));
             shell.lines("started", 2).await;
@@ -180,7 +189,7 @@ mod long {
     #[tokio::test]
     async fn a_pause_beyond_the_patience_of_the_sentinels_ends_with_a_demoted_master() {
         for replicas in [1, 2] {
-            let mut scene = Scene::start(replicas).await;
+            let mut scene = Scene::for_slow_failover(replicas).await;
             scene.lag(replicas).await;
             let script = scene.start_script().await;
             scene.all.another_than(0).await;
@@ -192,7 +201,7 @@ mod long {
 
     #[tokio::test]
     async fn the_script_outlives_its_sentinel() {
-        let mut scene = Scene::start(1).await;
+        let mut scene = Scene::for_slow_failover(1).await;
         scene.lag(1).await;
         let script = scene.start_script().await;
         scene.all.sentinels()[0].kill();
