@@ -125,7 +125,7 @@ async fn a_half_open_connection_loses_no_notification() {
     let (server, key) = (shared().await, Key::new(name("frozen")).unwrap());
     let (proxy, admin) = (Proxy::to(server.port()).await, server.client().await);
     // Only notifications pass through the proxy.
-    let url = format!("{}&direct={}&application_name=frozen", server.url(), url_at(proxy.port()));
+    let url = format!("{}?direct={}?application_name=frozen", server.plain_url(), url_at(proxy.port()));
     let store = client(&url).await;
     assert!(matches!(soon("the first connection", store.event()).await, Event::Recheck));
     let held = locker(&server.url()).await.acquire(key.as_str()).await.unwrap();

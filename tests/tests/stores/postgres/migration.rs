@@ -165,7 +165,7 @@ async fn an_upgrade_under_traffic_loses_nothing() {
     let held = here.acquire("held").await.unwrap();
     let waiter = tokio::spawn(async move { there.acquire("held").await.unwrap().fencing_token() });
     eventually("a waiter", async || here.inspect("held").await.unwrap().waiters == Some(1)).await;
-    let mut writer = session(&server.url()).await;
+    let mut writer = session(&server.plain_url()).await;
     let prepared = writer.prepare("SELECT tasklock.check('held', $1)").await.unwrap();
     let token = held.fencing_token().get() as i64;
     writer.execute(&prepared, &[&token]).await.unwrap();
@@ -194,7 +194,7 @@ async fn an_upgrade_under_traffic_loses_nothing() {
         eventually("locks are granted", async || turns.load(SeqCst) >= goal).await;
     };
     traffic_flows().await;
-    let keeper = session(&as_role(&server, "keeper")).await;
+    let keeper = session(&server.plain_url().replace("service", "keeper")).await;
     keeper.batch_execute(&format!("BEGIN; {SCHEMA}")).await.unwrap();
     traffic_flows().await;
     keeper.batch_execute("COMMIT").await.unwrap();
@@ -280,7 +280,7 @@ async fn a_client_works_on_an_older_revision_and_warns_once() {
     // A role that was granted each function by name needs no further right.
     server.admin("REVOKE ALL ON FUNCTION tasklock.revision FROM service").await;
     drop((locker(&server.url()).await, locker(&format!("{}&migrate=true", server.url())).await));
-    session(&server.url()).await.batch_execute(SCHEMA).await.unwrap();
+    session(&server.plain_url()).await.batch_execute(SCHEMA).await.unwrap();
     assert_eq!(log.count("WARN"), 0, "{:?}", log.lines());
 }
 

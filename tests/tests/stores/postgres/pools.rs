@@ -26,7 +26,7 @@ fn deadpool_at(url: String) -> Deadpool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deadpool() {
-    let pool = deadpool_at(shared().await.url());
+    let pool = deadpool_at(shared().await.plain_url());
     conforms(|| Deadpool(pool.0.clone())).await;
 }
 
@@ -49,7 +49,7 @@ async fn sqlx() {
 async fn without_notifications_waiters_poll() {
     let server = shared().await;
     let pooler = Bouncer::start(server);
-    let pool = deadpool_at(server.url());
+    let pool = deadpool_at(server.plain_url());
     let store = PostgresConfig::from_url(&pooler.url()).unwrap().pool(pool).connect().await.unwrap();
     assert!(!store.capabilities().notifies);
 }
@@ -70,7 +70,7 @@ impl Pool for Deceptive {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_busy_pooler_is_no_other_database() {
     let pooler = Bouncer::start(shared().await);
-    let pool = Deceptive(deadpool_at(pooler.url()));
+    let pool = Deceptive(deadpool_at(pooler.plain_url()));
     let store = PostgresConfig::from_url(&pooler.url()).unwrap().pool(pool).connect().await.unwrap();
     assert!(!store.capabilities().notifies);
 }
