@@ -53,7 +53,7 @@ pub mod connect {
     pub use crate::{
         backend::offline::{Expected, Offline},
         connect::*,
-        locker::offline::start_offline,
+        locker::builder::start_offline,
     };
 }
 

@@ -2,14 +2,14 @@
 
 use std::{fmt, panic, sync::Arc, time::Duration};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use tokio::runtime::Handle;
 
 use super::{locker::Locker, offline::LateConnection};
 #[cfg(feature = "metrics")]
 use crate::key::name::Key;
 use crate::{
-    backend::{AsyncLock, Capabilities, capabilities::Demand, erased::DynLock},
+    backend::{AsyncLock, BoxFuture, Capabilities, capabilities::Demand, erased::DynLock, offline::Expected},
     driver::handle::{DriverHandle, Setup},
     error::{InvalidOption, LockError},
     holder::Owner,
@@ -68,6 +68,25 @@ impl Locker {
     }
 }
 
+/// Calls `connect` once. After an outage, returns a builder whose locker keeps calling it.
+///
+/// # Errors
+///
+/// A permanent error of the first attempt.
+pub async fn start_offline(
+    expected: Expected,
+    connect: Box<dyn Fn() -> BoxFuture<'static, Result<LockerBuilder, LockError>> + Send + Sync>,
+) -> Result<LockerBuilder, LockError> {
+    let outage = match connect().await {
+        Err(error) if error.is_retryable() => error,
+        outcome => return outcome,
+    };
+    let again = Box::new(move || connect().map_ok(LockerBuilder::into_backend).boxed());
+    let connection = LateConnection::after(&outage, expected, again);
+    let builder = Locker::builder(connection.offline.clone());
+    Ok(LockerBuilder { late_connection: Some(connection), ..builder })
+}
+
 impl LockerBuilder {
     pub(crate) fn new(backend: Arc<dyn DynLock>) -> Self {
         LockerBuilder {
@@ -81,10 +100,6 @@ impl LockerBuilder {
             shutdown_timeout: Duration::from_secs(10),
             reporting: Reporting::default(),
         }
-    }
-
-    pub(super) fn connecting_later(self, connection: LateConnection) -> Self {
-        LockerBuilder { late_connection: Some(connection), ..self }
     }
 
     pub(crate) fn into_backend(self) -> Arc<dyn DynLock> {

@@ -13,7 +13,7 @@ pub(crate) mod lease;
 pub(crate) mod list;
 #[allow(clippy::module_inception)]
 pub(crate) mod locker;
-pub(crate) mod offline;
+mod offline;
 pub(crate) mod owners;
 pub(crate) mod running;
 pub(crate) mod scope;

@@ -6,7 +6,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::builder::LockerBuilder;
 use crate::{
     backend::{
         BoxFuture, Capabilities,
@@ -19,29 +18,20 @@ use crate::{
 };
 
 /// Makes one attempt to connect.
-pub type Connect = Box<dyn Fn() -> BoxFuture<'static, Result<LockerBuilder, LockError>> + Send + Sync>;
-
-/// Tries once. After an outage, returns a builder whose locker keeps trying.
-///
-/// # Errors
-///
-/// A permanent error of the first attempt.
-pub async fn start_offline(expected: Expected, connect: Connect) -> Result<LockerBuilder, LockError> {
-    let outage = match connect().await {
-        Err(error) if error.is_retryable() => error,
-        outcome => return outcome,
-    };
-    warn(format_args!("starting offline, so locks fail until the store answers: {}", Escaped(&outage)));
-    let offline = Offline::new(expected, &outage);
-    Ok(LockerBuilder::new(Arc::new(offline.clone())).connecting_later(LateConnection { offline, connect }))
-}
+type Connect = Box<dyn Fn() -> BoxFuture<'static, Result<Arc<dyn DynLock>, LockError>> + Send + Sync>;
 
 pub(super) struct LateConnection {
-    offline: Offline,
+    pub(super) offline: Offline,
     connect: Connect,
 }
 
 impl LateConnection {
+    /// Logs the outage that has ended the first attempt.
+    pub(super) fn after(outage: &LockError, expected: Expected, connect: Connect) -> Self {
+        warn(format_args!("starting offline, so locks fail until the store answers: {}", Escaped(outage)));
+        LateConnection { offline: Offline::new(expected, outage), connect }
+    }
+
     /// Returns the first backend that passes `check`.
     pub(super) async fn establish(
         self,
@@ -70,7 +60,7 @@ impl LateConnection {
         &self,
         check: impl Fn(&Capabilities) -> Result<(), LockError>,
     ) -> Result<Arc<dyn DynLock>, LockError> {
-        let backend = (self.connect)().await?.into_backend();
+        let backend = (self.connect)().await?;
         if let Err(unfit) = check(backend.capabilities()) {
             backend.close().await;
             return Err(unfit);
