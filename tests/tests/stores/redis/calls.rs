@@ -57,7 +57,8 @@ fn an_uncontended_lock_makes_few_allocations() {
         lock.synchronized("job", async {}).await.unwrap();
         let region = stats_alloc::Region::new(MEMORY);
         for _ in 0..LOCKS {
-            lock.synchronized("job", async {}).await.unwrap();
+            // As the macro calls it. `synchronized` also boxes its body.
+            lock.synchronized_with("job", |_| async {}).await.unwrap();
         }
         // The division drops the few allocations of timers and heartbeats.
         (region.change().allocations + region.change().reallocations) / LOCKS
