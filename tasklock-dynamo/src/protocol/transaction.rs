@@ -9,7 +9,7 @@ use aws_sdk_dynamodb::{
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tasklock_aws::with_fresh_signature;
-use tasklock_core::backend::{AcquireAllReply, Busy, Grant, Mode, Mono, Request};
+use tasklock_core::backend::{AcquireAllReply, Busy, Grant, LeaseId, Mode, Mono, Request};
 
 use super::{
     Locks, MAX_CONCURRENT, MAX_TRANSACTION,
@@ -60,9 +60,11 @@ impl Locks {
     }
 
     async fn transact_once(&self, writes: Vec<TransactWriteItem>) -> Result<Outcome, DynamoError> {
-        // The SDK adds a new idempotency token to each call. With the token of an earlier call, DynamoDB would repeat
+        // Each call has a new idempotency token. With the token of an earlier call, DynamoDB would repeat
         // the old reply, even if the locks were released since. The lease IDs show whether an earlier call was granted.
         let call = self.connection.client.transact_write_items().set_transact_items(Some(writes));
+        // The SDK would take the token from a generator that the copies of a process share.
+        let call = call.client_request_token(LeaseId::fresh().to_string());
         let date = DateReader::start();
         let error = match call.customize().interceptor(date.clone()).send().await {
             Ok(_) => return Ok(Outcome::Committed(date.finish(&mut self.connection.clock()))),
