@@ -130,7 +130,7 @@
 //! | withdraw an unanswered attempt | 1 to 3 writes | 0.63 to 1.88 |
 //! | acquire *n* locks together, up to 100 | *n* writes at double price, *n* reads | 1.38 *n* |
 //! | park a lock; renew, resume or release a ticket | 1 or 2 consistent reads, 1 write | 0.75 to 0.88 |
-//! | change a value | 1 consistent read, 1 write | 0.75 |
+//! | change a value | 1 write, and 1 consistent read unless this client has just seen the value | 0.75 |
 //! | `connect` | 1 read, 1 rejected write | 0.69 |
 //! | `guard.set_value` | 2 writes at double price | 2.50 |
 //! | list the held locks | 1 read per 4 KB of the table, and per held lock | 0.13 per read |

@@ -3,6 +3,7 @@
 mod attempt;
 mod notes;
 mod observations;
+mod recent_values;
 mod renewal;
 mod transaction;
 mod transfer;
@@ -27,7 +28,10 @@ use crate::{
     layout::{Change, StoredLock},
 };
 
-use self::observations::{Observation, Observations};
+use self::{
+    observations::{Observation, Observations},
+    recent_values::RecentValues,
+};
 
 /// The largest number of locks in one transaction of DynamoDB.
 pub(crate) const MAX_TRANSACTION: usize = 100;
@@ -42,11 +46,17 @@ pub(crate) struct Locks {
     pub(crate) connection: Connection,
     clock: OnceLock<Clock>,
     observations: Observations,
+    recent_values: RecentValues,
 }
 
 impl Locks {
     pub(crate) fn new(connection: Connection) -> Self {
-        Locks { connection, clock: OnceLock::new(), observations: Observations::default() }
+        Locks {
+            connection,
+            clock: OnceLock::new(),
+            observations: Observations::default(),
+            recent_values: RecentValues::default(),
+        }
     }
 
     /// Returns the number of locks whose holders this client observes.

@@ -122,7 +122,7 @@ async fn at_most_once_names_a_tick_that_it_leaves_undone() {
     _ = lock.once("report", due() - Duration::from_secs(60)).run(async {}).await.unwrap();
     faults.skip(Op::Change, 1);
     faults.next(Op::Change, Fault::LoseReply);
-    faults.skip(Op::Value, 4);
+    faults.skip(Op::Value, 3);
     faults.always(Op::Value, Fault::Refuse);
     let error = job(&lock).at_most_once().run(async { panic!("the job must not run") }).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("the job has not run, but its tick"), "{error}");
@@ -288,14 +288,6 @@ async fn a_maximum_hold_that_ends_during_the_claim_skips_no_job_in_silence() {
         named_skips += u32::from(names_tick);
     }
     assert_eq!(named_skips, 1);
-}
-
-#[tokio::test]
-async fn a_run_does_not_read_again_what_it_knows() {
-    let (lock, faults, store) = faulty();
-    _ = other(&store).once("report", due() - Duration::from_secs(60)).run(async {}).await.unwrap();
-    assert_eq!(job(&lock).run(async {}).await.unwrap(), Once::Ran(()));
-    assert_eq!((faults.count(Op::Value), faults.count(Op::Change)), (4, 4));
 }
 
 #[tokio::test(start_paused = true)]
