@@ -1,10 +1,11 @@
 //! The number of requests to the table. DynamoDB bills each request.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use tasklock::{
-    LockError, Locker, Renew, RetryPolicy, Ttl,
+    LockError, Locker, Renew, RetryPolicy, Ttl, When,
     backend::{AsyncLock, Claim, Intent},
+    locks::Once,
     testing::until_quiet,
 };
 use tasklock_tests::{
@@ -139,4 +140,33 @@ async fn tasks_of_one_process_cost_two_requests_a_grant() {
     }
     soon("the next step", tasks.join_all()).await;
     assert_eq!(emulator.proxy().seen().len(), 2 * TASKS * TIMES);
+}
+
+#[tokio::test]
+async fn a_job_is_six_writes_and_four_reads() {
+    let emulator = Emulator::start().await;
+    for hour in [1, 2] {
+        let lock = Locker::builder(emulator.store()).ttl(Duration::from_secs(600)).build().unwrap();
+        emulator.proxy().reset_counts();
+        let ran = lock.once("report", UNIX_EPOCH + Duration::from_secs(3600 * hour)).run(async {}).await;
+        assert_eq!(ran.unwrap(), Once::Ran(()));
+        until_quiet(&lock).await;
+    }
+    let seen = emulator.proxy().seen();
+    assert_eq!((seen.len(), emulator.proxy().count(Kind::Read)), (10, 4), "{seen:?}");
+}
+
+#[tokio::test]
+async fn a_remembered_value_saves_a_read_and_decides_nothing() {
+    let emulator = Emulator::start().await;
+    let [here, there] = [(); 2].map(|()| Locker::new(emulator.store()).unwrap().value("job"));
+    let replace = async |old: &str| here.set_if(When::Equal(old.into()), "own", Ttl::Never).await.unwrap();
+    assert!(here.set_if(When::Absent, "own", Ttl::Never).await.unwrap());
+    emulator.proxy().reset_counts();
+    assert!(replace("own").await);
+    assert_eq!(emulator.proxy().seen(), [Kind::Value]);
+    for (stored, expected) in [("own", "own"), ("other", "other"), ("other", "own")] {
+        there.set(stored, Ttl::Never).await.unwrap();
+        assert_eq!(replace(expected).await, stored == expected);
+    }
 }

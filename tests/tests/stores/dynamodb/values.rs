@@ -171,25 +171,3 @@ async fn values_take_few_requests() {
     guard.set_value("y", MINUTE).await.unwrap();
     assert_eq!(emulator.proxy().seen(), [Kind::Read, Kind::Value, Kind::Read, Kind::Value, Kind::Acquire, Kind::Many]);
 }
-
-#[tokio::test]
-async fn a_value_that_this_client_has_seen_decides_nothing() {
-    let emulator = Emulator::start().await;
-    let [here, there] = [(); 2].map(|()| Locker::new(emulator.store()).unwrap().value("job"));
-    for (expected, is_set) in [("old", false), ("new", true)] {
-        here.set("old", Ttl::Never).await.unwrap();
-        there.set("new", Ttl::Never).await.unwrap();
-        assert_eq!(here.set_if(When::Equal(expected.into()), "next", MINUTE).await.unwrap(), is_set);
-    }
-}
-
-#[tokio::test]
-async fn a_job_takes_ten_requests() {
-    let emulator = Emulator::start().await;
-    for tick in [MINUTE, MINUTE * 2] {
-        emulator.proxy().reset_counts();
-        let job = Locker::new(emulator.store()).unwrap().once("report", std::time::UNIX_EPOCH + tick);
-        assert_eq!(job.run(async {}).await.unwrap(), Once::Ran(()));
-    }
-    assert_eq!((emulator.proxy().count(Kind::Read), emulator.proxy().seen().len()), (4, 10));
-}
