@@ -1,6 +1,6 @@
 //! [`Lease`]: the state of a lock, as its holder sees it.
 
-use std::{fmt, future::pending, sync::Arc, time::Duration};
+use std::{fmt, future::poll_fn, sync::Arc, task::Poll, time::Duration};
 
 use tokio_util::sync::CancellationToken;
 
@@ -74,15 +74,23 @@ impl Lease {
     /// [`ended`](Lease::ended).
     ///
     /// After a pause of the process, or if an operator has broken the lock, the next holder may have the lock before this future
-    /// completes.
+    /// completes. But it is ready at each poll after the deadline, so a `biased` `select!` that polls it first resumes no work then.
     ///
     /// # Cancel safety
     ///
     /// This future can be dropped at any time.
     pub async fn lost(&self) -> LossReason {
-        match self.ended().await {
-            Some(reason) => reason,
-            None => pending().await,
+        // A paused process may poll its work before the renewer has run, so each poll also reads the clock.
+        let expired = poll_fn(|_| match self.check() {
+            Err(LockError::Lost { reason, .. }) if self.0.status() == HoldStatus::Held && !self.0.within_its_time() => {
+                Poll::Ready(reason)
+            }
+            _ => Poll::Pending,
+        });
+        tokio::select! {
+            biased;
+            Some(reason) = self.ended() => reason,
+            reason = expired => reason,
         }
     }
 

@@ -401,3 +401,14 @@ async fn a_shorter_extension_logs_no_late_renewal() {
     guard.extend(Duration::from_secs(1)).await.unwrap();
     assert_eq!(log.count("renewal late"), 0, "{:?}", log.lines());
 }
+
+#[tokio::test(start_paused = true)]
+async fn after_a_pause_lost_is_ready_before_the_work_continues() {
+    let (lock, ..) = faulty();
+    let guard = lock.acquire("job").await.unwrap();
+    let mut lost = std::pin::pin!(guard.lost());
+    assert!(!tasklock_tests::poll_once(lost.as_mut()));
+    // The first poll moves the clock, and the renewer gets no turn.
+    tasklock_tests::poll_once(std::pin::pin!(tokio::time::advance(TTL * 2)));
+    assert!(tasklock_tests::poll_once(lost));
+}
