@@ -335,7 +335,10 @@ fn all(input: ParseStream<'_>, at: Span) -> syn::Result<Vec<LitStr>> {
     content.parse::<TokenStream>()?;
     let keys: Vec<_> = keys.map_err(|error| syn::Error::new(error.span(), example))?.into_iter().collect();
     if keys.len() < 2 {
-        return Err(syn::Error::new(start, format!("{example}: one alone needs no `all`")));
+        return Err(syn::Error::new(
+            start,
+            format!("{example}: one alone needs no `all`, and a list needs `Locker::all`"),
+        ));
     }
     Ok(keys)
 }

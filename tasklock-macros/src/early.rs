@@ -15,7 +15,7 @@ use crate::key::Access;
 use crate::locked::{Expansion, Terms};
 use crate::moved::{self, may_move, mentions};
 use crate::names::{Names, hidden};
-use crate::warning::Warning;
+use crate::warning::warn;
 
 const UNLOCKED_RETURN: &str = "this `return` comes before a variable that `#[synchronized]` needs, so its future runs without a \
     lock: declare the variable first, or accept this with the option `early_return = unlocked`";
@@ -110,7 +110,7 @@ impl Statements<'_> {
                     }
                 }
             } else {
-                let warning = Warning { at: value.span(), message: UNLOCKED_RETURN.to_owned() };
+                let warning = warn(value.span(), UNLOCKED_RETURN);
                 quote!(#warning #value)
             };
             *value = Expr::Verbatim(quote!({ #locked }));

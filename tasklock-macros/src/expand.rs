@@ -22,7 +22,6 @@ use crate::key::Key;
 use crate::locked::{Answer, Expansion};
 use crate::names::Names;
 use crate::suspicious::Attribute;
-use crate::warning::Warning;
 use crate::{moved, vague};
 
 /// Returns the function with its lock, or the original function with all errors.
@@ -137,7 +136,7 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
 }
 
 /// Generates the function with its new body.
-fn with_lock(expansion: &Expansion, function: Function, warnings: &[Warning]) -> TokenStream {
+fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) -> TokenStream {
     let Function { attrs, vis, mut sig, inner_attrs, kind, .. } = function;
     if expansion.answer.silent && !expansion.args.on_error.is_given() {
         let krate = &expansion.krate;
@@ -153,7 +152,7 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &[Warning]) ->
         Kind::Future(function) => expansion.future_at_the_end(*function),
         Kind::AnyFuture(function) => expansion.any_future(&function),
     };
-    let content = quote!(#(#inner_attrs)* #(#warnings)* #body);
+    let content = quote!(#(#inner_attrs)* #warnings #body);
     let head = quote!(#vis #sig);
     if has_own_statements {
         let head = begun_by_the_macro(head);

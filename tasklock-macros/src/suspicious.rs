@@ -3,7 +3,7 @@
 //! People build with `-D warnings`, so a rule stays silent in doubt. Each message has the line to write, and a silent spelling that
 //! keeps the key. Mostly, that spelling is a raw string.
 
-use proc_macro2::Span;
+use proc_macro2::{Span, TokenStream};
 use quote::ToTokens;
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
@@ -14,7 +14,7 @@ use crate::ctxt::Ctxt;
 use crate::key::Key;
 use crate::names::Names;
 use crate::roles::{self, words};
-use crate::warning::Warning;
+use crate::warning::{warn, warn_if_key};
 
 /// A quoted path names a field if it ends in one of these words. `"db.migrate"` is rather meant as a text.
 const FIELDS: [&str; 8] = ["id", "uuid", "key", "name", "account", "team", "tenant", "user"];
@@ -22,6 +22,9 @@ const FIELDS: [&str; 8] = ["id", "uuid", "key", "name", "account", "team", "tena
 const RANGES: [&str; 9] = ["currency", "date", "day", "format", "lang", "language", "month", "time", "version"];
 /// With these words, two plain names are two things. `"source_format", "target_format"` may be one.
 const TRANSFERS: [&str; 4] = ["account", "accounts", "payer", "wallet"];
+
+const ALIKE: &str =
+    "The word before the `:` names the kind of value, and all functions that lock such a value need that same key";
 
 /// The parsed arguments of the macro.
 pub(crate) struct Attribute<'a> {
@@ -32,14 +35,14 @@ pub(crate) struct Attribute<'a> {
 }
 
 impl Attribute<'_> {
-    pub(crate) fn warnings(&self) -> Vec<Warning> {
+    pub(crate) fn warnings(&self) -> TokenStream {
         let found =
             [self.one_owner(), self.quoted_key(), self.braces_in_scope(), self.one_key_for_two(), self.role_in_key()];
         found.into_iter().flatten().collect()
     }
 
     /// `reentrant = true`, `reentrant = "request"`, or `"account:{id}", reentrant = id`.
-    fn one_owner(&self) -> Option<Warning> {
+    fn one_owner(&self) -> Option<TokenStream> {
         let owner = self.args.reentrant.get()?;
         let example = || "request_id".to_owned();
         let (right, silent) = match without_conversions(owner) {
@@ -60,15 +63,16 @@ impl Attribute<'_> {
             "all calls for one key have this owner, so they do not exclude each other within a process. {NESTING}, as in \
              `reentrant = {right}`. To keep one owner for all calls, write `reentrant = {silent}`"
         );
-        Some(Warning { at: owner.span(), message })
+        Some(warn(owner.span(), &message))
     }
 
     /// `key = "team"`
-    fn quoted_key(&self) -> Option<Warning> {
+    fn quoted_key(&self) -> Option<TokenStream> {
         let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = without_conversions(self.args.key.get()?) else {
             return None;
         };
-        let silent = match self.quoted_parameter(text)? {
+        let quoted = self.quoted_parameter(text)?;
+        let silent = match quoted {
             Key::Param(_) => raw(text),
             // A bare literal with braces is an error.
             Key::Template(_) => format!("String::from({})", raw(text)),
@@ -78,11 +82,19 @@ impl Attribute<'_> {
              `#[synchronized({:?})]`, without `key =`. To keep one lock for all calls, write `key = {silent}`",
             text.value()
         );
-        Some(Warning { at: text.span(), message })
+        // `key = "config"` is sound if that parameter could not be a key anyway.
+        let is_plain =
+            |name: &str| self.names.conditions.is_empty() && self.names.declared.iter().any(|(plain, _)| plain == name);
+        Some(match quoted {
+            Key::Param(value) if is_plain(&value.text) => {
+                warn_if_key(text.span(), &message, &value.reference(), &self.args.krate())
+            }
+            _ => warn(text.span(), &message),
+        })
     }
 
     /// `scope = "{tenant}"`
-    fn braces_in_scope(&self) -> Option<Warning> {
+    fn braces_in_scope(&self) -> Option<TokenStream> {
         let scope = self.scope()?;
         self.quoted_parameter(scope).filter(|quoted| matches!(quoted, Key::Template(_)))?;
         let in_scope = |key: String| format!("{}/{key}", scope.value());
@@ -96,11 +108,11 @@ impl Attribute<'_> {
              keep the braces, write `scope = {}`",
             raw(scope)
         );
-        Some(Warning { at: scope.span(), message })
+        Some(warn(scope.span(), &message))
     }
 
     /// `"account:{from}", "account:{to}"`
-    fn one_key_for_two(&self) -> Option<Warning> {
+    fn one_key_for_two(&self) -> Option<TokenStream> {
         let Args { shared, permits, reentrant, blocking, .. } = self.args;
         // A limit for each route is a sound use of one key.
         if shared.is_given() || permits.is_given() {
@@ -116,15 +128,15 @@ impl Attribute<'_> {
             format!("Write `{}`", all([first, second]))
         };
         let message = format!(
-            "these values form one key, so two calls that share only one of them run at the same time. {right}. To keep one \
-             lock for each pair, write `{:?}`",
+            "these values form one key, so two calls that share only one of them run at the same time. {right}. {ALIKE}. To keep \
+             one lock for each pair, write `{:?}`",
             joined(self.keys)
         );
-        Some(Warning { at, message })
+        Some(warn(at, &message))
     }
 
     /// `all("from_account", "to_account")`
-    fn role_in_key(&self) -> Option<Warning> {
+    fn role_in_key(&self) -> Option<TokenStream> {
         // The guide teaches `"from={from}"` as the way to keep a key on purpose.
         let is_spelt_out = |key: &Key| matches!(key, Key::Template(_)) && key.text().ends_with('=');
         let has_roles = |[one, other]: [&Key; 2]| roles::are_pair(&one.text(), &other.text()) && !is_spelt_out(one);
@@ -136,11 +148,11 @@ impl Attribute<'_> {
         let silent: Vec<_> = self.args.all.get()?.iter().map(raw).collect();
         let message = format!(
             "the role is part of these keys, so one value has two locks, and calls that swap the roles run at the same time. \
-             Write `{}`, and spell that key alike in other functions. To keep a lock for each role, write `all({})`",
+             Write `{}`. {ALIKE}. To keep a lock for each role, write `all({})`",
             all(self.all.iter().map(corrected)),
             silent.join(", ")
         );
-        Some(Warning { at, message })
+        Some(warn(at, &message))
     }
 
     fn are_two_things(&self, [one, other]: [&Key; 2]) -> bool {

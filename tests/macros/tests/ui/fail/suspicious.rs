@@ -32,4 +32,10 @@ fn unused(team: u32) -> impl Future<Output = ()> {
     async move {}
 }
 
+/// Sound, because this parameter cannot be a key.
+#[synchronized(key = "config")]
+async fn save(config: Vec<u8>) {
+    drop(config);
+}
+
 fn main() {}
