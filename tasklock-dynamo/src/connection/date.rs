@@ -15,7 +15,7 @@ use tasklock_core::{
     backend::{Clock, Mono},
 };
 
-use super::StoreClock;
+use super::store_clock::StoreClock;
 use crate::layout::{Item, note::ReplyTime};
 
 /// An item, as one reply has shown it.

@@ -9,7 +9,6 @@ use tasklock_core::{
     inspect::{Holder, Owner},
 };
 
-use super::stamp::Stamp;
 use crate::error::DynamoError;
 
 /// The format that this version writes. It reads no other.
@@ -67,6 +66,15 @@ pub(crate) struct StoredLease {
     /// The last write of the holder, by its clock, in seconds since 1970. No grant depends on it alone.
     pub(super) written_at: u64,
     pub(crate) stamp: Option<Stamp>,
+}
+
+/// The time of a grant or renewal, in seconds since 1970. The module `stamp` has its rules.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Stamp {
+    /// `st`: by DynamoDB's clock, rounded up.
+    pub(super) by_store: u64,
+    /// `wt`: by the holder's wall clock, rounded down.
+    pub(super) by_holder: u64,
 }
 
 /// Identifies one write of a holder. Every acquisition and every renewal changes it, and no value repeats.

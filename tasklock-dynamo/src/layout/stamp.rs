@@ -13,20 +13,12 @@ use std::time::Duration;
 use aws_sdk_dynamodb::types::AttributeValue;
 use tasklock_core::backend::{Mono, Validity, wall_micros};
 
+pub(crate) use super::item::Stamp;
 use super::{
     draft::Draft,
     item::{Item, YEAR_9999, number, read_number},
     note::{RESOLUTION, ReplyTime, ceil_seconds},
 };
-
-/// The time of a grant or renewal, in seconds since 1970.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Stamp {
-    /// `st`: by DynamoDB's clock, rounded up.
-    by_store: u64,
-    /// `wt`: by the holder's wall clock, rounded down.
-    by_holder: u64,
-}
 
 /// What the reply to a write shows about its stamp.
 #[derive(Debug, Clone, Copy, PartialEq)]
