@@ -8,6 +8,7 @@
 mod busy;
 #[allow(clippy::future_not_send)]
 mod load;
+mod short;
 
 use std::{path::Path, process::Command};
 
@@ -41,7 +42,7 @@ requests: the requests to the table for each cycle. DynamoDB bills each request,
 tasklock: one write to acquire and one to release, with a fencing token. dynamodb-lease: also two writes, but it has no fencing
 token, and its leases expire by wall clocks. dynamodb_lock: reads first, and has neither fencing tokens nor renewals. Its row is
 missing unless `cargo xtask bench` has built its program.
-The first table has medians over interleaved rounds, and the second one a single run. Compare within one run only.";
+The first table has medians over interleaved rounds, and the others a single run. Compare within one run only.";
 
 /// The other crates have a table of their own, because their partition key has another name.
 const PEERS: &str = "peers";
@@ -82,7 +83,11 @@ pub(crate) fn run(
     ];
     let title = "DynamoDB: lock + unlock, one task, nobody waiting".to_owned();
     let table = Table { id: "dynamodb_uncontended".to_owned(), title, columns, rows: rows.collect() };
-    Ok(Part::new(vec![table, busy::run(runtime, &emulator, plan.dynamodb_span, dlock, wants)?], NOTES))
+    let mut tables = vec![table, busy::run(runtime, &emulator, plan.dynamodb_span, dlock, &wants)?];
+    if wants(short::SUBJECT) {
+        tables.push(runtime.block_on(short::run(&emulator))?);
+    }
+    Ok(Part::new(tables, NOTES))
 }
 
 /// All subjects that run in this process.

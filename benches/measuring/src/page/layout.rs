@@ -317,18 +317,31 @@ const RABBITMQ: &[Layout] = &[
     },
 ];
 
-const DYNAMODB: &[Layout] = &[Layout {
-    name: "dynamodb",
-    corner: "library",
-    rows: &[("`dynamodb-lease`", "dynamodb-lease"), ("`dlock`", "dlock"), TASKLOCK],
-    columns: &[
-        ("median wait, ms", "dynamodb_busy", "{wait_p50_ms}"),
-        ("p99 wait, ms", "dynamodb_busy", "{wait_p99_ms}"),
-        ("requests per op", "dynamodb_busy", "{requests}"),
-        ("write units per op", "dynamodb_busy", "{write_units}"),
-        ("crowd: acquisitions per client, fewest:most", "dynamodb_busy", "{least_over_most}"),
-    ],
-}];
+const DYNAMODB: &[Layout] = &[
+    Layout {
+        name: "dynamodb",
+        corner: "library",
+        rows: &[("`dynamodb-lease`", "dynamodb-lease"), ("`dlock`", "dlock"), TASKLOCK],
+        columns: &[
+            ("median wait, ms", "dynamodb_busy", "{wait_p50_ms}"),
+            ("p99 wait, ms", "dynamodb_busy", "{wait_p99_ms}"),
+            ("requests per op", "dynamodb_busy", "{requests}"),
+            ("write units per op", "dynamodb_busy", "{write_units}"),
+            ("crowd: acquisitions per client, fewest:most", "dynamodb_busy", "{least_over_most}"),
+        ],
+    },
+    Layout {
+        name: "dynamodb-short",
+        corner: "library",
+        rows: &[("tasklock", "tasklock, short processes")],
+        columns: &[
+            ("requests of a job's first `once`", "dynamodb_short", "{first_once}"),
+            ("of a later one", "dynamodb_short", "{later_once}"),
+            ("dead holder: first successful try, s after the ttl", "dynamodb_short", "{after_ttl_s}"),
+            ("requests of that try", "dynamodb_short", "{try_requests}"),
+        ],
+    },
+];
 
 const RECORDS: &[Layout] = &[Layout {
     name: "records",
