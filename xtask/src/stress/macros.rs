@@ -81,7 +81,7 @@ fn compare(present: &Crate, releases: &[Release], functions: &[String], lints: &
 fn check_coverage() -> Result<(), Failure> {
     let covered = Crate::create("covered", &workspace(), &[COVERED.to_owned()])?;
     covered.select(&BTreeSet::from([0]), NO_LINTS)?;
-    cargo::run(covered.cargo("rustc")?.args(["--profile=check", "--", "-Cinstrument-coverage", "--emit=mir=lib.mir"]))?;
+    cargo::run(covered.cargo("rustc")?.args(["--", "-Cinstrument-coverage", "--emit=mir=lib.mir"]))?;
     let mir = fs::read_to_string(covered.0.join("lib.mir"))?;
     let source = fs::read_to_string(covered.0.join("src/f0.rs"))?;
     let counted = (1..).zip(source.lines()).filter(|(_, line)| line.trim_start().starts_with("mail("));
