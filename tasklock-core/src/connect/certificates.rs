@@ -8,7 +8,7 @@ use std::{
 
 use rustls::{
     RootCertStore,
-    crypto::ring::sign::any_supported_type,
+    crypto::{CryptoProvider, ring::sign::any_supported_type},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
     sign::CertifiedKey,
 };
@@ -24,6 +24,15 @@ use super::{
 
 /// The start of the text of [`missing_authorities`].
 pub const NO_AUTHORITIES: &str = "this machine has no CAs";
+
+/// Returns the algorithms of `ring`, which every backend uses.
+///
+/// rustls 0.23.48 deprecates them, because they have no post-quantum key exchange. But if we turned on `aws-lc-rs`, rustls would
+/// panic in programs that use `ring` and install no default provider.
+#[allow(deprecated, reason = "`expect` would warn with an older rustls")]
+pub fn crypto_provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
 
 /// The content of the files.
 #[derive(Clone)]

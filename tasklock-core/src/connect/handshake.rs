@@ -2,10 +2,10 @@
 
 use std::{error::Error, io, sync::Arc};
 
-use rustls::{AlertDescription, CertificateError, ClientConfig, crypto::ring, sign::SingleCertAndKey};
+use rustls::{AlertDescription, CertificateError, ClientConfig, sign::SingleCertAndKey};
 
 use super::{
-    certificates::{Certificates, missing_authorities},
+    certificates::{Certificates, crypto_provider, missing_authorities},
     tls::Tls,
     verifier::Verifier,
 };
@@ -17,7 +17,7 @@ impl Tls {
         let read = Certificates::read(self.authorities.as_deref(), self.certificate.as_deref(), self.key.as_deref());
         let files = [self.authorities.clone(), self.certificate.clone(), self.key.clone()];
         let Certificates { authorities, client } = self.last.or_last(files, read, "certificates are")?;
-        let provider = Arc::new(ring::default_provider());
+        let provider = Arc::new(crypto_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Verifier { verify: self.verify, authorities, system_roots: self.system_roots, algorithms };
         let mut versions = rustls::DEFAULT_VERSIONS.to_vec();

@@ -197,7 +197,7 @@ fn is_current(certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(der: &[u8]) {
     let server = CertificateDer::from(der.to_vec());
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms = super::certificates::crypto_provider().signature_verification_algorithms;
     let verifier =
         Verifier { verify: Verify::Name, authorities: [server.clone()].into(), system_roots: false, algorithms };
     for name in ["db.example", "127.0.0.1", "::1"].into_iter().flat_map(ServerName::try_from) {

@@ -10,7 +10,7 @@ use std::{
 use http::Uri;
 use kube::{Client, Config, config::Kubeconfig};
 use tasklock_core::{
-    __private::connect::{PASSWORD_LIMIT, read_text},
+    __private::connect::{PASSWORD_LIMIT, crypto_provider, read_text},
     backend::StepResult,
 };
 
@@ -78,7 +78,7 @@ impl Source {
 pub(super) fn client(mut config: Config) -> StepResult<Client> {
     files::embed_identity(&mut config.auth_info)?;
     // `kube` uses the default of the process, and panics if the program has two providers and has chosen none.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = crypto_provider().install_default();
     Client::try_from(config).map_err(|error| error::client(&error))
 }
 

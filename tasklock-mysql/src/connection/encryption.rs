@@ -3,13 +3,11 @@
 use std::sync::Mutex;
 
 use mysql_async::{ClientIdentity, SslOpts};
-use rustls::{
-    RootCertStore,
-    crypto::{CryptoProvider, ring},
-};
+use rustls::{RootCertStore, crypto::CryptoProvider};
 use tasklock_core::__private::{
     connect::{
-        Tls, authorities_as_pem, certificates_as_pem, key_as_pem, missing_authorities, system_authorities, warn,
+        Tls, authorities_as_pem, certificates_as_pem, crypto_provider, key_as_pem, missing_authorities,
+        system_authorities, warn,
     },
     lock,
 };
@@ -35,7 +33,7 @@ impl Encryption {
         }
         // The driver takes the provider of the process. Without one, it panics in a program that has `ring` and `aws-lc-rs`.
         if ssl.mode != SslMode::Disabled && CryptoProvider::get_default().is_none() {
-            let _ = ring::default_provider().install_default();
+            let _ = crypto_provider().install_default();
         }
         Encryption { ssl, last_valid: Mutex::default() }
     }

@@ -187,7 +187,7 @@ impl Kubernetes {
     ///
     /// If the request is invalid.
     pub async fn request(&self, method: &str, path: &str, body: String) -> Result<Value, Box<kube::Error>> {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = tasklock::__private::connect::crypto_provider().install_default();
         let text = self.kubeconfig(self.port, &json!({ "token": ADMIN })).to_string();
         let mut config = Config::try_from(Kubeconfig::from_yaml(&text).expect("a kubeconfig")).expect("a context");
         (config.proxy_url, config.default_retry) = (None, false);

@@ -136,7 +136,8 @@ impl Proxy {
 
         let chain = vec![CertificateDer::from_pem_file(folder.file("server.pem")).expect("a certificate")];
         let key = PrivateKeyDer::from_pem_file(folder.file("server.key")).expect("a key");
-        let config = rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config =
+            rustls::ServerConfig::builder_with_provider(Arc::new(tasklock::__private::connect::crypto_provider()));
         let config = config.with_safe_default_protocol_versions().expect("versions").with_no_client_auth();
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config.with_single_cert(chain, key).expect("a pair")));
         Self::with(server, move |client, mut server| {

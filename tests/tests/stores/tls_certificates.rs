@@ -11,7 +11,7 @@ use rustls::{
     time_provider::TimeProvider,
     version::{TLS12, TLS13},
 };
-use tasklock::__private::connect::{Tls, Verify, tls_failure};
+use tasklock::__private::connect::{Tls, Verify, crypto_provider, tls_failure};
 use tasklock_tests::servers::{Folder, make_certificates, make_own_authority, make_signed, program};
 
 const UNKNOWN: &str = "no trusted authority";
@@ -105,7 +105,7 @@ impl<'a> Server<'a> {
         let identity =
             SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), ring::sign::any_supported_type(&key)?));
         let server =
-            ServerConfig::builder_with_provider(ring::default_provider().into()).with_protocol_versions(&[version])?;
+            ServerConfig::builder_with_provider(crypto_provider().into()).with_protocol_versions(&[version])?;
         let server = server.with_no_client_auth().with_cert_resolver(Arc::new(identity));
         let mut client = tls.client_config().unwrap();
         client.time_provider = Arc::new(Later(self.later));
