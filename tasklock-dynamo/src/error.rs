@@ -161,7 +161,7 @@ impl DynamoError {
                 Self::NotSent { action, message: with_causes(error), passing: false }
             }
             SdkError::DispatchFailure(_) if tls_failure(error).is_some() => {
-                let why = tls_failure(error).unwrap_or_default();
+                let why = tls_failure(error).map(|why| why.to_string()).unwrap_or_default();
                 let message =
                     format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE{at}");
                 Self::NotSent { action, message, passing: false }

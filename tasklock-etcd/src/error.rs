@@ -3,7 +3,7 @@
 use std::{fmt::Display, io};
 
 use tasklock_core::{
-    __private::connect::{NO_AUTHORITIES, Shown, tls_failure},
+    __private::connect::{Shown, TlsFailure, tls_failure},
     backend::BackendError,
 };
 
@@ -111,13 +111,8 @@ impl Failure {
         Self::new(Kind::Refused, member, text)
     }
 
-    fn of_tls(member: &Shown, cause: &str) -> Self {
-        let repair = match cause {
-            _ if cause.contains(NO_AUTHORITIES) => "name a private CA with `ca=`",
-            _ if cause.contains("this client") => "check `cert=` and `key=`",
-            _ if cause.contains("certificate") => "check the host and `ca=`, or turn the check off with `#insecure`",
-            _ => "check the port, or write `etcd://`",
-        };
+    fn of_tls(member: &Shown, cause: &TlsFailure) -> Self {
+        let repair = cause.advice("etcd");
         Self::new(Kind::Invalid, member, format!("TLS failed: {}: {repair}", member.quote(cause)))
     }
 

@@ -61,7 +61,7 @@ impl Failure {
     pub(crate) fn of_login(error: Error) -> Self {
         match error {
             Error::Io(IoError::Io(error)) => match tls_failure(&error) {
-                Some(why) => Self::of_tls(&why),
+                Some(why) => Self::of_tls(&why.to_string()),
                 None => Self::new(Kind::Unknown, error.to_string()),
             },
             Error::Io(IoError::Tls(error)) => Self::of_tls(&error.to_string()),

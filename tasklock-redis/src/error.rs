@@ -25,6 +25,9 @@ const PASSING: [&str; 10] = [
 const PASSING_WORDS: [&str; 3] = ["non local key", "the cluster is down", TOO_MANY_CLIENTS];
 const TOO_MANY_CLIENTS: &str = "max number of clients";
 
+/// The end of the message for `NOAUTH`. A sentinel needs other advice.
+pub(crate) const ADD_PASSWORD: &str = " (write `redis://:password@host`, or `redis://user:password@host`)";
+
 /// A reply that names another node.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) enum Redirect {
@@ -116,8 +119,7 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
     let says = address.quote(&answer);
     let backend = match error.code() {
         Some("NOAUTH") => BackendError::fatal(format!(
-            "redis at {address} refuses this user, password or right: {says} (write `redis://:password@host`, or \
-             `redis://user:password@host`)"
+            "redis at {address} refuses this user, password or right: {says}{ADD_PASSWORD}"
         )),
         _ if error.kind() == ErrorKind::AuthenticationFailed || error.code().is_some_and(is_login) => {
             let repair = rights::on_command(&answer).map_or_else(String::new, |repair| format!(": {repair}"));
@@ -139,15 +141,8 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
 /// Converts a failure of TLS that a retry does not repair. The result has no source, because that could show a hidden host.
 #[cfg(feature = "tls")]
 pub(crate) fn of_tls(address: &Shown, error: &io::Error) -> Option<BackendError> {
-    use tasklock_core::__private::connect::{NO_AUTHORITIES, tls_failure};
-
-    let cause = tls_failure(error)?;
-    let repair = match cause.as_str() {
-        cause if cause.contains(NO_AUTHORITIES) => "name a private CA with `ca=`",
-        cause if cause.contains("this client") => "check `cert=` and `key=`",
-        cause if cause.contains("certificate") => "check the host and `ca=`, or turn the check off with `#insecure`",
-        _ => "check the port, or write `redis://`",
-    };
+    let cause = tasklock_core::__private::connect::tls_failure(error)?;
+    let repair = cause.advice("redis");
     Some(BackendError::fatal(format!("redis at {address}: TLS failed: {}: {repair}", address.quote(cause))))
 }
 

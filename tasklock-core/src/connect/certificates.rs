@@ -22,9 +22,6 @@ use super::{
     files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file},
 };
 
-/// The start of the text of [`missing_authorities`].
-pub const NO_AUTHORITIES: &str = "this machine has no CAs";
-
 /// Returns the algorithms of `ring`, which every backend uses.
 ///
 /// rustls 0.23.48 deprecates them, because they have no post-quantum key exchange. But if we turned on `aws-lc-rs`, rustls would
@@ -101,7 +98,7 @@ pub fn missing_authorities() -> Option<String> {
     }
     let variable = ["SSL_CERT_FILE", "SSL_CERT_DIR"].into_iter().find(|name| env::var_os(name).is_some());
     let correction = variable.map(|name| format!("correct {name}, or "));
-    Some(format!("{NO_AUTHORITIES} ({}install the package `ca-certificates`)", correction.unwrap_or_default()))
+    Some(format!("this machine has no CAs ({}install the package `ca-certificates`)", correction.unwrap_or_default()))
 }
 
 /// Returns the CAs of `SSL_CERT_FILE` in PEM format, if a driver would skip some of them because of a BOM or UTF-16.

@@ -1,6 +1,6 @@
 //! Prepares a TLS handshake, and explains its failure.
 
-use std::{error::Error, io, sync::Arc};
+use std::{error::Error, fmt, io, sync::Arc};
 
 use rustls::{AlertDescription, CertificateError, ClientConfig, sign::SingleCertAndKey};
 
@@ -32,9 +32,43 @@ impl Tls {
     }
 }
 
+/// A failure of TLS that a retry does not repair.
+#[derive(Debug)]
+pub struct TlsFailure {
+    cause: Cause,
+    text: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Cause {
+    NoAuthorities,
+    ServerCertificate,
+    ClientCertificate,
+    Protocol,
+}
+
+impl TlsFailure {
+    /// Returns the way out for an address with `ca=`, `cert=`, `key=` and `#insecure`. `plain_scheme` is its scheme without TLS.
+    #[must_use]
+    pub fn advice(&self, plain_scheme: &str) -> String {
+        match self.cause {
+            Cause::NoAuthorities => "name a private CA with `ca=`".to_owned(),
+            Cause::ServerCertificate => "check the host and `ca=`, or turn the check off with `#insecure`".to_owned(),
+            Cause::ClientCertificate => "check `cert=` and `key=`".to_owned(),
+            Cause::Protocol => format!("check the port, or write `{plain_scheme}://`"),
+        }
+    }
+}
+
+impl fmt::Display for TlsFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
 /// Returns the cause, if this error or one of its sources is a failure of TLS that a retry does not repair. The backend adds the
 /// names of its parameters.
-pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
+pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<TlsFailure> {
     use AlertDescription as Alert;
 
     let Some(failure) = error.downcast_ref::<rustls::Error>() else {
@@ -45,28 +79,56 @@ pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<String> {
             None => tls_failure(error.source()?),
         };
     };
-    Some(match failure {
+    let (cause, text) = match failure {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            let missing = missing_authorities().map(|missing| format!(", and {missing}"));
-            format!("no trusted authority has signed the certificate of the server{}", missing.unwrap_or_default())
+            let untrusted = "no trusted authority has signed the certificate of the server";
+            match missing_authorities() {
+                Some(missing) => (Cause::NoAuthorities, format!("{untrusted}, and {missing}")),
+                None => (Cause::ServerCertificate, untrusted.to_owned()),
+            }
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForName) => {
-            "the certificate of the server is for another name".to_owned()
+            (Cause::ServerCertificate, "the certificate of the server is for another name".to_owned())
         }
-        rustls::Error::InvalidCertificate(why) => format!("the certificate of the server is refused: {why}"),
+        rustls::Error::InvalidCertificate(why) => {
+            (Cause::ServerCertificate, format!("the certificate of the server is refused: {why}"))
+        }
         rustls::Error::AlertReceived(Alert::CertificateRequired) => {
-            "the server demands a certificate of this client".to_owned()
+            (Cause::ClientCertificate, "the server demands a certificate of this client".to_owned())
         }
         rustls::Error::AlertReceived(
             Alert::InternalError | Alert::CloseNotify | Alert::UserCanceled | Alert::BadRecordMac,
         ) => {
             return None;
         }
-        rustls::Error::AlertReceived(alert) => {
-            format!("the server refuses this client's certificate or settings of TLS ({alert:?})")
+        rustls::Error::AlertReceived(alert) => (
+            Cause::ClientCertificate,
+            format!("the server refuses this client's certificate or settings of TLS ({alert:?})"),
+        ),
+        rustls::Error::InvalidMessage(_) => (Cause::Protocol, "the server does not answer with TLS".to_owned()),
+        rustls::Error::PeerIncompatible(why) => {
+            (Cause::Protocol, format!("the server has no TLS 1.2 or 1.3 that fits ({why:?})"))
         }
-        rustls::Error::InvalidMessage(_) => "the server does not answer with TLS".to_owned(),
-        rustls::Error::PeerIncompatible(why) => format!("the server has no TLS 1.2 or 1.3 that fits ({why:?})"),
         _ => return None,
-    })
+    };
+    Some(TlsFailure { cause, text })
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{Error, InvalidMessage, OtherError};
+
+    use super::*;
+
+    #[test]
+    fn the_advice_follows_the_type_of_the_error_and_not_its_text() {
+        let misleading = OtherError(Arc::new(io::Error::other("not for this client")));
+        for (error, advice) in [
+            (Error::InvalidCertificate(CertificateError::Other(misleading)), "check the host and `ca=`"),
+            (Error::AlertReceived(AlertDescription::CertificateRequired), "check `cert=` and `key=`"),
+            (Error::InvalidMessage(InvalidMessage::InvalidContentType), "`redis://`"),
+        ] {
+            assert!(tls_failure(&error).unwrap().advice("redis").contains(advice), "{error}");
+        }
+    }
 }

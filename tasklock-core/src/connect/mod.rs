@@ -70,8 +70,8 @@ pub use self::{
 #[cfg(feature = "tls")]
 pub use self::{
     certificates::{
-        NO_AUTHORITIES, authorities_as_pem, certificates_as_pem, certificates_in, crypto_provider, key_as_pem,
-        missing_authorities, skipped_system_authorities, system_authorities,
+        authorities_as_pem, certificates_as_pem, certificates_in, crypto_provider, key_as_pem, missing_authorities,
+        skipped_system_authorities, system_authorities,
     },
-    handshake::tls_failure,
+    handshake::{TlsFailure, tls_failure},
 };

@@ -16,29 +16,43 @@ const RAISES_LOCAL: u32 = 3;
 
 /// Checks this server. `polling` says why waiters poll.
 pub(crate) async fn findings(pool: &dyn Pool, polling: Option<Advice>) -> StepResult<Findings> {
-    let (revision, mut findings) = (schema::installed(pool).await?.unwrap_or_default(), Findings::default());
-    let ask = async |query: &str| pool.query(&format!("SELECT ({query})")).await.and_then(single);
-    for (subject, query, advise) in checks(revision) {
-        match ask(&query).await {
-            Ok(found) => findings.advice.extend(found.as_deref().map(advise)),
-            Err(error) if error.is_retryable() => return Err(error),
-            // An administrator has taken the right away.
-            Err(error) => findings.skip(subject, format!("a right that every role has by default ({error})")),
-        }
+    let revision = schema::installed(pool).await?.unwrap_or_default();
+    let mut findings = Findings::default();
+    for check in checks(revision) {
+        let advice = run(pool, check, &mut findings).await?;
+        findings.advice.extend(advice);
     }
+    // A full queue is the better explanation for waiters that poll.
+    let full_queue = run(pool, check_of_the_queue(), &mut findings).await?;
+    findings.advice.extend(full_queue.or(polling));
     let hidden = format!("SELECT 1 FROM {REPLICAS} AND {IS_SYNCHRONOUS} AND r.sync_state IS NULL LIMIT 1");
-    if ask(&hidden).await.is_ok_and(|found| found.is_some()) {
+    if select(pool, &hidden).await.is_ok_and(|found| found.is_some()) {
         findings.skip("whether each replica is synchronous", "the role pg_monitor");
     }
-    let has_full_queue = findings.advice.iter().any(|advice| advice.found.starts_with("the queue"));
-    findings.advice.extend(polling.filter(|_| !has_full_queue));
     Ok(findings)
+}
+
+/// Returns the advice of one check, or notes in `findings` that it could not run.
+async fn run(pool: &dyn Pool, (subject, query, advise): Check, findings: &mut Findings) -> StepResult<Option<Advice>> {
+    match select(pool, &query).await {
+        Ok(found) => Ok(found.as_deref().map(advise)),
+        Err(error) if error.is_retryable() => Err(error),
+        // An administrator has revoked the privilege.
+        Err(error) => {
+            findings.skip(subject, format!("a right that every role has by default ({error})"));
+            Ok(None)
+        }
+    }
+}
+
+async fn select(pool: &dyn Pool, query: &str) -> StepResult<Option<String>> {
+    single(pool.query(&format!("SELECT ({query})")).await?)
 }
 
 /// The subject, a query that returns one text if something is wrong, and the advice for this text.
 type Check = (&'static str, String, fn(&str) -> Advice);
 
-fn checks(revision: u32) -> [Check; 9] {
+fn checks(revision: u32) -> [Check; 8] {
     let of_the_schema = "pg_class WHERE relnamespace = 'tasklock'::regnamespace";
     [
         // Neon keeps its log on other machines.
@@ -144,14 +158,16 @@ fn checks(revision: u32) -> [Check; 9] {
                  grows without end",
             )
         }),
-        (
-            "the queue of notifications",
-            "SELECT floor(100 * usage) FROM pg_notification_queue_usage() usage WHERE usage >= 0.5".into(), |percent| {
-            Advice::new(
-                format!("the queue of notifications is {percent} % full"),
-                "end the long transaction of a session that listens, with `SELECT pg_terminate_backend(pid)`; the server's log \
-                 names it: from 90 % on, waiters poll",
-            )
-        }),
     ]
+}
+
+fn check_of_the_queue() -> Check {
+    let query = "SELECT floor(100 * usage) FROM pg_notification_queue_usage() usage WHERE usage >= 0.5";
+    ("the queue of notifications", query.into(), |percent| {
+        Advice::new(
+            format!("the queue of notifications is {percent} % full"),
+            "end the long transaction of a session that listens, with `SELECT pg_terminate_backend(pid)`; the server's log \
+             names it: from 90 % on, waiters poll",
+        )
+    })
 }

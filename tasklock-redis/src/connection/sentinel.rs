@@ -77,17 +77,18 @@ impl Sentinel {
             let service = self.service.clone();
             questions.spawn(async move { named_by(&sentinel, &service).await });
         }
-        let (mut named, mut error): (Vec<Master>, Option<BackendError>) = (Vec::new(), None);
+        let mut named = Vec::new();
+        let mut failures = Vec::new();
         let mut first_named: Option<Instant> = None;
         loop {
             let left = first_named.map_or(Duration::MAX, |first| PATIENCE.saturating_sub(first.elapsed()));
             let Ok(Some(answer)) = tokio::time::timeout(left, questions.join_next()).await else { break };
-            match answer.unwrap_or_else(|panic| Err(BackendError::transient(format!("redis: {panic}")))) {
+            match answer.unwrap_or_else(|panic| Err(BackendError::transient(format!("redis: {panic}")).into())) {
                 Ok(master) => {
                     first_named.get_or_insert_with(Instant::now);
                     named.push(master);
                 }
-                Err(failed) => error = error.into_iter().chain([failed]).max_by_key(weight),
+                Err(failure) => failures.push(failure),
             }
             // A majority with an old view would lead back to the former master.
             let latest = named.iter().map(|master| self.noted(master)).max();
@@ -95,6 +96,7 @@ impl Sentinel {
                 break;
             }
         }
+        let error = failures.into_iter().max_by_key(|failure| failure.cause).map(|failure| failure.error);
         let unknown = || error.unwrap_or_else(|| BackendError::transient("redis: no sentinel answers"));
         named.into_iter().max().ok_or_else(unknown)
     }
@@ -148,7 +150,7 @@ impl Sentinel {
         let questions = questions(&self.service);
         let at = &sentinel.address;
         loop {
-            let named = named_in(wire.answers(&questions).await, at, &self.service)?;
+            let named = named_in(wire.answers(&questions).await, at, &self.service).map_err(|failure| failure.error)?;
             if self.noted(&named) > master.epoch && (&named.host, &named.port) != (&master.host, &master.port) {
                 switched.notify_one();
             }
@@ -176,13 +178,26 @@ impl Sentinel {
     }
 }
 
-/// Orders the errors of sentinels. A wrong password or certificate is wrong for all of them. An unknown name is not: a sentinel that
-/// is down may know the master.
-fn weight(error: &BackendError) -> u8 {
-    match error.is_retryable() {
-        true => 1,
-        false if error.to_string().contains("watches no master") => 0,
-        false => 2,
+/// A sentinel has named no master.
+struct Failure {
+    cause: Cause,
+    error: BackendError,
+}
+
+/// If all sentinels fail, the caller gets the error whose cause comes last here.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    /// A sentinel that is down may still know this name.
+    UnknownService,
+    Outage,
+    /// A wrong password or certificate is wrong for all sentinels.
+    WrongSettings,
+}
+
+impl From<BackendError> for Failure {
+    fn from(error: BackendError) -> Self {
+        let cause = if error.is_retryable() { Cause::Outage } else { Cause::WrongSettings };
+        Failure { cause, error }
     }
 }
 
@@ -205,7 +220,7 @@ async fn subscribe(sentinel: &Endpoint, told: impl Fn(Option<&str>) + Send + Syn
 }
 
 /// Returns the master that this sentinel names.
-async fn named_by(sentinel: &Endpoint, service: &str) -> StepResult<Master> {
+async fn named_by(sentinel: &Endpoint, service: &str) -> Result<Master, Failure> {
     let at = &sentinel.address;
     let answers = tokio::time::timeout(sentinel.timeout, sentinel.ask(&questions(service))).await;
     let cause = if sentinel.uses_tls() { ", or does not use TLS on this port" } else { "" };
@@ -223,18 +238,20 @@ fn questions(service: &str) -> [Cmd; 2] {
     })
 }
 
-fn named_in(answers: StepResult<Vec<Value>>, at: &Shown, service: &str) -> StepResult<Master> {
+fn named_in(answers: StepResult<Vec<Value>>, at: &Shown, service: &str) -> Result<Master, Failure> {
     let answers = answers.map_err(|error| match error.to_string() {
         says if says.contains("No such master") => {
-            BackendError::fatal(format!("redis: sentinel {at} watches no master called `{service}`"))
+            let error = BackendError::fatal(format!("redis: sentinel {at} watches no master called `{service}`"));
+            Failure { cause: Cause::UnknownService, error }
         }
         says if matches!(error::source(&error).and_then(RedisError::code), Some("NOAUTH" | "WRONGPASS")) => {
-            let says = says.split(" (write").next().unwrap_or_default();
+            let says = says.trim_end_matches(error::ADD_PASSWORD);
             BackendError::fatal(format!("{says} (this is a sentinel: check `sentinel_user` and `sentinel_pass`)"))
+                .into()
         }
-        _ => error,
+        _ => error.into(),
     })?;
-    let odd = || BackendError::transient(format!("redis: sentinel {at} does not tell where `{service}` is"));
+    let odd = || BackendError::transient(format!("redis: sentinel {at} does not tell where `{service}` is")).into();
     let [details, Value::Array(address)] = answers.as_slice() else { return Err(odd()) };
     let [host, port] = address.as_slice() else { return Err(odd()) };
     let (Some(host), Some(port)) = (text(host), text(port)) else { return Err(odd()) };

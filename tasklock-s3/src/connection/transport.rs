@@ -182,7 +182,7 @@ fn unsent_or_lost(error: &legacy::Error) -> Failure {
     }
     let why = causes(error).last().map(ToString::to_string).unwrap_or_default();
     if error.is_connect() {
-        tls_failure(error).map_or(Failure::Unreachable(why), Failure::Tls)
+        tls_failure(error).map_or(Failure::Unreachable(why), |cause| Failure::Tls(cause.to_string()))
     } else {
         Failure::Broken(why)
     }

@@ -92,7 +92,7 @@ impl<'a> Server<'a> {
     fn refusal(&self, tls: &Tls, name: &'static str) -> String {
         let [old, new] = [&TLS12, &TLS13].map(|version| self.handshake(tls, name, version).err());
         assert_eq!(old, new);
-        new.map(|error| tls_failure(&error).unwrap()).unwrap_or_default()
+        new.map(|error| tls_failure(&error).unwrap().to_string()).unwrap_or_default()
     }
 
     fn handshake(
@@ -169,7 +169,7 @@ fn a_server_needs_a_current_certificate_and_its_key() {
         let tls = trusting(&folder, authority, Verify::Authority);
         let expired = Server { later: 3 * DAY, ..Server::new(&folder, file) };
         let refusal = expired.handshake(&tls, "localhost", &TLS13).unwrap_err();
-        assert_says(&tls_failure(&refusal).unwrap().to_lowercase(), "expired", case);
+        assert_says(&tls_failure(&refusal).unwrap().to_string().to_lowercase(), "expired", case);
         let thief = Server { key: "false", ..Server::new(&folder, file) };
         assert_says(&thief.refusal(&tls, "localhost"), UNKNOWN, case);
     }
