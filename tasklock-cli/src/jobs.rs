@@ -9,6 +9,7 @@ use tasklock::{
     __private::{
         self,
         jobs::{Failed, RetryRule, delay_of, period_from, run_once, run_schedule, times_of},
+        rounded,
     },
     LockError, Locker, OnLost, ReleaseMode, Wait,
     locks::{Cron, FailureCause, Once, ScheduleEvent},
@@ -130,7 +131,7 @@ pub(crate) async fn schedule(
 
 fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
     if let Some(Ok(delay)) = job.jitter.filter(|_| verbose).map(|jitter| delay_of(key, jitter)) {
-        say!("--jitter delays {key:?} by {}", humantime::format_duration(delay));
+        say!("--jitter delays {key:?} by {}", humantime::format_duration(rounded(delay)));
     }
 }
 

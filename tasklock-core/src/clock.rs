@@ -67,6 +67,15 @@ pub fn ceil_micros(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 
+/// Rounds a measured or computed time for a message: to three digits, or to whole seconds from 100 s on.
+#[must_use]
+pub fn rounded(time: Duration) -> Duration {
+    let digits = time.as_nanos().checked_ilog10().map_or(0, |log| log + 1);
+    let step = 10_u32.pow(digits.saturating_sub(3).min(9));
+    let nanos = (time.subsec_nanos() + step / 2) / step * step;
+    Duration::from_secs(time.as_secs()).saturating_add(Duration::from_nanos(nanos.into()))
+}
+
 /// Measures the time of leases. Backends keep one clock, and read it before they send a request.
 ///
 /// Do not use [`std::time::Instant`]: on Linux it stops while the machine sleeps, but the lease at the store goes on. This clock
@@ -171,6 +180,20 @@ pub fn wall_micros() -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_in_messages_are_rounded() {
+        for (nanos, shown) in [
+            (0, "0ns"),
+            (53_599_582, "53.6ms"),
+            (1_250_000_000, "1.25s"),
+            (9_999_830_000, "10s"),
+            (3_601_400_000_000, "3601s"),
+        ] {
+            assert_eq!(format!("{:?}", rounded(Duration::from_nanos(nanos))), shown);
+        }
+        assert_eq!(rounded(Duration::MAX), Duration::MAX);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn follows_paused_time() {

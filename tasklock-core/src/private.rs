@@ -16,7 +16,7 @@ use crate::{
 };
 
 pub use crate::{
-    clock::{ceil_micros, ceil_millis},
+    clock::{ceil_micros, ceil_millis, rounded},
     escape::Escaped,
     key::encode::KeyBuilder,
     locker::current::lend,

@@ -7,7 +7,12 @@ use aws_sdk_dynamodb::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
-use tasklock_core::{__private::connect::tls_failure, LockError, backend::BackendError, errors::InvalidOption};
+use tasklock_core::{
+    __private::{connect::tls_failure, rounded},
+    LockError,
+    backend::BackendError,
+    errors::InvalidOption,
+};
 
 /// Why a request to DynamoDB failed. This is the source of the [`BackendError`] in a [`LockError`].
 #[derive(Clone, Debug, thiserror::Error)]
@@ -205,7 +210,7 @@ impl DynamoError {
     }
 
     pub(crate) fn unanswered_write(limit: Duration) -> Self {
-        Self::Unanswered { action: "UpdateItem", message: format!("no answer within {limit:?}") }
+        Self::Unanswered { action: "UpdateItem", message: format!("no answer within {:?}", rounded(limit)) }
     }
 
     /// Classifies an error by the code in the reply.

@@ -4,7 +4,10 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tasklock_core::{
-    __private::connect::{Expected, warn},
+    __private::{
+        connect::{Expected, warn},
+        rounded,
+    },
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };
@@ -59,7 +62,10 @@ impl KubernetesConfig {
         let store = KubernetesStore { leases, names: Arc::new(Names { exact: self.exact_names }) };
         let server = &store.leases.connection.place.server;
         let silent = |request, limit: Duration| {
-            BackendError::transient(format!("kubernetes at {server} has not answered {request} within {limit:?}"))
+            BackendError::transient(format!(
+                "kubernetes at {server} has not answered {request} within {:?}",
+                rounded(limit)
+            ))
         };
         timeout(CONNECT_TIMEOUT, store.ping()).await.map_err(|_| silent("a read", CONNECT_TIMEOUT))??;
         let tried = timeout(WRITE_TIMEOUT, store.leases.try_write(store.probe())).await;

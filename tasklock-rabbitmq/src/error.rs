@@ -10,7 +10,10 @@ use lapin::{
     protocol::{AMQPErrorKind, AMQPHardError, AMQPSoftError},
 };
 use tasklock_core::{
-    __private::connect::{Shown, tls_failure},
+    __private::{
+        connect::{Shown, tls_failure},
+        rounded,
+    },
     backend::BackendError,
 };
 
@@ -112,7 +115,7 @@ pub(crate) fn unreachable(address: &Shown, has_tls: bool, error: lapin::Error) -
 
 /// A host has not completed a connection in time.
 pub(crate) fn silent(address: &Shown, has_tls: bool, timeout: Duration) -> BackendError {
-    let why = address.quote(format_args!("no answer within {timeout:?} ({})", other_scheme(has_tls)));
+    let why = address.quote(format_args!("no answer within {:?} ({})", rounded(timeout), other_scheme(has_tls)));
     BackendError::transient(format!("rabbitmq at {address} cannot be reached: {why}"))
 }
 
@@ -122,7 +125,7 @@ fn other_scheme(has_tls: bool) -> &'static str {
 
 /// The broker has not answered a request in time.
 pub(crate) fn no_reply(action: &str, timeout: Duration) -> BackendError {
-    BackendError::unknown(format!("rabbitmq: {action}: no answer within {timeout:?}"))
+    BackendError::unknown(format!("rabbitmq: {action}: no answer within {:?}", rounded(timeout)))
 }
 
 /// Returns whether the broker closed a channel because it held a message for longer than `consumer_timeout`.

@@ -5,7 +5,10 @@ pub(crate) mod rights;
 use std::{error::Error, io, sync::Arc, time::Duration};
 
 use redis::{ErrorKind, RedisError, ServerErrorKind};
-use tasklock_core::{__private::connect::Shown, backend::BackendError};
+use tasklock_core::{
+    __private::{connect::Shown, rounded},
+    backend::BackendError,
+};
 
 /// Error codes of a temporary state: the server starts, is a replica, is out of memory, or is busy.
 const PASSING: [&str; 10] = [
@@ -88,7 +91,7 @@ pub(crate) fn without_password(error: RedisError, password: Option<&str>) -> Red
 }
 
 pub(crate) fn late(timeout: Duration) -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {timeout:?}"))
+    io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {:?}", rounded(timeout)))
 }
 
 pub(crate) fn failed(error: RedisError) -> BackendError {

@@ -8,7 +8,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{admission::Admitted, driver::Driver, store::caught};
 use crate::{
     backend::{StepResult, erased::DynLock},
-    clock::Mono,
+    clock::{Mono, rounded},
     connect::Priority,
     error::{BackendError, LockError, missing},
     report::observer::Observed,
@@ -81,7 +81,9 @@ impl Driver {
             let answer = match driver.timed(timer, sent, pin!(caught(question)), |_| {}).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(panic)) => Err(panic),
-                Err(waited) => Err(BackendError::unknown(format!("the store did not answer within {waited:?}"))),
+                Err(waited) => {
+                    Err(BackendError::unknown(format!("the store did not answer within {:?}", rounded(waited))))
+                }
             };
             driver.note_end(timer.priority, sent, answer.as_ref().err());
             if let (Err(error), false) = (&answer, is_optional) {

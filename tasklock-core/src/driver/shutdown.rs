@@ -23,7 +23,12 @@ use super::{
     hold::{Hold, HoldStatus},
     slots::KeySlot,
 };
-use crate::{clock::Mono, ending::LossReason, engine::Input, time_limits::QUESTION};
+use crate::{
+    clock::{Mono, rounded},
+    ending::LossReason,
+    engine::Input,
+    time_limits::QUESTION,
+};
 
 /// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers are 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +148,7 @@ impl Driver {
             let timeout = self.services.closing.time_limit;
             let unconfirmed = self.services.closing.unconfirmed.load(Ordering::Acquire);
             tracing::warn!(
-                target: "tasklock", backend, ?timeout, unconfirmed,
+                target: "tasklock", backend, timeout = ?rounded(timeout), unconfirmed,
                 "shutdown reached its time limit: locks whose release the store has not confirmed are left to expire"
             );
         }
@@ -168,7 +173,7 @@ impl Driver {
     async fn close_backend(&self, within: Duration) {
         let mut closed = self.services.closing.backend_closed.lock().await;
         if !std::mem::replace(&mut *closed, true) && timeout(within, self.backend().close()).await.is_err() {
-            tracing::warn!(target: "tasklock", backend = self.services.reporter.backend, "backend not closed within {within:?}");
+            tracing::warn!(target: "tasklock", backend = self.services.reporter.backend, "backend not closed within {:?}", rounded(within));
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         AcquireReply, Busy, Claim, Intent, ReleaseReply, RenewReply, Request, StepResult, WaitReply,
         erased::{DynLock, gone},
     },
-    clock::Mono,
+    clock::{Mono, rounded},
     engine::{Answer, Call, Failure, Policy, Renewal, StoreCall},
     error::{Applied, BackendError},
     holder::Holder,
@@ -182,7 +182,7 @@ pub(super) fn runtime_ended() -> BackendError {
 }
 
 pub(super) fn no_answer(within: Duration) -> Reply {
-    BackendError::own_timeout(format!("the store did not answer within {within:?}")).into()
+    BackendError::own_timeout(format!("the store did not answer within {:?}", rounded(within))).into()
 }
 
 fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {

@@ -11,7 +11,9 @@ use std::{fmt, future::Future, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
-use crate::{error::LockError, locker::guard::Guard, locks::keyed::KeyLock, options::Wait, retry::ERROR_PAUSES};
+use crate::{
+    clock::rounded, error::LockError, locker::guard::Guard, locks::keyed::KeyLock, options::Wait, retry::ERROR_PAUSES,
+};
 
 /// How long a store that has worked may return permanent errors. Permissions vanish for a moment when they are deployed again, and
 /// so does a bucket while its gateway restarts.
@@ -194,7 +196,7 @@ impl<'a> RetryRule<'a> {
     fn outlasts_refusal(&mut self, error: &impl fmt::Display) -> bool {
         if self.has_worked && self.refused_since.is_none() {
             let time = self.longest_refusal;
-            (self.warn)(format!("the store refuses, and tasklock keeps trying for {time:?}: {error}"));
+            (self.warn)(format!("the store refuses, and tasklock keeps trying for {:?}: {error}", rounded(time)));
             self.refused_since = Some(Instant::now());
         }
         self.refused_since.is_some_and(|since| since.elapsed() <= self.longest_refusal)

@@ -15,7 +15,7 @@ use super::{
     shown::Shown,
 };
 use crate::{
-    clock::Mono,
+    clock::{Mono, rounded},
     ending::{LossCause, LossReason, ReleaseOutcome, explain},
     error::{BackendError, LockError},
     escape::Escaped,
@@ -115,10 +115,13 @@ impl Reporter {
                 let own = holder.as_ref().filter(|holder| holder.owner.is_this_process());
                 let holder_token = own.and_then(|holder| holder.token).map(FencingToken::get);
                 let holder = holder.map_or_else(|| "unknown".to_owned(), |holder| holder.to_string());
-                tracing::warn!(target: "tasklock", key = %shown, backend, ?waited, waiters, holder, holder_token, "still waiting");
+                tracing::warn!(
+                    target: "tasklock", key = %shown, backend, waited = ?rounded(waited), waiters, holder, holder_token,
+                    "still waiting"
+                );
             }
             Report::Acquired { token, waited } => {
-                tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), ?waited, "acquired");
+                tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), waited = ?rounded(waited), "acquired");
                 self.observe(&Observed::Acquired { key, waited, token });
             }
             Report::TimedOut { waited } => self.observe(&Observed::TimedOut { key, waited }),
@@ -128,7 +131,7 @@ impl Reporter {
                 tracing::debug!(target: "tasklock", key = %shown, backend, "{call} failed: {error}");
                 if let Some(Summary { lasted, failures }) = self.outage.failed(now) {
                     tracing::warn!(
-                        target: "tasklock", backend, ?lasted, failures, call, key = %shown,
+                        target: "tasklock", backend, lasted = ?rounded(lasted), failures, call, key = %shown,
                         "the store fails, calls are repeated: {error}"
                     );
                 }
@@ -138,18 +141,24 @@ impl Reporter {
             }
             Report::Renewed { error } => self.observe(&Observed::Renewed { key, error: error.as_ref() }),
             Report::LateRenewal { left } => {
-                tracing::warn!(target: "tasklock", key = %shown, backend, ?left, "renewal late: less than a third of the lease was left");
+                tracing::warn!(
+                    target: "tasklock", key = %shown, backend, left = ?rounded(left),
+                    "renewal late: less than a third of the lease was left"
+                );
             }
             Report::LongHold { held, ttl } => {
-                tracing::warn!(target: "tasklock", key = %shown, backend, ?held, ?ttl, "lock held for many ttls: a forgotten guard, or a body that hangs?");
+                tracing::warn!(
+                    target: "tasklock", key = %shown, backend, held = ?rounded(held), ?ttl,
+                    "lock held for many ttls: a forgotten guard, or a body that hangs?"
+                );
             }
             Report::Lost { token, held, reason, cause } => {
                 let why = explain(reason, cause.as_ref());
-                tracing::warn!(target: "tasklock", key = %shown, backend, token = token.get(), ?held, "lock lost: {why}");
+                tracing::warn!(target: "tasklock", key = %shown, backend, token = token.get(), held = ?rounded(held), "lock lost: {why}");
                 self.observe(&Observed::Lost { key, held, reason });
             }
             Report::Released { token, held, outcome } => {
-                tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), ?held, "{outcome:?}");
+                tracing::debug!(target: "tasklock", key = %shown, backend, token = token.get(), held = ?rounded(held), "{outcome:?}");
                 self.observe(&Observed::Released { key, held, outcome });
             }
             Report::ReleaseFailed { held, error } => self.observe(&Observed::NotReleased { key, held, error: &error }),
@@ -221,7 +230,7 @@ impl Reporter {
         match self.outage.end(now)? {
             Ok(Summary { lasted, failures }) => {
                 let backend = self.backend;
-                tracing::info!(target: "tasklock", backend, ?lasted, failures, "the store answers again");
+                tracing::info!(target: "tasklock", backend, lasted = ?rounded(lasted), failures, "the store answers again");
                 None
             }
             Err(later) => Some(later),

@@ -27,6 +27,7 @@ use super::{
     shard::Shard,
 };
 use crate::{
+    clock::rounded,
     jobs::term::{BETWEEN_TERMS, InstantEnds, Term},
     locker::{guard::Guard, lease::Lease, running, scope},
     mutex::lock,
@@ -197,7 +198,8 @@ impl ShardRun {
         let pause = lock(&self.streak).fail(Instant::now());
         let index = self.shard.index;
         self.settings.observe(|key| Observed::ShardFailed { key, index });
-        self.settings.warn(format!("the work of shard {index} has failed, and pauses for {pause:?}: {error}"));
+        self.settings
+            .warn(format!("the work of shard {index} has failed, and pauses for {:?}: {error}", rounded(pause)));
         pause
     }
 }
