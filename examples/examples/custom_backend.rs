@@ -156,11 +156,11 @@ impl AsyncLock for TableLock {
     /// ```
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         if request.mode != Mode::Exclusive {
-            return Err(BackendError::fatal(format!("the table backend does not know {:?}", request.mode)));
+            return Err(BackendError::fatal(format!("the table backend does not support {:?}", request.mode)));
         }
         let (mut tables, now) = self.begin();
         if tables.withdrawn.contains_key(&request.lease_id) {
-            return Err(BackendError::fatal("this acquisition was withdrawn before"));
+            return Err(BackendError::fatal("this acquisition was already withdrawn"));
         }
         let row = tables.locks.entry(request.key.clone()).or_insert(Row { held: None, token: 0 });
         let expires = request.until(now);

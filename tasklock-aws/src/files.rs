@@ -212,7 +212,7 @@ impl File {
             Some(_) if self.earlier.text.starts_with('\u{feff}') => {
                 ("begins with a byte order mark".to_owned(), "save the file as UTF-8 without a BOM")
             }
-            Some(line) => (format!("has a syntax that the AWS SDK rejects, in line {line}"), SYNTAX),
+            Some(line) => (format!("has syntax that the AWS SDK rejects, on line {line}"), SYNTAX),
             None => ("has lines that the AWS SDK skips".to_owned(), SYNTAX),
         }
     }

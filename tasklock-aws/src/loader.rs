@@ -78,7 +78,7 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
                 Err(error) if last.is_none() => return Err(error),
                 Err(error) => {
                     if usable.is_some() && !mem::replace(has_warned, true) {
-                        warn(format_args!("the previous credentials are used for up to {:?}: {error}", self.usable));
+                        warn(format_args!("using the previous credentials for up to {:?}: {error}", self.usable));
                     }
                     return usable.ok_or_else(|| error.to_transient());
                 }

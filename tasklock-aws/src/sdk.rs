@@ -64,7 +64,7 @@ pub async fn load(provider: &impl ProvideCredentials) -> StepResult<Option<Crede
         Err(CredentialsError::CredentialsNotLoaded(_)) => Ok(None),
         Err(error @ CredentialsError::InvalidConfiguration(_)) => Err(BackendError::fatal(describe(&error))),
         Err(error) if tls_failure(&error).is_some() => {
-            let advice = "no TLS with the source of credentials: name a private authority in AWS_CA_BUNDLE";
+            let advice = "TLS to the credential source failed: for a private CA, set AWS_CA_BUNDLE";
             Err(BackendError::fatal(format!("{advice} ({})", describe(&error))).with_source(error))
         }
         Err(error) if may_pass => Err(BackendError::transient(describe(&error))),
@@ -131,7 +131,7 @@ impl Intercept for MissingProvider {
         // A client may sign in another way, or not at all. Its request is then gone.
         let is_unsent = context.request().is_some();
         if is_unsent && components.identity_resolver(sigv4::SCHEME_ID).is_none() {
-            return Err(CredentialsError::not_loaded("the client has no provider of credentials").into());
+            return Err(CredentialsError::not_loaded("the client has no credentials provider").into());
         }
         Ok(())
     }

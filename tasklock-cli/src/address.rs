@@ -102,14 +102,14 @@ fn has_password(text: &str) -> bool {
 pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
     if OF_SUDO.iter().any(|name| env::var_os(name).is_some()) {
         return Some(format!(
-            "nothing names a store, and sudo removes TASKLOCK_URL, so the locks are files that other users and machines do not see: \
+            "no store is configured, and sudo removes TASKLOCK_URL, so the locks are files that other users and machines do not see: \
              write the address of a server, such as redis://host, into {MACHINE_FILE}"
         ));
     }
     let is_for_several_machines = matches!(task, Task::Once(_) | Task::Schedule(_) | Task::Leader(_) | Task::Shards(_));
     is_for_several_machines.then(|| {
         format!(
-            "nothing names a store, so the locks are files that other machines do not see, and each machine runs the command: write \
+            "no store is configured, so the locks are files that other machines do not see, and each machine runs the command: write \
              the address of a server, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL=file:///directory to keep files"
         )
     })
@@ -119,7 +119,7 @@ pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
 pub(crate) fn warn_of_unused_file(source: Source) {
     if source == Source::Environment(Origin::Redis) && Path::new(MACHINE_FILE).exists() {
         warn(format_args!(
-            "{source} come before {MACHINE_FILE}, so this call may not exclude those under cron or sudo: unset them, or set TASKLOCK_URL"
+            "{source} override {MACHINE_FILE}, so this call may not exclude calls from cron or sudo: unset them, or set TASKLOCK_URL"
         ));
     }
 }

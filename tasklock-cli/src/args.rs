@@ -22,7 +22,7 @@ use self::{
 /// Run programs under a distributed lock, like flock across machines.
 ///
 /// All machines must use the same store, such as a Redis or PostgreSQL server. Write its address into
-/// /etc/tasklock/url, which also serves cron and sudo. Without a store, locks are files on this machine.
+/// /etc/tasklock/url, which also works under cron and sudo. Without a store, locks are files on this machine.
 #[derive(Parser, Debug)]
 #[command(name = "tasklock", version, max_term_width = 100, next_help_heading = "Options of all commands")]
 #[command(after_help = built_stores())]
@@ -30,7 +30,7 @@ use self::{
 pub(crate) struct Cli {
     /// Address of the store, such as redis://host. Default: the address in TASKLOCK_URL, else the Redis server in
     /// REDIS_HOST and similar variables, else the address in /etc/tasklock/url, else files on this machine. Every user can read this flag in
-    /// the process list, so name a password with `?password_file=`
+    /// the process list, so pass a password with `?password_file=`
     #[arg(long, global = true, value_name = "ADDRESS", hide_env_values = true)]
     pub(crate) url: Option<String>,
     /// Print the store, the current holder while waiting, and what happens to the lock
@@ -60,7 +60,7 @@ pub(crate) enum Task {
     /// Acquire a lock that stays taken after this command, and print its ticket
     #[command(after_long_help = TICKETS)]
     Acquire(Acquire),
-    /// Let the ttl of a ticket begin anew
+    /// Restart the ttl of a ticket
     #[command(after_long_help = TICKETS)]
     Renew(Ticketed),
     /// Release the lock of a ticket
@@ -130,15 +130,14 @@ pub(crate) struct Run {
     /// Ignored, for compatibility with flock: the child process never inherits the lock
     #[arg(long, short = 'o')]
     close: bool,
-    /// Ignored, for compatibility with flock: tasklock stays to renew the lease and forward signals
+    /// Ignored, for compatibility with flock: tasklock keeps running to renew the lease and forward signals
     #[arg(long, short = 'F')]
     no_fork: bool,
     /// Use a semaphore: N holders can run concurrently. Give all of them the same N
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) permits: Option<u32>,
-    /// Resume the lock of this ticket from `tasklock acquire`, and park it again afterwards. It keeps its --name, and --ttl is that of the lease
-    /// meanwhile. Status 75: the ticket is in use, and
-    /// --wait is missing or over. Status 79: it has ended
+    /// Resume the lock of this ticket from `tasklock acquire`, and park it again afterwards. The lock keeps its --name, and --ttl
+    /// applies only while the program runs. Exits with 75 if the ticket is still in use after any --wait, and with 79 if it has ended
     #[arg(long, value_name = "TICKET", conflicts_with_all = ["shared", "permits", "name"])]
     pub(crate) ticket: Option<String>,
     #[command(flatten)]
@@ -166,7 +165,7 @@ pub(crate) struct Acquire {
 pub(crate) struct Ticketed {
     /// Key of the lock
     pub(crate) key: String,
-    /// The ticket that `tasklock acquire` has printed
+    /// The ticket that `tasklock acquire` printed
     // Not parsed here, because the parser would repeat a damaged ticket in its message.
     #[arg(long, value_name = "TICKET")]
     pub(crate) ticket: String,
@@ -206,7 +205,7 @@ pub(crate) struct Schedule {
     /// At startup, run the latest due tick, unless it or a later one is done
     #[arg(long)]
     pub(crate) catch_up: bool,
-    /// Skip a tick that is later than this, if a newer tick is also due
+    /// Skip a tick that is overdue by more than this, if a newer tick is also due
     #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "1h")]
     pub(crate) max_delay: Duration,
     #[command(flatten)]
@@ -227,7 +226,7 @@ pub(crate) struct Job {
     /// Retry a failed job on this machine up to N times. The backoff doubles from 1s to 1min
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "at_most_once")]
     pub(crate) retries: u32,
-    /// Delay the job by up to this time. The delay is derived from the job's name, so all machines agree on it
+    /// Delay the job by up to this long. The delay is derived from the job's name, so all machines agree on it
     #[arg(long, value_name = "TIME", value_parser = parse_without_months)]
     pub(crate) jitter: Option<Duration>,
     /// After the first TERM, let a running job continue this long before forwarding the signal. Default: forward it at once
@@ -420,7 +419,7 @@ pub(crate) struct Break {
 
 #[derive(Args, Debug)]
 pub(crate) struct Doctor {
-    /// Race for this time, such as 2m, with every kind of lock. Restart the store or cause a failover meanwhile
+    /// Run the race for this long, such as 2m, with every kind of lock. Restart the store or cause a failover while it runs
     #[arg(long, value_name = "TIME", value_parser = parse_stress)]
     pub(crate) stress: Option<Duration>,
     #[command(flatten)]

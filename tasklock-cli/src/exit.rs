@@ -23,7 +23,7 @@ const OWN_WORDS: [(&str, &str); 7] = [
     ("use `inspect_all` with", "use `tasklock who` with"),
     ("`Ttl::Never`", "`--ttl never`"),
     ("`Wait::Forever`", "`--wait forever`"),
-    ("call `QuorumConfig::found` once", "wait for that time once"),
+    ("call `QuorumConfig::found` once", "this wait happens only once"),
 ];
 
 /// An exit status, and what to say about it.

@@ -36,7 +36,7 @@ pub(crate) async fn show(lock: &Locker, wanted: &Fleet) -> Result<u8, Failure> {
     if let (Some(assumed), Some(stated)) = (wanted.count, fleet.stated_count)
         && assumed != stated
     {
-        say!("warning: --count is {assumed}, but the instances of {:?} have the count {stated}", wanted.key);
+        say!("warning: --count is {assumed}, but the instances of {:?} use a count of {stated}", wanted.key);
     }
     if !wanted.check {
         warn_of_equal_instances(&fleet);
@@ -61,8 +61,8 @@ fn warn_of_equal_instances(fleet: &Overview) {
     let living = || fleet.instances.iter().filter(|instance| instance.is_living).map(|instance| &instance.holder.owner);
     if let Some(owner) = living().find(|owner| living().filter(|other| other == owner).count() > 1) {
         say!(
-            "warning: several instances are {owner}, with one host and process ID, so the shards of each are an estimate: give them \
-             different names, as with --name"
+            "warning: several instances are named {owner} and have the same host and process ID, so their shard counts are \
+             estimates: give them different names, for example with --name"
         );
     }
 }

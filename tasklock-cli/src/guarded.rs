@@ -34,7 +34,7 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
     };
     let guard = acquire(key, &run.key, &run.wait).await.map_err(failure)?;
     if verbose {
-        say!("has {:?} with token {}", run.key, guard.fencing_token());
+        say!("acquired {:?} with token {}", run.key, guard.fencing_token());
     }
     Ok(status(link.run(&run.guarded, guard.lease(), None).await?, link))
 }
@@ -54,7 +54,7 @@ pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verb
     let has_ended = CancellationToken::new();
     let lead = async |term: Term| {
         if verbose {
-            say!("leads {:?} with token {}", leader.key, term.fencing_token());
+            say!("became the leader of {:?} with token {}", leader.key, term.fencing_token());
         }
         match link.run(&leader.guarded, &term, None).await {
             Ok(Outcome::Lost) => link.waits(),

@@ -36,7 +36,7 @@ pub(crate) async fn announce(lock: &Locker, key: &str, waits: impl Fn() -> bool)
             let owners: Vec<_> = state.holders().map(|holder| holder.owner.clone()).collect();
             if let Some(holder) = state.holder.as_ref().filter(|_| owners != said) {
                 let others = if owners.len() > 1 { format!(", and {} more", owners.len() - 1) } else { String::new() };
-                say!("waits for {key:?}, which is held by {holder}{others}");
+                say!("waiting for {key:?}, which is held by {holder}{others}");
                 said = owners;
             }
         }

@@ -65,7 +65,7 @@ pub(crate) async fn once(
     let retries = RetryRule::fail_fast().for_outage(once.wait.patience()).announcing(&announce);
     match run_once(job.retries(once.job.retries), times, link.stop.clone(), &warn, retries, command).await? {
         Once::Done if was_done_long_before(lock, once, tick, start).await => tick::warn_of_zone(once, tick, start)?,
-        Once::Done if verbose => say!("{:?} is done for this period, whose tick is {}", once.key, utc(tick)),
+        Once::Done if verbose => say!("{:?} is done for this period (tick {})", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
         Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stopped()),
         Once::RunningAt(holder) => {
@@ -215,5 +215,5 @@ impl<'a> Runner<'a> {
 }
 
 fn not_again(obstacle: &str) -> String {
-    format!("the job is not run again, because {obstacle}")
+    format!("not running the job again, because {obstacle}")
 }

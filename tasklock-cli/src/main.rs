@@ -148,7 +148,7 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
     };
     let mut lock = supervisor.supervise(store::connect(&cli)).await?;
     if cli.verbose {
-        say!("uses {}", store::describe(&cli, &lock));
+        say!("using {}", store::describe(&cli, &lock));
     }
     let permits = if let Task::Run(run) = &cli.task { run.permits } else { None };
     let mut awaited = None;

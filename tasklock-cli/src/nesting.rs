@@ -32,7 +32,7 @@ pub(crate) async fn must_not_wait(lock: &Locker, key: &str, wait: Wait, permits:
 
 pub(crate) fn never_free(key: &str) -> Failure {
     let problem =
-        format!("{key:?} is held by the command that has started this one, and would never be free: use another name");
+        format!("{key:?} is held by the command that started this one, and would never be free: use a different key");
     Failure::new(USAGE, problem)
 }
 

@@ -35,12 +35,12 @@ pub(crate) fn announce(error: &LockError, time_left: Duration) {
 pub(crate) fn report(failure: Failure, time_left: Duration) {
     let Some(lasted) = note_failure(&mut lock(&CURRENT), Instant::now()) else { return };
     let limit = match time_left {
-        Duration::MAX => "until the store works".to_owned(),
+        Duration::MAX => "until the store recovers".to_owned(),
         time => format!("for up to {}", format_duration(in_whole_seconds(time))),
     };
     let retries = match lasted.as_secs() {
-        0 => format!("tasklock retries {limit}"),
-        seconds => format!("after {}, tasklock still retries {limit}", format_duration(Duration::from_secs(seconds))),
+        0 => format!("retrying {limit}"),
+        seconds => format!("after {}, still retrying {limit}", format_duration(Duration::from_secs(seconds))),
     };
     failure.followed_by(retries).report();
 }

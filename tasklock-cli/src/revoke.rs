@@ -20,7 +20,7 @@ pub(crate) async fn perform(lock: &Locker, wanted: &Break) -> Result<u8, Failure
     // A crontab makes this check regularly, and mails each line on stderr.
     let is_routine = wanted.if_silent.is_some() && !broken;
     if let (Err(error), false) = (&seen, is_routine) {
-        say!("warning: cannot name the holder of {key:?}: {error}");
+        say!("warning: cannot identify the holder of {key:?}: {error}");
     }
     let holders = seen.iter().flat_map(LockState::holders);
     // The other holders of a shared lock are still there.
@@ -52,7 +52,7 @@ fn failure(error: LockError) -> Failure {
     let is_in_doubt = matches!(&error, LockError::Backend(error) if error.applied() == Applied::Unknown);
     let failure = Failure::from(error);
     if is_in_doubt {
-        failure.followed_by("the lock may be broken: see `tasklock who` before you try again")
+        failure.followed_by("the lock may have been broken: check `tasklock who` before you try again")
     } else {
         failure
     }

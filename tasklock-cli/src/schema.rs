@@ -83,7 +83,7 @@ fn config<C>(cli: &Cli, of: Store, read: fn(&mut Address) -> Result<C, tasklock:
 
     let mut address = find(cli)?.address;
     if !belongs_to(&address, of) {
-        let problem = "only PostgreSQL has a schema, and MySQL a table: set --url or TASKLOCK_URL to an address such as \
+        let problem = "only PostgreSQL and MySQL need a schema: set --url or TASKLOCK_URL to an address such as \
                        postgres://owner@host/database";
         return Err(Failure::new(crate::exit::USAGE, problem));
     }

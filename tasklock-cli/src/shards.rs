@@ -75,7 +75,7 @@ impl Common {
         let (guarded, key) =
             (Guarded { shard: Some((shard.index(), shard.count())), ..self.guarded.clone() }, shard.key().name());
         if self.verbose {
-            say!("has {key:?} with token {}", shard.fencing_token());
+            say!("acquired {key:?} with token {}", shard.fencing_token());
         }
         let moves = async {
             shard.cancellation_token().cancelled().await;
@@ -92,22 +92,22 @@ impl Common {
         match supervisor.supervise(command).await {
             _ if shard.cancellation_token().is_cancelled() => {
                 if self.verbose && shard.is_held() {
-                    say!("releases {key:?}");
+                    say!("releasing {key:?}");
                 }
             }
             Ok(Outcome::Status(status)) if CANNOT_RUN.contains(&status) => self.end_with(status),
             Ok(Outcome::Status(0)) => {
                 if self.verbose {
-                    say!("the command of {key:?} has ended with status 0, and begins again in 2s");
+                    say!("the command for {key:?} exited with status 0; restarting it in 2s");
                 }
             }
             Ok(Outcome::Status(status)) => {
-                return Err(format!("the command of {key:?} has ended with status {status}"));
+                return Err(format!("the command for {key:?} exited with status {status}"));
             }
-            Ok(Outcome::TooLong) => return Err(format!("the command of {key:?} has reached --max-hold")),
+            Ok(Outcome::TooLong) => return Err(format!("the command for {key:?} reached --max-hold")),
             Ok(Outcome::Lost | Outcome::NotStarted) => {}
             Err(failure) => {
-                return Err(failure.message.unwrap_or_else(|| format!("the command of {key:?} has failed")));
+                return Err(failure.message.unwrap_or_else(|| format!("the command for {key:?} failed")));
             }
         }
         Ok(())

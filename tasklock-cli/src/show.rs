@@ -101,7 +101,7 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool, verbose:
         let permits: BTreeSet<_> = state.holders().filter_map(|holder| name_and_permits(&holder.owner).1).collect();
         if let (2.., Some(most)) = (permits.len(), permits.last()) {
             say!(
-                "warning: the holders of {:?} differ in --permits, so up to {most} commands run at a time",
+                "warning: the holders of {:?} disagree on --permits, so up to {most} commands run at a time",
                 key.name()
             );
         }

@@ -59,7 +59,7 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
 /// Releases all locks.
 pub(crate) async fn leave(lock: &Locker) {
     if timeout(RELEASE, lock.shutdown()).await.is_err() && lock.stats().background > 0 {
-        say!("the store does not answer: the lock may stay taken until its ttl is over");
+        say!("the store does not answer: the lock may stay taken until its ttl expires");
     }
 }
 

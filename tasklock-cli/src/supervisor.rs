@@ -157,7 +157,7 @@ impl Supervisor {
             self.enter(step);
             if step.action == Action::Exit {
                 if event == Event::TimeIsOver && facts.is_job {
-                    say!("the store does not answer, so a tick may be repeated or left out: see `tasklock jobs`");
+                    say!("the store does not answer, so a tick may be repeated or skipped: see `tasklock jobs`");
                 }
                 return Err(self.link.stopped());
             }
@@ -229,7 +229,7 @@ impl Supervisor {
         }
         if next == Phase::Draining && phase != next {
             let drain = humantime::format_duration(self.drain);
-            say!("lets the command continue for up to {drain} after TERM; a second signal reaches it at once");
+            say!("letting the command continue for up to {drain} after TERM; a second signal reaches it at once");
         }
         self.link.state.send_replace((next, facts));
     }

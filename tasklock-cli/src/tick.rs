@@ -28,7 +28,7 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
     if let Some(expression) = &once.cron {
         let cron = Cron::new(expression, &once.job.zone).map_err(LockError::from)?;
         let tick =
-            cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "the clock of this machine is wrong: set it"))?;
+            cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "this machine's clock is wrong: correct it"))?;
         let distance = shortest_distance(&cron, tick);
         warn_of_jitter(&once.job, distance);
         // Two starts can then belong to one tick. A start that a scheduler catches up on the next morning is not so late.
@@ -41,7 +41,7 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
     warn_of_jitter(&once.job, every);
     if !fits_a_crontab(every) {
         say!(
-            "warning: no crontab line has the period {}, so runs can be skipped: use --cron with the times of your schedule",
+            "warning: no crontab line can express the period {}, so runs can be skipped: use --cron with the times of your schedule",
             humantime::format_duration(every)
         );
     }
@@ -58,8 +58,8 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
 pub(crate) fn warn_of_zone(once: &Once, tick: SystemTime, start: SystemTime) -> Result<(), Failure> {
     let zone = time_zone(&once.job.zone).map_err(LockError::from)?;
     warn(format_args!(
-        "this start is {} after the last time of {:?} in the zone {}, so runs can be skipped: --cron and --zone must be those of \
-         your scheduler",
+        "this run started {} after the last tick of {:?} in the zone {}, so runs can be skipped: --cron and --zone must match your \
+         scheduler",
         short(start.duration_since(tick).unwrap_or_default()),
         once.cron.as_deref().unwrap_or_default(),
         zone.iana_name().unwrap_or("of this machine"),

@@ -34,7 +34,7 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
     check_parents(lock, key, wait.limit()).await?;
     let guard = acquire(lock.key(key).wait(wait.limit()), key, wait).await.map_err(|error| wait.failure(error))?;
     if output::write(&format!("{ticket}\n")).is_err() {
-        return Err(Failure::new(1, format!("cannot print the ticket, so {key:?} is released")));
+        return Err(Failure::new(1, format!("cannot print the ticket, so {key:?} will be released")));
     }
     _ = PRINTED.set(lock.ticket(key, &ticket));
     guard.park(&ticket, name.clone().unwrap_or_default()).await.inspect_err(|error| {
@@ -43,7 +43,7 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
         }
     })?;
     if verbose {
-        say!("has parked {key:?}");
+        say!("parked {key:?}");
     }
     Ok(0)
 }
@@ -52,7 +52,7 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
 pub(crate) async fn release_printed(verbose: bool) {
     let Some(parked) = PRINTED.get() else { return };
     if verbose {
-        say!("releases the ticket after a signal");
+        say!("releasing the ticket after a signal");
     }
     if !matches!(timeout(LAST_RELEASE, parked.release()).await, Ok(Ok(_))) {
         say!("the lock may be parked despite the signal: release the ticket on stdout, or see `tasklock who`");
@@ -68,11 +68,11 @@ pub(crate) async fn renew(lock: &Locker, Ticketed { key, ticket, wait }: &Ticket
 
 /// `tasklock release`. An ended ticket is no failure, so that a step that cleans up can always run.
 pub(crate) async fn release(lock: &Locker, Ticketed { key, ticket, wait }: &Ticketed) -> Result<u8, Failure> {
-    let advice = "that process may park the lock again, so repeat `release` with a --wait that outlasts it";
+    let advice = "that process may park the lock again, so retry `release` with a --wait long enough for it to finish";
     let in_use = |text| Failure::new(HELD, text).followed_by(advice);
     let released = parked(lock, key, ticket, *wait).await?.release().await;
     if released.map_err(|error| failure(error, in_use))? == ReleaseOutcome::AlreadyLost {
-        say!("the ticket for {key:?} had already ended, or belongs to another key or store: nothing is released");
+        say!("the ticket for {key:?} had already ended, or belongs to another key or store: nothing was released");
     }
     Ok(0)
 }
@@ -89,7 +89,7 @@ pub(crate) async fn run(
     let parked = parked(lock, &run.key, ticket, wait).await?.ttl(Limits::of(&run.guarded).ttl);
     let guard = parked.resume().await.map_err(|error| failure(error, |text| run.wait.conflict(text)))?;
     if verbose {
-        say!("has resumed {:?} with token {}", run.key, guard.fencing_token());
+        say!("resumed {:?} with token {}", run.key, guard.fencing_token());
     }
     let ran = link.run(&run.guarded, guard.lease(), None).await;
     let parked_again = park_again(guard, &run.key).await;
@@ -118,7 +118,7 @@ async fn park_again(guard: ResumedGuard, key: &str) -> Result<(), LockError> {
         return outcome;
     }
     if let Some(left) = patience.checked_sub(SHORT_OUTAGE) {
-        say!("{key:?} is not parked yet, because the store fails; tasklock retries for up to {}s", left.as_secs() + 1);
+        say!("{key:?} is not parked yet, because the store is failing; retrying for up to {}s", left.as_secs() + 1);
     }
     parking.await
 }

@@ -36,12 +36,12 @@ pub(crate) fn explain(mut error: Error) -> u8 {
 fn hint_for(command: &str) -> Option<&'static str> {
     Some(match command {
         "lock" => {
-            "there is no command `lock`: `tasklock run KEY -- CMD` locks while a program runs, and `tasklock acquire KEY --ttl 1h` \
-             until you release its ticket"
+            "there is no command `lock`: `tasklock run KEY -- CMD` holds a lock while a program runs, and `tasklock acquire KEY \
+             --ttl 1h` holds one until you release its ticket"
         }
         "unlock" => {
-            "there is no command `unlock`: `tasklock release KEY --ticket TICKET` ends your own lock, and `tasklock break KEY` that \
-             of any holder"
+            "there is no command `unlock`: `tasklock release KEY --ticket TICKET` releases your own lock, and `tasklock break KEY` \
+             breaks anyone's"
         }
         _ => return None,
     })
@@ -79,7 +79,7 @@ fn advise_on_option(word: &str, error: &mut Error) {
     let meant = name.strip_prefix('-').and_then(|long| nearest_word(long, longs));
     if !owners.is_empty() {
         error.remove(ContextKind::SuggestedArg);
-        set_tip(error, format!("'{word}' is an option of {}, and follows that subcommand", owners.join(", ")));
+        set_tip(error, format!("'{word}' is an option of {}, and must come after that subcommand", owners.join(", ")));
     } else if let Some(meant) = meant {
         error.insert(ContextKind::SuggestedArg, ContextValue::String(format!("--{meant}")));
     }

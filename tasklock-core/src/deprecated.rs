@@ -152,7 +152,7 @@ impl KeyLock {
 impl Pool {
     /// Empty if the name is invalid, or the backend has no pools.
     #[doc(hidden)]
-    #[deprecated = "keep the name that you have passed to `lock.pool`"]
+    #[deprecated = "keep the name that you passed to `lock.pool`"]
     #[must_use]
     pub fn name(&self) -> &str {
         self.key().map_or("", Key::name)

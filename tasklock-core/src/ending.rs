@@ -70,8 +70,8 @@ impl fmt::Display for LossCause {
         match self {
             LossCause::Stall(Stall(tenths)) => write!(
                 f,
-                "the lease expired while the tokio runtime stood still for {:.1} s or more: \
-                 move work that blocks its thread into `tokio::task::spawn_blocking`",
+                "the lease expired while the tokio runtime was blocked for {:.1} s or more: move work that blocks its thread into \
+                 `tokio::task::spawn_blocking`",
                 f32::from(tenths.get()) / 10.0
             ),
             LossCause::Renewal(error) => write!(f, "the lease was not renewed in time: {error}"),

@@ -47,6 +47,17 @@ fn instead(what: &str) -> &'static str {
     }
 }
 
+/// Programs may compare the field `what`, so only the message has these clearer names.
+fn plain_name(what: &str) -> &str {
+    match what {
+        missing::SIGNS_OF_LIFE => "detecting stale holders",
+        missing::VALUES => "values",
+        missing::LIST => "listing locks",
+        missing::VALUE_OF_MEMBER => "values on pool members",
+        _ => what,
+    }
+}
+
 /// The error of every call on a lock. The manual's page "Messages" says what to do about each message.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -80,7 +91,7 @@ pub enum LockError {
         reason: LossReason,
     },
     /// The calling body already holds the lock, and would wait for itself.
-    #[error("this task already holds {:?} and would wait for itself for ever: lock it only in the outermost call", key.name())]
+    #[error("this task already holds {:?} and would wait for itself forever: lock it only in the outermost call", key.name())]
     WouldDeadlock {
         /// The lock.
         key: Key,
@@ -118,7 +129,7 @@ pub enum LockError {
     #[error(transparent)]
     InvalidUrl(#[from] InvalidUrl),
     /// The backend does not support the call, or does not meet the [`Demand`](crate::Demand) of the locker.
-    #[error("the {backend} store does not support {what}: {}", instead(.what))]
+    #[error("the {backend} store does not support {}: {}", plain_name(.what), instead(.what))]
     Unsupported {
         /// The name of the backend.
         backend: &'static str,
@@ -127,11 +138,11 @@ pub enum LockError {
     },
     /// A `#[synchronized]` function ran without a locker.
     #[error(
-        "no lock to use: call `tasklock::install_default`, wrap the call in `tasklock::scope`, or write `lock = …`"
+        "no locker is configured: call `tasklock::install_default`, wrap the call in `tasklock::scope`, or write `lock = …`"
     )]
     NoLocker,
     /// [`install_default`](crate::install_default) was called twice, and the runtime of the first locker still runs.
-    #[error("a default locker is installed already; it can be installed once, by the application")]
+    #[error("a default locker is already installed; only the application should install one, and only once")]
     DefaultInstalled,
     /// The locker was shut down, or its runtime has ended.
     #[error("the locker is shut down")]
@@ -142,7 +153,7 @@ pub enum LockError {
     NoRuntime,
     /// A blocking call was made on a thread that runs tokio tasks.
     #[error(
-        "a blocking call here would stop other tasks: await `{instead}`, or make the call in `tokio::task::spawn_blocking`"
+        "a blocking call here would stall other tasks: await `{instead}`, or make the call in `tokio::task::spawn_blocking`"
     )]
     WouldBlock {
         /// The asynchronous call to use instead.
@@ -249,7 +260,7 @@ impl InvalidUrl {
 /// A text is no [`Ticket`](crate::Ticket). The message does not show the text, which may be a ticket with a typing error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "this text of {bytes} bytes is no ticket: pass the ticket unchanged; it has 32 lower-case hexadecimal digits, `-` and its ttl"
+    "invalid ticket ({bytes} bytes): pass the ticket unchanged; it consists of 32 lower-case hexadecimal digits, `-` and its ttl"
 )]
 pub struct InvalidTicket {
     pub(crate) bytes: usize,

@@ -276,7 +276,7 @@ pub(crate) fn describe(cycle: &[Blocked], show: impl Fn(&Key) -> String) -> Stri
         [only] if only.holds == only.wants => {
             "A body must not acquire its own key again: let both functions call a helper that takes no lock"
         }
-        _ => "Acquire these keys in one order, or together with `all`",
+        _ => "Always acquire these keys in the same order, or together with `all`",
     };
     format!("deadlock: {bodies}. {advice}")
 }

@@ -48,7 +48,7 @@ impl Ttl {
     pub(crate) fn check(self) -> Result<(), InvalidOption> {
         match self {
             Ttl::For(d) if d < TTL.0 || d > TTL.1 => {
-                Err(InvalidOption::new("ttl", d, "a lease lasts 50 ms to 24 h, or `Ttl::Never`"))
+                Err(InvalidOption::new("ttl", d, "must be between 50 ms and 24 h, or `Ttl::Never`"))
             }
             _ => Ok(()),
         }
@@ -243,21 +243,29 @@ impl Options {
         self.retry.check()?;
         if let Wait::For(d) = self.wait {
             if d > LONGEST_WAIT {
-                return Err(InvalidOption::new("wait", d, "a bounded wait is at most 30 days; use `Wait::Forever`"));
+                return Err(InvalidOption::new(
+                    "wait",
+                    d,
+                    "a bounded wait must be at most 30 days; use `Wait::Forever`",
+                ));
             }
         }
         if let Renew::Every(d) = self.renew {
             let ttl = self.ttl.length();
             if d < Duration::from_millis(1) {
-                return Err(InvalidOption::new("renew", d, "it is at least 1 ms"));
+                return Err(InvalidOption::new("renew", d, "must be at least 1 ms"));
             }
             if d > ttl / 3 * 2 {
-                return Err(InvalidOption::new("renew", d, format!("it is at most two thirds of the ttl of {ttl:?}")));
+                return Err(InvalidOption::new(
+                    "renew",
+                    d,
+                    format!("must be at most two thirds of the ttl of {ttl:?}"),
+                ));
             }
         }
         if let Some(d) = self.max_hold {
             if d < TTL.0 {
-                return Err(InvalidOption::new("max_hold", d, "it is at least 50 ms"));
+                return Err(InvalidOption::new("max_hold", d, "must be at least 50 ms"));
             }
         }
         if let Some(d) = self.min_hold {
@@ -269,15 +277,19 @@ impl Options {
             ];
             for (limit, name) in limits {
                 if let Some(limit) = limit.filter(|limit| d > *limit) {
-                    return Err(InvalidOption::new("min_hold", d, format!("it is longer than {name}, {limit:?}")));
+                    return Err(InvalidOption::new(
+                        "min_hold",
+                        d,
+                        format!("must not be longer than {name}, {limit:?}"),
+                    ));
                 }
             }
         }
         if self.patience > LONGEST_WAIT {
-            return Err(InvalidOption::new("patience", self.patience, "it is at most 30 days"));
+            return Err(InvalidOption::new("patience", self.patience, "must be at most 30 days"));
         }
         if self.warn_after.is_zero() {
-            return Err(InvalidOption::new("warn_after", self.warn_after, "it is more than 0"));
+            return Err(InvalidOption::new("warn_after", self.warn_after, "must be greater than 0"));
         }
         Ok(())
     }

@@ -97,8 +97,8 @@ pub async fn break_if_token(
 pub fn why_not_kept(lease: &crate::locker::lease::Lease) -> String {
     match (lease.check(), lease.0.renewal_error()) {
         (Err(LockError::Lost { key, reason, .. }), _) => crate::ending::explain(reason, key.loss()),
-        (_, Some(error)) => format!("the last renewal has failed: {error}"),
-        _ => "no renewal has ended in time, because the store is slow or this process was paused".to_owned(),
+        (_, Some(error)) => format!("the last renewal failed: {error}"),
+        _ => "no renewal completed in time, because the store is slow or this process was paused".to_owned(),
     }
 }
 
@@ -209,8 +209,8 @@ early! {
 early! {
     /// The value names no lock.
     EarlyOther for Early<'a, T>, [], str,
-    #[deprecated = "a `return` comes before this value can name a lock, so its future runs without a lock: move the `return`, \
-                    or accept this with the option `early_return = unlocked`"]
+    #[deprecated = "a `return` comes before this value is available for the key, so its future runs without a lock: move the \
+                    `return`, or accept this with the option `early_return = unlocked`"]
     |_early, exists| {
         *exists = false;
         ""
@@ -323,9 +323,9 @@ impl<T> OptionalKey for Option<T> {}
 
 /// A value that cannot be `None`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot name a lock: it may be `None`",
+    message = "`{Self}` cannot be used in a lock key: it may be `None`",
     label = "may be `None`",
-    note = "take the value itself as argument, or write `key = …` with a text for `None` too"
+    note = "take the value itself as the argument, or write a `key = …` that also handles `None`"
 )]
 pub trait Certain {}
 
@@ -349,7 +349,7 @@ impl<T, E: From<LockError>> Outcome for Result<T, E> {
 
 /// An argument that both the body and `on_error` use.
 #[diagnostic::on_unimplemented(
-    message = "`on_error` cannot use this `{Self}`: the body has taken it",
+    message = "`on_error` cannot use this `{Self}`: it was moved into the body",
     label = "moved into the body",
     note = "take the argument by reference, or use it in only one of the two"
 )]
@@ -363,7 +363,7 @@ pub fn copied<T: Copied>(_: &T) {}
 
 /// A return type that can say that the body did not run because the lock was held.
 #[diagnostic::on_unimplemented(
-    message = "`skip_if_locked` cannot skip as `{Self}`",
+    message = "`skip_if_locked` cannot return `{Self}` for a skipped call",
     label = "not `()`, `Option<_>`, or a `Result` of those",
     note = "return `()`, `Option<_>`, or a `Result` of those"
 )]

@@ -88,18 +88,18 @@ impl RetryPolicy {
 
     pub(crate) fn check(&self) -> Result<(), InvalidOption> {
         const LONGEST: Duration = Duration::from_secs(3600);
-        const PAUSE: &str = "a pause is 1 ms to 1 h, and the first no longer than the cap";
+        const PAUSE: &str = "a pause must be between 1 ms and 1 h, and the first must not exceed the cap";
         if self.first < Duration::from_millis(1) || self.first > self.cap || self.cap > LONGEST {
             return Err(InvalidOption::new("retry", (self.first, self.cap), PAUSE));
         }
         if !(1.0..=100.0).contains(&self.factor) {
-            return Err(InvalidOption::new("retry factor", self.factor, "it is 1 to 100"));
+            return Err(InvalidOption::new("retry factor", self.factor, "must be between 1 and 100"));
         }
         if !(0.0..=1.0).contains(&self.jitter) {
-            return Err(InvalidOption::new("retry jitter", self.jitter, "it is 0 to 1"));
+            return Err(InvalidOption::new("retry jitter", self.jitter, "must be between 0 and 1"));
         }
         if self.attempts == Some(0) {
-            return Err(InvalidOption::new("max_attempts", 0, "it is at least 1"));
+            return Err(InvalidOption::new("max_attempts", 0, "must be at least 1"));
         }
         Ok(())
     }

@@ -48,7 +48,7 @@ impl From<FencingToken> for u64 {
 
 /// The token of a write is lower than an earlier one. The writer has lost its lock, and must discard its work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("fencing token {offered} refused: {seen} was seen already, so the lock has changed hands")]
+#[error("fencing token {offered} refused: {seen} has already been seen, so the lock has changed hands")]
 pub struct StaleToken {
     /// The token of the write.
     pub offered: FencingToken,

@@ -58,7 +58,9 @@ impl DynamoBuilder {
     #[doc(hidden)]
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         if address.user()?.is_some() || address.password().is_some() {
-            return Err(address.wrong("credentials are not part of it: they come from where the AWS SDK looks").into());
+            return Err(address
+                .wrong("must not contain credentials: they come from the AWS SDK's default sources")
+                .into());
         }
         let url = address.url();
         let table = match (url.host_str().unwrap_or_default(), url.port(), address.path("table")?) {
@@ -139,11 +141,7 @@ pub(crate) fn check_table(table: &str) -> Result<Option<&str>, LockError> {
     };
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     if !(3..=255).contains(&name.len()) || !name.chars().all(is_allowed) {
-        return Err(invalid_option(
-            "table",
-            name,
-            "the name of a table has 3 to 255 of the characters A-Z a-z 0-9 _ - .",
-        ));
+        return Err(invalid_option("table", name, "a table name must have 3 to 255 characters from A-Z a-z 0-9 _ - ."));
     }
     Ok(region)
 }
@@ -157,7 +155,7 @@ fn check_region(region: &str) -> Result<Region, LockError> {
 }
 
 fn check_endpoint(endpoint: &str) -> Result<Url, LockError> {
-    const LIMIT: &str = "write `http://host:port` or `https://host`, without user, password and parameters";
+    const LIMIT: &str = "write `http://host:port` or `https://host`, without a user, password or parameters";
     let is_host_only = |url: &Url| {
         let has_secrets =
             !url.username().is_empty() || url.password().is_some() || url.query().is_some() || url.fragment().is_some();

@@ -29,8 +29,7 @@ pub enum DynamoError {
     },
     /// The table has another key than locks need.
     #[error(
-        "table `{table}` has another key than locks need: create a table with the partition key `pk` of type S and no \
-         sort key"
+        "table `{table}` has the wrong key schema: create a table with the partition key `pk` of type S and no sort key"
     )]
     KeySchema {
         /// Name of the table.
@@ -56,7 +55,7 @@ pub enum DynamoError {
         message: String,
     },
     /// AWS rejected the date of the request. The clock of this machine is wrong by minutes.
-    #[error("AWS refused the request's date: correct the clock of this machine ({message})")]
+    #[error("AWS rejected the request's date: correct this machine's clock ({message})")]
     Clock {
         /// Message of AWS.
         message: String,
@@ -94,7 +93,7 @@ pub enum DynamoError {
         passing: bool,
     },
     /// DynamoDB rejected the request.
-    #[error("DynamoDB refused {action}: {code}: {message}")]
+    #[error("DynamoDB rejected {action}: {code}: {message}")]
     Refused {
         /// The operation.
         action: &'static str,
@@ -168,7 +167,7 @@ impl DynamoError {
             SdkError::DispatchFailure(_) if tls_failure(error).is_some() => {
                 let why = tls_failure(error).map(|why| why.to_string()).unwrap_or_default();
                 let message =
-                    format!("no TLS: {why}; check `endpoint`, and name a private authority in AWS_CA_BUNDLE{at}");
+                    format!("TLS failed: {why}; check `endpoint`, and for a private CA, set AWS_CA_BUNDLE{at}");
                 Self::NotSent { action, message, passing: false }
             }
             SdkError::DispatchFailure(_) if is_connection_refused(error) => {

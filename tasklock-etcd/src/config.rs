@@ -166,7 +166,7 @@ fn members(address: &mut Address) -> Result<Vec<Member>, InvalidUrl> {
         }
         let port = host.port.unwrap_or(PORT);
         let text = Host { port: Some(port), ..host.clone() }.to_string();
-        let authority = text.parse().map_err(|_| address.wrong("has a host with `%` or with letters outside ASCII"))?;
+        let authority = text.parse().map_err(|_| address.wrong("has a host with `%` or with non-ASCII characters"))?;
         Ok(Member { name: host.name, port, authority, shown: address.shown().part(text) })
     };
     hosts.into_iter().map(member).collect()
@@ -252,7 +252,7 @@ mod tests {
             ("etcd://a?ca=/ca.pem", "write `etcds://`"),
             ("etcd://a#insecure", "write `etcds://`"),
             ("etcds://a#other", "after `#`"),
-            ("etcds://a?cert=/a.pem", "`cert` and `key` go together"),
+            ("etcds://a?cert=/a.pem", "`cert` and `key` must be used together"),
             ("etcds://a?ca=", "`ca` is empty"),
             ("etcd://a?cluster_id=prod", "`ClusterID`"),
             ("etcd://a?http_port=0", "1 to 65535"),

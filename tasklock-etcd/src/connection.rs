@@ -99,8 +99,13 @@ impl Cluster {
             return Ok(link.clone());
         }
         self.doubt.notify_one();
-        let ended =
-            |_| Failure::new(Kind::Invalid, &self.config.shown, "the runtime of `connect` has ended: connect again");
+        let ended = |_| {
+            Failure::new(
+                Kind::Invalid,
+                &self.config.shown,
+                "the runtime that called `connect` has shut down: connect again",
+            )
+        };
         found.changed().await.map_err(ended)?;
         found.borrow().clone()
     }

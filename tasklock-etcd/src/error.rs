@@ -55,21 +55,22 @@ impl Failure {
     /// Reads a status of gRPC. etcd uses one code for errors with different outcomes, so its own client compares texts, too.
     pub(crate) fn of_status(member: &Shown, code: &str, message: &str) -> Self {
         let (kind, text) = match message.rsplit("etcdserver: ").next().unwrap_or(message) {
-            "no leader" => {
-                (Kind::Refused, "the member has no leader: check that most members run, and reach each other")
-            }
+            "no leader" => (
+                Kind::Refused,
+                "the member has no leader: check that a majority of the members are running and can reach each other",
+            ),
             "not capable" | "rpc not supported for learner" => (Kind::Refused, "the member does not serve clients yet"),
             "invalid auth token" | "revision of auth store is old" => (Kind::LoggedOut, "the login has expired"),
             "user name is empty" => {
-                (Kind::LoggedOut, "the server demands a login: write `user:password@` before the hosts")
+                (Kind::LoggedOut, "the server requires a login: write `user:password@` before the hosts")
             }
             text if text.contains("authentication failed") => {
-                (Kind::Invalid, "the server refuses user or password: check both")
+                (Kind::Invalid, "the server rejected the user or password: check both")
             }
             "authentication is not enabled" => (Kind::NoUsers, "authentication is not enabled"),
             "permission denied" => (Kind::Denied, "permission denied"),
             "too many requests" => (Kind::Busy, "the cluster has too many requests"),
-            "mvcc: required revision has been compacted" => (Kind::Compacted, "the revision is compacted"),
+            "mvcc: required revision has been compacted" => (Kind::Compacted, "the revision has been compacted"),
             "request is too large" => {
                 (Kind::Invalid, "the record is too large: raise `--max-request-bytes` of the server")
             }

@@ -86,7 +86,7 @@ pub(crate) fn stored(folder: &Folder, pair: KeyValue, seen: i64) -> StepResult<S
     let record = Record::decode(&pair.value)?;
     if folder.key(record.key()) != pair.key {
         return Err(BackendError::fatal(
-            "etcd has the record of another lock under this key: do not copy records, and use no folder inside another",
+            "etcd has the record of another lock under this key: do not copy records, and do not nest one folder inside another",
         ));
     }
     Ok(Stored::new(record, EtcdVersion { revision: pair.mod_revision, value: pair.value, seen }))

@@ -131,7 +131,8 @@ impl KubernetesConfig {
 
     pub(crate) fn check(&self) -> Result<(), InvalidOption> {
         if let Some(name) = self.exact_names.iter().find(|name| !is_lease_name(name)) {
-            let limit = "a Lease's name has up to 253 of a-z, 0-9, `-` and `.`, with letters or digits at the ends and at each dot";
+            let limit = "a Lease name must have at most 253 characters from a-z, 0-9, `-` and `.`, with a letter or digit at each \
+                 end and around each dot";
             return Err(InvalidOption::new("exact_names", name, limit));
         }
         match &self.service_account {
@@ -144,6 +145,6 @@ impl KubernetesConfig {
 }
 
 pub(crate) fn check_namespace(name: &str) -> Result<(), InvalidOption> {
-    let limit = "a namespace has up to 63 of a-z, 0-9 and `-`, with letters or digits at the ends";
+    let limit = "a namespace must have at most 63 characters from a-z, 0-9 and `-`, with a letter or digit at each end";
     if is_namespace(name) { Ok(()) } else { Err(InvalidOption::new("namespace", name, limit)) }
 }

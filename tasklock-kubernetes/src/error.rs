@@ -85,14 +85,14 @@ impl Place {
     pub(crate) fn throttled(&self, left: Duration) -> BackendError {
         let server = &self.server;
         BackendError::transient(format!(
-            "kubernetes at {server} has too many requests, and demands a pause for {left:.0?} more"
+            "kubernetes at {server} has too many requests, and asks clients to wait another {left:.0?}"
         ))
         .throttled_if(true)
     }
 
     pub(crate) fn unauthorized(&self) -> BackendError {
         let repair = "check the user of the kubeconfig, or the service account of the pod";
-        BackendError::fatal(format!("kubernetes at {} refuses the credentials: {repair}", self.server))
+        BackendError::fatal(format!("kubernetes at {} rejected the credentials: {repair}", self.server))
     }
 
     /// A successful reply lacks what the request needs. A proxy may have cut it.
@@ -164,10 +164,13 @@ fn login(error: &AuthError) -> BackendError {
     let repair = "check the kubeconfig's user with `kubectl auth whoami`";
     match error {
         // The program often needs the network.
-        AuthError::AuthExecRun { cmd, out } => {
-            BackendError::transient(format!("kubernetes: the login program {cmd:?} failed ({}): {repair}", out.status))
+        AuthError::AuthExecRun { cmd, out } => BackendError::transient(format!(
+            "kubernetes: the exec credential plugin {cmd:?} failed ({}): {repair}",
+            out.status
+        )),
+        AuthError::AuthExecStart(error) => {
+            setup(format!("the exec credential plugin cannot be started ({error}): {repair}"))
         }
-        AuthError::AuthExecStart(error) => setup(format!("the login program cannot be started ({error}): {repair}")),
         _ => setup(format!("the user has no valid credentials: {repair}")),
     }
 }

@@ -98,8 +98,8 @@ impl Directory {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(self.io_error("create the directory", e)),
             _ => {}
         }
-        let found = fs::symlink_metadata(&self.path).map_err(|e| self.io_error("read the rights of", e))?;
-        self.check_rights(&found, 0o077, "needs the rights 700")
+        let found = fs::symlink_metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
+        self.check_rights(&found, 0o077, "must have mode 700")
     }
 
     fn create_named(&self) -> Result<(), LocalError> {
@@ -107,8 +107,8 @@ impl Directory {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(self.io_error("create the directory", e)),
             _ => {}
         }
-        let found = fs::metadata(&self.path).map_err(|e| self.io_error("read the rights of", e))?;
-        self.check_rights(&found, 0o022, "must be writable only for its owner")
+        let found = fs::metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
+        self.check_rights(&found, 0o022, "must be writable only by its owner")
     }
 
     fn check_rights(&self, found: &fs::Metadata, forbidden: u32, limit: &'static str) -> Result<(), LocalError> {

@@ -11,7 +11,7 @@ use tasklock_core::{LockError, backend::BackendError};
 #[non_exhaustive]
 pub enum LocalError {
     /// The path of the directory leads to something that is not a directory.
-    #[error("{} is not a directory{hint}; name another directory", path.display())]
+    #[error("{} is not a directory{hint}; choose another directory", path.display())]
     NotADirectory {
         /// Path of the directory.
         path: PathBuf,
@@ -19,7 +19,7 @@ pub enum LocalError {
         hint: &'static str,
     },
     /// The directory belongs to another user. That user could remove any lock.
-    #[error("{} belongs to user {owner}; name a directory that belongs to user {user}", path.display())]
+    #[error("{} belongs to user {owner}; choose a directory that belongs to user {user}", path.display())]
     Owner {
         /// Path of the directory.
         path: PathBuf,
@@ -29,7 +29,7 @@ pub enum LocalError {
         user: u32,
     },
     /// Other users can write to the directory, and could remove any lock.
-    #[error("{} has the rights {mode:03o}; a directory for locks {limit}", path.display())]
+    #[error("{} has mode {mode:03o}; a lock directory {limit}", path.display())]
     Rights {
         /// Path of the directory.
         path: PathBuf,
@@ -39,7 +39,7 @@ pub enum LocalError {
         limit: &'static str,
     },
     /// This user cannot create files in the directory.
-    #[error("{} cannot be written by user {user}; name a directory that this user can write to", path.display())]
+    #[error("{} cannot be written by user {user}; choose a directory that this user can write to", path.display())]
     Unwritable {
         /// Path of the directory.
         path: PathBuf,
@@ -48,8 +48,8 @@ pub enum LocalError {
     },
     /// The directory is on a network file system, where locks may not exclude other machines.
     #[error(
-        "{} is on {kind}, where file locks may fail or may not exclude other machines; name a local directory, or \
-         accept this risk with `network=allow`",
+        "{} is on {kind}, where file locks may fail or may not exclude other machines; choose a local directory, or accept this risk \
+         with `network=allow`",
         path.display()
     )]
     Network {
@@ -59,7 +59,7 @@ pub enum LocalError {
         kind: String,
     },
     /// The path of the directory is too long for a socket.
-    #[error("{} is {len} bytes long; a directory for sockets has at most {max}", path.display())]
+    #[error("{} is {len} bytes long; the limit for a socket directory is {max}", path.display())]
     TooLong {
         /// Path of the directory.
         path: PathBuf,
@@ -69,7 +69,7 @@ pub enum LocalError {
         max: usize,
     },
     /// The name of a lock leads to a link, a directory or a device instead of a file.
-    #[error("{} is {kind}, not a plain file: remove it, or name another directory", path.display())]
+    #[error("{} is {kind}, not a regular file: remove it, or choose another directory", path.display())]
     NotAFile {
         /// Path of the lock.
         path: PathBuf,
@@ -78,7 +78,7 @@ pub enum LocalError {
     },
     /// A file with the name of a lock has content that tasklock has not written.
     #[error(
-        "{} is not a lock file; name another directory, or remove the file if no program needs it",
+        "{} is not a lock file; choose another directory, or remove the file if no program needs it",
         path.display()
     )]
     Foreign {
@@ -86,7 +86,7 @@ pub enum LocalError {
         path: PathBuf,
     },
     /// Another version of tasklock has written the file.
-    #[error("{} is of format {version}; this version of tasklock reads only format 1: update tasklock", path.display())]
+    #[error("{} has format {version}; this version of tasklock reads only format 1: update tasklock", path.display())]
     Version {
         /// Path of the file.
         path: PathBuf,
@@ -107,8 +107,8 @@ pub enum LocalError {
     },
     /// Another process keeps the file locked, or keeps replacing it. A retry may succeed.
     #[error(
-        "another process keeps {} locked, or keeps replacing it; end or resume that process, and keep other programs \
-         out of the directory",
+        "another process keeps {} locked, or keeps replacing it; kill or resume that process, and keep other programs out of the \
+         directory",
         path.display()
     )]
     Replaced {

@@ -210,7 +210,7 @@ impl Args {
     /// Reports options that exclude each other.
     fn check(&self, cx: &mut Ctxt) {
         if let (Some(at), Some(_)) = (self.key.at(), self.keys.first()) {
-            cx.error(at, "`key` is the whole key and can't be given beside key literals");
+            cx.error(at, "`key` is the whole key and can't be combined with key literals");
         }
         let exclusive = [
             ("wait", self.wait.at(), "try_only", self.try_only.at()),
@@ -226,7 +226,7 @@ impl Args {
             cx.error(at, "a lock is either `shared` or has `permits`: readers are not counted");
         }
         if let (Some(at), true) = (self.all.at(), self.key.is_given() || !self.keys.is_empty()) {
-            cx.error(at, "`all` names every key and can't be given beside others");
+            cx.error(at, "`all` names every key and can't be combined with other keys");
         }
         let alone = [
             ("all", self.all.at(), "shared", self.shared.at()),
@@ -300,23 +300,23 @@ fn named(input: ParseStream<'_>) -> syn::Result<Ident> {
 fn unknown(name: &Ident, names: &Names) -> syn::Error {
     let text = name.unraw().to_string();
     let message = if names.params.iter().any(|param| param.unraw() == text) {
-        format!("a key is written in quotes: `\"{text}\"`")
+        format!("a key must be in quotes: `\"{text}\"`")
     } else if let Some((_, option)) = SYNONYMS.iter().find(|(synonym, _)| *synonym == text) {
-        format!("no option is called `{text}`, did you mean `{option}`?")
+        format!("unknown option `{text}`, did you mean `{option}`?")
     } else if OF_THE_LOCKER.contains(&text.as_str()) {
         format!(
-            "`{text}` is an option of the locker: set it by `Locker::builder(store).{text}(…)`, \
-             and name that locker by `lock = …` if it is not the default one"
+            "`{text}` is an option of the locker: set it with `Locker::builder(store).{text}(…)`, and pass that locker as `lock = …` \
+             if it is not the default one"
         )
     } else {
         let hint = did_you_mean(&text, OPTIONS.map(|(option, _)| option));
         let hint = if hint.is_empty() {
             let all = OPTIONS.map(|(option, _)| format!("`{option}`"));
-            format!(": there is {}", all.join(", "))
+            format!("; available: {}", all.join(", "))
         } else {
             hint
         };
-        format!("no option is called `{text}`{hint}")
+        format!("unknown option `{text}`{hint}")
     };
     syn::Error::new(name.span(), message)
 }
@@ -337,7 +337,7 @@ fn all(input: ParseStream<'_>, at: Span) -> syn::Result<Vec<LitStr>> {
     if keys.len() < 2 {
         return Err(syn::Error::new(
             start,
-            format!("{example}: one alone needs no `all`, and a list needs `Locker::all`"),
+            format!("{example}: a single key does not need `all`, and a list needs `Locker::all`"),
         ));
     }
     Ok(keys)
@@ -349,7 +349,7 @@ fn read_equals(input: ParseStream<'_>, name: &Ident, takes_value: bool) -> syn::
         (true, true) => {
             input.parse::<Token![=]>()?;
             if input.is_empty() || input.peek(Token![,]) {
-                return Err(syn::Error::new(name.span(), format!("`{name} =` misses its value")));
+                return Err(syn::Error::new(name.span(), format!("`{name} =` is missing its value")));
             }
             Ok(())
         }
@@ -385,7 +385,7 @@ fn expression(input: ParseStream<'_>) -> syn::Result<Expr> {
     if let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = &value {
         let template = text.value();
         if template.contains('{') && template.contains('}') {
-            let message = format!("`key = …` fills no braces: write `#[synchronized({template:?})]`");
+            let message = format!("`key = …` does not expand placeholders: write `#[synchronized({template:?})]`");
             return Err(syn::Error::new(value.span(), message));
         }
     }
@@ -409,7 +409,7 @@ fn scope(input: ParseStream<'_>) -> syn::Result<Scope> {
         let name: LitStr = input.parse()?;
         let text = name.value();
         if text.is_empty() || text.chars().any(char::is_control) {
-            return Err(syn::Error::new(name.span(), "a scope's name is neither empty nor holds control characters"));
+            return Err(syn::Error::new(name.span(), "a scope name must not be empty or contain control characters"));
         }
         return Ok(Scope::Name(name));
     }
@@ -421,10 +421,10 @@ fn scope(input: ParseStream<'_>) -> syn::Result<Scope> {
 
 fn guard(input: ParseStream<'_>, names: &Names) -> syn::Result<Ident> {
     let Ok(name) = input.parse::<Ident>() else {
-        return Err(input.error("`guard` takes the name the body calls its lease by: `guard = lease`"));
+        return Err(input.error("`guard` takes a variable name for the lease: `guard = lease`"));
     };
     if names.params.contains(&name) {
-        return Err(syn::Error::new(name.span(), format!("`guard = {name}` would hide the parameter `{name}`")));
+        return Err(syn::Error::new(name.span(), format!("`guard = {name}` would shadow the parameter `{name}`")));
     }
     Ok(name)
 }

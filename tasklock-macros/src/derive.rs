@@ -21,7 +21,7 @@ fn try_lock_key(input: TokenStream) -> syn::Result<TokenStream> {
         Data::Struct(data) => of_struct(&input.ident, data, &krate, &mut cx),
         Data::Enum(data) => of_enum(&input.ident, data, &mut cx),
         Data::Union(data) => {
-            cx.error(data.union_token.span, "a union can't name a lock: which field holds is not known");
+            cx.error(data.union_token.span, "a union can't be a lock key, because its active field is unknown");
             Written::default()
         }
     };
@@ -120,15 +120,14 @@ fn of_struct(ident: &Ident, data: &DataStruct, krate: &TokenStream, cx: &mut Ctx
 /// Generates code that writes the name of the variant.
 fn of_enum(ident: &Ident, data: &DataEnum, cx: &mut Ctxt) -> Written {
     if data.variants.is_empty() {
-        cx.error(ident.span(), format!("`{ident}` has no values to name a lock"));
+        cx.error(ident.span(), format!("`{ident}` has no variants, so it can't be a lock key"));
     }
     let mut seen: Vec<String> = Vec::new();
     let arms = data.variants.iter().map(|variant| {
         if !matches!(variant.fields, Fields::Unit) {
             cx.error(
                 variant.ident.span(),
-                "`LockKey` is derived for structs and for enums without data; \
-                 implement it, or `Display`, by hand",
+                "`LockKey` can only be derived for structs and for enums without data; implement it, or `Display`, by hand",
             );
         }
         let options = field_options(&variant.attrs, cx);
@@ -225,7 +224,7 @@ fn check_rename(name: &LitStr) -> syn::Result<()> {
     let text = name.value();
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.~@".contains(c) || c > '\u{9f}';
     if text.is_empty() || !text.chars().all(plain) {
-        return Err(syn::Error::new(name.span(), "a name in a key is made of letters, digits and `-_.~@`"));
+        return Err(syn::Error::new(name.span(), "a name in a key may contain only letters, digits and `-_.~@`"));
     }
     Ok(())
 }
@@ -252,8 +251,8 @@ fn unknown(path: &Path, known: &[&str]) -> syn::Error {
     let written = path.segments.iter().map(|segment| segment.ident.to_string()).collect::<Vec<_>>().join("::");
     let hint = did_you_mean(&written, known.iter().copied());
     let known: Vec<_> = known.iter().map(|name| format!("`{name}`")).collect();
-    let hint = if hint.is_empty() { format!(": there is {}", known.join(" and ")) } else { hint };
-    syn::Error::new(path.span(), format!("`lock_key` knows no `{written}` here{hint}"))
+    let hint = if hint.is_empty() { format!("; available: {}", known.join(" and ")) } else { hint };
+    syn::Error::new(path.span(), format!("`lock_key` does not accept `{written}` here{hint}"))
 }
 
 /// Returns `T` for `&T`. The method call in the generated code also looks through references.

@@ -80,13 +80,12 @@ fn check(function: &Function, args: &Args, answer: &Answer, cx: &mut Ctxt) {
     match (&function.kind, args.blocking.at()) {
         (Kind::Sync(body), None) if body.to_string().contains("block_on") => cx.error(
             sig.fn_token.span,
-            "`#[synchronized]` takes an `async fn`: put it above `#[tokio::test]` or `#[tokio::main]`, \
-             which makes this one synchronous",
+            "`#[synchronized]` requires an `async fn`: put it above `#[tokio::test]` or `#[tokio::main]`, which makes this one \
+             synchronous",
         ),
         (Kind::Sync(_), None) if sig.constness.is_none() => cx.error(
             sig.fn_token.span,
-            "`#[synchronized]` takes an `async fn`; a synchronous one needs `blocking`, \
-             and blocks its thread",
+            "`#[synchronized]` requires an `async fn`; a synchronous one needs `blocking`, and blocks its thread",
         ),
         (Kind::Async(_) | Kind::Future(_), Some(at)) => {
             cx.error(at, "`blocking` is for synchronous functions; this one is async")
@@ -106,11 +105,11 @@ fn check(function: &Function, args: &Args, answer: &Answer, cx: &mut Ctxt) {
         if answer.is_unit() {
             cx.error(
                 answer.span,
-                "`()` can't say that the lock was refused: return a `Result`, leave `-> ()` out \
-                 (the function then returns `Result<(), LockError>`), or add `on_error = …`",
+                "`()` can't report a lock error: return a `Result`, leave `-> ()` out (the function then returns `Result<(), \
+                 LockError>`), or add `on_error = …`",
             );
         } else if matches!(answer.ty, Some(Type::Never(_))) {
-            cx.error(answer.span, "`!` can't say that the lock was refused: add `on_error = …`");
+            cx.error(answer.span, "`!` can't report a lock error: add `on_error = …`");
         }
     }
 }

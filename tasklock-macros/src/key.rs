@@ -40,9 +40,9 @@ impl Key {
     pub(crate) fn parse(literal: &LitStr, names: &Names, cx: &mut Ctxt) -> Option<Self> {
         let text = literal.value();
         let parsed = if text.is_empty() {
-            Err("an empty key: name a parameter, as in \"param\" or \"team:{param}\"".to_owned())
+            Err("the key is empty: name a parameter, as in \"param\" or \"team:{param}\"".to_owned())
         } else if text.chars().any(char::is_control) {
-            Err("a key cannot hold control characters".to_owned())
+            Err("a key cannot contain control characters".to_owned())
         } else if text.contains(['{', '}']) {
             template(&text, literal.span(), names).map(Self::Template)
         } else {
@@ -171,13 +171,12 @@ impl Fault {
     fn in_literal(self, text: &str) -> String {
         match self {
             Self::NotAPath { hint } => format!(
-                "\"{text}\" names no parameter, so every call would share one lock{hint}; \
-                 put a parameter in braces, as in \"team:{{team}}\", \
-                 or write `key = \"{text}\"` if one lock for all calls is meant"
+                "\"{text}\" names no parameter, so every call would share one lock{hint}; put a parameter in braces, as in \
+                 \"team:{{team}}\", or write `key = \"{text}\"` if you want one lock for all calls"
             ),
             Self::Unknown { name, hint, close: false } => {
                 format!(
-                    "no parameter is called `{name}`{hint}; if one lock for all calls is meant, write `key = \"{text}\"`"
+                    "there is no parameter named `{name}`{hint}; if you want one lock for all calls, write `key = \"{text}\"`"
                 )
             }
             fault => fault.in_template(text),
@@ -190,7 +189,7 @@ impl Fault {
             Self::NoReceiver => {
                 format!("\"{text}\" needs `self`, which this function does not take")
             }
-            Self::Unknown { name, hint, .. } => format!("no parameter is called `{name}`{hint}"),
+            Self::Unknown { name, hint, .. } => format!("there is no parameter named `{name}`{hint}"),
             Self::NotAPath { hint } => {
                 format!(
                     "`{{{text}}}` is not a parameter or a field of one{hint}; \
@@ -198,11 +197,10 @@ impl Fault {
                 )
             }
             Self::NotAField(field) if field.is_empty() => {
-                format!("a field's name is missing in `{text}`")
+                format!("a field name is missing in `{text}`")
             }
             Self::NotAField(field) => format!(
-                "`{field}` is not a field: a key names parameters and their fields, \
-                 for anything else write `key = …`"
+                "`{field}` is not a field: a key names parameters and their fields; for anything else write `key = …`"
             ),
         }
     }
@@ -215,14 +213,14 @@ fn template(text: &str, span: Span, names: &Names) -> Result<Vec<Piece>, String>
     while let Some(c) = rest.next() {
         match c {
             '{' | '}' if rest.next_if_eq(&c).is_some() => literal.push(c),
-            '}' => return Err("a `}` without its `{`; write `}}` for the character".to_owned()),
+            '}' => return Err("unmatched `}`; write `}}` for a literal brace".to_owned()),
             '{' => {
                 let mut placeholder = String::new();
                 loop {
                     match rest.next() {
                         Some('}') => break,
                         Some('{') | None => {
-                            return Err("a `{` without its `}`; write `{{` for the character".to_owned());
+                            return Err("unmatched `{`; write `{{` for a literal brace".to_owned());
                         }
                         Some(c) => placeholder.push(c),
                     }
@@ -242,8 +240,7 @@ fn template(text: &str, span: Span, names: &Names) -> Result<Vec<Piece>, String>
         }
     }
     if pieces.is_empty() {
-        return Err("no parameter in braces, so every call would share one lock; \
-             write `key = …` if that is meant"
+        return Err("no parameter in braces, so every call would share one lock; write `key = …` if that is intended"
             .to_owned());
     }
     if !literal.is_empty() {
@@ -258,7 +255,7 @@ fn value(placeholder: &str, span: Span, names: &Names) -> Result<Access, String>
     }
     if let Some((name, _)) = placeholder.split_once(':') {
         return Err(format!(
-            "`{{{placeholder}}}`: a key knows no format options, write `{{{name}}}` or `key = format!(…)`"
+            "`{{{placeholder}}}`: a key does not support format options; write `{{{name}}}` or `key = format!(…)`"
         ));
     }
     Access::parse(placeholder, span, names).map_err(|fault| fault.in_template(placeholder))
@@ -292,7 +289,7 @@ fn listed(candidates: &[String]) -> String {
         return "; the function takes none".to_owned();
     }
     let names: Vec<_> = candidates.iter().map(|name| format!("`{name}`")).collect();
-    format!(": there is {}", names.join(", "))
+    format!("; available: {}", names.join(", "))
 }
 
 #[cfg(test)]
@@ -349,24 +346,24 @@ mod tests {
 
     #[test]
     fn a_literal_must_name_a_parameter() {
-        assert_eq!(refusal("tema"), "no parameter is called `tema`, did you mean `team`?");
-        assert_eq!(refusal("tema.id"), "no parameter is called `tema`, did you mean `team`?");
+        assert_eq!(refusal("tema"), "there is no parameter named `tema`, did you mean `team`?");
+        assert_eq!(refusal("tema.id"), "there is no parameter named `tema`, did you mean `team`?");
         assert_eq!(
             refusal("document"),
-            "no parameter is called `document`: there is `team`, `req`, `pair`, `type`, `self`; \
-             if one lock for all calls is meant, write `key = \"document\"`"
+            "there is no parameter named `document`: there is `team`, `req`, `pair`, `type`, `self`; \
+             if you want one lock for all calls, write `key = \"document\"`"
         );
         assert_eq!(
             parse_in("async fn f() {}", "nightly").unwrap_err(),
-            "no parameter is called `nightly`; the function takes none; \
-             if one lock for all calls is meant, write `key = \"nightly\"`"
+            "there is no parameter named `nightly`; the function takes none; \
+             if you want one lock for all calls, write `key = \"nightly\"`"
         );
         for constant in ["team:acme", "my key", "team-1", "team ", "-", "1 2"] {
             let message = refusal(constant);
             assert!(message.contains("every call would share one lock"), "{message}");
         }
         assert!(refusal("team ").contains("did you mean `team`?"));
-        assert!(refusal("").starts_with("an empty key"));
+        assert!(refusal("").starts_with("the key is empty"));
     }
 
     #[test]
@@ -380,8 +377,8 @@ mod tests {
     #[test]
     fn only_fields_follow_a_dot() {
         assert!(refusal("req.id()").starts_with("`id()` is not a field"));
-        assert!(refusal("req.").starts_with("a field's name is missing"));
-        assert!(refusal("req..id").starts_with("a field's name is missing"));
+        assert!(refusal("req.").starts_with("a field name is missing"));
+        assert!(refusal("req..id").starts_with("a field name is missing"));
         assert!(refusal("req. id").starts_with("` id` is not a field"));
         assert!(refusal("req.self").starts_with("`self` is not a field"));
         assert!(refusal("pair.01").starts_with("`01` is not a field"));
@@ -390,9 +387,9 @@ mod tests {
 
     #[test]
     fn placeholders_must_be_complete() {
-        assert!(refusal("x:{team").starts_with("a `{` without its `}`"));
-        assert!(refusal("x:{te{am}").starts_with("a `{` without its `}`"));
-        assert!(refusal("x:team}").starts_with("a `}` without its `{`"));
+        assert!(refusal("x:{team").starts_with("unmatched `{`"));
+        assert!(refusal("x:{te{am}").starts_with("unmatched `{`"));
+        assert!(refusal("x:team}").starts_with("unmatched `}`"));
         assert!(refusal("x:{}").starts_with("`{}` names no parameter"));
         assert!(refusal("x:{team:?}").contains("write `{team}`"));
         assert!(refusal("x:{tema}").ends_with("did you mean `team`?"));

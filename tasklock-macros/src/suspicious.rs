@@ -78,7 +78,7 @@ impl Attribute<'_> {
             Key::Template(_) => format!("String::from({})", raw(text)),
         };
         let message = format!(
-            "this key is a fixed text, so the function does not exclude those that lock the parameter's value. Write \
+            "this key is a constant string, so the function does not exclude those that lock the parameter's value. Write \
              `#[synchronized({:?})]`, without `key =`. To keep one lock for all calls, write `key = {silent}`",
             text.value()
         );

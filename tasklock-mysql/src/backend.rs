@@ -120,7 +120,7 @@ impl MySqlStore {
             return Ok(());
         }
         let advice =
-            "has other columns or another primary key than `tasklock schema` prints: correct it, or set `table`";
+            "does not have the columns and primary key that `tasklock schema` prints: correct it, or set `table`";
         Err(Failure::new(Kind::Fatal, format!("the table {} {advice}", self.table)))
     }
 

@@ -101,7 +101,9 @@ impl MySqlConfig {
             [host] if !host.name.is_empty() || socket.is_some() => host.clone(),
             [_] => return Err(shown.wrong(format!("names no host: write `{scheme}://user@host/database`")).into()),
             _ => {
-                return Err(shown.wrong("names several hosts: write one name that leads to the primary server").into());
+                return Err(shown
+                    .wrong("names several hosts: write one host name that points to the primary server")
+                    .into());
             }
         };
         let database = address.path("database")?;
@@ -167,7 +169,7 @@ impl Ssl {
             }
         };
         if is_socket && mode != SslMode::Disabled {
-            return Err(address.wrong("a socket has no TLS: remove `ssl-mode` and `ssl-ca`"));
+            return Err(address.wrong("a Unix socket does not use TLS: remove `ssl-mode` and `ssl-ca`"));
         }
         certificate_and_key(certificate.as_ref(), key.as_ref(), "`ssl-cert` and `ssl-key`")
             .map_err(|reason| address.wrong(reason))?;
@@ -213,8 +215,8 @@ mod tests {
             ("db/shop?ssl_mode=REQUIRED", "did you mean `ssl-mode`?"),
             ("db/shop?ssl-mode=verify-full", "or `VERIFY_IDENTITY`"),
             ("db/shop?ssl-mode=VERIFY_CA", "needs `ssl-ca`"),
-            ("db/shop?ssl-cert=/client.pem", "name both files"),
-            ("db/shop?socket=/run/mysqld.sock&ssl-mode=REQUIRED", "a socket has no TLS"),
+            ("db/shop?ssl-cert=/client.pem", "specify both files"),
+            ("db/shop?socket=/run/mysqld.sock&ssl-mode=REQUIRED", "a Unix socket does not use TLS"),
             ("db/shop?queue=no", "write `on` or `off`"),
         ] {
             let error = MySqlConfig::from_url(&format!("mariadb://app:hunter2@{rest}")).unwrap_err();

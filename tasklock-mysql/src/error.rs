@@ -46,7 +46,7 @@ impl Failure {
     }
 
     pub(crate) fn read_only() -> Self {
-        Self::new(Kind::NotPrimary, "the server is a replica, or has `read_only` on: name the primary server")
+        Self::new(Kind::NotPrimary, "the server is a replica, or has `read_only` on: connect to the primary server")
     }
 
     /// Only the server can say that a statement had no effect.
@@ -66,7 +66,7 @@ impl Failure {
             },
             Error::Io(IoError::Tls(error)) => Self::of_tls(&error.to_string()),
             Error::Driver(DriverError::NoClientSslFlagFromServer) => {
-                Self::new(Kind::NoTls, "the server does not support TLS, which `ssl-mode` or `ssl-ca` demands")
+                Self::new(Kind::NoTls, "the server does not support TLS, which `ssl-mode` or `ssl-ca` requires")
             }
             Error::Driver(DriverError::CleartextPluginDisabled) => Self::new(
                 Kind::Fatal,
@@ -85,7 +85,7 @@ impl Failure {
 
     fn of_tls(why: &str) -> Self {
         let advice = if why.contains("UnsupportedCertVersion") || why.contains("CaUsedAsEndEntity") {
-            "the driver needs certificates of X.509 version 3 that a separate authority has signed"
+            "the driver needs X.509 version 3 certificates signed by a separate CA"
         } else {
             "check `ssl-mode`, `ssl-ca`, `ssl-cert` and `ssl-key`"
         };
@@ -93,16 +93,16 @@ impl Failure {
     }
 
     fn of_server(ServerError { code, message, state }: &ServerError) -> Self {
-        let quoted = if message.to_lowercase().contains("user") { "the server refuses this user" } else { message };
+        let quoted = if message.to_lowercase().contains("user") { "the server rejected this user" } else { message };
         let (kind, text) = match code {
             1045 | 1698 => (
                 Kind::Fatal,
-                "access denied: check user and password, or set `password_file`; the user may also need `ssl-mode` or `ssl-cert`"
+                "access denied: check the user and password, or set `password_file`; the user may also need `ssl-mode` or `ssl-cert`"
                     .to_owned(),
             ),
             // MySQL pretends that an unknown user has some plugin.
             1524 => (Kind::Fatal, format!("access denied: the user is unknown, or its plugin is not loaded: {PLUGINS}")),
-            1044 => (Kind::Fatal, format!("the database is missing, or the user has no rights in it: {GRANT}")),
+            1044 => (Kind::Fatal, format!("the database is missing, or the user has no privileges on it: {GRANT}")),
             1049 => (Kind::Fatal, "the database is missing: create it, or correct the address".to_owned()),
             1130 => (Kind::Fatal, format!("{quoted}: create the user for this host")),
             1820 | 1862 => (Kind::Fatal, "the password has expired: set a new one".to_owned()),
@@ -117,8 +117,8 @@ impl Failure {
                 "wrong passwords have blocked the account: correct the client that sends them, and run `FLUSH PRIVILEGES`".to_owned(),
             ),
             1050 => (Kind::TableExists, quoted.to_owned()),
-            3159 => (Kind::Fatal, "the server demands TLS: set `ssl-mode=REQUIRED` or `VERIFY_IDENTITY`".to_owned()),
-            1142 | 1143 => (Kind::MissingRight, format!("the table is missing, or a right on it: {GRANT}")),
+            3159 => (Kind::Fatal, "the server requires TLS: set `ssl-mode=REQUIRED` or `VERIFY_IDENTITY`".to_owned()),
+            1142 | 1143 => (Kind::MissingRight, format!("the table is missing, or the user lacks a privilege on it: {GRANT}")),
             1146 => (Kind::MissingTable, format!("the table is missing: {MIGRATE}")),
             1290 | 1792 | 1836 => return Self::read_only(),
             // A node of Galera has lost its cluster.
@@ -126,7 +126,7 @@ impl Failure {
             // A deadlock, or a conflict between nodes of a cluster.
             1020 | 1213 | 3101 => (Kind::Conflict, quoted.to_owned()),
             1040 | 1203 | 1226 => {
-                (Kind::Throttled, "a limit of connections or statements is reached: raise it, or lower `connections`".to_owned())
+                (Kind::Throttled, "a connection or statement limit was reached: raise it, or lower `connections`".to_owned())
             }
             1205 => (Kind::Transient, "another transaction, or a backup, has locked the row or the table".to_owned()),
             // Wrong data, or a wrong statement.

@@ -119,7 +119,7 @@ impl Answer {
         match (self.rows.first().map(Vec::as_slice), self.version()) {
             (Some([_, _, _, record]), Some(version)) => Ok(Some(Stored::new(Record::decode(record)?, version))),
             (Some([_, _, version, _]), None) if version.is_empty() => Ok(None),
-            _ => Err(BackendError::fatal("mysql: the table has other columns than `tasklock schema` prints")),
+            _ => Err(BackendError::fatal("mysql: the table does not have the columns that `tasklock schema` prints")),
         }
     }
 

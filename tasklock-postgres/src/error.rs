@@ -100,7 +100,7 @@ impl Refusal {
             Some(_) => (Cause::Login, false),
             None if kind == "invalid configuration" || kind == "authentication error" => (Cause::Login, true),
             None if text.ends_with(NO_TLS) => {
-                text = format!("the {NO_TLS}, which `sslmode` or `PGSSLMODE` demands");
+                text = format!("the {NO_TLS}, which `sslmode` or `PGSSLMODE` requires");
                 (Cause::Tls, true)
             }
             None => match tls_failure(&error) {
@@ -134,7 +134,7 @@ impl Refusal {
         refusals.sort_by_key(|refusal| !refusal.is_permanent);
         refusals.dedup_by(|one, other| one.text == other.text);
         let join = |all: Refusal, next: Refusal| Refusal { text: format!("{}; {}", all.text, next.text), ..all };
-        refusals.into_iter().reduce(join).unwrap_or_else(|| Self::of_network("its name has no address"))
+        refusals.into_iter().reduce(join).unwrap_or_else(|| Self::of_network("the host name does not resolve"))
     }
 
     /// Adds the failure of a second attempt at one host.

@@ -375,7 +375,7 @@ mod tests {
             (&format!("{secret}/{}", "x".repeat(256)), "256 bytes; the limit is 255"),
             (&format!("{secret}#frag"), "after `#`"),
             (&format!("{secret}?timeout=9ms"), "10ms to 60s"),
-            (&format!("{secret}?timeout=soon"), "is not a time"),
+            (&format!("{secret}?timeout=soon"), "is not a duration"),
             (&format!("{secret}?heartbeat=0s"), "1s to 60s"),
             (&format!("{secret}?heartbeat=1500ms"), "whole seconds"),
             (&format!("{secret}?heartbeat=0"), "1s to 60s"),

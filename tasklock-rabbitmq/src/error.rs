@@ -83,7 +83,7 @@ pub(crate) fn unreachable(address: &Shown, has_tls: bool, error: lapin::Error) -
         }
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => {
-                BackendError::fatal(format!("rabbitmq at {address} refuses this user or password: {message}"))
+                BackendError::fatal(format!("rabbitmq at {address} rejected this user or password: {message}"))
             }
             AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED) => {
                 BackendError::fatal(format!("rabbitmq at {address} has no such virtual host for this user: {message}"))

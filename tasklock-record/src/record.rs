@@ -153,15 +153,15 @@ impl Record {
         // The parser's message may quote the stored text.
         let invalid = |error: serde_json::Error| {
             BackendError::fatal(format!(
-                "the store has a text that is no record of tasklock (invalid at column {}): delete it while no process uses \
-                 this lock, or choose another prefix",
+                "the store contains data that is not a tasklock record (invalid at column {}): delete it while no process uses this \
+                 lock, or choose another prefix",
                 error.column()
             ))
         };
         match serde_json::from_slice::<Head>(text).map_err(invalid)?.format {
             FORMAT => serde_json::from_slice(text).map_err(invalid),
             other => Err(BackendError::fatal(format!(
-                "the store has a record of format {other}, and this version of tasklock knows format {FORMAT}: upgrade tasklock"
+                "the store has a record of format {other}, and this version of tasklock supports only format {FORMAT}: upgrade tasklock"
             ))),
         }
     }
@@ -299,7 +299,7 @@ mod tests {
         assert!(newer.to_string().contains("format 2") && !newer.is_retryable(), "{newer}");
         for text in ["", "secret", r#"{"format":"secret"}"#, r#"{"format":1,"key":"k","write":"secret"}"#] {
             let error = Record::decode(text.as_bytes()).unwrap_err().to_string();
-            assert!(error.contains("no record of tasklock") && !error.contains("secret"), "{error}");
+            assert!(error.contains("not a tasklock record") && !error.contains("secret"), "{error}");
         }
     }
 }

@@ -62,7 +62,7 @@ pub trait RecordStore: Send + Sync + 'static {
     /// Deletes the record if it has this version, and returns whether it had. After that, a `replace` must fail.
     fn delete(&self, key: &str, version: &Self::Version) -> impl Future<Output = StepResult<bool>> + Send {
         let _ = (key, version);
-        ready(Err(BackendError::fatal("this store deletes no records")))
+        ready(Err(BackendError::fatal("this store does not delete records")))
     }
 
     /// Calls `changed` with each state of the record after the version `since`. The store may leave out all but the last state.

@@ -212,7 +212,7 @@ impl RedisConfig {
             return Err(InvalidUrl::new(format!("{scheme}:"), "names no host").into());
         }
         if hosts.iter().any(|host| host.is_empty() || host.contains(['/', '@', '?', '#', ',', '\\'])) {
-            return Err(InvalidUrl::new(format!("{scheme}:"), "what is named is no host; write `host:port`").into());
+            return Err(InvalidUrl::new(format!("{scheme}:"), "invalid host; write `host:port`").into());
         }
         Self::from_url(&format!("{scheme}://{}", hosts.join(",")))
     }
@@ -327,7 +327,7 @@ impl RedisConfig {
     /// [`LockError::InvalidOption`] if `timeout` is out of range.
     pub fn timeout(mut self, timeout: Duration) -> Result<Self, LockError> {
         if timeout < TIMEOUTS.0 || timeout > TIMEOUTS.1 {
-            return Err(InvalidOption::new("timeout", timeout, "an answer is waited for 10 ms to 60 s").into());
+            return Err(InvalidOption::new("timeout", timeout, "must be between 10 ms and 60 s").into());
         }
         self.timeout = timeout;
         Ok(self)

@@ -121,12 +121,10 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
     let answer = error.code().map_or_else(|| error.to_string(), |code| answer(code, &error));
     let says = address.quote(&answer);
     let backend = match error.code() {
-        Some("NOAUTH") => BackendError::fatal(format!(
-            "redis at {address} refuses this user, password or right: {says}{ADD_PASSWORD}"
-        )),
+        Some("NOAUTH") => BackendError::fatal(format!("redis at {address} denied access: {says}{ADD_PASSWORD}")),
         _ if error.kind() == ErrorKind::AuthenticationFailed || error.code().is_some_and(is_login) => {
             let repair = rights::on_command(&answer).map_or_else(String::new, |repair| format!(": {repair}"));
-            BackendError::fatal(format!("redis at {address} refuses this user, password or right: {says}{repair}"))
+            BackendError::fatal(format!("redis at {address} denied access: {says}{repair}"))
         }
         _ if answer.contains("out of range") || answer.contains("SELECT is not allowed") => {
             BackendError::fatal(format!("redis at {address} has no such database: {says}"))
@@ -166,11 +164,9 @@ pub(crate) fn server_error(message: &str) -> BackendError {
     if PASSING.iter().any(|code| has(code)) || PASSING_WORDS.iter().any(|words| message.contains(words)) {
         BackendError::transient(text)
     } else if has("WRONGTYPE") {
-        BackendError::fatal(format!("{text} (something else than a lock is kept under its name)"))
+        BackendError::fatal(format!("{text} (this key holds something other than a lock)"))
     } else if ["MOVED", "ASK", "CROSSSLOT"].iter().any(|code| has(code)) {
-        BackendError::fatal(format!(
-            "{text} (this is a node of a cluster, asked as a single server: its address begins with `redis-cluster:`)"
-        ))
+        BackendError::fatal(format!("{text} (this server is a cluster node: begin the address with `redis-cluster:`)"))
     } else if let Some(repair) = rights::on_command(message) {
         BackendError::fatal(format!("{text}: {repair}"))
     } else {

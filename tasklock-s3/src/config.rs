@@ -112,12 +112,14 @@ impl S3Config {
         let bucket = address.url().host_str().unwrap_or_default().to_owned();
         // Messages name bucket and folder, so an address that cannot be shown is refused.
         if address.shown().is_hidden() || address.url().port().is_some() || !is_bucket(&bucket) {
-            let reason = "write `s3://bucket/folder`, and a server as `?endpoint=https://host:port`; the name of a bucket has \
-                          3 to 255 of the characters a-z A-Z 0-9 . - _";
+            let reason = "write `s3://bucket/folder`, and a server as `?endpoint=https://host:port`; a bucket name must have 3 to \
+                          255 characters from a-z A-Z 0-9 . - _";
             return Err(address.wrong(reason).into());
         }
         let folder = Folder::parse(&address.path("folder")?).ok_or_else(|| {
-            address.wrong("the folder has at most 900 bytes, 255 between two slashes, and no `//` or control character")
+            address.wrong(
+                "the folder must have at most 900 bytes, 255 between two slashes, and no `//` or control character",
+            )
         })?;
         let mut login = Login::of(address)?;
         let (region, endpoint) = (address.take("region"), address.take("endpoint"));
@@ -126,7 +128,7 @@ impl S3Config {
             login.set_file(file);
         }
         if login.user().is_some() != login.has_password() {
-            let reason = "has half of the keys: write `s3://ACCESS_KEY:SECRET@bucket`, or `s3://ACCESS_KEY@bucket` with \
+            let reason = "has incomplete credentials: write `s3://ACCESS_KEY:SECRET@bucket`, or `s3://ACCESS_KEY@bucket` with \
                           `password_file`, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead";
             return Err(address.wrong(reason).into());
         }
@@ -212,7 +214,7 @@ impl S3Config {
         let region = match region.or(of_profile.map(|region| ("region", region))) {
             Some((name, region)) => check_region(name, &region)?,
             None if endpoint.is_some() => "us-east-1".to_owned(),
-            None => return Err(invalid("region", "no region is known: add `region=…`, or set AWS_REGION")),
+            None => return Err(invalid("region", "no region is configured: add `region=…`, or set AWS_REGION")),
         };
         let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", hosts::of_amazon("s3", &region)));
         let endpoint = check_endpoint(name, &endpoint)?;

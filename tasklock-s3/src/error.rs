@@ -150,7 +150,7 @@ impl Subject {
             Failure::Explained(error) => error.clone(),
             Failure::Unreachable(why) => BackendError::transient(format!("cannot reach S3 at {host}: {why}")),
             Failure::Tls(why) => BackendError::fatal(format!(
-                "no TLS with S3 at {host}: {why}; check `endpoint`, and name a private authority in `ca=` or AWS_CA_BUNDLE"
+                "S3 at {host}: TLS failed: {why}; check `endpoint`, and for a private CA, set `ca=` or AWS_CA_BUNDLE"
             )),
             Failure::Broken(why) => outage(format!("no valid reply from S3 at {host}: {why}")),
             Failure::Refused(refusal) if failure.is_outage() => {
@@ -168,7 +168,9 @@ impl Subject {
         let status = refusal.status.as_u16();
         BackendError::fatal(match (code.as_str(), &refusal.region) {
             _ if is_about_style(code, message) => {
-                format!("S3 at {host} wants the bucket in the host ({code}: {message}): add `addressing_style=virtual`")
+                format!(
+                    "S3 at {host} expects the bucket in the host name ({code}: {message}): add `addressing_style=virtual`"
+                )
             }
             ("AccessDenied", _) => {
                 let (verb, rights) = match action {
@@ -176,23 +178,27 @@ impl Subject {
                     Action::Write => ("write", WRITE_RIGHTS),
                     Action::List => ("list", "s3:ListBucket on the bucket"),
                 };
-                let text = format!("no right to {verb} {place} with the keys of {keys} ({message}): allow {rights}");
+                let text = format!(
+                    "not allowed to {verb} {place} with the credentials from {keys} ({message}): allow {rights}"
+                );
                 return BackendError::fatal(text).with_source(Denied { action, reason: message.clone() });
             }
             ("ExpiredToken", _) if self.renews_keys => {
-                return BackendError::transient(format!("the keys of {keys} have expired, and await their renewal"));
+                return BackendError::transient(format!(
+                    "the credentials from {keys} have expired, and have not been renewed yet"
+                ));
             }
             ("ExpiredToken", _) => {
-                format!("the keys of {keys} have expired: get new keys, and start the program again")
+                format!("the credentials from {keys} have expired: get new ones, and restart the program")
             }
             ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId", _) => format!(
-                "S3 at {host} refuses the keys of {keys} ({code}): check the access key, its secret and its session token"
+                "S3 at {host} rejected the credentials from {keys} ({code}): check the access key, its secret and its session token"
             ),
             ("NoSuchBucket", _) => format!(
                 "the bucket of {place} does not exist at {host}: create it with `aws s3 mb`, or correct the address"
             ),
             _ if refusal.is_about_date() => {
-                format!("the clock of this machine is too far from that of S3 at {host}: set the clock")
+                format!("the clock skew between this machine and S3 at {host} is too large: correct the clock")
             }
             (
                 "PermanentRedirect" | "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException",
@@ -201,15 +207,19 @@ impl Subject {
                 format!("the bucket of {place} is in another region: write `region={region}`")
             }
             ("NotImplemented", _) if action == Action::Write => {
-                format!("S3 at {host} has no conditional writes ({message}): upgrade the server, or use another store")
+                format!(
+                    "S3 at {host} does not support conditional writes ({message}): upgrade the server, or use another store"
+                )
             }
             ("NoSuchKey", _) if action == Action::List => {
                 format!("{host} is the host of one bucket, and so cannot list {place}: run `tasklock doctor`")
             }
             ("", _) => {
-                format!("{host} answers with status {status}, and not like S3: check scheme and port of `endpoint`")
+                format!(
+                    "{host} answers with status {status}, and does not look like S3: check the scheme and port of `endpoint`"
+                )
             }
-            _ => format!("S3 at {host} refuses a request for {place}: status {status} {code} ({message})"),
+            _ => format!("S3 at {host} rejected a request for {place}: status {status} {code} ({message})"),
         })
     }
 }

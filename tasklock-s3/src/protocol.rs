@@ -168,7 +168,7 @@ impl Connection {
 }
 
 fn no_etag() -> Failure {
-    Failure::Broken("the header ETag is missing; check `endpoint`, and each proxy before the server".to_owned())
+    Failure::Broken("the ETag header is missing; check `endpoint`, and each proxy in front of the server".to_owned())
 }
 
 /// Makes up to three attempts at a request that changes nothing.

@@ -217,14 +217,14 @@ where
     let valid = scheme.starts_with(|c: char| c.is_ascii_lowercase())
         && scheme.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || matches!(c, '+' | '-' | '.'));
     if !valid {
-        return wrong("a scheme is a lower-case letter, then lower-case letters, digits, `+`, `-` or `.`");
+        return wrong("a scheme must be a lower-case letter followed by lower-case letters, digits, `+`, `-` or `.`");
     }
     if Scheme::named(scheme).is_some_and(Scheme::is_reserved) {
         return wrong("this scheme belongs to tasklock itself");
     }
     let mut schemes = registered();
     if schemes.contains_key(scheme) {
-        return wrong("this scheme is registered already");
+        return wrong("this scheme is already registered");
     }
     schemes.insert(scheme.to_owned(), Arc::new(move |address| Box::pin(make(address))));
     Ok(())

@@ -135,14 +135,14 @@ impl Settings {
 fn seconds(name: &'static str, value: &str, least: f64, most: f64) -> Result<Duration, InvalidOption> {
     let number = value.trim().parse::<f64>().ok().filter(|number| (least..=most).contains(number));
     let duration = number.and_then(|number| Duration::try_from_secs_f64(number).ok());
-    duration.ok_or_else(|| InvalidOption::new(name, value, format!("it is {least} to {most} seconds")))
+    duration.ok_or_else(|| InvalidOption::new(name, value, format!("must be between {least} and {most} seconds")))
 }
 
 fn flag(name: &'static str, value: &str) -> Result<bool, InvalidOption> {
     match value.trim().to_ascii_lowercase().as_str() {
         "true" | "1" | "yes" | "on" => Ok(true),
         "false" | "0" | "no" | "off" => Ok(false),
-        _ => Err(InvalidOption::new(name, value, "it is true or false, 1 or 0, yes or no, on or off")),
+        _ => Err(InvalidOption::new(name, value, "must be true or false, 1 or 0, yes or no, on or off")),
     }
 }
 

@@ -270,7 +270,7 @@ pub async fn an_unverified_web_identity_is_retried(machine: &Machine) {
     let mut waiting = command.stderr(Stdio::piped()).spawn().expect("the command starts");
     let mut lines = BufReader::new(waiting.stderr.take().expect("a pipe")).lines();
     let said = soon("the first failure", lines.next_line()).await.expect("text").unwrap_or_default();
-    assert!(said.contains("InvalidIdentityToken") && said.contains("tasklock retries"), "{said}");
+    assert!(said.contains("InvalidIdentityToken") && said.contains("retrying"), "{said}");
 }
 
 /// The errors have the words of an outage. A retry would succeed, or take the whole `--wait`.

@@ -17,8 +17,8 @@ const STATUSES: [(u8, &str); 8] = [
     (64, "the arguments or settings are wrong"),
     (69, "the store failed, or did not answer"),
     (75, "the lock was held"),
-    (79, "the lock was lost, and the child process was ended"),
-    (124, "the child process was ended after --max-hold"),
+    (79, "the lock was lost, and the child process was terminated"),
+    (124, "the child process was terminated after --max-hold"),
     (126, "the program is not executable"),
     (127, "the program does not exist"),
 ];
@@ -28,17 +28,19 @@ const STATUSES: [(u8, &str); 8] = [
 pub(super) struct Exits(&'static str, &'static [u8]);
 
 impl Exits {
-    const ALL: Self = Exits("0, that of the child process, or one of these:", &[1, 64, 69, 75, 79, 124, 126, 127]);
-    pub(super) const RUN: Self = Exits("That of the child process, or one of these:", &[64, 69, 75, 79, 124, 126, 127]);
+    const ALL: Self = Exits("0, the child's exit status, or one of these:", &[1, 64, 69, 75, 79, 124, 126, 127]);
+    pub(super) const RUN: Self = Exits("The child's exit status, or one of these:", &[64, 69, 75, 79, 124, 126, 127]);
     pub(super) const LEADER: Self = Exits(
-        "After a lost lock, it ends the child process and waits again.\n  \
-         Otherwise it exits with the status of the child process, or one of these:",
+        "After a lost lock, it terminates the child process and waits again.\n  Otherwise it exits with the status of the child \
+         process, or one of these:",
         &[64, 69, 124, 126, 127],
     );
     pub(super) const SCHEDULE: Self =
-        Exits("It outlasts failed jobs. It exits with 128 plus a signal, or one of these:", &[64, 69]);
-    pub(super) const SHARDS: Self =
-        Exits("It restarts child processes. It exits with 128 plus a signal, or one of these:", &[64, 69, 126, 127]);
+        Exits("A failed job does not stop it. It exits with 128 plus the signal number, or one of these:", &[64, 69]);
+    pub(super) const SHARDS: Self = Exits(
+        "It restarts child processes. It exits with 128 plus the signal number, or one of these:",
+        &[64, 69, 126, 127],
+    );
     pub(super) const QUERY: Self = Exits("0, or one of these:", &[1, 64, 69]);
 
     pub(super) fn section(self) -> String {
@@ -58,14 +60,14 @@ Example:
 
 Exit status:
     0  success
-   64  the arguments or settings are wrong, or the store has no tickets
+   64  the arguments or settings are wrong, or the store does not support tickets
    69  the store failed, or did not answer
    75  the lock was held, or the ticket is in use
-   79  the ticket has ended; `release` then gives 0";
+   79  the ticket has ended; `release` exits with 0 instead";
 
 const FIRST_STEPS: &str = "\
 Examples:
-  Name the store on each machine, and check it:
+  Configure the store on each machine, and check it:
     sudo install -d -m 755 /etc/tasklock
     echo redis://host | sudo tee /etc/tasklock/url
     sudo chmod 644 /etc/tasklock/url

@@ -34,22 +34,24 @@ pub(super) fn parse_without_months(text: &str) -> Result<Duration, String> {
 
 pub(super) fn parse_limit(text: &str) -> Result<Duration, String> {
     let limit = parse_without_months(text)?;
-    if limit.is_zero() { Err("a limit is more than 0; without this flag, there is none".to_owned()) } else { Ok(limit) }
+    if limit.is_zero() { Err("must be greater than 0; for no limit, omit this flag".to_owned()) } else { Ok(limit) }
 }
 
 pub(super) fn parse_stress(text: &str) -> Result<Duration, String> {
     let length = parse_without_months(text)?;
-    if length < Duration::from_secs(1) { Err("the shortest race takes 1s".to_owned()) } else { Ok(length) }
+    if length < Duration::from_secs(1) { Err("the race must last at least 1s".to_owned()) } else { Ok(length) }
 }
 
 pub(super) fn parse_name(text: &str) -> Result<String, &'static str> {
-    if (1..=200).contains(&text.len()) { Ok(text.to_owned()) } else { Err("a name has 1 to 200 bytes") }
+    if (1..=200).contains(&text.len()) { Ok(text.to_owned()) } else { Err("the name must be 1 to 200 bytes long") }
 }
 
 pub(super) fn parse_moment(text: &str) -> Result<SystemTime, &'static str> {
     let moment = text.parse::<Timestamp>().ok().filter(|moment| moment.as_second() >= 0);
     let moment = moment.and_then(|moment| SystemTime::try_from(moment).ok());
-    moment.ok_or("write a time since 1970 with its offset, such as 2027-03-28T03:00:00Z or 2027-03-28T04:00+01:00")
+    moment.ok_or(
+        "write a time from 1970 or later with its UTC offset, such as 2027-03-28T03:00:00Z or 2027-03-28T04:00+01:00",
+    )
 }
 
 pub(super) fn parse_period(text: &str) -> Result<Duration, String> {

@@ -59,7 +59,7 @@ impl Channel {
             Some(RecvAncillaryMessage::ScmRights(mut descriptors)) => descriptors.next(),
             _ => None,
         };
-        let input = input.ok_or_else(|| io::Error::other("the standard input has not arrived"))?;
+        let input = input.ok_or_else(|| io::Error::other("did not receive the standard input"))?;
         fcntl_setfd(&input, FdFlags::CLOEXEC)?;
         Ok((Self::new(socket)?, input))
     }

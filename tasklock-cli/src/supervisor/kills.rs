@@ -85,12 +85,12 @@ impl Kills {
             say!("sent KILL to {processes} of {:?}, because {cause}", self.key);
         }
         for (process, sent) in take(&mut self.survivors) {
-            let why = if sent.is_ok() { "may wait for a disk" } else { "may belong to another user" };
-            say!("cannot end the command, which {why}: tasklock waits for process {process} of {:?}", self.key);
+            let why = if sent.is_ok() { "may be blocked on disk I/O" } else { "may belong to another user" };
+            say!("cannot kill the command, which {why}: waiting for process {process} of {:?}", self.key);
         }
         for processes in self.abandoned.take().iter().flat_map(|abandoned| at_least_one_line(abandoned)) {
-            let cause = "only root can end the processes of another user";
-            say!("leaves {processes} of {:?} running without the lock, because {cause}", self.key);
+            let cause = "only root can kill another user's processes";
+            say!("leaving {processes} of {:?} running without the lock, because {cause}", self.key);
         }
     }
 }

@@ -247,8 +247,8 @@ impl Program {
         }
         let key = self.lease.key().name();
         for processes in processes {
-            let way_out = "end it as root, or send tasklock a further TERM to release the lock anyway";
-            say!("keeps {key:?} locked until the end of {processes} of another user: {way_out}");
+            let way_out = "kill it as root, or send tasklock another TERM to release the lock anyway";
+            say!("keeping {key:?} locked while waiting for another user's {processes}: {way_out}");
         }
     }
 
@@ -294,7 +294,7 @@ impl Program {
         let Some(number) = status.signal() else { return };
         let is_expected = |signal| matches!(signal, SIGINT | SIGPIPE) || self.sent.contains(signal);
         if !Signal::try_from(number).is_ok_and(is_expected) {
-            say!("the command of {:?} was killed by {status}", self.lease.key().name());
+            say!("the command for {:?} was killed by {status}", self.lease.key().name());
         }
     }
 
@@ -310,7 +310,7 @@ impl Program {
         }
         if self.substitute.is_none() {
             let key = self.lease.key().name();
-            say!("the watcher of {key:?} has ended ({status}), so tasklock ends the command as after a lost lock");
+            say!("the watcher of {key:?} exited ({status}); terminating the command as if the lock were lost");
             if self.status.is_none() {
                 self.cause.get_or_insert(Limit::Lease);
             }
@@ -364,7 +364,7 @@ impl Program {
         let key = self.lease.key().name();
         match (self.cause, limit) {
             (None, Limit::Lease) => say!("cannot keep {key:?}, and ends the command: {}", why_not_kept(&self.lease)),
-            (None, Limit::MaxHold) => say!("the command of {key:?} has reached --max-hold, and is ended"),
+            (None, Limit::MaxHold) => say!("the command for {key:?} reached --max-hold; terminating it"),
             (None, Limit::Moved) => {}
             (Some(_), _) => return,
         }

@@ -44,7 +44,7 @@ fn about_interpreter(file: &Path) -> String {
             "the script has Windows line endings (CRLF): convert it to LF, for example with `dos2unix`".to_owned()
         }
         Some(interpreter) => {
-            format!("the script exists, but its interpreter {interpreter} does not: correct the line with `#!`")
+            format!("the script exists, but its interpreter {interpreter} does not: fix the `#!` line")
         }
         None => {
             "the file exists, but its interpreter or loader does not: it may be built for another system".to_owned()

@@ -237,7 +237,7 @@ impl Watch {
         } else if self.deadline.kill <= self.end.kill {
             "the lock cannot be kept"
         } else {
-            "the time of --grace is over"
+            "the --grace period is over"
         }
     }
 
@@ -247,7 +247,9 @@ impl Watch {
             say!("cannot send {name} to process {process} of {key:?}, which belongs to another user");
         }
         for processes in lines(&signalled.in_background) {
-            say!("sent {name} to the background {processes} of {key:?}; `tasklock spare` starts a daemon that stays");
+            say!(
+                "sent {name} to the background {processes} of {key:?}; to keep a daemon running, start it with `tasklock spare`"
+            );
         }
     }
 }

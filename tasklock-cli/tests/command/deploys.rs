@@ -19,7 +19,7 @@ const UNTIL_GO: &str = "echo in >> in; while ! test -e go; do sleep 0.01; done";
 async fn drained(shell: &Shell, mut command: Child, id: u32) -> i32 {
     shell.written("in").await;
     signal(id, Signal::TERM);
-    until_said(&mut command, "lets the command continue").await;
+    until_said(&mut command, "letting the command continue").await;
     sleep(MOMENT).await;
     fs::write(shell.folder.file("go"), "").unwrap();
     let code = status(&ended(command).await);
@@ -72,7 +72,7 @@ async fn a_store_that_does_not_answer_delays_the_exit_only_briefly() {
     let mut command = shell.start(&format!("{} --ttl 1h --drain 1h", JOBS[1]), UNTIL_GO);
     shell.written("in").await;
     signal(command.id().unwrap(), Signal::TERM);
-    until_said(&mut command, "lets the command continue").await;
+    until_said(&mut command, "letting the command continue").await;
     server.pause();
     fs::write(shell.folder.file("go"), "").unwrap();
     let ended = ended(command).await;

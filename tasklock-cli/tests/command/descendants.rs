@@ -52,7 +52,7 @@ async fn a_child_is_killed_after_the_grace_period() {
         signal(command.id().unwrap(), which);
         let ended = ended(command).await;
         assert!(!ended.status.success() && !is_alive(&child));
-        let line = format!("sent KILL to process {child} (sleep) of \"job\", because the time of --grace is over");
+        let line = format!("sent KILL to process {child} (sleep) of \"job\", because the --grace period is over");
         assert!(text(&ended.stderr).contains(&line), "{ended:?}");
     }
 }
@@ -171,7 +171,7 @@ async fn a_fatal_signal_is_named_unless_it_is_expected() {
     ] {
         let ended = shell.run(&format!("run job{flags}"), &format!("ulimit -c 0; {script}")).await;
         let said = text(&ended.stderr);
-        let line = said.lines().find(|line| line.contains("the command of \"job\" was killed by signal"));
+        let line = said.lines().find(|line| line.contains("the command for \"job\" was killed by signal"));
         assert_eq!((status(&ended), line.is_some()), (code, named.is_some()), "{script}: {said}");
         assert!(line.zip(named).is_none_or(|(line, name)| line.contains(name)), "{said}");
     }

@@ -87,7 +87,7 @@ async fn stress_ends_by_itself_and_needs_a_time() {
     let shell = Shell::of_files();
     let race = race_in(&shell.show("doctor --stress 1s --json").await);
     assert!(race["length_ms"].as_u64() >= Some(1000) && race["violation_count"] == 0, "{race}");
-    for (time, problem) in [("0", "the shortest race takes 1s"), ("5M", "months"), ("soon", "such as `30s`")] {
+    for (time, problem) in [("0", "the race must last at least 1s"), ("5M", "months"), ("soon", "such as `30s`")] {
         let output = shell.show(&format!("doctor --stress {time}")).await;
         assert!(status(&output) == 64 && text(&output.stderr).contains(problem), "{output:?}");
     }

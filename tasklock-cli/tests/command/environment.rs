@@ -30,7 +30,7 @@ async fn redis_variables_are_used_as_they_are() {
 
     // The password may belong to another server.
     let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url), ("REDIS_PASSWORD", "other")], "ls").await;
-    assert!(status == 69 && said.contains("REDIS_PASSWORD is not used beside TASKLOCK_URL"), "{said}");
+    assert!(status == 69 && said.contains("REDIS_PASSWORD is ignored when TASKLOCK_URL is set"), "{said}");
 }
 
 #[tokio::test]

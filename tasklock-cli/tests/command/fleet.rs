@@ -92,7 +92,7 @@ async fn each_shard_counts_once_among_equal_instances() {
     let shown = shell.show("fleet outbox --json").await;
     let fleet: Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!([0, 1].map(|instance| fleet["instances"][instance]["shards"].as_array().unwrap().len()), [2, 2]);
-    assert!(text(&shown.stderr).contains("an estimate"), "{shown:?}");
+    assert!(text(&shown.stderr).contains("are estimates"), "{shown:?}");
 }
 
 #[tokio::test]

@@ -65,7 +65,7 @@ async fn a_command_does_not_wait_for_its_parent() {
     for inner in ["run job", "once job --every 1d", "leader job"] {
         let ended = shell.run("run job", &format!("{tasklock} {inner} -- true")).await;
         assert_eq!(status(&ended), 64);
-        assert!(text(&ended.stderr).contains("\"job\" is held by the command that has started this one"), "{ended:?}");
+        assert!(text(&ended.stderr).contains("\"job\" is held by the command that started this one"), "{ended:?}");
     }
     let nested = format!("{tasklock} run other -- {tasklock} run job -- true");
     assert_eq!(status(&shell.run("run job", &nested).await), 64);

@@ -25,7 +25,7 @@ async fn a_name_is_shown_without_its_control_characters() {
     for words in ["-v run job", "-v leader job", "-v once job --every 1d"] {
         let mut waiter = shell.start(words, "");
         let mut said = BufReader::new(waiter.stderr.take().unwrap()).lines();
-        let waits = r#"tasklock: waits for "job", which is held by a\u001b[2J\n\u009bb for"#;
+        let waits = r#"tasklock: waiting for "job", which is held by a\u001b[2J\n\u009bb for"#;
         while !said.next_line().await.unwrap().expect("it waits").starts_with(waits) {}
     }
 }
@@ -42,7 +42,7 @@ async fn different_numbers_of_permits_are_shown() {
         text(&who.stdout).contains("  a --permits 2\n") && text(&who.stdout).contains("  b --permits 3\n"),
         "{who:?}"
     );
-    assert!(text(&who.stderr).contains("differ in --permits, so up to 3 commands run"), "{who:?}");
+    assert!(text(&who.stderr).contains("disagree on --permits, so up to 3 commands run"), "{who:?}");
     let json = text(&shell.show("who job --json").await.stdout);
     let lock: serde_json::Value = serde_json::from_str(&json).unwrap();
     let holders = lock["holders"].as_array().unwrap();
@@ -112,7 +112,7 @@ async fn an_inner_command_uses_the_same_store() {
 async fn messages_name_flags() {
     let shell = Shell::of_files();
     for (words, message) in [
-        ("run job --ttl 2d", "--ttl 172800s: a lease lasts 50 ms to 24 h, or `--ttl never`"),
+        ("run job --ttl 2d", "--ttl 172800s: must be between 50 ms and 24 h, or `--ttl never`"),
         ("run job --wait 31d", "use `--wait forever`"),
         ("schedule job --cron @yearly --ttl 1ms", "`--ttl never`"),
     ] {

@@ -60,7 +60,8 @@ async fn no_retry_follows_after_a_pipe_was_read() {
         let said = text(&ended.stderr);
         assert_eq!((status(&ended), shell.read("runs").len()), (3, 1), "{said}");
         assert!(
-            said.contains("is not retried, because the command has read from a pipe") && !said.contains("follows"),
+            said.contains("will not be retried, because the command has read from a pipe")
+                && !said.contains("starts in"),
             "{said}"
         );
         assert!(json(&shell, "jobs --json").await["last_run"].is_null());
@@ -165,7 +166,7 @@ async fn a_job_that_has_read_a_pipe_is_not_repeated_after_a_loss() {
     shell.written("read").await;
     assert_eq!(status(&shell.show("break job").await), 0);
     let ended = ended(job).await;
-    assert!(status(&ended) == 79 && text(&ended.stderr).contains("is not run again, because"), "{ended:?}");
+    assert!(status(&ended) == 79 && text(&ended.stderr).contains("not running the job again, because"), "{ended:?}");
 }
 
 #[tokio::test]

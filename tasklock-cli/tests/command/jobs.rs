@@ -48,9 +48,9 @@ async fn wrong_times_fail_at_once() {
     let shell = Shell::new("redis://127.0.0.1:1".to_owned());
     for task in ["once", "schedule"] {
         for (flags, expression, zone, message) in [
-            ("", "0 25 * * *", "UTC", "--cron \"0 25 * * *\": the hour \"25\" is wrong"),
-            (" --zone Mars/Olympus", "@daily", "UTC", "--zone \"Mars/Olympus\": no time zone has this name"),
-            ("", "@daily", "Mars/Olympus", "TZ = \"Mars/Olympus\": no time zone has this name"),
+            ("", "0 25 * * *", "UTC", "--cron \"0 25 * * *\": the hour \"25\" is invalid"),
+            (" --zone Mars/Olympus", "@daily", "UTC", "--zone \"Mars/Olympus\": unknown time zone"),
+            ("", "@daily", "Mars/Olympus", "TZ = \"Mars/Olympus\": unknown time zone"),
         ] {
             let mut command = with_cron(&shell, &format!("{task} job{flags}"), expression, "");
             let refused = command.env("TZ", zone).output().await.unwrap();

@@ -167,7 +167,7 @@ async fn a_command_of_another_user_does_not_continue_unnoticed() {
     let ended = command.wait_with_output().await.unwrap();
     assert_eq!(status(&ended), 79);
     let said = text(&ended.stderr);
-    assert!(said.contains("cannot end the command, which may belong to another user"), "{said}");
+    assert!(said.contains("cannot kill the command, which may belong to another user"), "{said}");
     assert!(said.contains("cannot send TERM to process"), "{said}");
     assert!(said.contains("(sleep) of \"job\"") && !said.contains("sent KILL"), "{said}");
 }

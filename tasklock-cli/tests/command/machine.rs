@@ -89,7 +89,7 @@ async fn a_flag_or_a_variable_comes_before_the_file() {
     }
     let (status, said) =
         machine.run(&format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port()), "run job true").await;
-    assert!(status == 0 && said.contains("come before /etc/tasklock/url"), "{said}");
+    assert!(status == 0 && said.contains("override /etc/tasklock/url"), "{said}");
     assert_eq!(machine.run("", "next @daily").await.0, 0);
 }
 
@@ -146,7 +146,7 @@ async fn a_call_that_needs_a_server_gets_one_warning() {
         ("", "schedule nightly --cron @yearly --catch-up -c kill$IFS$PPID", "each machine runs the command"),
     ] {
         let (_, said) = machine.run(variables, words).await;
-        assert_eq!(said.matches("warning: nothing names a store").count(), 1, "{words}: {said}");
+        assert_eq!(said.matches("warning: no store is configured").count(), 1, "{words}: {said}");
         assert!(said.contains(says) && said.contains("/etc/tasklock/url") && !has_mark(&said), "{words}: {said}");
         assert!(!said.contains("XDG_RUNTIME_DIR"), "{words}: {said}");
         assert!(variables != SUDO || !said.contains("file:"), "{words}: {said}");

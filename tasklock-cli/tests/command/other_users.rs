@@ -14,7 +14,7 @@ use super::{Shell, TASKLOCK, ended, status, terminal::typed_to, text, until_said
 
 /// Runs the program that follows as another user.
 const SUDO: &str = "setpriv --reuid 1";
-const KEEPS: &str = "keeps \"job\" locked until the end of";
+const KEEPS: &str = "keeping \"job\" locked while waiting for another user's";
 /// Prints its ID, and keeps no pipe of the test open.
 const SLEEPS: &str = "sh -c 'echo $$; exec sleep 1000 > /dev/null 2>&1'";
 
@@ -73,7 +73,7 @@ async fn the_lock_outlasts_the_process_of_another_user() {
         drop(other);
         let ended = ended(command).await;
         let said = text(&ended.stderr);
-        assert!(status(&ended) == 143 && !said.contains("another user") && !said.contains("leaves"), "{ended:?}");
+        assert!(status(&ended) == 143 && !said.contains("another user") && !said.contains("leaving"), "{ended:?}");
         assert_eq!(status(&shell.run("run job --try", "").await), 0);
     };
     tokio::join!(
@@ -119,7 +119,7 @@ async fn a_signal_within_the_grace_period_does_not_end_the_wait() {
     signal(watcher, Signal::INT);
     until_said(&mut command, KEEPS).await;
     drop(other);
-    assert!(!text(&ended(command).await.stderr).contains("leaves"));
+    assert!(!text(&ended(command).await.stderr).contains("leaving"));
 }
 
 #[tokio::test]

@@ -58,15 +58,15 @@ async fn a_command_keeps_its_exit_status_if_the_store_is_dead() {
     let ended = command.wait_with_output().await.unwrap();
     assert!(start.elapsed() < Duration::from_secs(8), "{:?}", start.elapsed());
     assert_eq!(status(&ended), 3);
-    assert!(text(&ended.stderr).contains("may stay taken until its ttl is over"), "{ended:?}");
+    assert!(text(&ended.stderr).contains("may stay taken until its ttl expires"), "{ended:?}");
 }
 
 #[tokio::test]
 async fn the_first_failure_says_how_long_the_retries_last() {
     let shell = Shell::new("redis://127.0.0.1:1".to_owned());
-    for (words, limit) in [("run job", "for up to "), ("leader job", "until the store works")] {
+    for (words, limit) in [("run job", "for up to "), ("leader job", "until the store recovers")] {
         let said = until_said(&mut shell.start(words, ""), "cannot be reached").await;
-        assert!(said.contains(&format!("; tasklock retries {limit}")), "{said}");
+        assert!(said.contains(&format!("; retrying {limit}")), "{said}");
     }
 }
 
@@ -79,7 +79,7 @@ async fn a_schedule_says_that_it_retries() {
     let mut schedule = schedule.args(["* * * * * *", "-c", "echo >> ran; exit 1"]).spawn().unwrap();
     shell.written("ran").await;
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    until_said(&mut schedule, "; tasklock retries until the store works").await;
+    until_said(&mut schedule, "; tasklock retries until the store recovers").await;
 }
 
 mod long {

@@ -15,7 +15,7 @@ async fn the_script_is_printed_without_a_server() {
 async fn other_stores_have_no_schema() {
     let refused = Shell::of_files().show("schema --apply").await;
     assert_eq!(status(&refused), 64);
-    assert!(text(&refused.stderr).contains("only PostgreSQL has a schema"), "{refused:?}");
+    assert!(text(&refused.stderr).contains("only PostgreSQL and MySQL need a schema"), "{refused:?}");
 }
 
 #[tokio::test]

@@ -71,8 +71,7 @@ async fn only_a_failed_command_loses_its_descendants_before_the_restart() {
     signal(instance.id().unwrap(), Signal::TERM);
     let log = text(&ended(instance).await.stderr);
     assert_eq!(HashSet::from_iter(shell.read("left").lines()), HashSet::from(["0"]));
-    let failure =
-        r#"the work of shard 1 has failed, and pauses for 2s: the command of "outbox:1" has ended with status 1"#;
+    let failure = r#"shard 1 has failed; restarting it in 2s: the command for "outbox:1" exited with status 1"#;
     assert!(log.contains(failure) && !log.contains("shard 0"), "{log}");
 }
 
@@ -94,7 +93,10 @@ async fn an_instance_with_another_count_says_why_it_waits() {
 async fn a_wrong_count_and_a_missing_program_end_at_once() {
     let shell = Shell::of_files();
     let refused = shell.run("shards outbox --count 257", "true").await;
-    assert!(status(&refused) == 64 && text(&refused.stderr).contains("--count 257: there are 1 to 256"), "{refused:?}");
+    assert!(
+        status(&refused) == 64 && text(&refused.stderr).contains("--count 257: must be between 1 and 256"),
+        "{refused:?}"
+    );
     assert_eq!(status(&shell.show("shards outbox --count 2 -- /no/such/program").await), 127);
 }
 

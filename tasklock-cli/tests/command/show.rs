@@ -136,6 +136,6 @@ async fn the_store_is_named() {
     let server = RedisServer::start();
     let shell = Shell::new(format!("{}?prefix=billing", server.plain_url().replace("//", "//default:secret@")));
     let said = text(&shell.show("who job --verbose").await.stderr);
-    let name = format!("uses {}, prefix billing, from TASKLOCK_URL", server.plain_url());
+    let name = format!("using {}, prefix billing, from TASKLOCK_URL", server.plain_url());
     assert!(said.contains(&name), "{said}");
 }

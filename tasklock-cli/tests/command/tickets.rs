@@ -112,8 +112,8 @@ async fn mistakes_get_advice() {
     for (words, advice) in [
         ("acquire deploy", "--ttl <TIME>"),
         ("acquire deploy --ttl 2d", "24 h, or `--ttl never`"),
-        ("release deploy --ticket=", "0 bytes is no ticket"),
-        ("renew deploy --ticket SECRET", "6 bytes is no ticket"),
+        ("release deploy --ticket=", "invalid ticket (0 bytes)"),
+        ("renew deploy --ticket SECRET", "invalid ticket (6 bytes)"),
         ("run deploy --ticket x --shared true", "cannot be used with"),
         ("lock deploy", "`tasklock acquire KEY --ttl 1h`"),
         ("unlock deploy", "`tasklock release KEY --ticket TICKET`"),
@@ -151,7 +151,7 @@ async fn an_acquire_that_is_cancelled_while_it_parks_leaves_no_lock() {
     let mut acquire = scene.command("acquire deploy --ttl never -v").spawn().unwrap();
     let parking = soon("the command parks", stopped.recv()).await;
     signal(acquire.id().unwrap(), Signal::TERM);
-    until_said(&mut acquire, "releases the ticket").await;
+    until_said(&mut acquire, "releasing the ticket").await;
     drop((stopped, parking));
     assert_eq!(status(&ended(acquire).await), 143);
     assert_eq!(status(&scene.show("who deploy").await), 1);

@@ -158,7 +158,7 @@ async fn a_job_that_the_watcher_has_ended_is_not_done() {
         assert_eq!(status(&shell.run(&format!("run {job}"), "").await), 0);
         signal(once.id().unwrap(), Signal::CONT);
         let ended = ended(once).await;
-        assert!(status(&ended) == 0 && !text(&ended.stderr).contains("cannot end"), "{ended:?}");
+        assert!(status(&ended) == 0 && !text(&ended.stderr).contains("cannot kill"), "{ended:?}");
         assert!(!json(&shell, &format!("jobs {job} --json")).await["last_run"].is_null());
         shell.read("runs").len()
     };

@@ -213,7 +213,7 @@ impl Capabilities {
         if let (Mode::Permit { of }, Some(most)) = (mode, self.max_permits) {
             if of.get() > most {
                 let limit =
-                    format!("the {} store has at most {most} permits for a key: use several keys", self.backend);
+                    format!("the {} store allows at most {most} permits per key: use several keys", self.backend);
                 return Err(InvalidOption::new("permits", of, limit).into());
             }
         }

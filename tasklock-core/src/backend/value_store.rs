@@ -96,7 +96,7 @@ impl When {
             When::Less(number) | When::AtMost(number) | When::AtLeast(number) | When::Greater(number)
                 if number.unsigned_abs() > GREATEST.unsigned_abs() =>
             {
-                Err(InvalidOption::new("number", number, "it must be between -(2^53-1) and 2^53-1"))
+                Err(InvalidOption::new("number", number, "must be between -(2^53-1) and 2^53-1"))
             }
             When::Equal(text) | When::NotEqual(text) => check_value(text),
             _ => Ok(()),
@@ -110,7 +110,7 @@ pub(crate) fn check_keep(keep: Ttl) -> Result<(), InvalidOption> {
 
 pub(crate) fn check_value(value: &str) -> Result<(), InvalidOption> {
     if value.len() > MOST {
-        let limit = format!("a value has at most {MOST} bytes");
+        let limit = format!("a value must be at most {MOST} bytes long");
         return Err(InvalidOption::new("value", format_args!("{} bytes", value.len()), limit));
     }
     Ok(())

@@ -56,7 +56,7 @@ impl Withdrawn {
         lease_ids.retain(|(_, until)| *until > now);
         self.any.store(!lease_ids.is_empty(), Ordering::Release);
         if lease_ids.iter().any(|(withdrawn, _)| *withdrawn == lease_id) {
-            return Err(BackendError::fatal("this acquisition was withdrawn before"));
+            return Err(BackendError::fatal("this acquisition was already withdrawn"));
         }
         Ok(())
     }

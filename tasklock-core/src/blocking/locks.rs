@@ -29,7 +29,7 @@ macro_rules! lock {
     ) => {
         $(#[$doc])*
         #[derive(Clone, Debug)]
-        #[must_use = "nothing is locked until something is called on it"]
+        #[must_use = "nothing is locked until you call one of its methods"]
         pub struct $name {
             lock: locks::$name,
             runtime: Option<Arc<Background>>,
@@ -190,7 +190,7 @@ impl Pool {
 
 /// A read-write lock. Made by [`Locker::rw`](super::Locker::rw).
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct RwKey {
     reader: KeyLock,
     writer: KeyLock,
@@ -217,7 +217,7 @@ impl RwKey {
 ///
 /// Each method has the errors of its asynchronous counterpart, and [`LockError::WouldBlock`] on a thread that runs tokio tasks.
 #[derive(Clone, Debug)]
-#[must_use = "nothing is read or changed until something is called on it"]
+#[must_use = "nothing is read or changed until you call one of its methods"]
 pub struct LockValue {
     value: locks::LockValue,
     runtime: Option<Arc<Background>>,

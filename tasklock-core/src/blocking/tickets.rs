@@ -36,7 +36,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens until something is called on it"]
+#[must_use = "nothing happens until you call one of its methods"]
 pub struct ParkedLock {
     pub(super) lock: parked::ParkedLock,
     pub(super) runtime: Option<Arc<Background>>,

@@ -86,7 +86,7 @@ impl Address {
     pub fn parse(text: &str) -> Result<Self, InvalidUrl> {
         let (text, broken) = (text.trim(), |reason: &str| InvalidUrl::new("the address", reason));
         if text.len() > LONGEST {
-            return Err(broken(&format!("has {} bytes; the limit is {LONGEST}: use `password_file=`", text.len())));
+            return Err(broken(&format!("is {} bytes long; the limit is {LONGEST}: use `password_file=`", text.len())));
         }
         let hint = hint::instead(text);
         let with_keywords = Scheme::all().find(|scheme| scheme.store.description().has_keywords);
@@ -270,7 +270,7 @@ impl Address {
     /// Rejects hosts and parameters that nobody has taken.
     pub fn finish(&self) -> Result<(), InvalidUrl> {
         if !self.others.is_empty() {
-            return Err(self.wrong(format!("names several hosts; `{}` is for one", self.parts.scheme)));
+            return Err(self.wrong(format!("names several hosts, but `{}` supports only one", self.parts.scheme)));
         }
         let tls_advice = description(&self.parts.scheme).tls_advice;
         self.parameters.first().map_or(Ok(()), |parameter| Err(self.wrong(parameter.unknown(&self.known, tls_advice))))

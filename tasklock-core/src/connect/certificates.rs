@@ -49,10 +49,10 @@ impl Certificates {
         if let Some(path) = authorities {
             certificates = certificates_in(path)?;
             if RootCertStore::empty().add_parsable_certificates(certificates.iter().cloned()).0 == 0 {
-                return Err(format!("{} is no authority: its certificates are broken", named(path)));
+                return Err(format!("{} is not a valid CA file: its certificates are malformed", named(path)));
             }
         }
-        let files = certificate_and_key(certificate, key, "the certificate and the key of a client")?;
+        let files = certificate_and_key(certificate, key, "the client certificate and its key")?;
         let client = files.map(|(certificate, key)| identity(certificate, key).map(Arc::new)).transpose()?;
         Ok(Certificates { authorities: certificates.into(), client })
     }
@@ -115,7 +115,7 @@ pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Stri
     match CertificateDer::pem_slice_iter(&tidy(&read_file(path, CERTIFICATE_LIMIT)?)).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(format!("{} has no certificate in PEM format", named(path))),
-        Err(_) => Err(format!("{} has a broken certificate", named(path))),
+        Err(_) => Err(format!("{} has a malformed certificate", named(path))),
     }
 }
 
@@ -130,7 +130,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let public = parsed.and_then(|parsed| parsed.tbs_certificate.subject_public_key_info.to_der().ok());
     if public.zip(signer.public_key()).is_some_and(|(public, own)| public != own.as_ref()) {
         return Err(format!(
-            "{} and {} do not belong together: the key is another one",
+            "{} and {} do not match: the key belongs to a different certificate",
             named(certificate),
             named(key)
         ));

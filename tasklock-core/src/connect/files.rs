@@ -66,7 +66,7 @@ pub fn token_in(content: &[u8], path: &Path) -> Result<String, String> {
             Ok(String::new())
         }
         Ok(token) if !token.contains(char::is_control) => Ok(token.to_owned()),
-        _ => Err(format!("the token file {} must contain only the token: write it in one line, in UTF-8", named(path))),
+        _ => Err(format!("the token file {} must contain only the token: write it on one line, in UTF-8", named(path))),
     }
 }
 
@@ -102,7 +102,7 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
 /// Returns the files of the client's certificate and key, unless both are missing. `names` is what the error calls them.
 pub fn certificate_and_key<T>(certificate: Option<T>, key: Option<T>, names: &str) -> Result<Option<(T, T)>, String> {
     if certificate.is_some() != key.is_some() {
-        return Err(format!("{names} go together: name both files"));
+        return Err(format!("{names} must be used together: specify both files"));
     }
     Ok(certificate.zip(key))
 }
@@ -111,11 +111,7 @@ pub fn certificate_and_key<T>(certificate: Option<T>, key: Option<T>, names: &st
 #[must_use]
 pub fn named(path: &Path) -> String {
     let text = path.to_string_lossy();
-    if text.contains("-----") {
-        "a file whose path is a text in PEM format".to_owned()
-    } else {
-        format!("`{}`", printable(&text))
-    }
+    if text.contains("-----") { "a file whose path is PEM data".to_owned() } else { format!("`{}`", printable(&text)) }
 }
 
 /// Does not wait for the writer of a named pipe.
@@ -144,7 +140,7 @@ impl<K: PartialEq, T: Clone> LastValid<K, T> {
         match (read, &*last) {
             (Ok(content), _) => Ok(last.insert((files, content)).1.clone()),
             (Err(why), Some((before, content))) if *before == files => {
-                warn(format_args!("the last valid {what} used: {why}"));
+                warn(format_args!("using the last valid {what}: {why}"));
                 Ok(content.clone())
             }
             (Err(why), _) => Err(why),

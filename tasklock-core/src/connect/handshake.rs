@@ -16,7 +16,7 @@ impl Tls {
     pub fn client_config(&self) -> Result<ClientConfig, String> {
         let read = Certificates::read(self.authorities.as_deref(), self.certificate.as_deref(), self.key.as_deref());
         let files = [self.authorities.clone(), self.certificate.clone(), self.key.clone()];
-        let Certificates { authorities, client } = self.last.or_last(files, read, "certificates are")?;
+        let Certificates { authorities, client } = self.last.or_last(files, read, "certificates")?;
         let provider = Arc::new(crypto_provider());
         let algorithms = provider.signature_verification_algorithms;
         let verifier = Verifier { verify: self.verify, authorities, system_roots: self.system_roots, algorithms };
@@ -81,20 +81,20 @@ pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<TlsFailure> {
     };
     let (cause, text) = match failure {
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            let untrusted = "no trusted authority has signed the certificate of the server";
+            let untrusted = "the server's certificate is not signed by a trusted CA";
             match missing_authorities() {
                 Some(missing) => (Cause::NoAuthorities, format!("{untrusted}, and {missing}")),
                 None => (Cause::ServerCertificate, untrusted.to_owned()),
             }
         }
         rustls::Error::InvalidCertificate(CertificateError::NotValidForName) => {
-            (Cause::ServerCertificate, "the certificate of the server is for another name".to_owned())
+            (Cause::ServerCertificate, "the server's certificate is for a different host name".to_owned())
         }
         rustls::Error::InvalidCertificate(why) => {
-            (Cause::ServerCertificate, format!("the certificate of the server is refused: {why}"))
+            (Cause::ServerCertificate, format!("the server's certificate was rejected: {why}"))
         }
         rustls::Error::AlertReceived(Alert::CertificateRequired) => {
-            (Cause::ClientCertificate, "the server demands a certificate of this client".to_owned())
+            (Cause::ClientCertificate, "the server requires a client certificate".to_owned())
         }
         rustls::Error::AlertReceived(
             Alert::InternalError | Alert::CloseNotify | Alert::UserCanceled | Alert::BadRecordMac,
@@ -103,11 +103,11 @@ pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<TlsFailure> {
         }
         rustls::Error::AlertReceived(alert) => (
             Cause::ClientCertificate,
-            format!("the server refuses this client's certificate or settings of TLS ({alert:?})"),
+            format!("the server rejected this client's certificate or TLS settings ({alert:?})"),
         ),
         rustls::Error::InvalidMessage(_) => (Cause::Protocol, "the server does not answer with TLS".to_owned()),
         rustls::Error::PeerIncompatible(why) => {
-            (Cause::Protocol, format!("the server has no TLS 1.2 or 1.3 that fits ({why:?})"))
+            (Cause::Protocol, format!("the server has no compatible TLS 1.2 or 1.3 settings ({why:?})"))
         }
         _ => return None,
     };

@@ -11,8 +11,7 @@ pub(super) fn pairs(mut text: &str) -> Result<Vec<(String, String)>, &'static st
     while !text.is_empty() {
         let pair = text.split_once('=').filter(|(name, _)| is_keyword(name.trim_end()));
         let (name, rest) = pair.ok_or("has a word without `=`: put a value with spaces in single quotes")?;
-        let (value, rest) =
-            value(rest.trim_start()).ok_or("has a quote without an end: inside a value, write `\\'`")?;
+        let (value, rest) = value(rest.trim_start()).ok_or("has an unterminated quote: inside a value, write `\\'`")?;
         pairs.push((name.trim_end().to_owned(), value));
         text = rest.trim_start();
     }

@@ -87,7 +87,7 @@ impl Login {
             Source::None => None,
             Source::Fixed(password) => Some(password.clone()),
             Source::File(path, last) => {
-                Some(last.or_last((), read_password(path), "password is").map_err(BackendError::fatal)?)
+                Some(last.or_last((), read_password(path), "password").map_err(BackendError::fatal)?)
             }
             Source::Provider(provider) => {
                 let provided = ask(provider).await?;
@@ -129,10 +129,10 @@ async fn ask(provider: &CredentialsProvider) -> Result<Credentials, BackendError
     let why = match timeout(PROVIDER_TIMEOUT, AssertUnwindSafe(async { provider.ask().await }).catch_unwind()).await {
         Ok(Ok(Ok(credentials))) => return Ok(credentials),
         Ok(Ok(Err(error))) => error.to_string(),
-        Ok(Err(_)) => "it has panicked".to_owned(),
+        Ok(Err(_)) => "it panicked".to_owned(),
         Err(_) => format!("no answer within {PROVIDER_TIMEOUT:?}"),
     };
-    Err(BackendError::transient(format!("the provider of credentials failed: {why}")))
+    Err(BackendError::transient(format!("the credentials provider failed: {why}")))
 }
 
 /// Without user and password.

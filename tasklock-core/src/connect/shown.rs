@@ -53,7 +53,7 @@ impl Shown {
 
     /// Reads the value of a parameter as a time.
     pub fn duration(&self, name: &str, value: &str) -> Result<Duration, InvalidUrl> {
-        let wrong = |_| self.wrong(format!("`{name}={value}` is not a time; write `30s`, `500ms` or `2m`"));
+        let wrong = |_| self.wrong(format!("`{name}={value}` is not a duration; write `30s`, `500ms` or `2m`"));
         humantime::parse_duration(value).map_err(wrong)
     }
 

@@ -145,7 +145,7 @@ stores! {
         schemes: &["kubernetes"],
         mistaken_schemes: &["k8s"],
         example: "//namespace",
-        tls_advice: "the kubeconfig has the settings of TLS",
+        tls_advice: "TLS is configured in the kubeconfig",
         feature: "kubernetes",
         ..USUAL
     }

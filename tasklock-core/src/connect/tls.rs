@@ -49,8 +49,8 @@ impl Tls {
         let is_unchecked = self.verify == Verify::Nothing;
         if is_unchecked {
             warn(format_args!(
-                "{backend} at {address}: the certificate of the server is not checked, so an impostor could read the \
-                 password; if you have the server's authority, write `ca=` instead"
+                "{backend} at {address}: the server's certificate is not verified, so an impostor could read the password; if you \
+                 have the server's CA, write `ca=` instead"
             ));
         }
         is_unchecked

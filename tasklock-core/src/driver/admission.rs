@@ -179,8 +179,9 @@ impl Admission {
         outage.unwrap_or_else(|| {
             let limit = self.max_in_flight - self.throttle.withheld.load(Relaxed);
             BackendError::overloaded(format!(
-                "this process has too many calls at once: {} wait for the store, which gets {limit} at a time. Start fewer \
-                 calls at once, allow a longer `wait` (`patience` for a try), or raise `max_in_flight` if the store has room",
+                "this process has too many calls at once: {} are waiting for the store, which is limited to {limit} at a time. Start \
+                 fewer calls at once, allow a longer `wait` (`patience` for a try), or raise `max_in_flight` if the store has spare \
+                 capacity",
                 self.queued(),
             ))
         })

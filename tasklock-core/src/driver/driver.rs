@@ -282,7 +282,7 @@ impl CallsInFlight {
 impl Drop for CallsInFlight {
     fn drop(&mut self) {
         while !self.calls.is_empty() {
-            self.answer_last(BackendError::unknown("the runtime of the locker ended during the call").into());
+            self.answer_last(BackendError::unknown("the locker's runtime shut down during the call").into());
         }
     }
 }

@@ -173,7 +173,10 @@ impl Driver {
     async fn close_backend(&self, within: Duration) {
         let mut closed = self.services.closing.backend_closed.lock().await;
         if !std::mem::replace(&mut *closed, true) && timeout(within, self.backend().close()).await.is_err() {
-            tracing::warn!(target: "tasklock", backend = self.services.reporter.backend, "backend not closed within {:?}", rounded(within));
+            tracing::warn!(
+                target: "tasklock", backend = self.services.reporter.backend,
+                "the backend did not close within {:?}", rounded(within)
+            );
         }
     }
 }

@@ -178,7 +178,7 @@ fn unless_it_panics<T>(call: impl FnOnce() -> Option<StepResult<T>>) -> Option<S
 }
 
 pub(super) fn runtime_ended() -> BackendError {
-    BackendError::fatal("the runtime of the locker ended before the release: call shutdown() first")
+    BackendError::fatal("the locker's runtime shut down before the release: call shutdown() first")
 }
 
 pub(super) fn no_answer(within: Duration) -> Reply {

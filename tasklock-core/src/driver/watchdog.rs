@@ -25,7 +25,7 @@ static WATCHED: Mutex<Vec<Weak<dyn Watched>>> = Mutex::new(Vec::new());
 static WAKES_AT: AtomicU64 = AtomicU64::new(Mono::NEVER.as_nanos());
 static THREAD: LazyLock<Option<Thread>> = LazyLock::new(|| {
     let spawned = thread::Builder::new().name("tasklock-watch".to_owned()).spawn(run).inspect_err(|error| {
-        tracing::warn!(target: "tasklock", "no thread for the watchdog, so one blocked worker can stop all renewals: {error}");
+        tracing::warn!(target: "tasklock", "cannot start the watchdog thread, so one blocked worker can stop all renewals: {error}");
     });
     spawned.ok().map(|running| running.thread().clone())
 });

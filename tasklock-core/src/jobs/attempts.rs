@@ -64,13 +64,12 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
             Err(failure) => failure,
         };
         if let Some(obstacle) = failure.obstacle {
-            warn(format!("the job failed, and is not retried, because {obstacle}"));
+            warn(format!("the job failed, and will not be retried, because {obstacle}"));
             return Err(failure);
         }
         failures += 1;
         let pause = PAUSES.pause(failures);
-        let text =
-            format!("the job failed, and retry {failures} of {retries} follows in {pause:.1?}: {}", failure.text);
+        let text = format!("the job failed; retry {failures} of {retries} starts in {pause:.1?}: {}", failure.text);
         let pause = async {
             warn(text);
             join!(sleep(pause), async { _ = note(failures).await });

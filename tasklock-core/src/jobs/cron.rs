@@ -85,9 +85,7 @@ impl Cron {
         let cron = Cron { expression, pattern: Box::new(pattern), zone: time_zone(zone)?, is_fixed, is_hourly };
         match cron.on_the_clock(0, Offset::UTC) {
             Some(_) => Ok(cron),
-            None => {
-                Err(wrong("the day of the month is in none of these months, so the job would never run".to_owned()))
-            }
+            None => Err(wrong("none of these months has that day, so the job would never run".to_owned())),
         }
     }
 
@@ -201,7 +199,7 @@ pub fn times_of(cron: &Cron) -> Times {
 ///
 /// [`InvalidOption`] if the name is unknown, also that in the variable `TZ`.
 pub fn time_zone(name: &str) -> Result<TimeZone, InvalidOption> {
-    const LIMIT: &str = "no time zone has this name: write for example `Europe/London`, `America/New_York` or `UTC`";
+    const LIMIT: &str = "unknown time zone: write for example `Europe/London`, `America/New_York` or `UTC`";
     if name != "local" {
         let known = TimeZone::get(name).ok().filter(|zone| !zone.is_unknown());
         return known.ok_or_else(|| InvalidOption::new("zone", name, LIMIT));

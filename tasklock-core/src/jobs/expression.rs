@@ -51,9 +51,9 @@ fn parse_fields(expression: &str) -> Result<croner::Cron, String> {
             let Field { name, values, .. } = FIELDS[place];
             let split = word.split(',').map(|part| FIELDS[place].split_range(part)).collect::<Vec<_>>().join(",");
             return Err(match is_valid(&split) {
-                true => format!("the {name} {word:?} is wrong: a range runs upwards, so write `{split}`"),
+                true => format!("the {name} {word:?} is invalid: a range must be ascending, so write `{split}`"),
                 false => format!(
-                    "the {name} {word:?} is wrong: write {values}, or a form such as `*`, `1,3`, `1-5` or `*/2`"
+                    "the {name} {word:?} is invalid: write {values}, or a form such as `*`, `1,3`, `1-5` or `*/2`"
                 ),
             });
         }
@@ -67,25 +67,25 @@ fn respelling(expression: &str) -> Option<String> {
     let (first, rest) = words.split_first()?;
     if let Some(zone) = first.strip_prefix("CRON_TZ=").or(first.strip_prefix("TZ=")) {
         return Some(format!(
-            "the zone is no part of the expression: write {:?}, and set the zone to {zone:?}",
+            "the time zone cannot be part of the expression: write {:?}, and set the zone to {zone:?}",
             rest.join(" ")
         ));
     }
     if *first == "@every" {
         let Some(right) = every(&rest.concat()) else {
             return Some(
-                "only a period that divides a minute, an hour or a day has an expression, such as `*/15 * * * *`"
+                "only a period that divides a minute, an hour or a day can be written as a cron expression, such as `*/15 * * * *`"
                     .to_owned(),
             );
         };
-        return Some(format!("an expression names times, and no period: write `{right}`"));
+        return Some(format!("a cron expression specifies times, not a period: write `{right}`"));
     }
     let valid = |right: String| parse_fields(&right).is_ok().then_some(right);
     if let Some(right) = valid(words.join(" ").replace(", ", ",").replace(" ,", ",")) {
-        return Some(format!("a list has no spaces: write `{right}`"));
+        return Some(format!("a list cannot contain spaces: write `{right}`"));
     }
     let without_year = words.split_last().filter(|(year, fields)| **year == "*" && fields.len() == 6)?.1;
-    valid(without_year.join(" ")).map(|right| format!("an expression has no field for the year: write `{right}`"))
+    valid(without_year.join(" ")).map(|right| format!("a year field is not supported: write `{right}`"))
 }
 
 /// Translates a period of Go's `@every`, such as `1h` or `1h30m`.
@@ -119,11 +119,14 @@ fn either_day(day: &str, weekday: &str) -> Option<String> {
         return None;
     }
     if day == "*/1" || weekday == "*/1" {
-        return Some("runs every day, because one of two day fields must match: write `*` instead of `*/1`".to_owned());
+        return Some(
+            "runs every day, because only one of the two day fields has to match: write `*` instead of `*/1`"
+                .to_owned(),
+        );
     }
     (day.starts_with('*') || weekday.starts_with('*')).then(|| {
         format!(
-            "runs if either day field matches, but Vixie cron demands both: for both, write `+{weekday}` as the day of the week; \
+            "runs if either day field matches, but Vixie cron requires both: for both, write `+{weekday}` as the day of the week; \
              for either, write a range instead of `*`"
         )
     })

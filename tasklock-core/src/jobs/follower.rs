@@ -136,7 +136,7 @@ impl<'a> Follower<'a> {
         let Some(missed) = missed else { return Ok((next, true)) };
         // After a change of the expression, its latest tick may lie before the last run.
         if ticks.latest_until(self.stored_now()) > number_of(missed).ok() {
-            log(self.plan.job.lock(), format!("does not catch up {}: a later tick is done", utc(missed)), false);
+            log(self.plan.job.lock(), format!("not catching up on {}: a later tick is done", utc(missed)), false);
             return Ok((next, true));
         }
         Ok((Some(missed), false))

@@ -51,7 +51,7 @@ const MAX_NAME: usize = 256;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is read or changed until something is called on it"]
+#[must_use = "nothing is read or changed until you call one of its methods"]
 pub struct Job(pub(super) KeyLock);
 
 impl Locker {
@@ -210,7 +210,7 @@ impl Job {
         };
         history
             .await
-            .map_err(|error| error.in_doubt("the ticks are forgotten, but a part of the history may remain"))?;
+            .map_err(|error| error.in_doubt("the ticks were forgotten, but part of the history may remain"))?;
         Ok(had_ticks)
     }
 

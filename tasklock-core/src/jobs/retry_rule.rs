@@ -196,7 +196,7 @@ impl<'a> RetryRule<'a> {
     fn outlasts_refusal(&mut self, error: &impl fmt::Display) -> bool {
         if self.has_worked && self.refused_since.is_none() {
             let time = self.longest_refusal;
-            (self.warn)(format!("the store refuses, and tasklock keeps trying for {:?}: {error}", rounded(time)));
+            (self.warn)(format!("the store rejected the call; retrying for {:?}: {error}", rounded(time)));
             self.refused_since = Some(Instant::now());
         }
         self.refused_since.is_some_and(|since| since.elapsed() <= self.longest_refusal)

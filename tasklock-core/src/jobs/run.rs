@@ -113,7 +113,7 @@ pub(super) struct Rules {
 impl Rules {
     pub(super) fn check(&self) -> Result<(), InvalidOption> {
         if self.at_most_once && self.retries > 0 {
-            let limit = "`at_most_once` lets no job begin twice: remove one of these options";
+            let limit = "`at_most_once` never starts a job twice: remove one of these options";
             return Err(InvalidOption::new("retries", self.retries, limit));
         }
         Ok(())
@@ -419,7 +419,7 @@ impl<'a> Run<'a> {
             concluded = select! {
                 biased;
                 concluded = self.conclude(&start, took, cause) => concluded,
-                () = self.context.stop.cancelled() => Err(BackendError::unknown("this process stops").into()),
+                () = self.context.stop.cancelled() => Err(BackendError::unknown("this process is stopping").into()),
             };
         }
         RunPhase::Ended(match (result, concluded) {
@@ -505,7 +505,7 @@ impl<'a> Run<'a> {
         if known == Known::Overtaken && self.rules.at_most_once {
             let limit = format!(
                 "it is earlier than all {REMEMBERED} ticks that the store remembers, so `at_most_once` cannot tell whether it has \
-                 run: correct the clocks, and forget the job if the remembered ticks lie in the future"
+                 run: correct the clocks, and forget the job if the remembered ticks are in the future"
             );
             return Err(Undone::Skipped(InvalidOption::new("tick", format_args!("{}", utc(tick)), limit).into()));
         }
@@ -571,7 +571,7 @@ impl<'a> Run<'a> {
         write: impl FnMut() -> F,
     ) -> Option<T> {
         let written = RetryRule::fail_fast().for_outage(HISTORY_PATIENCE).repeat(write).await;
-        written.map_err(|error| self.warn(format!("the store lacks the {part} of this run: {error}"))).ok()
+        written.map_err(|error| self.warn(format!("could not record the {part} of this run: {error}"))).ok()
     }
 
     fn clock(&self) -> u64 {

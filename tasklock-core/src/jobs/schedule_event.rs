@@ -71,13 +71,13 @@ impl fmt::Display for ScheduleEvent {
         match self {
             ScheduleEvent::Next(tick) => write!(f, "the next tick is {}", utc(*tick)),
             ScheduleEvent::Ran(tick) => write!(f, "ran the job for {}", utc(*tick)),
-            ScheduleEvent::Done(tick) => write!(f, "the job for {} is done already", utc(*tick)),
+            ScheduleEvent::Done(tick) => write!(f, "the job for {} is already done", utc(*tick)),
             ScheduleEvent::Failed { tick, error } => write!(f, "the job for {} failed: {}", utc(*tick), Escaped(error)),
             ScheduleEvent::Interrupted { tick, error } => {
-                write!(f, "the job for {} is tried again: {}", utc(*tick), Escaped(error))
+                write!(f, "the job for {} will be retried: {}", utc(*tick), Escaped(error))
             }
             ScheduleEvent::LeftOut { first, last } => {
-                write!(f, "leaves out the ticks from {} to {}, because they are too late", utc(*first), utc(*last))
+                write!(f, "skipping the ticks from {} to {}, because they are too late", utc(*first), utc(*last))
             }
             ScheduleEvent::Overdue { tick, behind } => Warning::Overdue { tick: *tick, behind: *behind }.fmt(f),
             ScheduleEvent::Warning { text } => Escaped(text).fmt(f),

@@ -187,7 +187,7 @@ impl Shards {
     /// If the limits of all instances add up to less than the count, some shards have no owner.
     pub fn max_shards(mut self, max: u32) -> Self {
         if max == 0 {
-            self.0.lock = self.0.lock.failing(InvalidOption::new("max_shards", max, "it is at least 1"));
+            self.0.lock = self.0.lock.failing(InvalidOption::new("max_shards", max, "must be at least 1"));
         }
         self.0.max_shards = Some(max as usize);
         self

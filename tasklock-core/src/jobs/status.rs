@@ -204,7 +204,7 @@ impl fmt::Display for Start {
 
 impl fmt::Display for Times {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the times {:?} in the zone {}", self.expression, self.zone)
+        write!(f, "the schedule {:?} in the zone {}", self.expression, self.zone)
     }
 }
 

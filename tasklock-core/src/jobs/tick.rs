@@ -47,7 +47,8 @@ impl Tick {
             Due::At(due) | Due::Period(due, _) => number_of(due),
             Due::Every(period) => {
                 let length = u64::try_from(period.as_millis()).ok().filter(|length| *length > 0);
-                let length = length.ok_or_else(|| InvalidOption::new("due", period, "a period is at least 1 ms"))?;
+                let length =
+                    length.ok_or_else(|| InvalidOption::new("due", period, "the period must be at least 1 ms"))?;
                 let now = number_of(SystemTime::now())?;
                 Ok(now - now % length)
             }
@@ -81,7 +82,7 @@ impl Tick {
 /// Returns a tick as the store has it: in ms since 1970.
 pub(super) fn number_of(tick: SystemTime) -> Result<u64, InvalidOption> {
     let since = tick.duration_since(UNIX_EPOCH).ok().and_then(|since| u64::try_from(since.as_millis()).ok());
-    since.ok_or_else(|| InvalidOption::new("due", tick, "it is later than 1970"))
+    since.ok_or_else(|| InvalidOption::new("due", tick, "must be later than 1970"))
 }
 
 pub(super) fn time_of(number: u64) -> SystemTime {
@@ -108,7 +109,7 @@ pub(super) fn hash(name: &str) -> u64 {
 /// If `jitter` is too long.
 pub fn delay_of(name: &str, jitter: Duration) -> Result<Duration, InvalidOption> {
     if jitter > LONGEST_JITTER {
-        return Err(InvalidOption::new("jitter", jitter, "it is at most 24 h"));
+        return Err(InvalidOption::new("jitter", jitter, "must be at most 24 h"));
     }
     // Fibonacci hashing spreads names that differ only in a number.
     let fraction = hash(name).wrapping_mul(0x9e37_79b9_7f4a_7c15);

@@ -99,7 +99,7 @@ impl Record {
         let mut is_left = was_done;
         // The reply may be that to a second copy of the write.
         while is_left && !self.replace(&ticks).await? {
-            ticks = self.read().await.map_err(|error| error.in_doubt("the tick may be forgotten"))?;
+            ticks = self.read().await.map_err(|error| error.in_doubt("the tick may have been forgotten"))?;
             is_left = ticks.remove(tick);
         }
         Ok(was_done)

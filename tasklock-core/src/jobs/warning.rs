@@ -29,13 +29,13 @@ impl fmt::Display for Warning {
         match self {
             Warning::Early(ticks) if ticks.start() == ticks.end() => write!(
                 f,
-                "the tick {} was done before its time, and will not run then: correct the clocks, then forget this tick",
+                "the tick {} ran before it was due, and will not run again: correct the clocks, then forget this tick",
                 utc(time_of(*ticks.start())),
             ),
             Warning::Early(ticks) => write!(
                 f,
-                "ticks from {} to {} were done before their time, and will not run then: correct the clocks, then forget these \
-                 ticks or the job",
+                "ticks from {} to {} ran before they were due, and will not run again: correct the clocks, then forget these ticks \
+                 or the job",
                 utc(time_of(*ticks.start())),
                 utc(time_of(*ticks.end())),
             ),
@@ -48,7 +48,7 @@ impl fmt::Display for Warning {
             Warning::Differs { here, stored } => write!(
                 f,
                 "this process has {here}, but the store has {stored} for this job: unless you are changing it, give all instances \
-                 one expression and one zone"
+                 the same expression and zone"
             ),
             Warning::Overdue { tick, behind } => {
                 write!(f, "the tick {} is overdue, because the tick {} is not done", utc(*tick), utc(*behind))

@@ -12,10 +12,10 @@ use super::name::{InvalidKey, Key};
 
 /// A value that can be part of a key. Every type with [`Display`] has this trait. For a struct, write `#[derive(LockKey)]`.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot name a lock",
+    message = "`{Self}` cannot be used in a lock key",
     label = "neither `Display` nor `LockKey`",
     note = "name the field that identifies it, as in \"doc:{{doc.id}}\"",
-    note = "or derive `LockKey`, and put `#[lock_key]` on the identifying fields: a field that changes would give another lock"
+    note = "or derive `LockKey`, and put `#[lock_key]` on the identifying fields: a field that changes would select a different lock"
 )]
 pub trait LockKey {
     /// Writes this value: call either [`value`](KeyWriter::value) once, or [`field`](KeyWriter::field) for each field.

@@ -191,7 +191,7 @@ impl Prefix {
 
 /// Everything that can name a lock: text, or a [`Key`].
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` cannot be a lock's name",
+    message = "`{Self}` is not a valid lock key",
     label = "expected text or a `Key`",
     note = "format it: `format!(\"job:{{id}}\")`"
 )]
@@ -264,10 +264,10 @@ pub(crate) fn pool_key(name: impl IntoKey, prefix: &Prefix) -> Result<Key, Inval
 #[non_exhaustive]
 pub enum InvalidKey {
     /// The name is empty.
-    #[error("lock name is empty; it needs 1 to {MAX_NAME} bytes")]
+    #[error("lock name is empty; it must be 1 to {MAX_NAME} bytes long")]
     Empty,
     /// The name is too long.
-    #[error("lock name {name} is {len} bytes long; {max} are allowed")]
+    #[error("lock name {name} is {len} bytes long; the limit is {max}")]
     TooLong {
         /// The beginning of the name.
         name: String,
@@ -277,7 +277,7 @@ pub enum InvalidKey {
         max: usize,
     },
     /// The name contains a control character, which logs could not show.
-    #[error("lock name {name} has the control character {found:?} at byte {at}; none is allowed")]
+    #[error("lock name {name} has the control character {found:?} at byte {at}; control characters are not allowed")]
     Control {
         /// The beginning of the name.
         name: String,
@@ -287,13 +287,13 @@ pub enum InvalidKey {
         at: usize,
     },
     /// The operation needs the key of a lock, and this is the key of a pool.
-    #[error("{name} is the key of a pool, not of a lock; `Locker::pool` has what can be done with it")]
+    #[error("{name} is the key of a pool, not of a lock; use it through `Locker::pool`")]
     Pool {
         /// The beginning of the name.
         name: String,
     },
     /// The prefix is too long or contains other characters than `A-Z a-z 0-9 - _ . /`.
-    #[error("prefix {prefix} is not 0 to {max} of the characters A-Z a-z 0-9 - _ . /")]
+    #[error("prefix {prefix} is invalid: use at most {max} characters from A-Z a-z 0-9 - _ . /")]
     Prefix {
         /// The beginning of the prefix.
         prefix: String,

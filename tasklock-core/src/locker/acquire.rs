@@ -59,7 +59,7 @@ pub(crate) async fn acquire(
     driver.check_open().inspect_err(|_| {
         // Its caller may have gone, and then nobody sees the error.
         if current::is_detached() {
-            let text = "a detached body gets no further lock during the shutdown, and may end halfway".to_owned();
+            let text = "a detached body cannot acquire more locks during shutdown, and may stop halfway".to_owned();
             driver.report(key, Report::Job { text, is_problem: true });
         }
     })?;

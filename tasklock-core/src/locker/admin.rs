@@ -201,7 +201,7 @@ impl Locker {
             let (Some(lease_id), Some(silent)) = (holder.lease_id, holder.silent) else { return Err(untold()) };
             if silent >= silent_for {
                 let ended = end_leases(driver, &key, Some(lease_id)).await;
-                any |= ended.map_err(|error| if any { error.in_doubt("some leases are broken") } else { error })?;
+                any |= ended.map_err(|error| if any { error.in_doubt("some leases were broken") } else { error })?;
             }
         }
         said_broken(driver, &key, any);

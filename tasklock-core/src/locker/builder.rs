@@ -217,10 +217,10 @@ impl LockerBuilder {
         let prefix = Prefix::new(&self.prefix)?;
         self.options.check()?;
         if self.shutdown_timeout > LONGEST_WAIT {
-            return Err(InvalidOption::new("shutdown_timeout", self.shutdown_timeout, "it is at most 30 days").into());
+            return Err(InvalidOption::new("shutdown_timeout", self.shutdown_timeout, "must be at most 30 days").into());
         }
         if self.max_in_flight == Some(0) {
-            return Err(InvalidOption::new("max_in_flight", 0, "it is at least 1").into());
+            return Err(InvalidOption::new("max_in_flight", 0, "must be at least 1").into());
         }
         let ttl = self.options.ttl;
         let demand = self.demand;

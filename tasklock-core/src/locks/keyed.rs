@@ -34,7 +34,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct KeyLock {
     /// Contains the error of an invalid argument, because creating a lock never fails. Every call returns this error.
     target: Result<(Locker, Key), LockError>,
@@ -332,7 +332,7 @@ impl KeyLock {
     /// Makes this a semaphore with `of` permits.
     pub(crate) fn with_permits(self, of: u32) -> Self {
         let mode = NonZeroU32::new(of).map(|of| Mode::Permit { of });
-        self.in_mode(mode.ok_or_else(|| InvalidOption::new("permits", of, "it is at least 1")))
+        self.in_mode(mode.ok_or_else(|| InvalidOption::new("permits", of, "must be at least 1")))
     }
 
     fn in_mode(self, mode: Result<Mode, InvalidOption>) -> Self {

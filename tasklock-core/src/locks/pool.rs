@@ -72,7 +72,7 @@ const ASKED: usize = 256;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct Pool {
     target: Target<Key>,
 }

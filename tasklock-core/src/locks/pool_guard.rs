@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The guard of a pool member. Dropping it releases the member. It derefs to [`Guard`].
-#[must_use = "dropping the guard gives the member back"]
+#[must_use = "dropping the guard releases the member"]
 pub struct PoolGuard(pub(super) Guard);
 
 impl PoolGuard {

@@ -34,7 +34,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct PoolMember {
     /// The options of this pool select the member.
     pool: Pool,

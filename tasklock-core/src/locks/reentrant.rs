@@ -55,7 +55,7 @@ const MAX_OWNER: usize = 512;
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct ReentrantKey {
     lock: KeyLock,
     owner: Arc<str>,
@@ -71,7 +71,7 @@ impl Locker {
 impl ReentrantKey {
     pub(crate) fn new(mut lock: KeyLock, owner: &str) -> Self {
         if owner.is_empty() || owner.len() > MAX_OWNER {
-            let limit = format!("it has 1 to {MAX_OWNER} bytes");
+            let limit = format!("must be 1 to {MAX_OWNER} bytes long");
             lock = lock.failing(InvalidOption::new("owner", format_args!("{} bytes", owner.len()), limit));
         }
         let named = Owner::named(owner);

@@ -40,7 +40,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
-#[must_use = "nothing is locked until something is called on it"]
+#[must_use = "nothing is locked until you call one of its methods"]
 pub struct RwKey {
     reader: KeyLock,
     writer: KeyLock,

@@ -180,7 +180,7 @@ impl InOneStep {
             let error = || match (last_error.clone(), tried) {
                 (Some(error), _) => error,
                 (None, Tried::Busy) => BackendError::transient("a late grant is still being released: try again"),
-                (None, _) => BackendError::transient("the grant arrived after its lease had ended: set a longer ttl"),
+                (None, _) => BackendError::transient("the grant arrived after its lease had expired: set a longer ttl"),
             };
             let need = match driver.check_open() {
                 Err(_) => Need::ShutDown,
@@ -261,7 +261,7 @@ impl InOneStep {
         };
         match reply.ok_or_else(|| BackendError::own_timeout("the store did not answer in time"))??? {
             AcquireAllReply::Granted(grants) if grants.len() != self.requests.len() => {
-                Err(BackendError::fatal("not one grant for each lock"))
+                Err(BackendError::fatal("the backend did not return one grant per lock"))
             }
             reply => Ok(reply),
         }

@@ -47,7 +47,7 @@ use crate::{
 /// # Ok(()) }
 /// ```
 #[derive(Clone)]
-#[must_use = "nothing is read or changed until something is called on it"]
+#[must_use = "nothing is read or changed until you call one of its methods"]
 pub struct LockValue {
     target: Result<(Locker, Key), LockError>,
     /// The options of a job. Otherwise those of the locker apply.

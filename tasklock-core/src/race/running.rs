@@ -119,7 +119,7 @@ fn check(lockers: &[Locker]) -> Result<&Locker, InvalidOption> {
     let [first, _, _, ..] = lockers else { return Err(invalid("a race needs at least three clients")) };
     for (index, locker) in lockers.iter().enumerate() {
         if lockers[..index].iter().any(|other| Arc::ptr_eq(other.driver(), locker.driver())) {
-            return Err(invalid("clones of one locker never compete at the store: connect each client by itself"));
+            return Err(invalid("clones of one locker never compete at the store: connect each client separately"));
         }
         if locker.prefix().as_str() != first.prefix().as_str() {
             return Err(invalid("clients with different prefixes share no lock: give all of them the same prefix"));

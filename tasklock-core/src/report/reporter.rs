@@ -50,8 +50,8 @@ impl Mistake {
     fn advice(self) -> &'static str {
         match self {
             Mistake::WorkEndsAtOnce => {
-                "the work of this leader or shard keeps ending at once, so a task that it spawns runs without the lock: await the \
-                 work itself, without `spawn`"
+                "the work of this leader or shard keeps finishing immediately, so a task that it spawns runs without the lock: await \
+                 the work itself, without `spawn`"
             }
             Mistake::TickIsNow => {
                 "the tick of this job is the current time, so each caller has its own tick and runs the job: pass a period, such \
@@ -176,7 +176,7 @@ impl Reporter {
                 self.observe(&Observed::Deadlock { key, cycle: &cycle });
             }
             Report::NotSearched { error } => {
-                tracing::debug!(target: "tasklock", key = %shown, backend, "no search for a deadlock: {}", Escaped(error));
+                tracing::debug!(target: "tasklock", key = %shown, backend, "skipped the search for deadlocks: {}", Escaped(error));
             }
             Report::PartlySearched { cause } => {
                 tracing::warn!(target: "tasklock", key = %shown, backend, "the search for deadlocks is incomplete: {}", Escaped(cause));
@@ -187,7 +187,8 @@ impl Reporter {
             Report::BodyDropped => {
                 tracing::error!(
                     target: "tasklock", key = %shown, backend,
-                    "a detached body was dropped before its end, because its runtime has ended: call `shutdown()` first, or set `detach_on`"
+                    "a detached body was dropped before it finished, because its runtime shut down: call `shutdown()` first, or set \
+                     `detach_on`"
                 );
                 self.observe(&Observed::BodyDropped { key });
             }

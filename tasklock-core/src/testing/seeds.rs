@@ -18,8 +18,9 @@ pub struct Seeds {
 /// If one of these variables is no number, or if they leave no seed.
 #[must_use]
 pub fn seeds(count: u64) -> Seeds {
-    let number =
-        |name| env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is no number: {text:?}")));
+    let number = |name| {
+        env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} is not a number: {text:?}")))
+    };
     let first: u64 = number("TASKLOCK_SEED").unwrap_or(0);
     let scale: u64 = number("TASKLOCK_SCALE").unwrap_or(1);
     let end = count.checked_mul(scale).and_then(|count| first.checked_add(count)).filter(|end| *end > first);

@@ -107,8 +107,10 @@ impl Calls {
     pub(super) async fn lose_race(&mut self) -> Result<(), LockError> {
         self.lost_races += 1;
         if self.lost_races >= RACES && self.driver.now().since(self.started) >= self.patience {
-            let text =
-                format!("other calls with this ticket came first {} times: renew it less often", self.lost_races);
+            let text = format!(
+                "this call conflicted {} times with other calls that use the ticket: renew it less often",
+                self.lost_races
+            );
             return Err(self.failure(BackendError::transient(text).into()));
         }
         sleep(RACE_PAUSES.pause(self.lost_races)).await;

@@ -35,7 +35,7 @@ use crate::{
 ///
 /// No call touches a lease that lacks this ticket.
 #[derive(Clone, Debug)]
-#[must_use = "nothing happens until something is called on it"]
+#[must_use = "nothing happens until you call one of its methods"]
 pub struct ParkedLock(Target<(Key, Ticket)>);
 
 impl Locker {
@@ -223,8 +223,9 @@ impl Operation<'_> {
     }
 
     fn found(&self, holder: Arc<Holder>) -> Result<Found, LockError> {
-        let lease_id =
-            holder.lease_id.ok_or_else(|| BackendError::fatal("the backend shows no lease ID of a parked lock"))?;
+        let lease_id = holder
+            .lease_id
+            .ok_or_else(|| BackendError::fatal("the backend did not report the parked lock's lease ID"))?;
         let grant =
             Claim { token: holder.token, ttl: self.ticket.ttl(), ..Claim::for_release(self.key.clone(), lease_id) };
         Ok(Found { grant, holder })
@@ -266,7 +267,7 @@ async fn take_up(
     let parked = calls.successor(&resumed.key, owner, ticket.ttl());
     let reply = calls.transfer(&Claim { token, ..Claim::of(&resumed) }, &parked).await?;
     driver.check_open()?;
-    let too_late = "the grant arrived after its lease had ended: set a longer ttl";
+    let too_late = "the grant arrived after its lease had expired: set a longer ttl";
     Err(match reply {
         TransferReply::Transferred(_) => BackendError::transient(too_late).into(),
         TransferReply::NotHeld => BackendError::unknown(too_late).into(),

@@ -46,7 +46,7 @@ impl Guard {
         let message = message.into();
         check_store(self.driver(), ticket)?;
         if message.len() > LONGEST_MESSAGE {
-            let limit = format!("the message of a parked lock has at most {LONGEST_MESSAGE} bytes");
+            let limit = format!("the message of a parked lock must be at most {LONGEST_MESSAGE} bytes long");
             return Err(InvalidOption::new("message", format_args!("{} bytes", message.len()), limit).into());
         }
         self.check()?;

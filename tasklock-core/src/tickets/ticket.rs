@@ -57,7 +57,7 @@ impl Ticket {
         ttl.check()?;
         let mut label = [0; 16];
         getrandom::fill(&mut label)
-            .map_err(|error| BackendError::fatal(format!("the system has no random numbers for a ticket: {error}")))?;
+            .map_err(|error| BackendError::fatal(format!("cannot get random bytes for a ticket: {error}")))?;
         let rounded_up = |ttl: Duration| Ttl::For(Duration::from_millis(ttl.as_nanos().div_ceil(1_000_000) as u64));
         Ok(Ticket { label: u128::from_le_bytes(label), ttl: ttl.duration().map_or(Ttl::Never, rounded_up) })
     }

@@ -32,7 +32,7 @@ pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
     };
     let (aws, token_file) = profile::load(loader).await?;
     if aws.region().is_none() {
-        return Err(invalid_option("region", "", "no region is known: add `region=…`, or set AWS_REGION"));
+        return Err(invalid_option("region", "", "no region is configured: add `region=…`, or set AWS_REGION"));
     }
     let timeouts = TimeoutConfig::builder()
         .connect_timeout(CONNECT_TIMEOUT.min(call_timeout))

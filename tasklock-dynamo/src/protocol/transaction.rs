@@ -135,7 +135,9 @@ impl Locks {
     ) -> Result<AcquireAllReply, DynamoError> {
         let (mut granted, mut busy): (Vec<Grant>, Vec<(usize, Busy)>) = Default::default();
         for (n, request) in requests.iter().enumerate() {
-            let Some(reason) = reasons.get(n) else { return Err(unknown_outcome("the cancellation gives no reasons")) };
+            let Some(reason) = reasons.get(n) else {
+                return Err(unknown_outcome("the transaction was cancelled without a reason"));
+            };
             if !self.is_refused(request.key.as_str(), reason)? {
                 continue;
             }

@@ -64,7 +64,7 @@ impl<M: Method> Call<M> {
         let broken = |error| Failure::of_stream(&self.member, &error);
         loop {
             if let Some(message) = take_message(&mut self.buffer) {
-                let invalid = |_| Failure::new(Kind::Broken, &self.member, "the reply is no message of etcd");
+                let invalid = |_| Failure::new(Kind::Broken, &self.member, "the reply is not an etcd message");
                 return M::Reply::decode(message).map_err(invalid);
             }
             let Some(data) = self.replies.data().await.transpose().map_err(broken)? else { break };

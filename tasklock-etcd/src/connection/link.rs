@@ -83,9 +83,9 @@ impl Link {
         within(&config, member, opening).await.map_err(|failure| match failure.kind {
             // With TLS 1.3, a server refuses the client's certificate only after the handshake.
             Kind::Closed | Kind::Cut if config.tls.is_some() => {
-                failure.advise("check the port, and whether the server accepts `cert=` and `key=` of this client")
+                failure.advise("check the port, and whether the server accepts this client's `cert=` and `key=`")
             }
-            Kind::Closed | Kind::Cut => failure.advise("check the port, and whether the server demands `etcds://`"),
+            Kind::Closed | Kind::Cut => failure.advise("check the port, and whether the server requires `etcds://`"),
             Kind::LoggedOut if !config.login.has_password() => failure.into_kind(Kind::Invalid),
             _ => failure,
         })
@@ -122,7 +122,8 @@ impl Link {
             Err(failure) if failure.kind == Kind::NoUsers => return Ok(()),
             reply => reply?,
         };
-        let invalid = |_| Failure::new(Kind::Invalid, &self.member().shown, "the server's token is no valid header");
+        let invalid =
+            |_| Failure::new(Kind::Invalid, &self.member().shown, "the server's token is not a valid header value");
         let mut token = HeaderValue::try_from(reply.token).map_err(invalid)?;
         token.set_sensitive(true);
         self.token = Some(token);
@@ -209,7 +210,7 @@ async fn credentials(config: &EtcdConfig) -> Result<Option<Authenticate>, Backen
         (None, None) => Ok(None),
         (Some(name), Some(password)) => Ok(Some(Authenticate { name: name.to_owned(), password: password.to_owned() })),
         _ => Err(BackendError::fatal(
-            "a login needs user and password: write `user:password@` before the hosts, or `user@` and `password_file=`",
+            "a login needs a user and a password: write `user:password@` before the hosts, or `user@` and `password_file=`",
         )),
     }
 }

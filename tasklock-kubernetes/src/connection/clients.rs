@@ -81,7 +81,7 @@ impl Clients {
         let clients = self.clone();
         runtime.spawn_blocking(move || match cluster::client(Config::clone(&present.config)) {
             Ok(client) => clients.use_connections(Present { client, ..present }),
-            Err(error) => warn(format_args!("the old connections are used: {error}")),
+            Err(error) => warn(format_args!("keeping the old connections: {error}")),
         });
     }
 
@@ -113,7 +113,7 @@ impl Clients {
             let Ok(mut settings) = reading.await else { return };
             match Present::new(settings.config.clone(), is_urgent).await {
                 Ok(new) => lock(&clients.present).iter_mut().for_each(|present| *present = new.clone()),
-                Err(error) => warn(format_args!("the last valid credentials are used: {error}")),
+                Err(error) => warn(format_args!("using the last valid credentials: {error}")),
             }
             settings.last_login = Some(Instant::now());
         });
@@ -143,7 +143,7 @@ impl Settings {
         match self.source.read() {
             Ok(config) if config.cluster_url == self.config.cluster_url => self.config = config,
             Ok(_) => warn("kubernetes: the kubeconfig now names another server; restart this process to use it"),
-            Err(error) => warn(format_args!("the last valid settings are used: {error}")),
+            Err(error) => warn(format_args!("using the last valid settings: {error}")),
         }
     }
 }
@@ -152,5 +152,5 @@ impl Settings {
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> StepResult<T> {
     spawn_blocking(work)
         .await
-        .map_err(|_| setup("no client can be made: check the kubeconfig with `kubectl auth whoami`"))
+        .map_err(|_| setup("cannot create a client: check the kubeconfig with `kubectl auth whoami`"))
 }

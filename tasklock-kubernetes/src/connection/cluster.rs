@@ -43,7 +43,7 @@ impl Source {
             return Ok(Source::Pod { folder: folder.clone() });
         }
         let (mut files, searched): (Vec<_>, _) = match env::var_os("KUBECONFIG").filter(|list| !list.is_empty()) {
-            Some(list) => (env::split_paths(&list).collect(), "no file of KUBECONFIG exists"),
+            Some(list) => (env::split_paths(&list).collect(), "none of the files in KUBECONFIG exists"),
             None => {
                 (env::home_dir().iter().map(|home| home.join(".kube/config")).collect(), "~/.kube/config is missing")
             }
@@ -57,7 +57,11 @@ impl Source {
         } else if config.context.is_none() && env::var_os("KUBERNETES_SERVICE_HOST").is_some() {
             Ok(Source::Pod { folder: SERVICE_ACCOUNT.into() })
         } else {
-            let other = if config.context.is_some() { "`context` needs a kubeconfig" } else { "this is no pod" };
+            let other = if config.context.is_some() {
+                "`context` needs a kubeconfig"
+            } else {
+                "this process is not running in a pod"
+            };
             Err(setup(format!("{searched}, and {other}: set KUBECONFIG, or add `kubeconfig=` to the address")))
         }
     }
@@ -118,7 +122,7 @@ fn of_pod(folder: &Path) -> StepResult<Config> {
         |name| env::var(name).map_err(|_| setup(format!("{name} is not set: outside a pod, use a kubeconfig")));
     let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
     let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
-    let invalid = |_| setup("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are no host and port");
+    let invalid = |_| setup("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not a valid host and port");
     let mut config = Config::new(server.parse().map_err(invalid)?);
     let namespace = read_text(&folder.join("namespace"), PASSWORD_LIMIT)
         .map_err(|why| setup(format!("{why}; the pod needs `automountServiceAccountToken: true`")))?;

@@ -127,7 +127,7 @@ pub(super) fn check_token(user: &mut AuthInfo) -> StepResult<()> {
     if let Some(token) = &user.token {
         let token = token.expose_secret().trim();
         if token.contains(char::is_control) {
-            return Err(setup("the token has a line break or another control character: write it in one line"));
+            return Err(setup("the token has a line break or another control character: write it on one line"));
         }
         user.token = Some(token.into());
     } else if let Some(file) = user.token_file.as_ref().map(Path::new) {

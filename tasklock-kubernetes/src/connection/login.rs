@@ -39,10 +39,10 @@ pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<O
         // The program often needs the network.
         let status = output.status;
         return Err(BackendError::transient(format!(
-            "kubernetes: the login program {name:?} failed ({status}): {REPAIR}"
+            "kubernetes: the exec credential plugin {name:?} failed ({status}): {REPAIR}"
         )));
     }
-    let invalid = || setup(format!("the login program {name:?} has printed no valid credentials: {REPAIR}"));
+    let invalid = || setup(format!("the exec credential plugin {name:?} did not print valid credentials: {REPAIR}"));
     // `kubectl` also accepts YAML. The parser's message would quote the token.
     let status = &serde_saphyr::from_slice::<Value>(&output.stdout).map_err(|_| invalid())?["status"];
     let field = |name: &str| status[name].as_str().map(str::trim).filter(|text| !text.is_empty());
@@ -71,17 +71,18 @@ async fn run(name: &str, program: &ExecConfig, is_urgent: bool) -> StepResult<Ou
     }
     let failed = |error: io::Error| {
         let hint = program.install_hint.as_deref().unwrap_or(REPAIR);
-        setup(format!("the login program {name:?} cannot be started ({error}): {hint}"))
+        setup(format!("the exec credential plugin {name:?} cannot be started ({error}): {hint}"))
     };
     let child = command.spawn().map_err(failed)?;
     let (mut group, mut output) = (Group(child.id().filter(|_| !has_person)), pin!(child.wait_with_output()));
     let limit = patience().unwrap_or(LIMITS.1).clamp(LIMITS.0, LIMITS.1);
     let mut ended = timeout(SLOW, &mut output).await;
     if ended.is_err() {
-        warn(format_args!("kubernetes: waiting for the login program {name:?} of the kubeconfig"));
+        warn(format_args!("kubernetes: waiting for the exec credential plugin {name:?} of the kubeconfig"));
         ended = timeout(if has_person { Duration::MAX } else { limit - SLOW }, output).await;
     }
-    let late = |_| format!("kubernetes: the login program {name:?} has not ended within {limit:.0?}: {REPAIR}");
+    let late =
+        |_| format!("kubernetes: the exec credential plugin {name:?} did not finish within {limit:.0?}: {REPAIR}");
     let output = ended.map_err(late).map_err(BackendError::transient)?;
     // The program may have started an agent that must stay.
     group.0 = None;

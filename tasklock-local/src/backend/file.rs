@@ -170,7 +170,7 @@ impl LockList for FileLock {
         Box::pin(async move {
             // Reading a directory with many locks would block the runtime.
             let keys = tokio::task::spawn_blocking(move || list(&directory, &prefix, from.as_deref())).await;
-            Ok(keys.map_err(|_| BackendError::transient("file: the runtime has ended"))??)
+            Ok(keys.map_err(|_| BackendError::transient("file: the runtime has shut down"))??)
         })
     }
 }

@@ -200,7 +200,7 @@ async fn serve(listener: UnixListener, waiters: Arc<Waiters>, leases: Weak<dyn L
             }
             Err(error) => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    tracing::warn!(target: "tasklock", backend = "socket", "cannot accept connections of waiters: {error}");
+                    tracing::warn!(target: "tasklock", backend = "socket", "cannot accept connections from waiters: {error}");
                 }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }

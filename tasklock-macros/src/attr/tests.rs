@@ -101,7 +101,7 @@ fn a_key_is_needed() {
 
 #[test]
 fn a_key_is_a_string() {
-    assert_eq!(error("team"), (r#"a key is written in quotes: `"team"`"#.into(), "team".into()));
+    assert_eq!(error("team"), (r#"a key must be in quotes: `"team"`"#.into(), "team".into()));
     for args in ["b\"team\"", "1", "format!(\"x\")", "(team)", "a::b", "team.job"] {
         let (message, _) = error(args);
         assert!(message.starts_with("expected a key or an option"), "{args}: {message}");
@@ -113,7 +113,7 @@ fn a_key_is_a_string() {
 
 #[test]
 fn unknown_options() {
-    assert_eq!(error(r#""job", tll = x"#), ("no option is called `tll`, did you mean `ttl`?".into(), "tll".into()));
+    assert_eq!(error(r#""job", tll = x"#), ("unknown option `tll`, did you mean `ttl`?".into(), "tll".into()));
     let (message, _) = error(r#""job", skip_if_lock"#);
     assert!(message.ends_with("did you mean `skip_if_locked`?"), "{message}");
     let (message, _) = error(r#""job", timeout = x"#);
@@ -150,8 +150,8 @@ fn options_take_or_refuse_a_value() {
     let message = |args: &str| error(args).0;
     assert_eq!(message(r#""job", ttl"#), "`ttl` needs a value: `ttl = …`");
     assert_eq!(message(r#""job", ttl(5)"#), "`ttl` needs a value: `ttl = …`");
-    assert_eq!(message(r#""job", ttl ="#), "`ttl =` misses its value");
-    assert_eq!(message(r#""job", ttl =, blocking"#), "`ttl =` misses its value");
+    assert_eq!(message(r#""job", ttl ="#), "`ttl =` is missing its value");
+    assert_eq!(message(r#""job", ttl =, blocking"#), "`ttl =` is missing its value");
     assert_eq!(message(r#""job", blocking = true"#), "`blocking` takes no value");
     assert_eq!(message(r#""job", blocking(1)"#), "expected `,` after `blocking`");
     assert_eq!(message(r#""job", ttl = a b"#), "expected `,` after `ttl`");
@@ -177,9 +177,9 @@ fn invalid_option_values_are_explained() {
     let message = |args: &str| error(args).0;
     assert_eq!(message(r#""job", release = blocking"#), "`release` takes `background` or `await`");
     assert_eq!(message(r#""job", scope = 5"#), "`scope` takes `module` or `function` or a name in quotes");
-    assert!(message(r#""job", scope = """#).starts_with("a scope's name"));
-    assert!(message(r#""job", guard = "lease""#).starts_with("`guard` takes the name"));
-    assert_eq!(message(r#""job", guard = team"#), "`guard = team` would hide the parameter `team`");
+    assert!(message(r#""job", scope = """#).starts_with("a scope name"));
+    assert!(message(r#""job", guard = "lease""#).starts_with("`guard` takes a variable name"));
+    assert_eq!(message(r#""job", guard = team"#), "`guard = team` would shadow the parameter `team`");
     assert!(message(r#""job", on_error = panic!()"#).contains("`on_error = panic`"));
 }
 
@@ -238,12 +238,12 @@ fn several_locks() {
         assert!(text.contains("`all`"), "{wrong}: {text}");
     }
     for few in ["all()", r#"all("from")"#] {
-        assert!(error(few).0.contains("one alone needs no `all`"), "{few}");
+        assert!(error(few).0.contains("a single key does not need `all`"), "{few}");
     }
     assert_eq!(error(r#"all("a", "b"), all("a", "b")"#).0, "`all` is given twice");
     for other in [r#""team""#, "key = x"] {
         let (text, at) = error(&format!(r#"all("team", "team"), {other}"#));
-        assert!(text.contains("can't be given beside others"), "{text}");
+        assert!(text.contains("can't be combined with other keys"), "{text}");
         assert_eq!(at, "all");
     }
     for other in ["shared", "permits = 2", "reentrant = x", "blocking"] {

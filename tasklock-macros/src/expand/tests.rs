@@ -142,7 +142,7 @@ fn types_that_cannot_carry_a_refusal() {
     assert!(message.contains("on_error"), "{message}");
     assert_eq!(at, "!");
     let boxed = "fn f(job: u8) -> Pin<Box<dyn Future<Output = ()>>> { Box::pin(async move {}) }";
-    assert!(error(r#""job""#, boxed).0.contains("`()` can't say"));
+    assert!(error(r#""job""#, boxed).0.contains("`()` can't report"));
     expand(r#""job", on_error = drop"#, boxed);
 }
 

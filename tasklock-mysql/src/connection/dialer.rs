@@ -89,9 +89,7 @@ impl Dialer {
         match open(driver.clone().ssl_opts(settings)).await {
             Err(Failure { kind: kind @ (Kind::NoTls | Kind::BadTls), text }) if mode == SslMode::Preferred => {
                 if kind == Kind::BadTls {
-                    warn(format_args!(
-                        "mysql: connecting without encryption, because the handshake has failed: {text}"
-                    ));
+                    warn(format_args!("mysql: connecting without encryption, because the handshake failed: {text}"));
                 }
                 self.is_plain.store(true, Relaxed);
                 open(driver).await
@@ -105,9 +103,10 @@ async fn open(driver: OptsBuilder) -> Result<Conn, Failure> {
     // The driver panics at the plugins `ed25519` and `parsec`, and at a password that is too long for the server's RSA key.
     match timeout(TIMEOUT, AssertUnwindSafe(Conn::new(driver)).catch_unwind()).await {
         Ok(Ok(opened)) => opened.map_err(Failure::of_login),
-        Ok(Err(_)) => {
-            Err(Failure::new(Kind::Fatal, format!("the driver cannot log in this way: {PLUGINS}, and use TLS")))
-        }
+        Ok(Err(_)) => Err(Failure::new(
+            Kind::Fatal,
+            format!("the driver does not support this authentication method: {PLUGINS}, and use TLS"),
+        )),
         Err(_) => Err(silence()),
     }
 }

@@ -49,7 +49,7 @@ impl Encryption {
         match (read, &*last) {
             (Ok(settings), _) => Ok(last.insert(settings).clone()),
             (Err(why), Some(settings)) => {
-                warn(format_args!("the last valid certificates are used: {why}"));
+                warn(format_args!("using the last valid certificates: {why}"));
                 Ok(settings.clone())
             }
             (Err(why), None) => Err(why),

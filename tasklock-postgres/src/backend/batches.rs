@@ -69,7 +69,7 @@ impl Batches {
         }
         let (to, token) = oneshot::channel();
         self.enqueue(priority, (step(), to));
-        match token.await.unwrap_or_else(|_| Err(BackendError::unknown("postgres: the runtime has ended")))? {
+        match token.await.unwrap_or_else(|_| Err(BackendError::unknown("postgres: the runtime has shut down")))? {
             Some(token) => Ok(Outcome::Done(token)),
             None => self.pool.query(alone).await.map(Outcome::Alone),
         }
@@ -116,7 +116,7 @@ impl Batches {
             Err(error) if error.is_retryable() => vec![Err(error); MOST],
             // The statement had no effect. One bad key must not fail the other steps.
             Err(error) => {
-                tracing::debug!(target: "tasklock", backend = "postgres", "steps go alone for {PAUSE:?}: {error}");
+                tracing::debug!(target: "tasklock", backend = "postgres", "batching is paused for {PAUSE:?}: {error}");
                 self.state().refused = Some(Instant::now());
                 vec![Ok(None); MOST]
             }

@@ -190,7 +190,7 @@ impl PostgresLock {
             return Err(BackendError::unknown("postgres: the answer has no row"));
         };
         if token.as_deref() == Some("0") {
-            return Err(BackendError::fatal("this acquisition was withdrawn before"));
+            return Err(BackendError::fatal("this acquisition was already withdrawn"));
         }
         if let Some(token) = read_token(token.as_deref()) {
             return granted(token);
@@ -379,7 +379,7 @@ impl AcquireAll for PostgresLock {
                 return Err(BackendError::unknown("postgres: the answer does not have one row for each lock"));
             }
             if tokens.contains(&Some("0")) {
-                return Err(BackendError::fatal("this acquisition was withdrawn before"));
+                return Err(BackendError::fatal("this acquisition was already withdrawn"));
             }
             let busy = tokens.iter().enumerate().filter(|(_, token)| token.is_none());
             let busy: Vec<_> = busy.map(|(index, _)| (index, Busy::default())).collect();

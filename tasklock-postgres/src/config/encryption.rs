@@ -89,7 +89,7 @@ fn tls(values: &Values<'_>, sslmode: &str) -> Result<Tls, String> {
         _ => Verify::Nothing,
     };
     if must_verify && tls.authorities.is_none() && !tls.system_roots {
-        return Err("`system_roots=false` leaves no authority: name a file with `sslrootcert`".to_owned());
+        return Err("`system_roots=false` leaves no trusted CA: specify a file with `sslrootcert`".to_owned());
     }
     if tls.verify != Verify::Nothing {
         refuse_revocation_lists(values)?;
@@ -113,7 +113,7 @@ fn identity(values: &Values<'_>) -> Option<(PathBuf, PathBuf)> {
     if !certificate.exists() {
         if values.get("sslkey").is_some() {
             warn(format_args!(
-                "postgres: the file of `{}` does not exist, so no certificate is sent",
+                "postgres: the file named by `{}` does not exist, so no certificate is sent",
                 values.named("sslcert")
             ));
         }
@@ -123,7 +123,7 @@ fn identity(values: &Values<'_>) -> Option<(PathBuf, PathBuf)> {
 }
 
 fn refuse_revocation_lists(values: &Values<'_>) -> Result<(), String> {
-    const UNSUPPORTED: &str = "tasklock reads no lists of revoked certificates";
+    const UNSUPPORTED: &str = "tasklock does not read certificate revocation lists";
     let exists = |name: &&str| values.get(name).is_some_and(|path| Path::new(path).exists());
     if let Some(name) = ["sslcrl", "sslcrldir"].into_iter().find(exists) {
         return Err(format!("{UNSUPPORTED}: remove `{}`, or write an empty `{name}=`", values.named(name)));

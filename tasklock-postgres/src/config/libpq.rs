@@ -84,15 +84,17 @@ pub(super) fn check(name: &str, value: &str, named: &str) -> Result<(), String> 
         ("ssl", "true") | (_, "") => Ok(()),
         ("ssl", _) => wrong("write `ssl=true`, or set `sslmode`"),
         ("channel_binding", _) => one_of(&["disable", "prefer", "require"]),
-        ("gssencmode", "require") => wrong("tasklock has no GSSAPI: encrypt with `sslmode=verify-full`"),
+        ("gssencmode", "require") => wrong("tasklock does not support GSSAPI: encrypt with `sslmode=verify-full`"),
         ("gssencmode", _) => one_of(&["disable", "prefer"]),
         ("hostaddr", _) if !all(|address| address.parse::<IpAddr>().is_ok()) => wrong("write an IP address"),
         ("port", _) if !all(|port| port.parse::<u16>().is_ok_and(|port| port > 0)) => wrong("write 1 to 65535"),
         ("load_balance_hosts", _) => one_of(&["disable", "random"]),
-        ("min_protocol_version", _) if value != "3.0" => wrong("tasklock speaks version 3.0, which all servers know"),
+        ("min_protocol_version", _) if value != "3.0" => {
+            wrong("tasklock speaks version 3.0, which all servers support")
+        }
         ("replication", _) if !["0", "false", "off", "no"].contains(&value) => wrong("locks need a normal connection"),
         ("require_auth", _) => {
-            wrong("tasklock cannot check the method: to demand SCRAM, write `channel_binding=require`")
+            wrong("tasklock cannot check the method: to require SCRAM, write `channel_binding=require`")
         }
         ("scram_client_key" | "scram_server_key", _) => Err(format!("`{named}` is not supported: use a password")),
         ("ssl_max_protocol_version", _) if !matches!(tls_version(value), Some(2..)) => {

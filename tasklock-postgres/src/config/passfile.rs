@@ -12,7 +12,7 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         }
         #[cfg(unix)]
         Ok(about) if std::os::unix::fs::MetadataExt::mode(&about) & 0o077 != 0 => {
-            return Err(format!("`{}` is ignored, because others may read it: execute `chmod 600`", file.display()));
+            return Err(format!("`{}` is ignored, because others may read it: run `chmod 600`", file.display()));
         }
         _ => {}
     }
@@ -32,7 +32,7 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
             file.display()
         ));
     }
-    as_psql.or(as_meant).ok_or_else(|| format!("no line of `{}` fits", file.display()))
+    as_psql.or(as_meant).ok_or_else(|| format!("no line of `{}` matches", file.display()))
 }
 
 fn of_line(line: &[u8], wanted: [&[&str]; 4]) -> Option<Vec<u8>> {

@@ -72,7 +72,7 @@ fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, S
         // The line may contain a password.
         let Some(((name, _), value)) = line.split_once('=').and_then(|(name, value)| Some((known(name)?, value)))
         else {
-            return Err(format!("line {number} is no parameter of psql: write `name=value`, without spaces"));
+            return Err(format!("line {number} is not a psql parameter: write `name=value`, without spaces"));
         };
         warn_of_other_encoding(file, line, number);
         libpq::check(name, value, name)?;

@@ -181,7 +181,7 @@ impl PostgresConfig {
     /// [`LockError::InvalidOption`] if `connections` is out of range.
     pub fn connections(mut self, connections: usize) -> Result<Self, LockError> {
         if !(1..=MOST_CONNECTIONS).contains(&connections) {
-            let limit = format!("it is 1 to {MOST_CONNECTIONS}");
+            let limit = format!("must be between 1 and {MOST_CONNECTIONS}");
             return Err(InvalidOption::new("connections", connections, limit).into());
         }
         self.connections = connections;
@@ -196,7 +196,9 @@ impl PostgresConfig {
     pub fn timeout(mut self, timeout: Duration) -> Result<Self, LockError> {
         let (least, most) = TIMEOUTS;
         if !(least..=most).contains(&timeout) {
-            return Err(InvalidOption::new("timeout", timeout, format!("it is {least:?} to {most:?}")).into());
+            return Err(
+                InvalidOption::new("timeout", timeout, format!("must be between {least:?} and {most:?}")).into()
+            );
         }
         self.timeout = timeout;
         Ok(self)
@@ -284,8 +286,8 @@ mod tests {
             ("http://user:hunter2@host", "unknown scheme `http`"),
             (&format!("{secret}#frag"), "after `#`"),
             (&format!("{secret}?timeout=9ms"), "10ms to 60s"),
-            (&format!("{secret}?timeout=soon"), "is not a time"),
-            (&format!("{secret}?connections=0"), "1 to 100"),
+            (&format!("{secret}?timeout=soon"), "is not a duration"),
+            (&format!("{secret}?connections=0"), "between 1 and 100"),
             (&format!("{secret}?migrate=yes"), "write `true` or `false`"),
             (&format!("{secret}?connect_timeout=x"), "connect_timeout"),
             (&format!("{secret}?migrate=true&migrate=true"), "given twice"),
@@ -294,7 +296,7 @@ mod tests {
             (&format!("{secret}?ssl=false"), "set `sslmode`"),
             (&format!("{secret}?port=70000"), "1 to 65535"),
             (&format!("{secret}?target_session_attrs=standby"), "locks need the primary"),
-            (&format!("{secret}?gssencmode=require"), "no GSSAPI"),
+            (&format!("{secret}?gssencmode=require"), "does not support GSSAPI"),
             (&format!("{secret}?require_auth=md5"), "channel_binding=require"),
             (&format!("{secret}?scram_client_key=hunter2"), "is not supported"),
             (&format!("{secret}?password_file=/run/secret"), "remove one of them"),

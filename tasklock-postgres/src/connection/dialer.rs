@@ -101,7 +101,7 @@ impl Dialer {
             vec![endpoint.address]
         } else {
             let found = timeout(limit, lookup_host((endpoint.name.as_str(), endpoint.port))).await;
-            let found = found.map_err(|_| Refusal::of_network("the lookup of its name does not end"))?;
+            let found = found.map_err(|_| Refusal::of_network("the host name lookup timed out"))?;
             found.map_err(Refusal::of_network)?.map(|address| Some(address.ip())).collect()
         };
         let attempt = |address| async move {

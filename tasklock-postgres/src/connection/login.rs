@@ -101,7 +101,7 @@ mod tls {
                     let second = connect(config, NoTls).await;
                     if second.is_ok() && first.cause == Cause::Tls {
                         warn(format_args!(
-                            "postgres: a connection is not encrypted, because TLS has failed: {}",
+                            "postgres: a connection is not encrypted, because TLS failed: {}",
                             first.text
                         ));
                     }

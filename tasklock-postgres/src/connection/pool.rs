@@ -125,7 +125,10 @@ impl Connections {
     }
 
     fn no_connection(&self) -> BackendError {
-        BackendError::transient(format!("postgres: no connection: all are closed, or wait for {}", self.dialer.shown()))
+        BackendError::transient(format!(
+            "postgres: no connection: all are closed, or are waiting for {}",
+            self.dialer.shown()
+        ))
     }
 }
 

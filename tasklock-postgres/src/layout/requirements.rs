@@ -42,7 +42,7 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
     let version = version.as_deref().and_then(|version| version.parse::<u32>().ok()).unwrap_or_default();
     if version < OLDEST {
         return Err(BackendError::fatal(format!(
-            "postgres: the server has version {}: 13 is the oldest",
+            "postgres: the server has version {}, but tasklock needs 13 or later",
             version / 10_000
         )));
     }
@@ -50,11 +50,11 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
         return Err(BackendError::fatal(format!("postgres: not ready{MIGRATE}")));
     }
     if !is_true(usage) {
-        return Err(BackendError::fatal(format!("postgres: missing rights{GRANT}")));
+        return Err(BackendError::fatal(format!("postgres: missing privileges{GRANT}")));
     }
     if is_true(replica) {
         return Err(BackendError::transient(
-            "postgres: the server is a replica: name the primary server, or all of them",
+            "postgres: the server is a replica: connect to the primary server, or list all servers",
         ));
     }
     refuse_later_format(single(pool.query("SELECT tasklock.version()").await?)?)?;
@@ -70,8 +70,8 @@ pub(crate) fn refuse_later_format(version: Option<String>) -> StepResult<()> {
     match version.unwrap_or_default().as_str() {
         "1" => Ok(()),
         format => Err(BackendError::later_format(format!(
-            "postgres: the schema `tasklock` has format {format}, and this program knows only format 1: upgrade tasklock \
-             in this program"
+            "postgres: the schema `tasklock` has format {format}, and this program supports only format 1: upgrade tasklock in this \
+             program"
         ))),
     }
 }

@@ -89,7 +89,10 @@ impl Subscription {
         let is_young = Duration::from_micros(wall_micros().saturating_sub(token.get())) < FIRST_USE_TIME;
         let is_suspect = !is_held && (take(&mut seen.may_have_second_message) || is_young);
         if has_fallen || is_suspect && !self.is_only_message().await? {
-            tracing::debug!(target: "tasklock", backend = "rabbitmq", queue = %self.queue, "the queue of a lock has several messages: replacing them by one");
+            tracing::debug!(
+                target: "tasklock", backend = "rabbitmq", queue = %self.queue,
+                "the queue of a lock has several messages: replacing them with one"
+            );
             if self.replace_all_messages(delivery_tag, seen.base_above_all()).await? {
                 return Ok(self.recheck);
             }
@@ -164,11 +167,17 @@ impl Subscription {
         seen: &mut Seen,
     ) -> lapin::Result<Duration> {
         if message == Message::Foreign {
-            tracing::warn!(target: "tasklock", backend = "rabbitmq", queue = %self.queue, "removed a message of another program from the queue of a lock");
+            tracing::warn!(
+                target: "tasklock", backend = "rabbitmq", queue = %self.queue,
+                "removed another program's message from the queue of a lock"
+            );
         }
         self.channel.basic_ack(delivery.delivery_tag, BasicAckOptions::default()).await?;
         if self.is_only_message().await? {
-            tracing::warn!(target: "tasklock", backend = "rabbitmq", queue = %self.queue, "the lock message is missing: publishing a new one");
+            tracing::warn!(
+                target: "tasklock", backend = "rabbitmq", queue = %self.queue,
+                "the lock message is missing: publishing a new one"
+            );
             seen.may_have_second_message = self.publish_lock(seen.base_above_all()).await;
         }
         Ok(self.recheck)

@@ -48,8 +48,8 @@ pub(crate) async fn refuse_later_format(session: &Arc<Session>) -> StepResult<()
     match marker.await {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(BackendError::later_format(format!(
-            "rabbitmq: the queue `{MARKER}` marks a later format, and this program knows only format 1: upgrade tasklock in \
-             this program, and do not remove the marker"
+            "rabbitmq: the queue `{MARKER}` marks a newer format, and this program supports only format 1: upgrade tasklock in this \
+             program, and do not remove the marker"
         ))),
         // No request for a lock was sent, so the outcome of the caller's step is known.
         Err(error) if error.is_retryable() => Err(BackendError::transient(error.to_string()).with_source(error)),

@@ -66,7 +66,7 @@ impl<S: RecordStore> Client<S> {
         let (stored, _) = self.send(self.store.read(key)).await.map_err(without_effect)?;
         match stored {
             Some(stored) if stored.record.key() != key => Err(BackendError::fatal(format!(
-                "the record for {key:?} belongs to the lock {:?}: give each lock a name of its own at the store",
+                "the record for {key:?} belongs to the lock {:?}: give each lock its own name in the store",
                 stored.record.key()
             ))),
             stored => Ok(stored),

@@ -60,7 +60,7 @@ impl Conflicts {
 
 pub(super) fn groundless() -> BackendError {
     BackendError::fatal(
-        "the store refuses conditional writes although their condition holds: remove a cache or a proxy that changes versions \
+        "the store rejects conditional writes although their condition holds: remove a cache or a proxy that changes versions \
          (ETags), upgrade the server, or choose another store",
     )
 }

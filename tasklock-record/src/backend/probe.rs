@@ -78,7 +78,7 @@ impl<S: RecordStore> Probe<'_, S> {
             return Err(groundless());
         }
         Err(BackendError::transient(
-            "the store answers, but other clients that connect have defeated each write of the check",
+            "the store answers, but each write of the startup check conflicted with another client that was connecting",
         ))
     }
 

@@ -103,7 +103,7 @@ impl<S: RecordStore> Writer<S> {
             match doubtful.iter().rev().position(|write| base.as_ref().is_some_and(|it| it.record.includes(*write))) {
                 Some(0) => return Ok(()),
                 // The steps have lost their replies to that write.
-                Some(_) => return Err(BackendError::unknown("the store has applied a write that it had refused")),
+                Some(_) => return Err(BackendError::unknown("the store applied a write that it had rejected")),
                 None => {}
             }
             let Some(change) = self.apply(slot, base.as_ref(), steps) else {

@@ -152,7 +152,7 @@ fn sharing(mode: Mode) -> StepResult<Sharing> {
         Mode::Exclusive => Ok(Sharing::Exclusive),
         Mode::Shared => Ok(Sharing::Shared),
         Mode::Permit { of } => Ok(Sharing::Permit(of)),
-        _ => Err(BackendError::fatal("this store has no pools: choose Redis")),
+        _ => Err(BackendError::fatal("this store does not support pools: choose Redis")),
     }
 }
 

@@ -85,7 +85,7 @@ impl RedisLock {
 
     pub(crate) fn new_acquire_step(&self, attempt: AttemptKind, request: &Request) -> StepResult<Step> {
         if !matches!(request.mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. }) {
-            return Err(BackendError::fatal(format!("the redis backend does not know {:?}", request.mode)));
+            return Err(BackendError::fatal(format!("the redis backend does not support {:?}", request.mode)));
         }
         let member = self.client.member(request.lease_id);
         let names = self.names_of(&request.owner);

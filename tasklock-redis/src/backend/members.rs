@@ -115,7 +115,7 @@ impl PoolStore for RedisLock {
                 PoolChange::Assign(members) => return self.assign(pool, members).await,
                 PoolChange::Extend(members) => ("extend", members),
                 PoolChange::Shrink(members) => ("shrink", members),
-                _ => return Err(BackendError::fatal(format!("the redis backend does not know {change:?}"))),
+                _ => return Err(BackendError::fatal(format!("the redis backend does not support {change:?}"))),
             };
             for part in members.chunks(MAX_MEMBERS) {
                 self.call_pool(pool, name, part).await?;
@@ -193,5 +193,5 @@ fn token_in(answer: &Value) -> StepResult<Option<u64>> {
 }
 
 fn unexpected_answer() -> BackendError {
-    BackendError::unknown("redis: the server has sent an unexpected answer")
+    BackendError::unknown("redis: the server sent an unexpected reply")
 }

@@ -42,7 +42,7 @@ impl RedisLock {
             }
             LockAnswer::Withdrawn => {
                 self.inbox.forget(request.lease_id);
-                Err(BackendError::fatal("redis: this acquisition was withdrawn before"))
+                Err(BackendError::fatal("redis: this acquisition was already withdrawn"))
             }
             LockAnswer::No => Ok(AcquireReply::NoMember),
             answer => Ok(AcquireReply::Busy(self.busy_reply(request, &answer))),

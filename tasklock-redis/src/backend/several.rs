@@ -31,7 +31,7 @@ impl AcquireAll for RedisLock {
                 match answer.map_err(|failed| error::rights::explain(failed, request.key.as_str()))? {
                     LockAnswer::Yes { token } => grants.push(Self::grant(request, sent, token)),
                     LockAnswer::Withdrawn => {
-                        return Err(BackendError::fatal("redis: this acquisition was withdrawn before"));
+                        return Err(BackendError::fatal("redis: this acquisition was already withdrawn"));
                     }
                     answer @ LockAnswer::Held { .. } => busy.push((index, self.busy_reply(request, &answer))),
                     LockAnswer::No

@@ -58,7 +58,7 @@ fn condition(when: &When) -> StepResult<Condition> {
         When::NotEqual(text) => ("ne", text.clone()),
         When::AtLeast(number) => ("ge", number.to_string()),
         When::Greater(number) => ("gt", number.to_string()),
-        when => return Err(BackendError::fatal(format!("the redis backend does not know {when:?}"))),
+        when => return Err(BackendError::fatal(format!("the redis backend does not support {when:?}"))),
     };
     Ok(Condition { name, operand })
 }

@@ -118,7 +118,7 @@ impl QuorumConfig {
         let limit = match nodes.len() {
             0..3 => "name at least 3 servers: with fewer, one failure stops all locks",
             n if n > MAX_NODES => "name at most 63 servers",
-            n if n % 2 == 0 => "name an odd number of servers: one server more does not allow more failures",
+            n if n % 2 == 0 => "name an odd number of servers: an extra server does not tolerate more failures",
             _ => {
                 let (max_ttl, timeout) = (DEFAULT_MAX_TTL, DEFAULT_TIMEOUT);
                 return Ok(QuorumConfig { nodes, shown, max_ttl, durable: false, timeout });
@@ -174,7 +174,7 @@ impl QuorumConfig {
     /// [`LockError::InvalidOption`] if `max_ttl` is out of range.
     pub fn max_ttl(mut self, max_ttl: Duration) -> Result<Self, LockError> {
         if max_ttl < MAX_TTLS.0 || max_ttl > MAX_TTLS.1 {
-            return Err(InvalidOption::new("max_ttl", max_ttl, "a lease lasts 50 ms to 24 h").into());
+            return Err(InvalidOption::new("max_ttl", max_ttl, "must be between 50 ms and 24 h").into());
         }
         self.max_ttl = max_ttl;
         Ok(self)

@@ -46,7 +46,7 @@ impl RedisConfig {
     /// Returns a server with these settings, by `host:port`.
     pub(crate) fn endpoint_at(&self, address: &str) -> StepResult<Endpoint> {
         let shown = self.shown.part(address);
-        let wrong = || BackendError::fatal(format!("redis: `{shown}` is no address of a server"));
+        let wrong = || BackendError::fatal(format!("redis: `{shown}` is not a server address"));
         let socket = Socket::at(address, self.tls.as_ref()).ok_or_else(wrong)?;
         Ok(Endpoint { address: shown, ..self.endpoint(Dial::Socket(socket, self.database)) })
     }

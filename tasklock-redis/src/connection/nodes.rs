@@ -77,7 +77,7 @@ impl Nodes {
         match self {
             Nodes::One(node) => node.calls.submit_together(steps).await,
             Nodes::Cluster(_) => {
-                let why = BackendError::fatal("redis: several locks of a cluster are not taken in one step");
+                let why = BackendError::fatal("redis: a cluster cannot grant several locks in one step");
                 steps.iter().map(|_| Err(why.clone())).collect()
             }
         }

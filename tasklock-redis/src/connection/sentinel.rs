@@ -123,7 +123,7 @@ impl Sentinel {
             let began = Instant::now();
             let Err(why) = self.listen(&sentinel, &master, &switched).await;
             let at = sentinel.address.as_str();
-            tracing::debug!(target: "tasklock", backend = "redis", address = at, "sentinel not listened to: {why}");
+            tracing::debug!(target: "tasklock", backend = "redis", address = at, "not listening to a sentinel: {why}");
             if began.elapsed() > HEARTBEAT {
                 pauses.reset();
             }
@@ -171,7 +171,7 @@ impl Sentinel {
             Some("master") => Ok(()),
             role => {
                 let service = &self.service;
-                let role = role.unwrap_or("nothing known");
+                let role = role.unwrap_or("in an unknown role");
                 Err(BackendError::transient(format!("redis: the server named as the master `{service}` is {role}")))
             }
         }
@@ -241,7 +241,8 @@ fn questions(service: &str) -> [Cmd; 2] {
 fn named_in(answers: StepResult<Vec<Value>>, at: &Shown, service: &str) -> Result<Master, Failure> {
     let answers = answers.map_err(|error| match error.to_string() {
         says if says.contains("No such master") => {
-            let error = BackendError::fatal(format!("redis: sentinel {at} watches no master called `{service}`"));
+            let error =
+                BackendError::fatal(format!("redis: sentinel {at} does not monitor a master named `{service}`"));
             Failure { cause: Cause::UnknownService, error }
         }
         says if matches!(error::source(&error).and_then(RedisError::code), Some("NOAUTH" | "WRONGPASS")) => {
@@ -251,7 +252,8 @@ fn named_in(answers: StepResult<Vec<Value>>, at: &Shown, service: &str) -> Resul
         }
         _ => error.into(),
     })?;
-    let odd = || BackendError::transient(format!("redis: sentinel {at} does not tell where `{service}` is")).into();
+    let odd =
+        || BackendError::transient(format!("redis: sentinel {at} did not return the address of `{service}`")).into();
     let [details, Value::Array(address)] = answers.as_slice() else { return Err(odd()) };
     let [host, port] = address.as_slice() else { return Err(odd()) };
     let (Some(host), Some(port)) = (text(host), text(port)) else { return Err(odd()) };

@@ -59,7 +59,7 @@ impl Socket {
 /// Tries all addresses of the host at once, because some may be silent.
 async fn tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
     let mut attempts: JoinSet<_> = lookup_host((host, port)).await?.map(TcpStream::connect).collect();
-    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host has no address");
+    let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve");
     while let Some(attempt) = attempts.join_next().await {
         match attempt? {
             Ok(stream) => return tune(&stream, timeout).map(|()| stream),

@@ -25,12 +25,12 @@ pub(crate) async fn explain(address: &Shown, host: &str, port: u16, error: Redis
     let Ok(Ok(answer)) = asked else { return error::unreachable(address, error) };
     match answer.as_slice() {
         [] => BackendError::transient(format!(
-            "redis at {address} closed the connection without an answer to `PING`: check host and port, and whether another \
+            "redis at {address} closed the connection without an answer to `PING`: check the host and port, and whether another \
              program or a server with TLS (`rediss://`) listens there"
         )),
         // A TLS alert.
         [0x15, 0x03, ..] => BackendError::fatal(format!(
-            "redis at {address} expects TLS: write `rediss://`, or check host and port"
+            "redis at {address} expects TLS: write `rediss://`, or check the host and port"
         )),
         // A working server answers in this way, with or without a password.
         [b'+', ..] | [b'-', b'N', b'O', ..] => return error::unreachable(address, error),
@@ -39,7 +39,7 @@ pub(crate) async fn explain(address: &Shown, host: &str, port: u16, error: Redis
             first_line(&answer[1..])
         )),
         answer => BackendError::fatal(format!(
-            "redis at {address}: this is no Redis server; it answered `PING` with `{}`: check host and port",
+            "redis at {address}: this is not a Redis server; it answered `PING` with `{}`: check the host and port",
             first_line(answer)
         )),
     }
@@ -58,7 +58,7 @@ pub(crate) async fn explain_handshake(address: &Shown, host: &str, port: u16, er
             format!("redis at {address} does not use TLS on this port: check the port, or write `redis://`"),
         ),
         _ => BackendError::transient(format!(
-            "redis at {address} cannot be reached: {}, during the handshake of TLS: check whether the server uses TLS on this port",
+            "redis at {address} cannot be reached: {}, during the TLS handshake: check whether the server uses TLS on this port",
             address.quote(error)
         )),
     }

@@ -111,8 +111,8 @@ impl FormatCheck {
             Reading::Present => {
                 self.due().remove(prefix);
                 return Err(BackendError::later_format(format!(
-                    "redis: the key `{}` marks a later format, and this program knows only format 1: upgrade tasklock in \
-                     this program, and do not remove the marker",
+                    "redis: the key `{}` marks a newer format, and this program supports only format 1: upgrade tasklock in this \
+                     program, and do not remove the marker",
                     Marker::of(prefix)
                 )));
             }

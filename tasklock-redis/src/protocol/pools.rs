@@ -110,7 +110,7 @@ pub(crate) fn encode_choice(choice: &Choice) -> StepResult<String> {
         Choice::Any => Ok(String::new()),
         Choice::Last(name) => Ok(name.to_string()),
         Choice::Named(member) => Ok(format!("\t{member}")),
-        _ => Err(BackendError::fatal(format!("the redis backend does not know {choice:?}"))),
+        _ => Err(BackendError::fatal(format!("the redis backend does not support {choice:?}"))),
     }
 }
 

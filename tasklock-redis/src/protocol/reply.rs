@@ -24,5 +24,5 @@ pub(crate) fn text(value: &Value) -> Option<String> {
 }
 
 pub(crate) fn odd<A>() -> StepResult<A> {
-    Err(BackendError::unknown("redis: the server has sent an unexpected answer"))
+    Err(BackendError::unknown("redis: the server sent an unexpected reply"))
 }

@@ -43,7 +43,7 @@ pub(super) fn of_bucket(
     if in_path || endpoint.domain().is_some_and(|host| host.starts_with(&format!("{bucket}.s3"))) {
         return Err(invalid(
             name,
-            "this is the address of the bucket: write that of the server, without the bucket's name",
+            "this is the address of the bucket: write the server's address, without the bucket's name",
         ));
     }
     let mut url = endpoint.clone();
@@ -53,7 +53,7 @@ pub(super) fn of_bucket(
     let host = endpoint.domain().map(|server| format!("{bucket}.{server}"));
     // A host has no capitals, so it would name another bucket.
     if host.is_none() || url.set_host(host.as_deref()).is_err() || url.domain() != host.as_deref() {
-        let limit = "`virtual` needs an endpoint with a host name, and a bucket without capitals: write `path`";
+        let limit = "`virtual` needs an endpoint with a host name, and a lower-case bucket name: write `path`";
         return Err(invalid("addressing_style", limit));
     }
     Ok(url.as_str().trim_end_matches('/').to_owned())

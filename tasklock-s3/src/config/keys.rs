@@ -69,7 +69,9 @@ impl KeySource {
         let first = source.name();
         match (&source, named, profile_of_environment(variables)) {
             (KeySource::Profile(_), ..) => {}
-            (_, Some(_), _) => warn(format_args!("`profile` has no effect, because the keys of {first} come first")),
+            (_, Some(_), _) => {
+                warn(format_args!("`profile` has no effect, because the credentials from {first} take precedence"))
+            }
             (_, None, Some((variable, name))) if matches!(first, CONTAINER | WEB_IDENTITY) => {
                 let choice = if first == CONTAINER {
                     "add `profile=` to the address"
@@ -137,7 +139,7 @@ impl KeySource {
         }
         if variables("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Err(refuse(format!(
-                "no keys for S3, and AWS_EC2_METADATA_DISABLED excludes {INSTANCE}: {SET_KEYS}"
+                "no credentials for S3, and AWS_EC2_METADATA_DISABLED excludes {INSTANCE}: {SET_KEYS}"
             )));
         }
         let service = url("AWS_EC2_METADATA_SERVICE_ENDPOINT")?.map(|url| url.trim_end_matches('/').to_owned());

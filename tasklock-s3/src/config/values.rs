@@ -24,7 +24,7 @@ pub(super) fn check_endpoint(name: &'static str, endpoint: &str) -> Result<Url, 
         let is_uri = url.as_str().len() <= 2000 && url.as_str().parse::<http::Uri>().is_ok();
         matches!(url.scheme(), "http" | "https") && is_uri && !has_secrets
     };
-    let limit = "write `http://host:port` or `https://host`, without user, password and parameters";
+    let limit = "write `http://host:port` or `https://host`, without a user, password or parameters";
     Url::parse(endpoint).ok().filter(is_plain).ok_or_else(|| invalid(name, limit))
 }
 

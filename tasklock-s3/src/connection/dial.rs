@@ -90,7 +90,7 @@ impl Service<Uri> for Dialer {
             };
             if proxy.uri().scheme() != Some(&Scheme::HTTP) {
                 let problem =
-                    "the proxy in HTTPS_PROXY or ALL_PROXY is no `http://` proxy: list the host of S3 in NO_PROXY";
+                    "the proxy in HTTPS_PROXY or ALL_PROXY is not an `http://` proxy: list the S3 host in NO_PROXY";
                 return Err(Failure::Explained(BackendError::fatal(problem)).into());
             }
             let mut tunnel = Tunnel::new(proxy.uri().clone(), tcp);

@@ -95,7 +95,7 @@ async fn load(name: &'static str, source: AwsCredentialProvider) -> StepResult<A
             .unwrap_or_else(|| Failure::Explained(BackendError::fatal(printable(&error.to_string())))),
         Err(_) => Failure::Unreachable(format!("no answer within {limit:?}")),
     };
-    let problem = format!("no keys for S3 from {name} ({})", failure.to_string().trim_end());
+    let problem = format!("no credentials for S3 from {name} ({})", failure.to_string().trim_end());
     let may_pass = match failure {
         // Most machines have no metadata service, and nobody has said that this one has.
         Failure::Unreachable(_) => name != INSTANCE,
@@ -106,7 +106,7 @@ async fn load(name: &'static str, source: AwsCredentialProvider) -> StepResult<A
     } else if name == PROFILE {
         BackendError::fatal(format!("{problem}: check the profile with `aws sts get-caller-identity`"))
     } else {
-        BackendError::fatal(format!("{problem}: repair the role, or {SET_KEYS}"))
+        BackendError::fatal(format!("{problem}: fix the role, or {SET_KEYS}"))
     })
 }
 

@@ -126,7 +126,7 @@ impl Transport {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() && !is_write => {
                 let problem =
-                    format!("a reply of S3 exceeds {} MiB: move other files out of the locks' folder", LARGEST >> 20);
+                    format!("a reply from S3 exceeds {} MiB: move other files out of the locks' folder", LARGEST >> 20);
                 return Err(Failure::Explained(BackendError::fatal(problem)));
             }
             Err(error) => return Err(Failure::Broken(error.to_string())),

@@ -44,7 +44,7 @@ pub(super) fn address(variables: &Variables) -> Result<(String, Origin), LockErr
         // Not `memory:`, because instances of a service would then not exclude each other.
         None if cfg!(feature = "local") => Ok(("file:".to_owned(), Origin::Default)),
         None => {
-            let reason = "is not set; it names the store, or is `memory:` for locks within one process";
+            let reason = "is not set; set it to the store's address, or to `memory:` for locks within one process";
             Err(InvalidUrl::new(URL, reason).into())
         }
     }
@@ -66,14 +66,15 @@ fn redis(variables: &Variables) -> Result<String, LockError> {
     let mut host = host(variables.given(HOST)?.as_deref().unwrap_or("localhost"))?;
     if let Some(text) = variables.given(PORT)? {
         let wrong = |limit: &str| InvalidOption::new(PORT, without_secret(&text), limit);
-        let port = text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(|| wrong("a port is 1 to 65535"))?;
+        let port =
+            text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(|| wrong("must be a port from 1 to 65535"))?;
         if let Some(other) = host.port.replace(port).filter(|other| *other != port) {
             return Err(wrong(&format!("{HOST} names the port {other}: remove one of them")).into());
         }
     }
     let mut database = String::new();
     if let Some(text) = variables.given(DB)? {
-        let wrong = |_| InvalidOption::new(DB, without_secret(&text), "the number of a database: 0 or more");
+        let wrong = |_| InvalidOption::new(DB, without_secret(&text), "must be a database number: 0 or more");
         database = format!("/{}", text.parse::<u32>().map_err(wrong)?);
     }
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
@@ -87,7 +88,7 @@ fn host(text: &str) -> Result<Host, InvalidOption> {
     if text.parse::<Ipv6Addr>().is_ok() {
         return Ok(Host { name: text.to_owned(), port: None });
     }
-    let limit = format!("the name or number of a host, or `host:port`; a whole address belongs in {URL}");
+    let limit = format!("must be a host name, an IP address or `host:port`; a full address belongs in {URL}");
     let host = Host::parse(text).filter(|host| !host.name.is_empty() && host.port != Some(0));
     host.ok_or_else(|| InvalidOption::new(HOST, without_secret(text), limit))
 }
@@ -139,12 +140,12 @@ mod tests {
     #[test]
     fn errors_name_the_variable_and_its_limit_but_no_secret() {
         for (name, value, says) in [
-            ("REDIS_PORT", "0", "\"0\": a port is 1 to 65535"),
-            ("REDIS_PORT", "70000", "\"70000\": a port is 1 to 65535"),
+            ("REDIS_PORT", "0", "\"0\": must be a port from 1 to 65535"),
+            ("REDIS_PORT", "70000", "\"70000\": must be a port from 1 to 65535"),
             ("REDIS_PORT", "6379", "REDIS_HOST names the port 6380"),
-            ("REDIS_DB", "-1", "\"-1\": the number of a database: 0 or more"),
+            ("REDIS_DB", "-1", "\"-1\": must be a database number: 0 or more"),
             ("REDIS_DB", "redis://:hunter2@cache/1", "0 or more"),
-            ("REDIS_HOST", "a b", "\"a b\": the name or number of a host"),
+            ("REDIS_HOST", "a b", "\"a b\": must be a host name"),
             ("REDIS_HOST", "hunter2@host", "host"),
             ("REDIS_HOST", "redis://:hunter2@cache", "belongs in TASKLOCK_URL"),
             ("REDIS_HOST", "cache:6380,password=hunter2", "belongs in TASKLOCK_URL"),

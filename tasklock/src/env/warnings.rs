@@ -54,8 +54,8 @@ pub(super) fn of(variables: &Variables, origin: Origin, of_files: Option<&str>) 
             }
             if store::has_port_only_in_host(variables) {
                 warnings.push(
-                    "REDIS_HOST has a port. The first release of tasklock used port 6379 instead, and so other locks: set \
-                     REDIS_PORT, too"
+                    "REDIS_HOST has a port. The first version of tasklock ignored it and used port 6379, so it does not share these \
+                     locks: set REDIS_PORT, too"
                         .to_owned(),
                 );
             }
@@ -150,7 +150,7 @@ pub(super) fn explain(error: LockError, variables: &Variables, url: &str, origin
                 && refusal.to_string().contains("NOAUTH")
                 && has_none() =>
         {
-            let advice = format!("{PASSWORD} is not used beside {URL}: write `redis://:password@host` there");
+            let advice = format!("{PASSWORD} is ignored when {URL} is set: write `redis://:password@host` there");
             BackendError::fatal(format!("{refusal}; {advice}")).into()
         }
         error => error,

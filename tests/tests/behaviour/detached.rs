@@ -239,7 +239,7 @@ fn a_body_that_its_runtime_drops_is_logged_and_counted() {
     let (lock, ..) = main.block_on(async { faulty() });
     let (log, _gathering) = logged();
     start_in_a_runtime_that_ends(&lock, &["a", "b"], pending());
-    assert_eq!(log.count("a detached body was dropped before its end"), 1, "{:?}", log.lines());
+    assert_eq!(log.count("a detached body was dropped before it finished"), 1, "{:?}", log.lines());
     let drained = main.block_on(lock.shutdown());
     assert_eq!((drained.lost, drained.dropped, drained.left), (2, 2, 0));
 }

@@ -21,7 +21,7 @@ async fn a_loss_says_that_the_runtime_stood_still() {
     other.lost().await;
     let logged = log.lines().into_iter().rfind(|line| line.contains("lock lost")).unwrap();
     for message in [outcome.unwrap_err().to_string(), other.check().unwrap_err().to_string(), logged] {
-        let seconds = message.split("stood still for ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
+        let seconds = message.split("was blocked for ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
         assert!(message.contains("spawn_blocking") && seconds > Some(TTL.as_secs_f64() / 2.0), "{message}");
     }
 }

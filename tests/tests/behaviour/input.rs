@@ -49,7 +49,7 @@ async fn times() {
     for ttl in [Duration::ZERO, ms(49), Duration::from_secs(86_401), Duration::MAX] {
         let error = lock.key("job").ttl(ttl).acquire().await.unwrap_err();
         assert!(
-            error.to_string().contains("50 ms to 24 h") && error.to_string().contains(&format!("{ttl:?}")),
+            error.to_string().contains("between 50 ms and 24 h") && error.to_string().contains(&format!("{ttl:?}")),
             "{error}"
         );
         assert!(matches!(builder().ttl(ttl).build(), Err(LockError::InvalidOption(_))));
@@ -111,9 +111,9 @@ async fn addresses() {
         ("memory:?tls=true", "unknown parameter `tls`, for TLS write `rediss://`"),
         ("memory:?tll=5s", "unknown parameter `tll`, did you mean `ttl`?; known: prefix, ttl, wait"),
         ("memory:?ttl=5s&ttl=6s", "given twice"),
-        ("memory:?ttl=5", "`ttl=5` is not a time"),
-        ("memory:?ttl=1ms", "50 ms to 24 h"),
-        ("memory:?wait=soon", "`wait=soon` is not a time"),
+        ("memory:?ttl=5", "`ttl=5` is not a duration"),
+        ("memory:?ttl=1ms", "between 50 ms and 24 h"),
+        ("memory:?wait=soon", "`wait=soon` is not a duration"),
         ("memory:?prefix=a%3Ab", "A-Z a-z 0-9"),
     ] {
         let error = connect(url).await.unwrap_err();
@@ -199,7 +199,7 @@ async fn schemes_of_third_parties() {
     let error = connect("third-party://host?shard=4").await.unwrap_err();
     assert!(error.to_string().contains("did you mean `shards`?"), "{error}");
     for (scheme, says) in [
-        ("third-party", "registered already"),
+        ("third-party", "already registered"),
         ("memory", "belongs to tasklock"),
         ("redis", "belongs to tasklock"),
         ("Upper", "lower-case"),

@@ -6,7 +6,7 @@ use tasklock_tests::{faulty, logged};
 use tokio::{task::yield_now, time::sleep};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const ENDS_AT_ONCE: &str = "keeps ending at once";
+const ENDS_AT_ONCE: &str = "keeps finishing immediately";
 
 #[tokio::test(start_paused = true)]
 async fn work_that_only_spawns_gets_one_warning_for_each_locker() {

@@ -44,7 +44,7 @@ async fn the_first_call_reports_an_unsupported_lock() {
 async fn the_first_call_reports_bad_input() {
     let lock = lock();
     let none = lock.semaphore("doc", 0).acquire().await.unwrap_err();
-    assert_eq!(none.to_string(), "permits = 0: it is at least 1");
+    assert_eq!(none.to_string(), "permits = 0: must be at least 1");
     assert!(matches!(lock.rw("").read().await, Err(LockError::InvalidKey(_))));
     assert!(matches!(lock.semaphore("", 1).try_acquire().await, Err(LockError::InvalidKey(_))));
     let short = lock.rw("doc").ttl(Duration::from_millis(1));

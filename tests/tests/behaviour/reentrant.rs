@@ -70,7 +70,7 @@ async fn another_owner_waits() {
 async fn invalid_input_is_reported() {
     let lock = Locker::new(MemoryLock::new()).unwrap();
     let nobody = lock.reentrant("job", "").acquire().await.unwrap_err();
-    assert_eq!(nobody.to_string(), "owner = 0 bytes: it has 1 to 512 bytes");
+    assert_eq!(nobody.to_string(), "owner = 0 bytes: must be 1 to 512 bytes long");
     assert!(matches!(lock.reentrant("job", "x".repeat(513)).acquire().await, Err(LockError::InvalidOption(_))));
     assert!(matches!(lock.reentrant("", "me").acquire().await, Err(LockError::InvalidKey(_))));
     let short = lock.reentrant("job", "me").ttl(MS(1));

@@ -257,7 +257,7 @@ async fn a_paused_process_knows_that_its_lease_has_expired() {
         .await;
     assert!(!guard.is_held());
     assert!(is_lost(&outcome, LossReason::Expired) || is_lost(&outcome, LossReason::Unreachable), "{outcome:?}");
-    assert!(!polled_late, "the body continued after its lease had ended");
+    assert!(!polled_late, "the body continued after its lease had expired");
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,16 +80,16 @@ async fn takes_two_minutes(_: u64) -> Result<(), &'static str> {
 async fn wrong_arguments_fail_at_once() {
     let (lock, ..) = faulty();
     for (expression, zone, message) in [
-        ("60 3 * * *", "UTC", "the minute \"60\" is wrong: write 0 to 59"),
-        ("*/0 3 * * *", "UTC", "the minute \"*/0\" is wrong"),
-        ("1,,2 3 * * *", "UTC", "the minute \"1,,2\" is wrong"),
-        ("0 24 * * *", "UTC", "the hour \"24\" is wrong: write 0 to 23"),
-        ("0 5-3 * * *", "UTC", "the hour \"5-3\" is wrong"),
-        ("0 3 0 * *", "UTC", "the day of the month \"0\" is wrong: write 1 to 31"),
-        ("0 3 * MON *", "UTC", "the month \"MON\" is wrong"),
-        ("0 3 * * 8", "UTC", "the day of the week \"8\" is wrong"),
-        ("0 3 * * é", "UTC", "the day of the week \"é\" is wrong"),
-        ("61 0 3 * * *", "UTC", "the second \"61\" is wrong"),
+        ("60 3 * * *", "UTC", "the minute \"60\" is invalid: write 0 to 59"),
+        ("*/0 3 * * *", "UTC", "the minute \"*/0\" is invalid"),
+        ("1,,2 3 * * *", "UTC", "the minute \"1,,2\" is invalid"),
+        ("0 24 * * *", "UTC", "the hour \"24\" is invalid: write 0 to 23"),
+        ("0 5-3 * * *", "UTC", "the hour \"5-3\" is invalid"),
+        ("0 3 0 * *", "UTC", "the day of the month \"0\" is invalid: write 1 to 31"),
+        ("0 3 * MON *", "UTC", "the month \"MON\" is invalid"),
+        ("0 3 * * 8", "UTC", "the day of the week \"8\" is invalid"),
+        ("0 3 * * é", "UTC", "the day of the week \"é\" is invalid"),
+        ("61 0 3 * * *", "UTC", "the second \"61\" is invalid"),
         ("0 3 30 2 *", "UTC", "would never run"),
         ("0 3 * *", "UTC", "write five fields"),
         ("", "UTC", "write five fields"),
@@ -103,8 +103,8 @@ async fn wrong_arguments_fail_at_once() {
         ("@every 15m", "UTC", "write `*/15 * * * *`"),
         ("@every 1h30m", "UTC", "only a period that divides"),
         ("@every 0s", "UTC", "only a period that divides"),
-        ("0 3 * * *", "Europe/Londres", "zone = \"Europe/Londres\": no time zone has this name"),
-        ("0 3 * * *", "", "no time zone has this name"),
+        ("0 3 * * *", "Europe/Londres", "zone = \"Europe/Londres\": unknown time zone"),
+        ("0 3 * * *", "", "unknown time zone"),
     ] {
         let error = lock.schedule("job", expression, zone).unwrap_err();
         assert!(matches!(error, LockError::InvalidOption(_)) && error.to_string().contains(message), "{error}");
@@ -244,7 +244,7 @@ async fn ticks_of_an_outage_run_afterwards_unless_they_are_too_late() {
         faults.clear();
         sleep(MINUTE).await;
         assert_eq!(journal.runs(), expected);
-        let left_out = journal.problems().iter().filter(|problem| problem.contains("leaves out")).count();
+        let left_out = journal.problems().iter().filter(|problem| problem.contains("skipping")).count();
         assert_eq!(left_out, 4 - expected.len());
     }
 }
@@ -289,7 +289,7 @@ async fn a_refusal_of_two_minutes_ends_no_schedule() {
         faults.clear();
         sleep(8 * MINUTE).await;
     }
-    assert_eq!((journal.runs(), journal.count("keeps trying for 120s")), (vec![10, 20], 2));
+    assert_eq!((journal.runs(), journal.count("retrying for 120s")), (vec![10, 20], 2));
 }
 
 /// The clock jumps two hours ahead, and is corrected.
@@ -311,7 +311,7 @@ async fn a_wrong_clock_ends_no_schedule_and_is_named() {
     assert!(before > 256);
     sleep(Duration::from_secs(70)).await;
     assert_eq!(journal.runs()[before..], [0, 0, 0, 1, 1, 1, 1]);
-    assert!(journal.count("to 2025-01-01T02:00:20Z were done before their time") > 0, "{:?}", journal.problems());
+    assert!(journal.count("to 2025-01-01T02:00:20Z ran before they were due") > 0, "{:?}", journal.problems());
 
     assert!(!first.is_finished());
     first.abort();

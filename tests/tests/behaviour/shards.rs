@@ -104,7 +104,7 @@ async fn shards_stay_while_the_list_of_instances_fails() {
         operator.break_lock(list).await.unwrap();
         let writer = operator.acquire(list).await.unwrap();
         sleep(S(300)).await;
-        assert_eq!((fleet.running(), fleet.starts(), log.count("cannot join the list")), (16, 24, 2), "{list}");
+        assert_eq!((fleet.running(), fleet.starts(), log.count("until it can join the list")), (16, 24, 2), "{list}");
         drop(writer);
         instances[1].stop.cancel();
         sleep(S(11)).await;

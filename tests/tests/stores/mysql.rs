@@ -118,7 +118,7 @@ async fn a_table_that_would_confuse_keys_is_refused() {
         server.admin(&format!("CREATE TABLE shop.{table} (lock_key {key}, version BINARY(16), record MEDIUMBLOB)"));
         assert_says(
             &refusal(&format!("{owner}?table={table}&migrate=true")).await,
-            "other columns or another primary key",
+            "does not have the columns and primary key",
         );
     }
 }

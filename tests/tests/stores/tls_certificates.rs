@@ -14,9 +14,9 @@ use rustls::{
 use tasklock::__private::connect::{Tls, Verify, crypto_provider, tls_failure};
 use tasklock_tests::servers::{Folder, make_certificates, make_own_authority, make_signed, program};
 
-const UNKNOWN: &str = "no trusted authority";
+const UNKNOWN: &str = "not signed by a trusted CA";
 const DAY: i64 = 86_400;
-const OTHER_NAME: &str = "for another name";
+const OTHER_NAME: &str = "for a different host name";
 
 /// `server` has the name `localhost` as an alternative name, `old` and `own` only as the common name.
 fn certificates() -> Folder {

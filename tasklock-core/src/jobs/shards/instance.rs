@@ -194,18 +194,18 @@ where
         let text = match membership {
             Membership::Listed { .. } | Membership::Undecided => return,
             Membership::ShutOut(error) => {
-                format!("this instance gets no share while it cannot join the list of instances: {error}")
+                format!("this instance gets no shards until it can join the list of instances: {error}")
             }
             Membership::OtherCount(other) => format!(
-                "this instance takes no shard, because its count is {count}, but process {} on {} has the count {}; it begins when \
-                 all instances with that count have stopped",
+                "this instance is not taking any shards, because its count is {count}, but process {} on {} uses a count of {}; it \
+                 will start once all instances with that count have stopped",
                 other.holder.owner.pid(),
                 other.holder.owner.host(),
                 other.statement.count,
             ),
             Membership::OtherShards(other) => {
                 format!(
-                    "this instance takes no shard until the locks of all {other} shards of the earlier count are free"
+                    "this instance will not take any shards until the locks of all {other} shards of the earlier count are free"
                 )
             }
         };
@@ -236,8 +236,7 @@ where
 
     fn give_up(&mut self, index: u32, view: &View) {
         if view.owned.iter().any(|shard| shard.index == index && shard.state == State::Failing) {
-            self.settings
-                .warn(format!("the work of shard {index} keeps failing, so this instance leaves it to the others"));
+            self.settings.warn(format!("shard {index} keeps failing, so this instance leaves it to the others"));
             self.trouble.avoid(index, Instant::now());
         }
         self.owned.give_up(index);
@@ -247,7 +246,8 @@ where
     async fn rescue(&mut self, shards: &[u32], view: &View) -> Result<(), LockError> {
         let rescued = self.acquire(shards).await?;
         if !rescued.is_empty() {
-            self.settings.warn(format!("this instance takes the shards {rescued:?}, which were free for two rounds"));
+            self.settings
+                .warn(format!("this instance is taking over shards {rescued:?}, which were free for two rounds"));
             self.vacancies.note_refusal(view);
         }
         Ok(())

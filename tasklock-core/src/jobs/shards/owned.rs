@@ -198,8 +198,7 @@ impl ShardRun {
         let pause = lock(&self.streak).fail(Instant::now());
         let index = self.shard.index;
         self.settings.observe(|key| Observed::ShardFailed { key, index });
-        self.settings
-            .warn(format!("the work of shard {index} has failed, and pauses for {:?}: {error}", rounded(pause)));
+        self.settings.warn(format!("shard {index} has failed; restarting it in {:?}: {error}", rounded(pause)));
         pause
     }
 }

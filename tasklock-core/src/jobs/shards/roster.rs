@@ -234,7 +234,7 @@ impl<'a> Roster<'a> {
             Room::Unknown => self.room = Room::LacksSince(Instant::now()),
             Room::LacksSince(since) if since.elapsed() >= self.ttl => {
                 let limit = format!(
-                    "at most {MOST_INSTANCES} instances share the shards of one key: run fewer, or use several keys"
+                    "at most {MOST_INSTANCES} instances can share the shards of one key: run fewer, or use several keys"
                 );
                 return Err(InvalidOption::new("instances", older + 1, limit).into());
             }

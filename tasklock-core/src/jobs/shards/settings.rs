@@ -39,7 +39,7 @@ impl Settings {
     /// If the count is invalid, or the store has no readers, then every use of the settings reports that.
     pub(super) fn checked(mut lock: KeyLock, count: u32) -> Self {
         if !(1..=MOST_SHARDS).contains(&count) {
-            lock = lock.failing(InvalidOption::new("count", count, format!("there are 1 to {MOST_SHARDS} shards")));
+            lock = lock.failing(InvalidOption::new("count", count, format!("must be between 1 and {MOST_SHARDS}")));
         } else if let Some(locker) = lock.locker().ok().filter(|locker| !locker.capabilities().shared) {
             let unsupported = locker.driver().unsupported(missing::SHARDS);
             lock = lock.failing(unsupported);

@@ -120,7 +120,7 @@ impl<'a> Trust<'a> {
         let probation = if is_loop { life.lived + self.ttl / 2 } else { Duration::ZERO };
         if is_loop && self.probation().is_zero() {
             self.settings.warn(format!(
-                "an instance seems to restart in a loop, so new instances get shards only after they have run for {probation:.0?}"
+                "an instance seems to be restarting in a loop, so new instances get shards only after they have run for {probation:.0?}"
             ));
         }
         self.crashes.push(Crash { life, noticed: now, probation });

@@ -79,7 +79,7 @@ impl Visit {
             }
             return Ok(self.held.into_iter().filter(|(mark, _)| marks.contains(mark)).map(|(_, key)| key).collect());
         }
-        Err(BackendError::transient("too many processes change the list of wanted keys at once").into())
+        Err(BackendError::transient("too many processes are changing the list of wanted keys at once").into())
     }
 }
 

@@ -79,7 +79,7 @@ impl Acquisitions {
             state.refused.pop_front();
         }
         if state.refused.iter().any(|(_, refused, of)| (*refused, *of) == (lease_id, number)) {
-            return Err(BackendError::transient("redis quorum: this request was answered before"));
+            return Err(BackendError::transient("redis quorum: this request was already answered"));
         }
         let acquisition = state.by_lease_id.entry(lease_id).or_insert_with(|| Acquisition::new(names()));
         if acquisition.is_released {
@@ -219,7 +219,7 @@ pub(super) struct Ballot {
 }
 
 fn withdrawn() -> BackendError {
-    BackendError::fatal("redis quorum: this acquisition was withdrawn before")
+    BackendError::fatal("redis quorum: this acquisition was already withdrawn")
 }
 
 #[cfg(test)]

@@ -268,7 +268,7 @@ impl AsyncLock for QuorumLock {
                     return Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
                 }
                 self.release_votes(0..self.nodes.len(), &NodeStep { kind: StepKind::Release, waiter: None, ..step });
-                return Err(BackendError::fatal("redis quorum: this acquisition was withdrawn before"));
+                return Err(BackendError::fatal("redis quorum: this acquisition was already withdrawn"));
             }
             attempt.abandon_ballot();
             if matches!(verdict, Verdict::TooLow) && raises < MAX_RAISES {

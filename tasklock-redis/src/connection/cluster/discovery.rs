@@ -156,7 +156,7 @@ async fn keep_map_current(cluster: Weak<Cluster>, recheck_map: Arc<Notify>) {
             let Some(cluster) = cluster.upgrade() else { return };
             let read = cluster.read_map().await;
             if let Err(error) = &read {
-                tracing::debug!(target: "tasklock", backend = "redis", "no node has sent the map of the slots: {error}");
+                tracing::debug!(target: "tasklock", backend = "redis", "no node returned the slot map: {error}");
             }
             let is_current = read.is_ok() && cluster.has_open_links();
             drop(cluster);

@@ -34,7 +34,7 @@ impl Cluster {
         let slot = steps.first().and_then(|step| step.slot).ok_or_else(no_slot)?;
         let ask = |node: Arc<Node>, asking| async move {
             if asking {
-                return Err(BackendError::transient("redis: the slot is on its way to another node"));
+                return Err(BackendError::transient("redis: the slot is migrating to another node"));
             }
             let answers = confirmed(node.link.call(&[ScriptCall { steps, asking }]).await).await;
             match answers.first() {

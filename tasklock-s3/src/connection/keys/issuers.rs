@@ -136,7 +136,7 @@ fn invalid(problem: impl Into<String>) -> Failure {
 
 /// The parser's message may quote a secret.
 fn no_keys() -> Failure {
-    Failure::Broken("the reply has no keys".to_owned())
+    Failure::Broken("the reply has no credentials".to_owned())
 }
 
 impl Document {

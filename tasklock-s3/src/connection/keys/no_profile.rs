@@ -13,7 +13,7 @@ pub(crate) async fn region(_: &str) -> StepResult<Option<String>> {
 
 pub(super) async fn keys(_: &str, _: &str) -> Result<(AwsCredential, Option<SystemTime>), Failure> {
     Err(Failure::Explained(BackendError::fatal(
-        "this program reads no profiles: turn on the feature `s3-profiles` of tasklock, or first run \
-         `eval \"$(aws configure export-credentials --format env)\"`",
+        "this build does not read AWS profiles: turn on the feature `s3-profiles` of tasklock, or first run `eval \"$(aws configure \
+         export-credentials --format env)\"`",
     )))
 }

@@ -15,7 +15,7 @@ use tasklock_core::backend::{BackendError, StepResult};
 use crate::error::{Failure, printable};
 
 pub(crate) async fn region(name: &str) -> StepResult<Option<String>> {
-    let files = checked(name).map_err(|problem| BackendError::fatal(format!("no keys for S3: {problem}")))?;
+    let files = checked(name).map_err(|problem| BackendError::fatal(format!("no credentials for S3: {problem}")))?;
     let provider =
         ProfileFileRegionProvider::builder().profile_files(sdk::files(files.clean())).profile_name(name).build();
     Ok(provider.region().await.map(|region| region.to_string()))

@@ -39,7 +39,7 @@ async fn failures_are_logged_and_counted_and_restarts_back_off() {
     // A run of one minute ends the streak.
     assert_eq!(times, [0, 2, 6, 14, 30, 62, 122, 182, 244, 248]);
     assert_eq!((seen.count("ShardFailed"), log.count("has failed")), (10, 10));
-    assert_eq!(log.count(r"the work of shard 0 has failed, and pauses for 16s: no\nroom"), 1);
+    assert_eq!(log.count(r"shard 0 has failed; restarting it in 16s: no\nroom"), 1);
 }
 
 #[tokio::test(start_paused = true)]

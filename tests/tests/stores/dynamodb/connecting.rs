@@ -62,7 +62,9 @@ async fn a_private_authority_comes_from_the_bundle() {
     };
     let said = Worker::spawn(trusting("broken.pem")).answer().await;
     assert!(
-        said.starts_with("failed false") && said.contains("no trusted authority") && said.contains("AWS_CA_BUNDLE"),
+        said.starts_with("failed false")
+            && said.contains("not signed by a trusted CA")
+            && said.contains("AWS_CA_BUNDLE"),
         "{said}"
     );
     Worker::ready(trusting("ca.pem")).await.finish().await;

@@ -77,7 +77,7 @@ async fn a_client_without_a_provider_fails_at_once() {
     let config = Config::builder().behavior_version(BehaviorVersion::latest()).region(Region::new(REGION));
     let config = config.endpoint_url("http://127.0.0.1:1").http_client(Builder::new().build_http());
     let error = DynamoLock::new(Client::from_conf(config.build()), TABLE).unwrap().check().await.unwrap_err();
-    assert!(!error.is_retryable() && error.to_string().contains("no provider of credentials"), "{error}");
+    assert!(!error.is_retryable() && error.to_string().contains("no credentials provider"), "{error}");
 }
 
 #[tokio::test]

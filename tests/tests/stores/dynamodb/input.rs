@@ -29,13 +29,13 @@ async fn addresses() {
         ("dynamodb://locks?region=EU", "eu-central-1"),
         ("dynamodb://locks?region=eu-central-1&endpoint=nowhere", "http://host:port"),
         ("dynamodb://locks?region=eu-central-1&endpoint=ftp://host", "http://host:port"),
-        ("dynamodb://locks?region=eu-central-1&endpoint=http://me:hunter2@host", "without user"),
+        ("dynamodb://locks?region=eu-central-1&endpoint=http://me:hunter2@host", "without a user"),
         ("dynamodb://locks?regoin=eu-central-1", "did you mean `region`?"),
         ("dynamodb://locks?region=eu-central-1&shards=4", "unknown parameter `shards`"),
         ("dynamodb://locks:80?region=eu-central-1", "dynamodb://table"),
         ("dynamodb://locks/more?region=eu-central-1", "dynamodb://table"),
         ("dynamodb:locks", "write `dynamodb://locks`"),
-        ("dynamodb://AKIAEXAMPLE:hunter2@locks?region=eu-central-1", "credentials are not part of it"),
+        ("dynamodb://AKIAEXAMPLE:hunter2@locks?region=eu-central-1", "must not contain credentials"),
     ] {
         let error = connect(address).await.unwrap_err();
         let text = format!("{error} {error:?}");

@@ -37,7 +37,7 @@ async fn a_clock_that_stays_wrong_is_named() {
     let emulator = Emulator::start().await;
     emulator.proxy().always(Kind::Acquire, "", EXPIRED);
     let error = Locker::new(emulator.store()).unwrap().acquire("job").await.unwrap_err();
-    assert!(!error.is_retryable() && error.to_string().contains("correct the clock"), "{error}");
+    assert!(!error.is_retryable() && error.to_string().contains("correct this machine's clock"), "{error}");
 }
 
 #[tokio::test]

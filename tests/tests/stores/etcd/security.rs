@@ -47,9 +47,9 @@ async fn the_documented_role_is_enough_and_mistakes_name_their_repair() {
     assert!(early.delete("job", &early.read("job").await.unwrap().value.unwrap().version).await.unwrap());
     assert_eq!(findings(&early).await, "");
 
-    assert_refused(&server.plain_url(), "demands a login", false).await;
-    assert_refused(&url(&server, "shop:wrong"), "refuses user or password", false).await;
-    assert_refused(&url(&server, "shop"), "needs user and password", false).await;
+    assert_refused(&server.plain_url(), "requires a login", false).await;
+    assert_refused(&url(&server, "shop:wrong"), "rejected the user or password", false).await;
+    assert_refused(&url(&server, "shop"), "needs a user and a password", false).await;
     assert_refused(&format!("{}/other", url(&server, "shop:secret")), &format!("{GRANT} /other/"), false).await;
 }
 
@@ -105,7 +105,7 @@ async fn a_changed_password_is_an_outage_until_its_file_changes() {
         server.ctl(&format!("--user=root:secret {words}"));
     }
     let error = store.read("job").await.unwrap_err();
-    assert!(error.is_retryable() && error.to_string().contains("refuses user or password"), "{error}");
+    assert!(error.is_retryable() && error.to_string().contains("rejected the user or password"), "{error}");
     fs::write(&file, "changed\n").unwrap();
     eventually("the new password is used", async || store.read("job").await.is_ok()).await;
 }
@@ -133,9 +133,9 @@ async fn tls_checks_both_sides_and_a_certificate_can_be_the_login() {
 
     let (log, _gathering) = logged();
     store(&format!("etcds://{host}?{client}#insecure")).await;
-    assert_eq!(log.count("is not checked"), 1);
+    assert_eq!(log.count("is not verified"), 1);
 
-    assert_refused(&format!("etcds://{host}?ca={files}/other.pem&{client}"), "no trusted authority", false).await;
+    assert_refused(&format!("etcds://{host}?ca={files}/other.pem&{client}"), "not signed by a trusted CA", false).await;
     assert_refused(&format!("etcds://{host}?ca={files}/missing.pem"), "cannot read", false).await;
     for (url, repair) in [
         (format!("etcds://{host}?ca={files}/ca.pem"), "`cert=` and `key=`"),

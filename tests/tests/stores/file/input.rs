@@ -271,7 +271,7 @@ async fn files_of_other_programs_are_not_changed() {
     let store = files(folder.path());
     for (content, says) in [
         ("#!/bin/sh\nrm -rf /\n", "is not a lock file"),
-        ("tasklock 2\nwho knows\n", "is of format 2"),
+        ("tasklock 2\nwho knows\n", "has format 2"),
         ("\0\u{1}\0\0an image", "is not a lock file"),
         (&"\0".repeat(1 << 20), "is not a lock file"),
     ] {

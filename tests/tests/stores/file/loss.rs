@@ -274,7 +274,7 @@ fn only_one_of_several_breaks_succeeds() {
 fn breaking_a_lock_changes_no_file_of_another_program() {
     let folder = Folder::new();
     let store = files(folder.path());
-    for (content, says) in [("#!/bin/sh\n", "is not a lock file"), ("tasklock 2\ntoken 7\n", "is of format 2")] {
+    for (content, says) in [("#!/bin/sh\n", "is not a lock file"), ("tasklock 2\ntoken 7\n", "has format 2")] {
         fs::write(folder.file("job.lock"), content).unwrap();
         let other_program = fs::File::open(folder.file("job.lock")).unwrap();
         rustix::fs::flock(&other_program, rustix::fs::FlockOperation::LockExclusive).unwrap();

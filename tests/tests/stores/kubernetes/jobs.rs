@@ -26,7 +26,7 @@ async fn a_job_runs_once_if_its_rights_are_gone_when_it_ends() {
         eventually("the rights are gone", async || lock.inspect("job").await.is_err()).await;
     };
     let restore = async {
-        eventually("the recording is refused", async || log.count("the store refuses") > 0).await;
+        eventually("the recording is refused", async || log.count("the store rejected the call") > 0).await;
         server.create(&bindings, binding).await;
     };
     assert_eq!(tokio::join!(job.run(loses_its_rights), restore).0.unwrap(), Once::Ran(()));

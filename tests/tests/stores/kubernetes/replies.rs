@@ -77,7 +77,7 @@ async fn throttling_is_obeyed_and_quoted() {
     let replies = vec![(429, json!({})), (200, lease("1")), (429, json!("Too many requests.")), (200, lease("1"))];
     let (store, requests) = scripted(replies).await;
     store.ping().await.unwrap();
-    for said in ["Too many requests.", "demands a pause"] {
+    for said in ["Too many requests.", "asks clients to wait"] {
         let error = store.ping().await.unwrap_err();
         assert!(error.is_retryable() && error.to_string().contains(said), "{error}");
     }

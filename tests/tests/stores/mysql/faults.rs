@@ -159,7 +159,7 @@ async fn a_careless_primary_works_is_reported_and_is_left_after_a_failover() {
     replica.admin(&format!("CHANGE MASTER TO {source}; START REPLICA"));
     assert_says(&refusal(&format!("{}?ssl-mode=REQUIRED", primary.url())).await, "does not support TLS");
     let error = tasklock::connect(replica.url()).await.unwrap_err();
-    assert!(error.is_retryable() && error.to_string().contains("name the primary server"), "{error}");
+    assert!(error.is_retryable() && error.to_string().contains("connect to the primary server"), "{error}");
 
     let (proxy, scene) = (Proxy::to(primary.port()).await, Scene::on(&primary));
     let lock = scene.locker_at(&primary.url_at(proxy.port())).await;

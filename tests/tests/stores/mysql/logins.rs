@@ -95,8 +95,8 @@ async fn each_mode_of_tls_checks_what_the_client_mysql_checks() {
     }
     for (url, says) in [
         (format!("{by_number}?ssl-mode=DISABLED"), "may also need `ssl-mode`"),
-        (format!("{by_number}?ssl-ca={other}"), "no trusted authority"),
-        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={other}"), "no trusted authority"),
+        (format!("{by_number}?ssl-ca={other}"), "not signed by a trusted CA"),
+        (format!("{by_name}?ssl-mode=VERIFY_IDENTITY&ssl-ca={other}"), "not signed by a trusted CA"),
         (format!("{by_name}?ssl-mode=VERIFY_IDENTITY"), "`ssl-ca`"),
         (format!("{by_number}?ssl-mode=VERIFY_IDENTITY&ssl-ca={ca}"), "not valid for name"),
         (format!("{by_number}?ssl-ca={ca}.missing"), "cannot read"),
@@ -122,14 +122,14 @@ async fn a_client_presents_its_last_valid_certificate() {
     assert_says(&refusal(&url).await, "`ssl-cert`");
     let with_key =
         |key| format!("{url}?ssl-cert={}&ssl-key={}", folder.file("client.pem").display(), folder.file(key).display());
-    assert_says(&refusal(&with_key("server.key")).await, "do not belong together");
+    assert_says(&refusal(&with_key("server.key")).await, "do not match");
     let client = server.connect(&with_key("client.key")).await;
 
     let (log, _gathering) = logged();
     fs::write(folder.file("client.key"), "").unwrap();
     proxy.cut();
     client.store().read("key").await.unwrap();
-    assert_eq!(log.count("the last valid certificates are used"), 1, "{log:?}");
+    assert_eq!(log.count("using the last valid certificates"), 1, "{log:?}");
 }
 
 #[tokio::test]

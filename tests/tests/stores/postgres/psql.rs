@@ -81,17 +81,17 @@ const ENCRYPTION: &str = r"
     PGSSLMODE=require | {url}?sslmode=disable | service shop plain
     PGSSLMODE=always | {url} | refused `PGSSLMODE=always`
     | {url}?sslmode=verify-full&sslrootcert={files}/ca.pem | service shop tls
-    | {url}?sslmode=verify-full | refused no trusted authority
+    | {url}?sslmode=verify-full | refused not signed by a trusted CA
     | {url}?sslmode=verify-full&sslrootcert={files}/missing | refused cannot read
     PGSSLMODE=verify-full PGSSLROOTCERT={files}/ca.pem | {url} | service shop tls
-    PGSSLMODE=verify-full PGSSLROOTCERT={files}/other.pem | {url} | refused no trusted authority
-    | {number}?sslmode=verify-full&sslrootcert={files}/ca.pem | refused another name
+    PGSSLMODE=verify-full PGSSLROOTCERT={files}/other.pem | {url} | refused not signed by a trusted CA
+    | {number}?sslmode=verify-full&sslrootcert={files}/ca.pem | refused different host name
     | {number}?sslmode=verify-ca&sslrootcert={files}/ca.pem | service shop tls
     | {number}?sslmode=require&sslrootcert={files}/ca.pem | service shop tls
-    | {url}?sslmode=require&sslrootcert={files}/other.pem | refused no trusted authority
+    | {url}?sslmode=require&sslrootcert={files}/other.pem | refused not signed by a trusted CA
     PGSSLROOTCERT={files}/missing | {url}?sslmode=require | service shop tls
     PGSSLROOTCERT={files}/other.pem | {url} | service shop plain
-    | {url}?sslrootcert={files}/other.pem | refused no trusted authority | service shop plain
+    | {url}?sslrootcert={files}/other.pem | refused not signed by a trusted CA | service shop plain
     | {url}?sslmode=verify-full&sslrootcert={files}/ca.pem&hostaddr=127.0.0.1&sslsni=0 | service shop tls
     | {url}?user=client&sslcert={files}/client.pem&sslkey={files}/client.key | client shop tls
     PGSSLCERT={files}/client.pem PGSSLKEY={files}/client.key | {url}?user=client | client shop tls
@@ -105,7 +105,7 @@ const ENCRYPTION: &str = r"
     since 16: SSL_CERT_FILE={files}/ca.pem | {url}?sslrootcert=system&sslmode=require | refused verify-full
     SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem | service shop tls | refused
     SSL_CERT_FILE={files}/ca.pem | {number}?sslmode=verify-ca&sslrootcert={files}/other.pem | refused 127.0.0.1
-    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem&system_roots=false | refused authority
+    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem&system_roots=false | refused trusted CA
     | {url}?ssl_max_protocol_version=TLSv1.2 | service shop tls-1.2
     | {url}?ssl_min_protocol_version=TLSv1.3 | service shop tls
     | {url}?sslmode=require&gssencmode=require | refused GSSAPI
@@ -318,14 +318,14 @@ async fn every_sslmode_and_kind_of_certificate() {
     let old = "| {url} | service shop tls
         | {url}?sslmode=require | service shop tls
         | {url}?sslmode=verify-full&sslrootcert={files}/ca.pem | service shop tls
-        | {url}?sslmode=verify-ca&sslrootcert={files}/other.pem | refused no trusted authority";
+        | {url}?sslmode=verify-ca&sslrootcert={files}/other.pem | refused not signed by a trusted CA";
     scene.compare(old).await;
 
     scene.server.reconfigure(&["ssl_cert_file = '../other.pem'", "ssl_key_file = '../other.key'"], &[]);
     let own_authority = "| {url}?sslmode=verify-full&sslrootcert={files}/other.pem | service shop tls
         | {number}?sslmode=verify-ca&sslrootcert={files}/other.pem | service shop tls
-        | {number}?sslmode=verify-full&sslrootcert={files}/other.pem | refused another name
-        HOME={files}/home | {url}?sslmode=require | refused no trusted authority";
+        | {number}?sslmode=verify-full&sslrootcert={files}/other.pem | refused different host name
+        HOME={files}/home | {url}?sslmode=require | refused not signed by a trusted CA";
     scene.compare(own_authority).await;
 
     scene.server.reconfigure(&["ssl = off"], &[]);

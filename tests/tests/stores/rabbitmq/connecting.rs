@@ -66,9 +66,9 @@ async fn the_certificate_of_the_broker_is_checked() {
     ] {
         use_a_lock(&locker(&url).await).await;
     }
-    assert!(log.lines().join("\n").contains("is not checked"));
-    assert_refused(&untrusted, "no trusted authority").await;
-    assert_refused(&format!("{untrusted}?server_name_indication=disable"), "no trusted authority").await;
+    assert!(log.lines().join("\n").contains("is not verified"));
+    assert_refused(&untrusted, "not signed by a trusted CA").await;
+    assert_refused(&format!("{untrusted}?server_name_indication=disable"), "not signed by a trusted CA").await;
     assert_refused(&by_number, "TLS failed").await;
     assert_refused(&broker.url().replace("amqp:", "amqps:"), "does not answer with TLS").await;
     let error = connect(untrusted.replace("amqps:", "amqp:")).await.unwrap_err();
@@ -94,7 +94,7 @@ async fn a_client_logs_in_with_its_certificate() {
     install(broker.file("client"));
     let lock = locker(&url).await;
     install(folder.file("stranger").display().to_string());
-    assert_refused(&url, "the server refuses this client's certificate").await;
+    assert_refused(&url, "the server rejected this client's certificate").await;
     broker.control(&["close_all_user_connections", "client", "for the test"]).await;
     let is_refused = |error: LockError| error.is_retryable() && error.to_string().contains("TLS failed");
     eventually("a connection with the other certificate", async || lock.ping().await.is_err_and(is_refused)).await;
@@ -119,13 +119,13 @@ async fn a_password_in_a_file_can_change() {
     eventually("update-secret", async || broker.log().contains("user 'rotating' updated secret")).await;
     broker.control(&["change_password", "rotating", "third"]).await;
     held.extend(Duration::from_secs(20)).await.unwrap();
-    assert_refused(&url, "refuses this user or password").await;
+    assert_refused(&url, "rejected this user or password").await;
 
     broker.control(&["close_all_user_connections", "rotating", "for the test"]).await;
     soon("the loss", held.lost()).await;
     let is_refused = |error: LockError| {
         assert!(error.is_retryable() && !format!("{error} {error:?}").contains("hunter2"), "{error:?}");
-        error.to_string().contains("refuses this user or password")
+        error.to_string().contains("rejected this user or password")
     };
     eventually("a refusal", async || lock.ping().await.is_err_and(is_refused)).await;
     fs::write(&file, "third\n").unwrap();

@@ -43,7 +43,7 @@ async fn users_and_virtual_hosts() {
     lock.ping().await.unwrap();
 
     for (url, says) in [
-        (at("me:hunter2", "team%2fa"), "refuses this user or password"),
+        (at("me:hunter2", "team%2fa"), "rejected this user or password"),
         (at("me:p%40ss%2fword", "nowhere"), "no such virtual host"),
         (at("me:p%40ss%2fword", ""), "no such virtual host"),
     ] {

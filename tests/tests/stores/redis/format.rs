@@ -33,7 +33,7 @@ fn is_refused<T>(outcome: Result<T, LockError>) {
     let Err(error) = outcome else { panic!("a later format was accepted") };
     let text = error.to_string();
     assert!(matches!(error, LockError::Backend(_)) && !error.is_retryable(), "{error:?}");
-    assert!(text.contains("later-format` marks a later format") && text.contains("upgrade tasklock"), "{text}");
+    assert!(text.contains("later-format` marks a newer format") && text.contains("upgrade tasklock"), "{text}");
 }
 
 async fn works(lock: &Locker) {

@@ -69,21 +69,21 @@ async fn invalid_addresses_are_refused() {
     for (url, says) in [
         ("redis://", "host"),
         ("redis:///0", ""),
-        ("redis://:hunter2@h/two", "`two` is not the number of a database"),
-        ("redis://h/-1", "number of a database"),
-        ("redis://h/0/1", "number of a database"),
+        ("redis://:hunter2@h/two", "`two` is not a database number"),
+        ("redis://h/-1", "database number"),
+        ("redis://h/0/1", "database number"),
         ("redis://h/0#insecure", "after `#`"),
         ("rediss://h/#secure", "after `#`"),
         ("redis://h?pass=hunter2", "unknown parameter `pass`"),
         ("redis://h?timout=1s", "did you mean `timeout`?"),
-        ("redis://h?timeout=1", "`timeout=1` is not a time"),
-        ("redis://h?timeout=1ms", "10 ms to 60 s"),
-        ("redis://h?timeout=61s", "10 ms to 60 s"),
+        ("redis://h?timeout=1", "`timeout=1` is not a duration"),
+        ("redis://h?timeout=1ms", "between 10 ms and 60 s"),
+        ("redis://h?timeout=61s", "between 10 ms and 60 s"),
         ("redis://h?ca=/x.pem", "unknown parameter `ca`"),
         ("rediss://h?ca=/does/not/exist.pem", "cannot read `/does/not/exist.pem`"),
-        ("rediss://h?cert=/x.pem", "go together"),
+        ("rediss://h?cert=/x.pem", "must be used together"),
         ("redis+unix://host/socket", "names no socket"),
-        ("redis+unix:///socket?db=x", "`x` is not the number of a database"),
+        ("redis+unix:///socket?db=x", "`x` is not a database number"),
         ("redis://h:port", ""),
         ("redis:user:hunter2@localhost", ""),
         ("redis:/user:hunter2@localhost", ""),
@@ -191,7 +191,7 @@ async fn certificates() {
 
 async fn is_refused(lock: &Locker, name: &str) {
     let error = lock.try_acquire(name).await.unwrap_err();
-    assert!(error.to_string().contains("something else than a lock"), "{error}");
+    assert!(error.to_string().contains("something other than a lock"), "{error}");
     assert!(!error.is_retryable() && !error.is_contended());
     assert!(lock.acquire(name).await.is_err(), "the acquisition must fail");
 }
@@ -372,7 +372,7 @@ async fn a_node_of_a_cluster_is_no_single_server() {
     for error in [lock.acquire("job").await.unwrap_err(), lock.try_acquire("job").await.unwrap_err()] {
         assert!(matches!(error, LockError::Backend(_)) && !error.is_retryable() && !error.is_contended(), "{error:?}");
         let shown = error.to_string();
-        assert!(shown.contains("MOVED") && shown.contains("node of a cluster"), "{shown}");
+        assert!(shown.contains("MOVED") && shown.contains("cluster node"), "{shown}");
     }
     // A node with all slots works like a single server.
     works(&connect(there.url()).await.unwrap()).await;

@@ -385,7 +385,10 @@ async fn a_client_finds_the_master_after_a_missed_notification() {
 async fn a_master_unknown_to_the_sentinels() {
     let sentinels = RedisSentinels::start().await;
     let error = connect(format!("{}?service=invoices", sentinels.plain_url())).await.unwrap_err();
-    assert!(!error.is_retryable() && error.to_string().contains("no master called `invoices`"), "{error}");
+    assert!(
+        !error.is_retryable() && error.to_string().contains("does not monitor a master named `invoices`"),
+        "{error}"
+    );
     let server = format!("redis-sentinel://127.0.0.1:{}", sentinels.servers()[0].port());
     let error = connect(server).await.unwrap_err();
     assert!(!error.is_retryable() && error.to_string().contains("unknown command"), "{error}");

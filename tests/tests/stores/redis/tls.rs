@@ -109,7 +109,7 @@ async fn the_check_of_the_certificate_can_be_turned_off() {
     for end in ["#insecure", "/0#insecure", "?ssl_cert_reqs=none", "?ssl_cert_reqs=CERT_NONE", "?skip_verify=true"] {
         let (log, _gathering) = logged();
         works(&connect(format!("{url}{end}")).await.unwrap()).await;
-        assert_eq!(log.count("is not checked"), 1, "{end}: {:?}", log.lines());
+        assert_eq!(log.count("is not verified"), 1, "{end}: {:?}", log.lines());
     }
     let by_address = server.tls_url().replace("localhost", "127.0.0.1").replace("?ca=", "?ssl_ca_certs=");
     works(&connect(format!("{by_address}&ssl_check_hostname=False")).await.unwrap()).await;

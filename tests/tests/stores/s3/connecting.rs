@@ -58,8 +58,8 @@ async fn mistakes_are_named_with_their_repair() {
     let server = Minio::shared().await;
     let port = server.port();
     assert_refused(&url(&format!("{KEY}:{SECRET}@missing"), port), "aws s3 mb").await;
-    assert_refused(&url(&format!("{KEY}:wrong@locks"), port), "refuses the keys of the address").await;
-    assert_refused(&url(&format!("nobody:{SECRET}@locks"), port), "refuses the keys of the address").await;
+    assert_refused(&url(&format!("{KEY}:wrong@locks"), port), "rejected the credentials from the address").await;
+    assert_refused(&url(&format!("nobody:{SECRET}@locks"), port), "rejected the credentials from the address").await;
     assert_refused(&url(&format!("{KEY}%0A:{SECRET}@locks"), port), "line break").await;
 
     let mut moved = Message::refusal(301, "PermanentRedirect");
@@ -111,7 +111,10 @@ async fn keys_and_endpoint_may_come_from_the_environment() {
 
     let output = soon("the command ends", command.env("AWS_SECRET_ACCESS_KEY", "hunter2").output()).await.unwrap();
     let message = text(&output.stderr);
-    assert!(message.contains("refuses the keys of AWS_ACCESS_KEY_ID") && !secrets::has_mark(&message), "{message}");
+    assert!(
+        message.contains("rejected the credentials from AWS_ACCESS_KEY_ID") && !secrets::has_mark(&message),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -159,8 +162,8 @@ async fn tls_checks_the_authority_and_obeys_the_proxy() {
     run(port, &trusted, &[("AWS_CA_BUNDLE", &other)]).await.unwrap();
     run(port, "", &[("AWS_CA_BUNDLE", &ca)]).await.unwrap();
     for (port, parameters, problem) in [
-        (port, "", "no trusted authority"),
-        (port, &*format!("&ca={other}"), "no trusted authority"),
+        (port, "", "not signed by a trusted CA"),
+        (port, &*format!("&ca={other}"), "not signed by a trusted CA"),
         (port, &*format!("{trusted}.missing"), "cannot read"),
         (server.port(), &*trusted, "does not answer with TLS"),
     ] {

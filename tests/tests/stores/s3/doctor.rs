@@ -59,7 +59,7 @@ async fn the_documented_policy_causes_no_denial() {
 async fn doctor_names_the_optional_permissions() {
     let (scene, policy) = (scene().await, documented_policy());
     let (_, output) = run(&scene, &policy, "doctor").await;
-    assert!(!output.contains("no right"), "{output}");
+    assert!(!output.contains("no right") && !output.contains("not allowed"), "{output}");
     for right in ["s3:GetLifecycleConfiguration", "s3:GetBucketVersioning"] {
         assert!(output.contains(&format!("the check needs the right {right}")), "{output}");
     }

@@ -87,6 +87,6 @@ mod long {
         let machine = machine().await;
         let variables = format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/once TASKLOCK_URL={}&ttl=9s", machine.url());
         let run = machine.run_program(&variables, &["/bin/sleep", "14"]).await;
-        assert!(run.status == 0 && run.messages.matches("previous credentials are used").count() == 1, "{run:?}");
+        assert!(run.status == 0 && run.messages.matches("using the previous credentials").count() == 1, "{run:?}");
     }
 }

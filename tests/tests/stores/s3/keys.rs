@@ -50,7 +50,7 @@ async fn a_named_profile_gives_the_keys() {
     for (variables, problem) in [
         (&[][..], "name a profile in AWS_PROFILE"),
         (&[("AWS_PROFILE", "missing")], "`missing`"),
-        (&[("AWS_PROFILE", "old")], "refuses the keys of the profile"),
+        (&[("AWS_PROFILE", "old")], "rejected the credentials from the profile"),
         (
             &[("AWS_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", "hunter2")],
             "of AWS_ACCESS_KEY_ID",

@@ -84,10 +84,10 @@ async fn each_write_is_sent_once_and_its_failure_has_the_right_meaning() {
         (refusal(429, "TooManyRequests"), "transient"),
         (refusal(400, "RequestTimeout"), "transient"),
         (refusal(404, "NoSuchBucket"), "aws s3 mb"),
-        (refusal(404, ""), "not like S3"),
+        (refusal(404, ""), "does not look like S3"),
         (refusal(403, "AccessDenied"), "s3:PutObject"),
-        (refusal(400, "ExpiredToken"), "get new keys"),
-        (refusal(501, "NotImplemented"), "no conditional writes"),
+        (refusal(400, "ExpiredToken"), "get new ones"),
+        (refusal(501, "NotImplemented"), "does not support conditional writes"),
     ] {
         planned.answer([reply.clone(), reply.clone()]);
         for outcome in [planned.store.create(&record).await, planned.store.replace(&record, &etag).await] {
@@ -116,7 +116,7 @@ async fn an_old_signature_is_replaced_and_a_wrong_clock_is_named() {
         assert!(planned.store.read(record.key()).await.unwrap().value.is_some());
         planned.answer(vec![old; 4]);
         let error = planned.store.create(&record).await.unwrap_err();
-        assert!(!error.is_retryable() && error.to_string().contains("set the clock"), "{error}");
+        assert!(!error.is_retryable() && error.to_string().contains("correct the clock"), "{error}");
     }
 }
 
@@ -246,8 +246,8 @@ async fn other_objects_are_not_listed_and_not_overwritten() {
     server.put(&format!("/{bucket}/key-notes.txt"), "text").await;
     server.put(&format!("/{bucket}/key-folder/{}.json", name_of("key-real")), &record.encode()).await;
     for (key, content, problem) in [
-        ("key-text", "text".to_owned(), "no record of tasklock"),
-        ("key-empty", String::new(), "no record of tasklock"),
+        ("key-text", "text".to_owned(), "not a tasklock record"),
+        ("key-empty", String::new(), "not a tasklock record"),
         ("key-copy", record.encode(), "another key"),
         ("key-large", " ".repeat(5 << 20), "exceeds 4 MiB"),
     ] {
