@@ -30,6 +30,7 @@ jobs:
           - upgrade
           - macros
           - alone
+          - fresh
           - versions
           - recipes
           - fuzz

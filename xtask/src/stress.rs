@@ -1,6 +1,7 @@
 //! `cargo xtask stress`: load, long random runs with fresh seeds, clusters that split, the seeded bugs, and all releases.
 
 mod alone;
+mod fresh;
 mod fuzz;
 mod macros;
 mod random;
@@ -14,7 +15,7 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
-const PARTS: [(&str, Part); 12] = [
+const PARTS: [(&str, Part); 13] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
@@ -23,6 +24,7 @@ const PARTS: [(&str, Part); 12] = [
     ("upgrade", upgrade::run),
     ("macros", macros::run),
     ("alone", alone::run),
+    ("fresh", fresh::run),
     ("versions", versions::run),
     ("recipes", recipes),
     ("fuzz", fuzz::run),
@@ -152,7 +154,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, alone, versions, recipes, fuzz, dist"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, alone, fresh, versions, recipes, fuzz, dist"
         );
     }
 }
