@@ -114,8 +114,16 @@ fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
 fn copy_workspace(copy: &Path) -> Result<(), Failure> {
     let manifest = fs::read_to_string(workspace().join("Cargo.toml"))?;
     let package = manifest.find("[workspace.package]").ok_or("Cargo.toml has no [workspace.package]")?;
-    let members =
-        ["tasklock-cli", "tasklock-core", "tasklock-dynamo", "tasklock-record", "simulator", "tests", "tests/macros"];
+    let members = [
+        "tasklock-cli",
+        "tasklock-core",
+        "tasklock-dynamo",
+        "tasklock-record",
+        "simulator",
+        "tests",
+        "tests/macros",
+        "tests/tower",
+    ];
     let head = format!("[workspace]\nresolver = \"3\"\nmembers = {members:?}\n\n");
     fs::create_dir_all(copy)?;
     fs::write(copy.join("Cargo.toml"), format!("{head}{}", &manifest[package..]))?;
