@@ -84,6 +84,10 @@
 //! | configure tasklock through environment variables | [`from_env`] |
 //! | collect metrics and traces | [`Observer`], or the `metrics` feature |
 //! | lock several keys, or share a lock | [`locks`] |
+//! | keep a lock after its process has ended, or pass it to another one | [`Ticket`] |
+//! | run a job once per period, on one instance | [`Locker::once`]; `Locker::schedule`, with the `cron` feature |
+//! | run a task on one instance, with failover | [`Locker::leader`] |
+//! | spread work over all instances | [`Locker::shards`] |
 //! | lock HTTP or gRPC requests | `tower::LockLayer`, with the `tower` feature |
 //! | handle errors | [`LockError`] |
 //! | lock in synchronous code | [`blocking`] |

@@ -6,6 +6,7 @@ mod bugs;
 mod cargo;
 mod compile_cost;
 mod dist;
+mod doc;
 mod examples;
 mod programs;
 mod releases;
@@ -57,6 +58,7 @@ usage: cargo xtask <task>
                  the same as stress bugs [NAME]
   book           builds the site from docs/ into target/book, and checks all links
                  and anchors; takes mdbook and lychee from PATH or from conda-forge
+  doc [--open]   builds the API pages of all stores and features into target/doc
   dist           builds an archive and a .deb of the CLI into target/packages
   ci             everything a change has to pass: .ci/run
   bench          measures tasklock and its peers side by side, prints tables and
@@ -77,6 +79,7 @@ fn main() -> ExitCode {
         Some("stress") => stress::run(&rest),
         Some("servers") if rest.is_empty() => programs::ensure(&programs::all()),
         Some("upgrade") => upgrade::run(&rest),
+        Some("doc") => doc::run(&rest),
         Some("api") => api::run(&rest),
         Some("simulate") => simulate::run(&rest),
         Some("book") if rest.is_empty() => book::run(),
