@@ -45,7 +45,7 @@ pub(crate) const CAPABILITIES: Capabilities = Capabilities::new("file")
 /// use tasklock::{FileLock, LocalConfig, Locker};
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
-/// # let folder = std::env::temp_dir().join(format!("tasklock-doc-{}", std::process::id()));
+/// # let folder = std::env::temp_dir().join(format!("tasklock-doc-file-{}", std::process::id()));
 /// let lock = Locker::new(FileLock::open(&LocalConfig::new().directory(&folder))?)?;
 /// let guard = lock.acquire("import:acme").await?;
 /// guard.release().await?;
