@@ -18,6 +18,13 @@ pub(super) struct Pages {
     repository: &'static str,
 }
 
+/// What a link becomes in the site.
+enum Link {
+    To(String),
+    /// The site lacks this file, and the repository has no address. The reader gets its path instead.
+    Path(PathBuf),
+}
+
 impl Pages {
     /// Fails unless the summary lists every page of `docs/`, and only pages that exist.
     pub(super) fn read(root: &Path) -> Result<Self, Failure> {
@@ -43,7 +50,7 @@ impl Pages {
 
     /// Writes the sources for mdBook into a folder that has a copy of `docs/`.
     pub(super) fn write(&self, folder: &Path) -> Result<(), Failure> {
-        let from_root = |target: &str| Some(resolve(Path::new(SUMMARY), target).display().to_string());
+        let from_root = |target: &str| Link::To(resolve(Path::new(SUMMARY), target).display().to_string());
         fs::write(folder.join("SUMMARY.md"), change_links(&self.summary, from_root))?;
         for page in &self.listed {
             let (text, file) = (fs::read_to_string(self.root.join(page))?, folder.join(page));
@@ -60,17 +67,18 @@ impl Pages {
         self.listed.iter().map(move |page| name(page).with_extension("html"))
     }
 
-    /// The target of a link in the site. `None`: the site lacks the file, and the repository has no address.
-    fn in_site(&self, page: &Path, target: &str) -> Option<String> {
+    fn in_site(&self, page: &Path, target: &str) -> Link {
         let (path, anchor) = target.split_at(target.find('#').unwrap_or(target.len()));
         let file = resolve(page, path);
         let is_copied = file.starts_with("docs") && !is_page(&file) && self.root.join(&file).is_file();
         if self.listed.contains(&file) {
-            Some(target.replace("README.md", "index.md"))
+            Link::To(target.replace("README.md", "index.md"))
         } else if path.is_empty() || is_copied || !self.root.join(&file).exists() {
-            Some(target.to_owned())
+            Link::To(target.to_owned())
+        } else if self.repository.is_empty() {
+            Link::Path(file)
         } else {
-            (!self.repository.is_empty()).then(|| format!("{}/blob/main/{}{anchor}", self.repository, file.display()))
+            Link::To(format!("{}/blob/main/{}{anchor}", self.repository, file.display()))
         }
     }
 }
@@ -92,18 +100,23 @@ fn resolve(page: &Path, target: &str) -> PathBuf {
     file
 }
 
-/// Replaces the target of each `[text](target)`. After `None`, only the text remains.
-fn change_links(text: &str, change: impl Fn(&str) -> Option<String>) -> String {
+/// Replaces the target of each `[text](target)`.
+fn change_links(text: &str, change: impl Fn(&str) -> Link) -> String {
     let mut parts = text.split("](");
     let mut changed = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let (target, rest) = part.split_at(part.find(')').unwrap_or(part.len()));
         match (change(target), opening_bracket(&changed)) {
-            (None, Some(start)) => {
+            (Link::To(new), _) => changed.extend(["](", &new, rest]),
+            (Link::Path(file), Some(start)) => {
                 changed.remove(start);
+                let path = file.to_string_lossy();
+                if !changed[start..].contains(&*path) {
+                    changed.extend([" (`", &path, "`)"]);
+                }
                 changed.push_str(rest.get(1..).unwrap_or_default());
             }
-            (new, _) => changed.extend(["](", new.as_deref().unwrap_or(target), rest]),
+            (Link::Path(_), None) => changed.extend(["](", target, rest]),
         }
     }
     changed
@@ -150,7 +163,10 @@ mod tests {
                 Pages { root: workspace(), summary: String::new(), listed: vec!["README.md".into()], repository };
             change_links(text, |target| pages.in_site(Path::new("docs/page.md"), target))
         };
-        assert_eq!(changed(""), "[a](../index.md#b) [c](#d) [e](https://example.org/f) `#[g]`, h[0](i)");
+        assert_eq!(
+            changed(""),
+            "[a](../index.md#b) [c](#d) [e](https://example.org/f) `#[g]` (`xtask/src/main.rs`), h[0](i)"
+        );
         assert!(changed("https://host/x").contains("[`#[g]`](https://host/x/blob/main/xtask/src/main.rs#L1),"));
     }
 }
