@@ -71,7 +71,7 @@ fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
     }
 }
 
-/// An authority in the address itself is always checked, as in the first release.
+/// An authority in the address itself is always checked, because addresses written for 0.1.0 rely on that.
 fn names_authority(values: &Values<'_>) -> bool {
     values.config.given.get("sslrootcert").is_some_and(|file| !file.is_empty())
 }

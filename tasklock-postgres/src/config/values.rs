@@ -60,7 +60,7 @@ impl<'a> Values<'a> {
         self.variable(name).map_or(name, |(variable, _)| variable)
     }
 
-    /// The first release has ignored the variables. If they moved its addresses, old and new instances would both hold a lock.
+    /// Some clients of 0.1.0 ignore the variables. If those moved an address, old and new instances would both hold a lock.
     fn may_apply(&self, name: &str) -> bool {
         self.config.follows_environment || !PLACES.contains(&name)
     }

@@ -8,7 +8,7 @@
 //! | `key:fleet` | a statement, such as `count=16 ttl_ms=30000 entry=7 limit=4` | one and a half times as long |
 //! | `key:fleet` | a [`Notice`], such as `count=pending wanted=8 ttl_ms=30000 name=web-1` | that of the shards |
 //!
-//! The third release has only the first lock. The fourth release ignores a notice, because its count is no number.
+//! Clients of 0.1.0 may have only the first lock. They ignore a notice, because its count is no number.
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
 //! [`Roster`]: joins the list of instances, unless they use another count.
 //!
 //! A newcomer first states its count, and then reads the statements again. So of two newcomers with different counts, at least
-//! one sees the other. The newcomer joins the list only after that, because the third release gives a share to every entry.
+//! one sees the other. The newcomer joins the list only after that, because a client of 0.1.0 may give a share to every entry.
 //!
 //! A statement outlasts the work of its instance: it is released last, and it has a longer ttl than the shards.
 

@@ -9,7 +9,7 @@
 //! The line of an edge with a limit begins with two more fields: `wait` or `max_hold`, and the time of the limit. If the lines do not
 //! fit, the value ends with the line `more`, and continues in the *pages* `KEY\nwaits/1`, `KEY\nwaits/2` and so on.
 //!
-//! Readers skip further fields, and lines that they do not understand. Clients of the third release understand only lines that
+//! Readers skip further fields, and lines that they do not understand. Some clients of 0.1.0 understand only lines that
 //! begin with an ID. So they never see an edge with a limit, which they would take for an endless wait.
 
 use std::time::Duration;
