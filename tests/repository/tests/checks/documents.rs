@@ -5,14 +5,14 @@ use std::{collections::BTreeSet, fs, path::PathBuf};
 use crate::files::{published_sources, read, root};
 
 const TESTS: &str = "tests/README.md";
+const PROMISES: &str = "tests/PROMISES.md";
 const MAP: &str = "tasklock-core/src/README.md";
 
 #[test]
 fn the_page_for_maintainers_names_tests_that_exist() {
-    let text = read(TESTS);
-    let (_, promises) = text.split_once("## Promises and their tests").expect("the heading");
-    let missing: Vec<_> = tests_named(promises).filter(|(file, test)| !exists(file, test)).collect();
-    assert!(missing.is_empty(), "{TESTS} names {missing:#?}");
+    let promises = read(PROMISES);
+    let missing: Vec<_> = tests_named(&promises).filter(|(file, test)| !exists(file, test)).collect();
+    assert!(missing.is_empty(), "{PROMISES} names {missing:#?}");
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn the_map_of_the_core_lists_its_folders() {
 
 #[test]
 fn the_pages_for_maintainers_name_files_that_exist() {
-    for page in [MAP, TESTS] {
+    for page in [MAP, TESTS, PROMISES] {
         let text = read(page);
         for path in text.split('`').skip(1).step_by(2).filter(|name| name.contains('/') && name.ends_with(".rs")) {
             let is_in_core = root().join("tasklock-core/src").join(path).exists();
