@@ -59,7 +59,7 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
         let name = match address {
             Some(address) if name.is_empty() || name.starts_with('/') => address.to_string(),
             None if name.is_empty() && values.config.follows_environment => default_socket(port),
-            // The first release never reached an empty host of a list.
+            // Some clients of 0.1.0 never reach an empty host of a list.
             None if name.is_empty() => (count == 1).then(|| "localhost".to_owned())?,
             _ => name,
         };
@@ -69,7 +69,7 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
     if endpoints.is_empty() { Err("names no host".to_owned()) } else { Ok(endpoints) }
 }
 
-/// In psql, `host=` replaces the hosts before the path. Clients of 0.1.0 append it, so that order stays.
+/// In psql, `host=` replaces the hosts before the path. Older clients append it, so that order stays.
 fn names_and_ports(values: &Values<'_>) -> (Vec<String>, Vec<Option<u16>>) {
     let (before_path, given) = (&values.config.hosts, |name| values.config.given.get(name).map(String::as_str));
     let ports_of = |text| list(text).map(|port| port.trim().parse().ok()).collect::<Vec<_>>();

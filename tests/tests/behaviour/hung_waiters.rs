@@ -139,6 +139,19 @@ async fn one_warning_after_a_pause() {
     waiting.abort();
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_warning_rounds_the_time_of_the_wait() {
+    let (log, _gathering) = logged();
+    let lock = other(&MemoryLock::new());
+    let _held = lock.key("job").ttl(Ttl::Never).acquire().await.unwrap();
+    let waiting = tokio::spawn(async move { lock.acquire("job").await.map(drop) });
+    sleep(S(1)).await;
+    tokio::time::advance(S(1000) / 7).await;
+    sleep(S(5)).await;
+    assert_eq!(log.count("waited=144s"), 1, "{:#?}", log.lines());
+    waiting.abort();
+}
+
 /// A waiter hangs, so its grant is taken back. Then the waiter is dropped while the store releases the lock.
 #[tokio::test(start_paused = true)]
 async fn a_grant_taken_from_a_hung_waiter_is_reported_as_released() {
