@@ -96,9 +96,7 @@ impl Sentinel {
                 break;
             }
         }
-        let error = failures.into_iter().max_by_key(|failure| failure.cause).map(|failure| failure.error);
-        let unknown = || error.unwrap_or_else(|| BackendError::transient("redis: no sentinel answers"));
-        named.into_iter().max().ok_or_else(unknown)
+        named.into_iter().max().ok_or_else(|| explain(&failures))
     }
 
     /// Returns how to connect to this master. Errors name the address that the caller knows.
@@ -198,6 +196,20 @@ impl From<BackendError> for Failure {
     fn from(error: BackendError) -> Self {
         let cause = if error.is_retryable() { Cause::Outage } else { Cause::WrongSettings };
         Failure { cause, error }
+    }
+}
+
+/// Returns the error for a search in which every sentinel has failed.
+fn explain(failures: &[Failure]) -> BackendError {
+    let gravest = failures.iter().max_by_key(|failure| failure.cause);
+    let unaware = failures.iter().find(|failure| failure.cause == Cause::UnknownService);
+    match (gravest, unaware) {
+        // One sentinel that is down must not hide a misspelt name.
+        (Some(Failure { cause: Cause::Outage, error }), Some(unaware)) => {
+            BackendError::transient(format!("{error}; {}", unaware.error)).throttled_if(error.is_throttled())
+        }
+        (Some(failure), _) => failure.error.clone(),
+        (None, _) => BackendError::transient("redis: no sentinel answers"),
     }
 }
 

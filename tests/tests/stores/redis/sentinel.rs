@@ -394,6 +394,18 @@ async fn a_master_unknown_to_the_sentinels() {
     assert!(!error.is_retryable() && error.to_string().contains("unknown command"), "{error}");
 }
 
+/// The dead sentinel may know the name, so a retry can succeed.
+#[tokio::test]
+async fn a_dead_sentinel_hides_no_misspelt_name() {
+    let sentinels = RedisSentinels::start().await;
+    sentinels.sentinels()[0].kill();
+    let error = connect(format!("{}?service=invoices", sentinels.plain_url())).await.unwrap_err();
+    assert!(error.is_retryable(), "{error}");
+    for cause in ["cannot be reached", "does not monitor a master named `invoices`"] {
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fenced_database_loses_no_update() {
     let sentinels = RedisSentinels::start().await;
