@@ -77,6 +77,7 @@ pub(crate) enum Task {
     /// Show the holders of locks, and the last run of jobs
     #[command(after_long_help = Exits::QUERY.section())]
     Who {
+        /// Keys of the locks or jobs
         #[arg(required = true, value_name = "KEY")]
         keys: Vec<String>,
         #[command(flatten)]
@@ -111,9 +112,15 @@ pub(crate) enum Task {
         apply: bool,
     },
     /// Print a shell completion script
-    Completions { shell: Shell },
+    Completions {
+        /// The shell that will load the script
+        shell: Shell,
+    },
     /// Write the man pages of all commands into a directory, such as /usr/local/share/man/man1
-    Manpages { directory: PathBuf },
+    Manpages {
+        /// Where to write the pages
+        directory: PathBuf,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -293,7 +300,7 @@ pub(crate) struct Leader {
 
 #[derive(Args, Debug)]
 pub(crate) struct Shards {
-    /// Name of the shards. Shard 3 has the lock KEY:3, and its child process finds 3 in TASKLOCK_SHARD
+    /// Name of the shard group. Shard 3 has the lock KEY:3, and its child process finds 3 in TASKLOCK_SHARD
     pub(crate) key: String,
     /// Number of shards: 1 to 256. A machine with a different count waits until the running ones have stopped
     #[arg(long, value_name = "N")]
@@ -307,7 +314,7 @@ pub(crate) struct Shards {
 
 #[derive(Args, Debug)]
 pub(crate) struct Fleet {
-    /// Name of the shards
+    /// Name of the shard group
     pub(crate) key: String,
     /// Number of shards, in case no running instance reports it
     #[arg(long, value_name = "N")]
@@ -407,10 +414,10 @@ pub(crate) struct List {
 pub(crate) struct Break {
     /// Key of the lock
     pub(crate) key: String,
-    /// Only if the holder has not renewed its lease for this long
+    /// Break the lock only if the holder has not renewed its lease for this long
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) if_silent: Option<Duration>,
-    /// Only the holder with this token, as `tasklock who -v` shows it. Otherwise nothing changes, and the status is 1
+    /// Break the lock only if its holder has this token, as `tasklock who -v` shows it. Otherwise nothing changes, and the status is 1
     #[arg(long, value_name = "N", conflicts_with = "if_silent")]
     pub(crate) if_token: Option<u64>,
     #[command(flatten)]

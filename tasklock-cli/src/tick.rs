@@ -78,7 +78,7 @@ pub(crate) fn warn_of_jitter(job: &Job, distance: Duration) {
     if let Some(jitter) = job.jitter.filter(|jitter| *jitter > distance) {
         let [jitter, distance] = [jitter, distance].map(humantime::format_duration);
         say!(
-            "warning: --jitter {jitter} can delay a run beyond the next tick, which comes after {distance}: use at most that time"
+            "warning: --jitter {jitter} can delay a run beyond the next tick, which is {distance} later: use at most {distance}"
         );
     }
 }

@@ -240,13 +240,22 @@ fn by(holder: &Option<Arc<Holder>>) -> String {
 
 /// The address of a store is invalid. The message shows no secrets.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("`{url}`: {reason}")]
 #[non_exhaustive]
 pub struct InvalidUrl {
     /// The address without its user, its password and the values of its parameters.
     pub url: String,
     /// What is wrong, and how to correct it.
     pub reason: String,
+}
+
+/// Stands for an address that may contain a password. The reason then continues the sentence, as in "is empty".
+pub(crate) const HIDDEN_ADDRESS: &str = "the address";
+
+impl fmt::Display for InvalidUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let InvalidUrl { url, reason } = self;
+        if url == HIDDEN_ADDRESS { write!(f, "{url} {reason}") } else { write!(f, "`{url}`: {reason}") }
+    }
 }
 
 impl InvalidUrl {
@@ -260,7 +269,7 @@ impl InvalidUrl {
 /// A text is no [`Ticket`](crate::Ticket). The message does not show the text, which may be a ticket with a typing error.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "invalid ticket ({bytes} bytes): pass the ticket unchanged; it consists of 32 lower-case hexadecimal digits, `-` and its ttl"
+    "invalid {bytes}-byte ticket: pass the ticket unchanged; it consists of 32 lower-case hexadecimal digits, `-` and its ttl"
 )]
 pub struct InvalidTicket {
     pub(crate) bytes: usize,

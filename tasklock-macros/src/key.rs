@@ -350,7 +350,7 @@ mod tests {
         assert_eq!(refusal("tema.id"), "there is no parameter named `tema`, did you mean `team`?");
         assert_eq!(
             refusal("document"),
-            "there is no parameter named `document`: there is `team`, `req`, `pair`, `type`, `self`; \
+            "there is no parameter named `document`; available: `team`, `req`, `pair`, `type`, `self`; \
              if you want one lock for all calls, write `key = \"document\"`"
         );
         assert_eq!(

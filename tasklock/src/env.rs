@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn errors_name_the_value_and_its_limit() {
         for (name, value, limit) in [
-            ("DEFAULT_TIMEOUT_SEC", "-1", "0 to 2592000 seconds"),
-            ("DEFAULT_TIMEOUT_SEC", "soon", "0 to 2592000 seconds"),
-            ("DEFAULT_LOCK_DURATION_SEC", "0", "0.05 to 86400 seconds"),
-            ("DEFAULT_LOCK_DURATION_SEC", "NaN", "0.05 to 86400 seconds"),
-            ("DEFAULT_LOCK_DURATION_SEC", "1e300", "0.05 to 86400 seconds"),
+            ("DEFAULT_TIMEOUT_SEC", "-1", "between 0 and 2592000 seconds"),
+            ("DEFAULT_TIMEOUT_SEC", "soon", "between 0 and 2592000 seconds"),
+            ("DEFAULT_LOCK_DURATION_SEC", "0", "between 0.05 and 86400 seconds"),
+            ("DEFAULT_LOCK_DURATION_SEC", "NaN", "between 0.05 and 86400 seconds"),
+            ("DEFAULT_LOCK_DURATION_SEC", "1e300", "between 0.05 and 86400 seconds"),
         ] {
             let error = read(&[(name, value)]).unwrap_err();
             assert!(matches!(error, LockError::InvalidOption(_)), "{error:?}");

@@ -31,14 +31,16 @@ impl Exits {
     const ALL: Self = Exits("0, the child's exit status, or one of these:", &[1, 64, 69, 75, 79, 124, 126, 127]);
     pub(super) const RUN: Self = Exits("The child's exit status, or one of these:", &[64, 69, 75, 79, 124, 126, 127]);
     pub(super) const LEADER: Self = Exits(
-        "After a lost lock, it terminates the child process and waits again.\n  Otherwise it exits with the status of the child \
+        "After a lost lock, tasklock terminates the child process and waits again.\n  Otherwise it exits with the status of the child \
          process, or one of these:",
         &[64, 69, 124, 126, 127],
     );
-    pub(super) const SCHEDULE: Self =
-        Exits("A failed job does not stop it. It exits with 128 plus the signal number, or one of these:", &[64, 69]);
+    pub(super) const SCHEDULE: Self = Exits(
+        "tasklock survives failed jobs. It exits with 128 plus the signal number,\n  or one of these:",
+        &[64, 69],
+    );
     pub(super) const SHARDS: Self = Exits(
-        "It restarts child processes. It exits with 128 plus the signal number, or one of these:",
+        "tasklock restarts its children. It exits with 128 plus the signal number,\n  or one of these:",
         &[64, 69, 126, 127],
     );
     pub(super) const QUERY: Self = Exits("0, or one of these:", &[1, 64, 69]);

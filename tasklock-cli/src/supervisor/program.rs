@@ -363,7 +363,9 @@ impl Program {
     fn blame(&mut self, limit: Limit) {
         let key = self.lease.key().name();
         match (self.cause, limit) {
-            (None, Limit::Lease) => say!("cannot keep {key:?}, and ends the command: {}", why_not_kept(&self.lease)),
+            (None, Limit::Lease) => {
+                say!("cannot keep {key:?}, so the command is being terminated: {}", why_not_kept(&self.lease))
+            }
             (None, Limit::MaxHold) => say!("the command for {key:?} reached --max-hold; terminating it"),
             (None, Limit::Moved) => {}
             (Some(_), _) => return,

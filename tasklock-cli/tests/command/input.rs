@@ -115,7 +115,7 @@ async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
 /// supervisord gives each program an idle pipe of root.
 #[tokio::test]
 async fn a_schedule_also_retries_if_that_pipe_stays_empty() {
-    for (bytes, expected) in [("", "retry 1 of 1 follows"), ("rest", "cannot see whether")] {
+    for (bytes, expected) in [("", "retry 1 of 1 starts in"), ("rest", "cannot see whether")] {
         let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
         writer.write_all(bytes.as_bytes()).unwrap();
         let mut job = start_unobserved(&shell, SCHEDULE, "echo >> runs; exit 3", reader);

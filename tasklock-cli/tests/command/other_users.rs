@@ -58,7 +58,7 @@ async fn outliving(shell: &Shell, words: &str, start_other: &str) -> (Child, Str
 /// Asserts that `tasklock` ends with this status, names the process, and leaves it running.
 async fn assert_leaves(command: Child, other: &Stray, code: i32) {
     let ended = ended(command).await;
-    let leaves = format!("leaves process {} (sleep) of \"job\" running without the lock", other.0);
+    let leaves = format!("leaving process {} (sleep) of \"job\" running without the lock", other.0);
     assert!(status(&ended) == code && text(&ended.stderr).contains(&leaves), "{ended:?}");
     assert!(is_alive(&other.0.to_string()));
 }
@@ -165,7 +165,7 @@ async fn a_stopped_tasklock_claims_no_lock_that_it_has_lost() {
     signal(tasklock, Signal::STOP);
     assert_eq!(status(&shell.run("run job", "sleep 1").await), 0);
     signal(tasklock, Signal::CONT);
-    let said = until_said(&mut command, &format!("leaves process {} (", other.0)).await;
+    let said = until_said(&mut command, &format!("leaving process {} (", other.0)).await;
     assert!(!said.contains(KEEPS), "{said}");
 }
 
@@ -227,7 +227,7 @@ async fn the_wait_also_ends_without_a_watcher() {
     signal(shell.written("watcher").await.parse().unwrap(), Signal::KILL);
     let ended = ended(command).await;
     assert!(
-        status(&ended) == 79 && text(&ended.stderr).contains(&format!("leaves process {} (", other.0)),
+        status(&ended) == 79 && text(&ended.stderr).contains(&format!("leaving process {} (", other.0)),
         "{ended:?}"
     );
 }

@@ -79,7 +79,7 @@ async fn a_schedule_says_that_it_retries() {
     let mut schedule = schedule.args(["* * * * * *", "-c", "echo >> ran; exit 1"]).spawn().unwrap();
     shell.written("ran").await;
     let _: String = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    until_said(&mut schedule, "; tasklock retries until the store recovers").await;
+    until_said(&mut schedule, "; retrying until the store recovers").await;
 }
 
 mod long {

@@ -112,8 +112,8 @@ async fn mistakes_get_advice() {
     for (words, advice) in [
         ("acquire deploy", "--ttl <TIME>"),
         ("acquire deploy --ttl 2d", "24 h, or `--ttl never`"),
-        ("release deploy --ticket=", "invalid ticket (0 bytes)"),
-        ("renew deploy --ticket SECRET", "invalid ticket (6 bytes)"),
+        ("release deploy --ticket=", "invalid 0-byte ticket"),
+        ("renew deploy --ticket SECRET", "invalid 6-byte ticket"),
         ("run deploy --ticket x --shared true", "cannot be used with"),
         ("lock deploy", "`tasklock acquire KEY --ttl 1h`"),
         ("unlock deploy", "`tasklock release KEY --ticket TICKET`"),

@@ -29,7 +29,7 @@ async fn a_killed_watcher_counts_as_a_lost_lock() {
         signal(watcher_of(&command), Signal::KILL);
         let ended = ended(command).await;
         let said = text(&ended.stderr);
-        assert!(said.contains("the watcher of \"job\" has ended"), "{said}");
+        assert!(said.contains("the watcher of \"job\" exited"), "{said}");
         assert!(processes.iter().all(|id| !is_alive(id) && said.contains(id)), "{said}");
         assert_eq!(status(&ended), 79);
     }

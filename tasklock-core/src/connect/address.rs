@@ -15,7 +15,7 @@ use super::{
     shown::{Shown, printable},
     stores::Store,
 };
-use crate::error::{InvalidUrl, LockError};
+use crate::error::{HIDDEN_ADDRESS, InvalidUrl, LockError};
 
 /// The longest address, in bytes. Tokens of cloud providers have up to about 16 KiB.
 const LONGEST: usize = 64 * 1024;
@@ -84,7 +84,7 @@ impl Address {
 impl Address {
     /// Reads a URL, or a keyword string.
     pub fn parse(text: &str) -> Result<Self, InvalidUrl> {
-        let (text, broken) = (text.trim(), |reason: &str| InvalidUrl::new("the address", reason));
+        let (text, broken) = (text.trim(), |reason: &str| InvalidUrl::new(HIDDEN_ADDRESS, reason));
         if text.len() > LONGEST {
             return Err(broken(&format!("is {} bytes long; the limit is {LONGEST}: use `password_file=`", text.len())));
         }
@@ -126,7 +126,7 @@ impl Address {
     }
 
     fn new(parts: Parts, parameters: Vec<Parameter>, is_keywords: bool) -> Result<Self, InvalidUrl> {
-        let broken = |reason: &str| InvalidUrl::new("the address", reason);
+        let broken = |reason: &str| InvalidUrl::new(HIDDEN_ADDRESS, reason);
         let scheme = Scheme::named(&parts.scheme);
         let ambiguity = ambiguity::find(&parts, &parameters);
         let refusal = match (scheme, ambiguity) {
@@ -146,7 +146,7 @@ impl Address {
         };
         for (n, parameter) in parameters.iter().enumerate() {
             if parameters[..n].iter().any(|other| other.name == parameter.name) {
-                return Err(shown.wrong(format!("the parameter `{}` is given twice", parameter.named())));
+                return Err(shown.wrong(format!("has the parameter `{}` twice", parameter.named())));
             }
         }
         let others = parts.hosts.iter().skip(1).cloned().collect();
@@ -162,7 +162,7 @@ impl Address {
     /// Returns the scheme, if it belongs to one of these stores.
     pub fn scheme_of(&self, stores: &[Store]) -> Result<Scheme, InvalidUrl> {
         if let Some(refusal) = &self.refusal {
-            return Err(InvalidUrl::new("the address", refusal));
+            return Err(InvalidUrl::new(HIDDEN_ADDRESS, refusal));
         }
         self.scheme().filter(|scheme| stores.contains(&scheme.store)).ok_or_else(|| {
             let known = Scheme::all().filter(|scheme| stores.contains(&scheme.store)).map(|scheme| scheme.name);
@@ -182,7 +182,7 @@ impl Address {
             return InvalidUrl::new(self.shown.as_str(), hint);
         }
         if self.parts.hosts.is_empty() && (self.shown.is_hidden() || !self.parts.path.is_empty()) {
-            return InvalidUrl::new("the address", format!("is not a URL: {EXAMPLES}"));
+            return InvalidUrl::new(HIDDEN_ADDRESS, format!("is not a URL: {EXAMPLES}"));
         }
         let scheme = self.parts.scheme.as_str();
         let meant = Scheme::all().find(|own| own.store.description().mistaken_schemes.contains(&scheme));
@@ -191,7 +191,7 @@ impl Address {
             (_, near) if near.is_empty() || self.scheme().is_some() => format!("; {}", otherwise(known)),
             (_, near) => near,
         };
-        InvalidUrl::new(self.shown.as_str(), format!("unknown scheme `{scheme}`{advice}"))
+        InvalidUrl::new(self.shown.as_str(), format!("has an unknown scheme `{scheme}`{advice}"))
     }
 
     /// Returns whether the address was written as `host=db dbname=shop`. All its parts are then parameters.
@@ -320,7 +320,7 @@ fn harmless(parts: &Parts, parameters: &[Parameter], is_keywords: bool) -> Strin
             format!("{scheme}:{path}")
         }
         // This may be `user:password`.
-        _ => "the address".to_owned(),
+        _ => HIDDEN_ADDRESS.to_owned(),
     }
 }
 

@@ -16,7 +16,7 @@ const SPACE: &str = "has a space in its path, so it is not shown: write `?` befo
                      name as `%20`";
 const ENCODED: &str =
     "has `%40` in its host: encode only user and password, not the `:` and the `@` around the password";
-const NO_HOST: &str = "has an invalid host; write `user:password@host:port`, with a port up to 65535";
+const NO_HOST: &str = "has an invalid host or port; write `user:password@host:port`, with a port up to 65535";
 
 /// Parameters whose values often contain an `@`, besides the secrets.
 const WITH_AT_SIGN: [&str; 4] = ["user", "sentinel_user", "application_name", "context"];

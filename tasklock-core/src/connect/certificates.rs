@@ -143,7 +143,10 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let content = read_file(path, CERTIFICATE_LIMIT)?;
     let key = PrivateKeyDer::from_pem_slice(&tidy(&content)).or_else(|_| PrivateKeyDer::try_from(content));
     key.map_err(|_| {
-        format!("{} has no private key in PEM format; remove a passphrase with `openssl pkey`", named(path))
+        format!(
+            "{} has no private key in PEM format; if the key is encrypted, decrypt it with `openssl pkey`",
+            named(path)
+        )
     })
 }
 

@@ -52,9 +52,9 @@ pub(super) fn server(text: &str) -> Option<Host> {
 pub(super) fn slashes(scheme: Scheme, parts: &Parts) -> String {
     let rest = parts.path.trim_start_matches('/');
     if server(rest).is_some() && parts.query.is_empty() && parts.fragment.is_none() {
-        format!("write `{}://{rest}`", scheme.name)
+        format!("needs `//` after its scheme: write `{}://{rest}`", scheme.name)
     } else {
-        format!("write `{}`", scheme.example())
+        format!("needs `//` and a host after its scheme: write `{}`", scheme.example())
     }
 }
 

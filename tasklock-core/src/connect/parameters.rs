@@ -33,10 +33,10 @@ impl Parameter {
             if TLS_SWITCHES.contains(&name) { format!(", {tls_advice}") } else { nearest(name, known.iter().copied()) };
         if self.is_suspect && advice.is_empty() {
             return format!(
-                "unknown parameter, which may be part of a password: write `&` there as `%26`; known: {all}"
+                "unknown parameter, which may be part of a password: write `&` there as `%26` (known: {all})"
             );
         }
-        format!("unknown parameter `{name}`{advice}; known: {all}")
+        format!("unknown parameter `{name}`{advice} (known: {all})")
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use super::parameters::nearest;
-use crate::error::InvalidUrl;
+use crate::error::{HIDDEN_ADDRESS, InvalidUrl};
 
 /// The harmless parts of an address: scheme, hosts, ports and database. If a password may stand in one of them, this shows
 /// "the address".
@@ -22,7 +22,7 @@ impl Shown {
     }
 
     pub(super) fn hidden(advice: &'static str) -> Self {
-        Shown { text: "the address".into(), advice: Some(advice) }
+        Shown { text: HIDDEN_ADDRESS.into(), advice: Some(advice) }
     }
 
     /// Shows a part of this address, such as one of its hosts, unless the address is hidden.
@@ -66,7 +66,7 @@ impl Shown {
     #[must_use]
     pub fn unknown_parameter(&self, name: &str, known: &[&str]) -> InvalidUrl {
         let near = nearest(name, known.iter().copied());
-        self.wrong(format!("unknown parameter `{name}`{near}; known: {}", known.join(", ")))
+        self.wrong(format!("unknown parameter `{name}`{near} (known: {})", known.join(", ")))
     }
 
     /// Returns the text.

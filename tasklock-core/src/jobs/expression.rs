@@ -23,7 +23,7 @@ const FIELDS: [Field; 6] = [
     Field { name: "day of the week", values: "0 to 7, or SUN to SAT", lowest: 0, highest: 6, names: &DAYS },
 ];
 const FORM: &str = "write five fields: minute, hour, day of the month, month and day of the week, such as `0 3 * * *`; \
-                    or six fields with the second first; or @hourly, @daily, @weekly, @monthly or @yearly";
+                    or six fields, starting with seconds; or @hourly, @daily, @weekly, @monthly or @yearly";
 
 /// The error names the wrong field, and the right spelling if it is known.
 pub(super) fn parse(expression: &str) -> Result<croner::Cron, String> {

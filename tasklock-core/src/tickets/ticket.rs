@@ -144,7 +144,7 @@ mod tests {
         let texts = ttls.map(|ttl| format!("{LABEL}-{ttl}")).into_iter().chain(labels.map(|it| format!("{it}-900")));
         for text in texts.chain([String::new(), LABEL.to_owned()]) {
             let error = text.parse::<Ticket>().unwrap_err().to_string();
-            assert!(error.contains(&format!(" {} bytes", text.len())) && !error.contains("0102"), "{text:?}: {error}");
+            assert!(error.contains(&format!(" {}-byte", text.len())) && !error.contains("0102"), "{text:?}: {error}");
         }
     }
 

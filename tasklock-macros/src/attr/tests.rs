@@ -119,7 +119,7 @@ fn unknown_options() {
     let (message, _) = error(r#""job", timeout = x"#);
     assert!(message.ends_with("did you mean `wait`?"), "{message}");
     let (message, _) = error(r#""job", retries = x"#);
-    assert!(message.contains(": there is `key`, `lock`, `ttl`"), "{message}");
+    assert!(message.contains("; available: `key`, `lock`, `ttl`"), "{message}");
 }
 
 #[test]

@@ -71,7 +71,7 @@ pub(super) fn check(name: &str, value: &str, named: &str) -> Result<(), String> 
     let wrong = |advice: &str| Err(format!("`{named}={value}`: {advice}"));
     let one_of = |known: &[&str]| match known.contains(&value) {
         true => Ok(()),
-        false => wrong(&format!("write `{}`", known.join("` or `"))),
+        false => wrong(&format!("write one of `{}`", known.join("`, `"))),
     };
     let all = |is_valid: fn(&str) -> bool| value.split(',').map(str::trim).all(|one| one.is_empty() || is_valid(one));
     match (name, value) {

@@ -17,7 +17,7 @@ async fn keys() {
     let lock = Locker::new(store.clone()).unwrap();
     for (key, says) in [
         (String::new(), "1 to 512 bytes"),
-        ("x".repeat(513), "513 bytes long; 512"),
+        ("x".repeat(513), "513 bytes long; the limit is 512"),
         ("a\nb".to_owned(), "control character '\\n' at byte 1"),
         ("a\0".to_owned(), "control character '\\0'"),
         ("\u{9b}31m".to_owned(), "control character"),
@@ -109,8 +109,8 @@ async fn addresses() {
         ("file:///directory?netwrok=allow", "did you mean `network`?"),
         ("mermory:", "did you mean `memory`?"),
         ("memory:?tls=true", "unknown parameter `tls`, for TLS write `rediss://`"),
-        ("memory:?tll=5s", "unknown parameter `tll`, did you mean `ttl`?; known: prefix, ttl, wait"),
-        ("memory:?ttl=5s&ttl=6s", "given twice"),
+        ("memory:?tll=5s", "unknown parameter `tll`, did you mean `ttl`? (known: prefix, ttl, wait"),
+        ("memory:?ttl=5s&ttl=6s", "` twice"),
         ("memory:?ttl=5", "`ttl=5` is not a duration"),
         ("memory:?ttl=1ms", "between 50 ms and 24 h"),
         ("memory:?wait=soon", "`wait=soon` is not a duration"),
@@ -140,7 +140,7 @@ async fn addresses() {
 #[tokio::test]
 async fn the_error_for_an_invalid_address_shows_a_valid_one() {
     for (text, says) in [
-        ("", "`the address`: is empty: write for example `redis://localhost:6379`, `file:` or `memory:`"),
+        ("", "the address is empty: write for example `redis://localhost:6379`, `file:` or `memory:`"),
         ("memory", "write `memory:`"),
         ("redis", "write `redis://localhost`"),
         ("localhost", "write `redis://localhost`"),

@@ -330,7 +330,7 @@ async fn instances_that_differ_in_zone_or_expression_are_named() {
         journal.start(other(&store).schedule("job", expression, zone).unwrap().starting_at(minute(0)), succeeds);
         sleep(24 * 60 * MINUTE).await;
         let names_both =
-            format!("{expression:?} in the zone {zone}, but the store has the times \"0 3 * * *\" in the zone UTC");
+            format!("{expression:?} in the zone {zone}, but the store has the schedule \"0 3 * * *\" in the zone UTC");
         assert_eq!((journal.count(&names_both), journal.problems().len()), (differs.into(), differs.into()));
     }
 }
@@ -365,7 +365,7 @@ async fn a_failed_job_is_tried_again_until_the_schedule_stops() {
     let stop = sleep(15 * MINUTE + Duration::from_secs(2));
     journal.start(schedule(&lock).retries(2).until(stop), async |_| Err("no orders")).await.unwrap().unwrap();
     assert_eq!(journal.runs(), [10, 10, 10, 20, 20]);
-    assert_eq!((journal.count("retry 2 of 2 follows"), journal.count("failed: no orders")), (2, 2));
+    assert_eq!((journal.count("retry 2 of 2 starts in"), journal.count("failed: no orders")), (2, 2));
     let both = schedule(&lock).retries(1).at_most_once().run(async |_| {}).await;
     assert!(matches!(both, Err(LockError::InvalidOption(_))));
 }

@@ -155,7 +155,7 @@ async fn the_limits_are_refused() {
     let refusal = async |shards: Shards| shards.until(pending::<()>()).run(async |_| {}).await.unwrap_err().to_string();
     let lock = other(&fleet.store);
     for count in [0, 257] {
-        assert!(refusal(lock.shards("outbox", count)).await.contains("1 to 256 shards"));
+        assert!(refusal(lock.shards("outbox", count)).await.contains("between 1 and 256"));
     }
     assert!(refusal(outbox(&lock).max_shards(0)).await.contains("max_shards = 0"));
     assert!(refusal(lock.shards("k".repeat(510), 2)).await.contains("bytes long"));

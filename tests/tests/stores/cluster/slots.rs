@@ -282,8 +282,8 @@ async fn servers_without_cluster_mode_are_refused() {
     let error = connect(format!("redis-cluster://127.0.0.1:{}", server.port())).await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
     for (address, says) in [
-        ("redis-cluster://", "invalid host"),
-        ("redis-cluster://a:1,u:p@b:2,:3", "invalid host"),
+        ("redis-cluster://", "names no host"),
+        ("redis-cluster://a:1,u:p@b:2,:3", "names no host"),
         ("redis-cluster://a:hunter2", "invalid host"),
         ("redis-cluster://a,b:hunter2", "invalid host"),
         ("redis-cluster://a,b?service=x", "unknown parameter `service`"),

@@ -44,7 +44,7 @@ async fn a_hung_program_is_named_and_ended_at_the_end_of_the_wait() {
     let shell = with_login("sleep 600 & echo $! >child; wait").await;
     let output = shell.run("run job --wait 5", "true").await;
     assert!(
-        status(&output) == 69 && text(&output.stderr).contains(r#"program "sh" did not finish within 5s"#),
+        status(&output) == 69 && text(&output.stderr).contains(r#"plugin "sh" did not finish within 5s"#),
         "{output:?}"
     );
     assert_eq!(shell.read("calls").lines().count(), 1);

@@ -54,7 +54,7 @@ async fn invalid_addresses_are_refused() {
         ("redis-quorum://a", "at least 3 servers"),
         ("redis-quorum://a,b,c,d", "an odd number"),
         ("redis-quorum://a,b,a:6379", "`a:6379` is given twice"),
-        ("redis-quorum://a,,c", "invalid host"),
+        ("redis-quorum://a,,c", "names no host"),
         ("redis-quorum://a,:hunter2@b,c", ""),
         ("redis-quorum://:hunter2@a,b,c/two", "`two` is not a database number"),
         ("redis-quorum://a,b,c?max_ttl=1", "`max_ttl=1` is not a duration"),

@@ -61,7 +61,9 @@ async fn the_cli_names_the_missing_replica_and_gives_no_unsafe_advice() {
     let ended = soon("the command ends", command.wait_with_output()).await.unwrap();
     let said = text(&ended.stderr);
     assert!(
-        status(&ended) == 79 && said.contains("and ends the command: ") && said.contains("only 0 of 1 replicas"),
+        status(&ended) == 79
+            && said.contains("so the command is being terminated: ")
+            && said.contains("only 0 of 1 replicas"),
         "{said}"
     );
     assert!(!said.contains("lower"), "{said}");
