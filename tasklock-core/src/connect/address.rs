@@ -191,7 +191,7 @@ impl Address {
             (_, near) if near.is_empty() || self.scheme().is_some() => format!("; {}", otherwise(known)),
             (_, near) => near,
         };
-        InvalidUrl::new(self.shown.as_str(), format!("has an unknown scheme `{scheme}`{advice}"))
+        InvalidUrl::new(self.shown.as_str(), format!("has unknown scheme `{scheme}`{advice}"))
     }
 
     /// Returns whether the address was written as `host=db dbname=shop`. All its parts are then parameters.

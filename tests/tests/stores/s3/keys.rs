@@ -53,7 +53,7 @@ async fn a_named_profile_gives_the_keys() {
         (&[("AWS_PROFILE", "old")], "rejected the credentials from the profile"),
         (
             &[("AWS_PROFILE", "work"), ("AWS_ACCESS_KEY_ID", KEY), ("AWS_SECRET_ACCESS_KEY", "hunter2")],
-            "of AWS_ACCESS_KEY_ID",
+            "from AWS_ACCESS_KEY_ID",
         ),
     ] {
         let message = run(&scene, variables).await.unwrap_err();
