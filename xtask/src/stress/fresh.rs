@@ -1,4 +1,4 @@
-//! `cargo xtask stress fresh`: builds the README's program as a user does, who does not have our `Cargo.lock`.
+//! `cargo xtask stress fresh`: builds the README's program without our `Cargo.lock`, as a user does.
 //!
 //! Cargo then chooses the newest dependencies that the compiler supports. They may deprecate or break what we use.
 
