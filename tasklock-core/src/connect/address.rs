@@ -84,7 +84,8 @@ impl Address {
 impl Address {
     /// Reads a URL, or a keyword string.
     pub fn parse(text: &str) -> Result<Self, InvalidUrl> {
-        let (text, broken) = (text.trim(), |reason: &str| InvalidUrl::new(HIDDEN_ADDRESS, reason));
+        let text = text.trim();
+        let broken = |reason: &str| InvalidUrl::new(HIDDEN_ADDRESS, reason);
         if text.len() > LONGEST {
             return Err(broken(&format!("is {} bytes long; the limit is {LONGEST}: use `password_file=`", text.len())));
         }
