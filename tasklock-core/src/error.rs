@@ -391,6 +391,14 @@ impl BackendError {
         self
     }
 
+    /// Appends the message of a second error. Everything else stays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn followed_by(mut self, other: &BackendError) -> Self {
+        self.0.message = format!("{self}; {other}");
+        self
+    }
+
     /// Sets what `tasklock doctor` advises for this error, in place of its general advice.
     #[doc(hidden)]
     #[must_use]

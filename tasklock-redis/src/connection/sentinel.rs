@@ -205,9 +205,7 @@ fn explain(failures: &[Failure]) -> BackendError {
     let unaware = failures.iter().find(|failure| failure.cause == Cause::UnknownService);
     match (gravest, unaware) {
         // One sentinel that is down must not hide a misspelt name.
-        (Some(Failure { cause: Cause::Outage, error }), Some(unaware)) => {
-            BackendError::transient(format!("{error}; {}", unaware.error)).throttled_if(error.is_throttled())
-        }
+        (Some(Failure { cause: Cause::Outage, error }), Some(unaware)) => error.clone().followed_by(&unaware.error),
         (Some(failure), _) => failure.error.clone(),
         (None, _) => BackendError::transient("redis: no sentinel answers"),
     }

@@ -1,7 +1,7 @@
 //! A master and two replicas with three sentinels. The master is killed, paused and replaced, and sentinels hang. Every
 //! call ends, and fencing tokens rise.
 
-use std::time::Duration;
+use std::{error::Error, time::Duration};
 
 use tasklock::{
     LockError, Locker, RedisConfig, RedisLock, Ttl, connect, connector,
@@ -401,6 +401,7 @@ async fn a_dead_sentinel_hides_no_misspelt_name() {
     sentinels.sentinels()[0].kill();
     let error = connect(format!("{}?service=invoices", sentinels.plain_url())).await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
+    assert!(error.source().is_some(), "the error of the driver is missing: {error}");
     for cause in ["cannot be reached", "does not monitor a master named `invoices`"] {
         assert!(error.to_string().contains(cause), "{error}");
     }
