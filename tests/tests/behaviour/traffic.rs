@@ -157,7 +157,8 @@ fn run(weather: Weather, seed: u64, options: impl Fn(LockerBuilder) -> LockerBui
         }
         assert!(store.is_empty() || weather == Weather::Stormy, "{store:?}");
         for lock in [&other(&store), &lockers[0].0, &lockers[1].0] {
-            drop(lock.all(KEYS).wait(S(20)).acquire().await.unwrap());
+            // With the ttl of the storm, a busy machine would lose one key before it has the next.
+            drop(lock.all(KEYS).ttl(S(30)).wait(S(20)).acquire().await.unwrap());
             until_quiet(lock).await;
         }
     });
