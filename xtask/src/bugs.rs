@@ -133,7 +133,9 @@ fn copy_workspace(copy: &Path) -> Result<(), Failure> {
         copy.join(".cargo/config.toml"),
         "[target.'cfg(unix)']\nrunner = 'timeout --foreground --verbose 900'\n",
     )?;
-    fs::copy(workspace().join("Cargo.lock"), copy.join("Cargo.lock"))?;
+    for file in ["Cargo.lock", "README.md"] {
+        fs::copy(workspace().join(file), copy.join(file))?;
+    }
     for entry in fs::read_dir(workspace())? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if name.starts_with("tasklock") || name == "docs" || members.contains(&&*name) {
