@@ -28,6 +28,7 @@ jobs:
           - partitions
           - bugs
           - upgrade
+          - tolerance
           - macros
           - alone
           - fresh

@@ -40,15 +40,15 @@ usage: cargo xtask <task>
                  seeds, clusters that split, the seeded bugs, the clients of all
                  releases, the newest servers, the fuzzers and the packages
   stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
-                 macros, alone, fresh, versions, recipes, fuzz or dist; a further argument
-                 selects tests, bugs, servers or targets by a part of their names
+                 tolerance, macros, alone, fresh, versions, recipes, fuzz or dist; a further
+                 argument selects tests, bugs, servers or targets by a part of their names
   stress bugs    runs the seeded bugs whose code or tests have changed since the
                  last release; --all runs all of them
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
                  store; --newest runs only the clients of the newest release;
-                 further arguments go to cargo test
+                 further arguments go to the test program
   api [--update] checks that api/public.txt is up to date, and that it has every
                  entry of each release; --update writes the file first
   simulate       runs the engine in random worlds, and prints the events before a

@@ -15,13 +15,14 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
-const PARTS: [(&str, Part); 13] = [
+const PARTS: [(&str, Part); 14] = [
     ("long", long),
     ("load", load),
     ("random", random::run),
     ("partitions", partitions),
     ("bugs", seeded_bugs),
     ("upgrade", upgrade::run),
+    ("tolerance", upgrade::tolerance),
     ("macros", macros::run),
     ("alone", alone::run),
     ("fresh", fresh::run),
@@ -154,7 +155,7 @@ mod tests {
         let failure = run(&["laod".to_owned()]).unwrap_err().to_string();
         assert_eq!(
             failure,
-            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, macros, alone, fresh, versions, recipes, fuzz, dist"
+            "there is no part laod: choose one of long, load, random, partitions, bugs, upgrade, tolerance, macros, alone, fresh, versions, recipes, fuzz, dist"
         );
     }
 }

@@ -125,6 +125,23 @@ impl Proxy {
         (Self::deciding(server, Side::Client, fate).await, stopped)
     }
 
+    /// Starts a NAT gateway that forgets its connections at each change of `forgotten`. It ends such a connection only when the client
+    /// sends something.
+    pub async fn forgetting<T: Send + Sync + 'static>(server: u16, forgotten: watch::Receiver<T>) -> Self {
+        Self::with(server, move |mut client, mut server| {
+            let mut forgotten = forgotten.clone();
+            forgotten.mark_unchanged();
+            async move {
+                tokio::select! {
+                    biased;
+                    _ = forgotten.changed() => drop(client.read_u8().await),
+                    _ = copy_bidirectional(&mut client, &mut server) => {}
+                }
+            }
+        })
+        .await
+    }
+
     /// Starts a proxy that ends TLS, with `server.pem` and `server.key` of this folder.
     ///
     /// # Panics

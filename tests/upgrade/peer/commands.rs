@@ -8,6 +8,7 @@
 //! | `try-all KEY…` | acquires all locks or none, without waiting | `taken` or `busy` |
 //! | `wait KEY` | starts an acquisition that must not succeed at once | `waiting`, and later `taken TOKEN` |
 //! | `extend KEY` | renews the lease at the store | `extended TOKEN` |
+//! | `keep KEY SECONDS` | fails unless the lease always has more than this time left, during three renewals | `kept` |
 //! | `drop KEY` | releases one guard | the outcome of the release |
 //! | `break KEY` | revokes the lease | `true` if the lock was held |
 //! | `lost KEY` | renews the lease, and waits until it is lost | `lost` |
@@ -16,7 +17,10 @@
 //! | `list BEGIN` | lists the held locks | their keys |
 //! | `set KEY TEXT` | sets the value; `TEXT` is the rest of the line | `set` |
 //! | `get KEY` | reads the value | the value or `none` |
+//! | `swap KEY OLD NEW` | replaces the value if it is `OLD` | `true` or `false` |
 //! | `once KEY TICK` | runs a job for the tick | `ran` or `done` |
+//! | `begin-job KEY TICK` | starts a job with `at_most_once` | `running` |
+//! | `end-job` | lets that job succeed | the result of its call |
 //! | `jobs` | lists the jobs | `KEY:TICK:PID` of each last run |
 //! | `forget KEY` | deletes all records of the job | `true` if it had ticks |
 //! | `assign POOL MEMBER…` | fills the pool | `assigned` |
@@ -33,8 +37,12 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use tasklock::{Guard, LockError, Locker, Ttl, locks::Once};
-use tokio::time::timeout;
+use tasklock::{Guard, LockError, Locker, Ttl, When, locks::Once};
+use tokio::{
+    sync::oneshot,
+    task::JoinHandle,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::{Failure, load::Load, macros};
 
@@ -46,11 +54,18 @@ pub(crate) struct Peer {
     lock: Locker,
     guards: HashMap<String, Vec<Guard>>,
     load: Option<Load>,
+    job: Option<RunningJob>,
+}
+
+struct RunningJob {
+    /// The job ends when this is dropped.
+    end: oneshot::Sender<()>,
+    call: JoinHandle<Result<Once<()>, LockError>>,
 }
 
 impl Peer {
     pub(crate) fn new(lock: Locker) -> Self {
-        Peer { lock, guards: HashMap::new(), load: None }
+        Peer { lock, guards: HashMap::new(), load: None, job: None }
     }
 
     pub(crate) async fn obey(&mut self, line: &str) -> Result<String, Failure> {
@@ -91,6 +106,10 @@ impl Peer {
                 guard.extend(TTL).await?;
                 format!("extended {}", guard.fencing_token())
             }
+            ["keep", key, seconds] => {
+                watch_lease(self.guard(key)?, Duration::from_secs(seconds.parse()?)).await?;
+                "kept".into()
+            }
             ["drop", key] => {
                 let guard = self.guards.get_mut(key).and_then(Vec::pop).ok_or("no such guard")?;
                 format!("{:?}", guard.release().await?)
@@ -122,6 +141,18 @@ impl Peer {
                 "set".into()
             }
             ["get", key] => lock.value(key).get().await?.unwrap_or("none".into()),
+            ["swap", key, old, new] => {
+                lock.value(key).set_if(When::Equal(old.into()), new, Ttl::Never).await?.to_string()
+            }
+            ["begin-job", key, tick] => {
+                self.job = Some(begin_job(&lock, key, tick.parse()?).await?);
+                "running".into()
+            }
+            ["end-job"] => {
+                let RunningJob { end, call } = self.job.take().ok_or("no job")?;
+                drop(end);
+                format!("{:?}", call.await??)
+            }
             ["once", key, tick] => if runs(&lock, key, tick.parse()?).await? { "ran" } else { "done" }.into(),
             #[cfg(feature = "second-release")]
             ["jobs"] => {
@@ -178,4 +209,28 @@ impl Peer {
 /// Returns whether this call has run the job for the tick.
 pub(crate) async fn runs(lock: &Locker, key: &str, tick: u64) -> Result<bool, LockError> {
     Ok(lock.once(key, UNIX_EPOCH + Duration::from_secs(tick)).run(async {}).await? == Once::Ran(()))
+}
+
+async fn watch_lease(guard: &Guard, margin: Duration) -> Result<(), Failure> {
+    let start = Instant::now();
+    while start.elapsed() < TTL * 3 / 2 {
+        if guard.remaining() <= margin {
+            return Err(format!("the lease has {:?} left after {:?}", guard.remaining(), start.elapsed()).into());
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
+async fn begin_job(lock: &Locker, key: &str, tick: u64) -> Result<RunningJob, Failure> {
+    let (begin, begun) = oneshot::channel();
+    let (end, ended) = oneshot::channel();
+    let once = lock.once(key, UNIX_EPOCH + Duration::from_secs(tick)).at_most_once();
+    let job = async {
+        _ = begin.send(());
+        _ = ended.await;
+    };
+    let call = tokio::spawn(async move { once.run(job).await });
+    begun.await?;
+    Ok(RunningJob { end, call })
 }

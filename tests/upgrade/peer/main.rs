@@ -2,7 +2,7 @@
 //! release, except under the feature `second-release`.
 //!
 //! The program connects to `TASKLOCK_URL`, prints `ready`, and answers one command per line: see [`commands`]. Any error
-//! ends it. With the argument `found-quorum` or `create-table`, it sets up a store instead.
+//! ends it, unless the line begins with `catch`. With the argument `found-quorum` or `create-table`, it sets up a store instead.
 
 mod commands;
 mod load;
@@ -39,7 +39,11 @@ async fn serve() -> Result<(), Failure> {
     println!("ready");
     let mut lines = BufReader::new(stdin()).lines();
     while let Some(line) = lines.next_line().await? {
-        println!("{}", peer.obey(&line).await.map_err(|error| format!("{line}: {error}"))?);
+        let answer = match line.strip_prefix("catch ") {
+            Some(command) => peer.obey(command).await.unwrap_or_else(|error| format!("error: {error}")),
+            None => peer.obey(&line).await.map_err(|error| format!("{line}: {error}"))?,
+        };
+        println!("{answer}");
     }
     drop(peer);
     lock.shutdown().await;

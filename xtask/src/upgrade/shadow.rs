@@ -68,7 +68,8 @@ impl Shadow {
         self.build("peer")
     }
 
-    fn build(&self, program: &str) -> Result<PathBuf, Failure> {
+    /// Returns the path of the program.
+    pub(super) fn build(&self, program: &str) -> Result<PathBuf, Failure> {
         // For an example, cargo also unites the features of dev-dependencies, as it does for the tests.
         cargo::run(self.cargo("build")?.args(["--example", program]))?;
         let built = target()?.join("debug/examples").join(program);

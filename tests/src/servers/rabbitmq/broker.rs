@@ -3,7 +3,7 @@
 use std::{env, fs, ops::Deref, os::unix::fs::PermissionsExt, time::Duration};
 
 use crate::servers::{
-    Folder, PATIENT, Process, Server, accepts, free_port, make_certificates, make_signed, program, run, search,
+    Folder, PATIENT, Process, Remote, Server, accepts, free_port, make_certificates, make_signed, program, run, search,
 };
 
 const COOKIE: &str = "TASKLOCKTESTS";
@@ -55,6 +55,16 @@ impl Server for Broker {
 
     fn parameters(&self) -> &'static str {
         PATIENT
+    }
+}
+
+impl Remote for Broker {
+    fn port(&self) -> u16 {
+        self.port
+    }
+
+    fn url_at(&self, port: u16) -> String {
+        format!("amqp://127.0.0.1:{port}")
     }
 }
 

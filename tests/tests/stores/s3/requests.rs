@@ -293,22 +293,10 @@ async fn with_idle_connections(network: &Proxy) -> tasklock::Locker {
     lock
 }
 
-/// A NAT gateway that has forgotten a connection ends it only when the client sends something.
 #[tokio::test]
 async fn a_try_succeeds_if_each_idle_connection_breaks_at_its_next_use() {
     let (forget, forgotten) = tokio::sync::watch::channel(());
-    let network = Proxy::with(Minio::shared().await.port(), move |mut client, mut server| {
-        let mut forgotten = forgotten.clone();
-        forgotten.mark_unchanged();
-        async move {
-            tokio::select! {
-                biased;
-                _ = forgotten.changed() => drop(client.read_u8().await),
-                _ = io::copy_bidirectional(&mut client, &mut server) => {}
-            }
-        }
-    });
-    let network = network.await;
+    let network = Proxy::forgetting(Minio::shared().await.port(), forgotten).await;
     let lock = with_idle_connections(&network).await;
     forget.send_replace(());
     assert!(lock.try_acquire("job").await.unwrap().is_some());

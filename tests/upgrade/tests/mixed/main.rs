@@ -9,6 +9,7 @@ mod scenarios;
 mod stamps;
 mod store;
 mod tickets;
+mod tolerance;
 
 /// Runs scenarios on one kind of store: with each release that has them, and with both versions in both roles.
 macro_rules! on {

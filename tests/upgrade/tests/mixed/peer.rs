@@ -34,13 +34,14 @@ impl Version {
         Version { program: env!("CARGO_BIN_EXE_peer").into(), number: u32::MAX }
     }
 
-    /// The releases that xtask has built. `TASKLOCK_RELEASE_1` has the path of the first one's program.
+    /// The releases that xtask has built, oldest first. `TASKLOCK_RELEASE_1` has the path of the first one's program.
     pub(crate) fn released() -> Vec<Self> {
         let release = |(name, program): (OsString, OsString)| {
             let number = name.to_str()?.strip_prefix("TASKLOCK_RELEASE_")?.parse().ok()?;
             Some(Version { program: program.into(), number })
         };
-        let releases: Vec<Self> = env::vars_os().filter_map(release).collect();
+        let mut releases: Vec<Self> = env::vars_os().filter_map(release).collect();
+        releases.sort_by_key(|release| release.number);
         assert!(!releases.is_empty(), "these tests need the releases: run `cargo xtask upgrade`");
         releases
     }

@@ -1,0 +1,111 @@
+//! One cell of the table: a process uses a key, is idle for a moment, and then meets a fault.
+
+use std::{fmt, time::Duration};
+
+use futures_util::future::join_all;
+use tasklock::{Locker, backend::LeaseId};
+use tasklock_tests::servers::Server;
+use tokio::{
+    sync::Mutex,
+    time::{sleep, timeout},
+};
+
+use super::network::{Fault, Link};
+use crate::{peer::Version, store::Kind};
+
+const IDLE: Duration = Duration::from_millis(1_500);
+/// An operation that takes longer has failed. The harness would panic after a minute.
+const LONGEST_OPERATION: Duration = Duration::from_secs(58);
+
+/// Processes start one at a time, so that the machine adds little to the delays.
+static STARTING: Mutex<()> = Mutex::const_new(());
+
+pub(super) struct Target<'a> {
+    pub(super) server: &'a dyn Server,
+    pub(super) ports: Vec<u16>,
+    /// Returns the address for a client that uses these ports instead.
+    pub(super) url_at: &'a dyn Fn(&[u16]) -> String,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Row {
+    Acquire,
+    Try,
+    Keep,
+    /// The lease must always have the 10 s left below which the CLI ends its child process.
+    KeepWithGrace,
+    Release,
+    Swap,
+    Break,
+    /// A job with `at_most_once` ends, and its status must show the success.
+    JobEnd,
+}
+
+impl Row {
+    pub(super) const ALL: [Row; 8] =
+        [Row::Acquire, Row::Try, Row::Keep, Row::KeepWithGrace, Row::Release, Row::Swap, Row::Break, Row::JobEnd];
+
+    pub(super) fn is_supported_by(self, kind: Kind) -> bool {
+        match self {
+            Row::Swap | Row::JobEnd => kind.has_values(),
+            Row::Break => kind != Kind::RabbitMq,
+            _ => true,
+        }
+    }
+
+    /// Returns the peer's commands before the fault, the command that meets the fault, and the start of its right answer.
+    fn script(self) -> (&'static [&'static str], &'static str, &'static str) {
+        match self {
+            Row::Acquire => (&["take KEY", "drop KEY"], "take KEY", "taken"),
+            Row::Try => (&["take KEY", "drop KEY"], "try write KEY", "taken"),
+            Row::Keep => (&["take KEY"], "keep KEY 0", "kept"),
+            Row::KeepWithGrace => (&["take KEY"], "keep KEY 10", "kept"),
+            Row::Release => (&["take KEY"], "drop KEY", "Released"),
+            Row::Swap => (&["set KEY old", "get KEY"], "swap KEY old new", "true"),
+            Row::Break => (&["take KEY"], "break KEY", "true"),
+            Row::JobEnd => (&["once KEY 1", "begin-job KEY 2"], "end-job", "Ran"),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Cell {
+    pub(super) row: Row,
+    pub(super) fault: Fault,
+}
+
+impl Cell {
+    pub(super) async fn run(self, target: &Target<'_>, version: &Version) -> Result<(), String> {
+        let (before, command, right_answer) = self.row.script();
+        let key = LeaseId::fresh().to_string();
+        let turn = STARTING.lock().await;
+        let links = join_all(target.ports.iter().map(|port| Link::to(*port, self.fault))).await;
+        let ports: Vec<_> = links.iter().map(Link::port).collect();
+        let mut peer = version.start(&(target.url_at)(&ports)).await;
+        for command in before {
+            peer.ask(&command.replace("KEY", &key)).await;
+        }
+        drop(turn);
+
+        sleep(IDLE).await;
+        links.iter().for_each(Link::fail);
+        let command = format!("catch {}", command.replace("KEY", &key));
+        let answer = timeout(LONGEST_OPERATION, peer.ask(&command)).await.map_err(|_| "the call hangs")?;
+        if !answer.starts_with(right_answer) {
+            return Err(answer);
+        }
+        if self.row == Row::JobEnd { check_job(target.server, &key).await } else { Ok(()) }
+    }
+}
+
+async fn check_job(server: &dyn Server, key: &str) -> Result<(), String> {
+    let lock = Locker::new(server.backend(&server.url()).await).unwrap();
+    let status = lock.job(key).status().await.unwrap().expect("a job that has run");
+    if status.is_failing || status.running.is_some() { Err("the status shows no success".into()) } else { Ok(()) }
+}
+
+impl fmt::Display for Cell {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {:?}", self.row, self.fault)
+    }
+}

@@ -1,0 +1,44 @@
+//! The cells that the present code need not pass. The manual's page "Limits and timings" states them for users.
+
+use super::{
+    cell::{Cell, Row::*},
+    network::Fault::*,
+};
+use crate::store::Kind::{self, *};
+
+pub(super) enum Reason {
+    /// No release passes the cell three times.
+    NoReleasePasses,
+    /// A release passes the cell, but the present code would risk two holders.
+    Exclusion,
+}
+
+pub(super) fn reason(kind: Kind, Cell { row, fault }: Cell) -> Option<Reason> {
+    let delay = if let OneSlow(delay) | AllSlow(delay) = fault { delay.as_secs_f64() } else { 0.0 };
+    let exceeds_timeout = match kind {
+        DynamoDb => delay > 3.0,
+        Postgres | Etcd => delay > 5.0,
+        _ => false,
+    };
+    let is_limit = match (kind, row, fault) {
+        // The lag of a stamp shortens the lease.
+        (DynamoDb, Keep, AllSlow(_)) if delay > 9.0 => return Some(Reason::Exclusion),
+        (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 5.0 => return Some(Reason::Exclusion),
+
+        // A swap or a break is never retried, so it needs an earlier request that finds the dead connection.
+        (DynamoDb, Swap, Closed | Silent | OneSlow(_)) | (MySql, Swap | Break, Closed) => false,
+        (_, Swap | Break, Closed | Silent) => true,
+        // The client leaves a connection that is slow if a new one answers.
+        (Etcd, Swap | Break, OneSlow(_)) => true,
+        (_, Swap | Break, _) | (_, Acquire | Try | Release, AllSlow(_)) if exceeds_timeout => true,
+        (Etcd, Keep | KeepWithGrace, AllSlow(_)) | (Postgres, JobEnd, AllSlow(_)) => exceeds_timeout,
+
+        // One unanswered request takes the whole time of the call.
+        (Kubernetes | MySql | RabbitMq, Acquire | Try, Silent) => true,
+        (Postgres | S3 | MySql | RabbitMq, Release, Silent) => true,
+        // The lock ends with its connection, and a try takes several requests.
+        (RabbitMq, Keep | KeepWithGrace, Closed | Silent) | (RabbitMq, Try, AllSlow(_)) => true,
+        _ => false,
+    };
+    is_limit.then_some(Reason::NoReleasePasses)
+}
