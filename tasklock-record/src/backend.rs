@@ -13,7 +13,7 @@ use std::{fmt, future::pending, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
 use tasklock_core::{
-    __private::connect::Expected,
+    __private::connect::{CallContext, Expected},
     Fencing, Reach, Ttl,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup, Claim, Expiry, Extensions,
@@ -120,6 +120,7 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     }
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        CallContext::current().set_idempotent();
         self.shared.sweeps.take_if_due(&self.writer);
         let (key, own, shared, now) =
             (request.key.as_str(), request.clone(), self.shared.clone(), self.writer.client.mono());

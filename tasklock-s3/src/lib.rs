@@ -21,7 +21,8 @@
 //! 5. *Connect.* A replace of the probe must succeed, and a second create and a stale replace must fail. If that check fails,
 //!    the client repeats it with the other form of the `ETag`, with or without quotes, and keeps the form that has passed.
 //!
-//! Each write has a signed `Content-MD5`, and is sent once; with `queue=off`, once more after the status 429. A read has three attempts.
+//! Each write has a signed `Content-MD5`, and is sent once; with `queue=off`, once more after the status 429. If the first attempt of
+//! an acquisition gets no reply for 3 s on an idle connection, a copy of its write follows on a new one. A read has three attempts.
 //!
 //! # Cost
 //!

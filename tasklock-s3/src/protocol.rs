@@ -7,15 +7,15 @@ pub(crate) mod unsafe_servers;
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{StreamExt as _, TryStreamExt as _, future::select, stream};
 use object_store::{
     Attribute, Attributes, ObjectStore as _, ObjectStoreExt as _, PutMode, PutOptions, UpdateVersion,
     list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore as _},
     path::Path,
 };
 use tasklock_core::{
-    __private::connect::{CallContext, Pauses, Priority, reply_within},
-    backend::{BackendError, StepResult},
+    __private::connect::{CallContext, Pauses, Priority},
+    backend::{Applied, BackendError, StepResult},
 };
 use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};
 use tokio::time::{sleep, timeout};
@@ -55,6 +55,32 @@ impl Connection {
 
     /// Replaces the object with this `ETag`, or creates the object.
     pub(crate) async fn write(&self, record: &Record, etag: Option<&str>) -> StepResult<Reply<Write<String>>> {
+        let context = CallContext::current();
+        let is_first_attempt = context.priority() == Priority::New && context.is_idempotent();
+        let put = || Box::pin(self.put(record, etag));
+        if is_first_attempt && self.was_idle() { self.hedged(put).await } else { put().await }
+    }
+
+    /// Sends a write that gets no reply once more, on a new connection, and returns the first reply to either.
+    ///
+    /// A dead connection would use up the whole time of a try. But it looks like a slow server, so the first request continues. Both have
+    /// the same condition, so at most one takes effect. After a conflict, the backend reads the record and recognizes its own write.
+    async fn hedged<T, F: Future<Output = StepResult<T>> + Unpin>(&self, put: impl Fn() -> F) -> StepResult<T> {
+        let mut first = put();
+        if let Ok(reply) = timeout(FIRST_ATTEMPT, &mut first).await {
+            return reply;
+        }
+        self.close();
+        let (reply, other) = select(first, put()).await.factor_first();
+        match reply {
+            // The other request's error might say that the write had no effect.
+            Err(error) if error.applied() == Applied::Unknown => other.await.or(Err(error)),
+            Err(_) => other.await,
+            reply => reply,
+        }
+    }
+
+    async fn put(&self, record: &Record, etag: Option<&str>) -> StepResult<Reply<Write<String>>> {
         let update = |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(self.condition(etag)), version: None });
         let attributes = Attributes::from_iter([
             (Attribute::ContentType, "application/json"),
@@ -66,7 +92,7 @@ impl Connection {
             let put = self.objects.put_opts(&path, record.encode().into(), options.clone()).await;
             put.map_err(|error| Failure::of(&error))
         };
-        let mut outcome = self.unless_connection_is_dead(put()).await;
+        let mut outcome = put().await;
         // Such a write had no effect. A try would otherwise fail at the write after its own create.
         let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
         if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
@@ -84,19 +110,6 @@ impl Connection {
             Some(refusal) if refusal.is_conflict() => Ok(Reply::new(Write::Conflict(None), refusal.time)),
             _ => Err(self.subject.explain(Action::Write, failure)),
         }
-    }
-
-    /// A dead connection would use up the whole time of a try. So a first attempt on an idle connection ends early, and core retries it
-    /// on a new one. All other writes keep their time, because the server may only be slow.
-    async fn unless_connection_is_dead<T>(
-        &self,
-        write: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        if CallContext::current().priority() != Priority::New || !self.was_idle() {
-            return write.await;
-        }
-        let unanswered = || Err(Failure::Broken(format!("no answer within {FIRST_ATTEMPT:?}")));
-        reply_within(FIRST_ATTEMPT, write).await.unwrap_or_else(unanswered)
     }
 
     /// Returns the text for `If-Match`. A weak `ETag` would never match: a proxy that compresses makes one from the real one.

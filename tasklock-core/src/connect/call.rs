@@ -41,6 +41,7 @@ struct ContextState {
     priority: Priority,
     is_patient: AtomicBool,
     has_reply: AtomicBool,
+    is_idempotent: AtomicBool,
     /// The backend's own time limit does not make the call overdue.
     is_slow: bool,
     /// Only a renewal continues after the core has given up its connection.
@@ -87,6 +88,17 @@ impl CallContext {
     #[must_use]
     pub fn is_patient(&self) -> bool {
         self.0.is_patient.load(Relaxed)
+    }
+
+    /// Declares that this call may take effect twice. That is true of an acquisition, but not of a swap or a break.
+    pub fn set_idempotent(&self) {
+        self.0.is_idempotent.store(true, Relaxed);
+    }
+
+    /// Returns whether the backend has [declared](Self::set_idempotent) this call idempotent.
+    #[must_use]
+    pub fn is_idempotent(&self) -> bool {
+        self.0.is_idempotent.load(Relaxed)
     }
 
     /// Returns whether the core has given up the connection of this renewal, and only waits in case the store is slow.

@@ -9,7 +9,10 @@ use std::{
 
 use futures_util::future::join_all;
 use tasklock_core::{
-    __private::{connect::when_overdue, lock},
+    __private::{
+        connect::{CallContext, when_overdue},
+        lock,
+    },
     backend::{BackendError, StepResult},
 };
 use tokio::time::{sleep, timeout};
@@ -68,10 +71,9 @@ impl<S: RecordStore> Writer<S> {
     async fn serve(&self, slot: &Slot<S::Version>) {
         let mut turn = timeout(PATIENCE, slot.writer.lock()).await.ok();
         let calls = mem::take(&mut *lock(&slot.pending));
-        let contexts = calls.iter().map(|call| &call.context);
-        let Some(context) = contexts.min_by_key(|context| (context.priority(), !context.is_patient())).cloned() else {
-            return;
-        };
+        // The write runs in the context of the most demanding call.
+        let order = |context: &&CallContext| (context.priority(), context.is_idempotent(), !context.is_patient());
+        let Some(context) = calls.iter().map(|call| &call.context).min_by_key(order).cloned() else { return };
         let (mut steps, callers): (Vec<_>, Vec<_>) = calls.into_iter().map(|call| (call.step, call.caller)).unzip();
         tokio::select! {
             biased;

@@ -284,9 +284,9 @@ async fn a_free_lock_costs_two_writes_and_deletes_nothing() {
 }
 
 /// Returns a locker with many idle connections through this network. It knows the record of `job`, so a try begins with a write.
-async fn with_idle_connections(network: &Proxy) -> tasklock::Locker {
+async fn with_idle_connections(scene: &Scene<'_>, network: &Proxy) -> tasklock::Locker {
     let server = Minio::shared().await;
-    let lock = Scene::on(server).locker_at(&server.url_at(network.port())).await;
+    let lock = scene.locker_at(&server.url_at(network.port())).await;
     lock.acquire("job").await.unwrap().release().await.unwrap();
     let reads = (0..24).map(|number| lock.inspect(format!("key-{number}")));
     futures_util::future::try_join_all(reads).await.unwrap();
@@ -297,20 +297,64 @@ async fn with_idle_connections(network: &Proxy) -> tasklock::Locker {
 async fn a_try_succeeds_if_each_idle_connection_breaks_at_its_next_use() {
     let (forget, forgotten) = tokio::sync::watch::channel(());
     let network = Proxy::forgetting(Minio::shared().await.port(), forgotten).await;
-    let lock = with_idle_connections(&network).await;
+    let lock = with_idle_connections(&Scene::on(Minio::shared().await), &network).await;
     forget.send_replace(());
     assert!(lock.try_acquire("job").await.unwrap().is_some());
 }
 
 mod long {
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use tasklock::{Ttl, When};
+    use tokio::time::sleep;
+
     use super::*;
+
+    /// After this time, a connection counts as idle.
+    const IDLE: Duration = Duration::from_millis(200);
 
     #[tokio::test]
     async fn a_try_succeeds_after_the_network_has_forgotten_all_connections() {
-        let network = Proxy::to(Minio::shared().await.port()).await;
-        let lock = with_idle_connections(&network).await;
-        network.freeze();
-        tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(lock.try_acquire("job").await.unwrap().is_some());
+        let server = Minio::shared().await;
+        for is_record_changed in [false, true] {
+            let network = Proxy::to(server.port()).await;
+            let scene = Scene::on(server);
+            let lock = with_idle_connections(&scene, &network).await;
+            network.freeze();
+            if is_record_changed {
+                scene.locker().await.synchronized("job", async {}).await.unwrap();
+            }
+            sleep(IDLE).await;
+            assert!(lock.try_acquire("job").await.unwrap().is_some());
+        }
+    }
+
+    /// The slow write has taken effect, so a copy meets a conflict.
+    #[tokio::test]
+    async fn only_an_acquisition_sends_a_copy_of_a_slow_write() {
+        let server = Minio::shared().await;
+        let writes = Arc::new(AtomicUsize::new(1));
+        let counted = writes.clone();
+        let gateway = server.gateway(move |request| {
+            let is_slow = request.method() == "PUT" && counted.fetch_add(1, SeqCst) == 0;
+            async move {
+                let reply = server.send(request).await;
+                sleep(Duration::from_secs(if is_slow { 5 } else { 0 })).await;
+                Some(reply)
+            }
+        });
+        let gateway = gateway.await;
+        let lock = with_idle_connections(&Scene::on(server), &gateway).await;
+        writes.store(0, SeqCst);
+
+        sleep(IDLE).await;
+        assert!(lock.value("job").set_if(When::Absent, "text", Ttl::Never).await.unwrap());
+        assert_eq!(writes.swap(0, SeqCst), 1);
+        sleep(IDLE).await;
+        let _guard = lock.key("job").ttl(Duration::from_secs(600)).try_acquire().await.unwrap().unwrap();
+        assert_eq!(writes.swap(0, SeqCst), 2);
+        sleep(IDLE).await;
+        assert!(lock.break_lock("job").await.unwrap());
+        assert_eq!(writes.load(SeqCst), 1);
     }
 }
