@@ -62,8 +62,7 @@
 //!    signed request for 5.
 //! 8. *Several locks.* One transaction has the writes of step 1. Its reply lacks the tokens, so they are read.
 //! 9. *Change a value.* A consistent read returns the value, and the client checks the condition of the caller. The
-//!    write requires that `rev` has not changed since the read. Otherwise, the client repeats both. It skips the first read
-//!    if it has recently read or swapped a value that meets the condition.
+//!    write requires that `rev` has not changed since the read. Otherwise, the client repeats both.
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
 //! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are unchanged. The write sets
@@ -131,8 +130,8 @@
 //! | withdraw an unanswered attempt | 1 to 3 writes | 0.63 to 1.88 |
 //! | acquire *n* locks together, up to 100 | *n* writes at double price, *n* reads | 1.38 *n* |
 //! | park a lock; renew, resume or release a ticket | 1 or 2 consistent reads, 1 write | 0.75 to 0.88 |
-//! | change a value | 1 write, and at most 1 consistent read | 0.63 to 0.75 |
-//! | run a job with `once`, after its first run | 6 writes, 4 consistent reads | 4.25 |
+//! | change a value | 1 consistent read, 1 write | 0.75 |
+//! | run a job with `once`, after its first run | 6 writes, 8 consistent reads | 4.75 |
 //! | `connect` | 1 read, 1 rejected write | 0.69 |
 //! | `guard.set_value` | 2 writes at double price | 2.50 |
 //! | list the held locks | 1 read per 4 KB of the table, and per held lock | 0.13 per read |

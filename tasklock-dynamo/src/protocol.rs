@@ -3,7 +3,6 @@
 mod attempt;
 mod notes;
 mod observations;
-mod recent_values;
 mod renewal;
 mod transaction;
 mod transfer;
@@ -28,10 +27,7 @@ use crate::{
     layout::{Change, StoredLock},
 };
 
-use self::{
-    observations::{Observation, Observations},
-    recent_values::RecentValues,
-};
+use self::observations::{Observation, Observations};
 
 /// The largest number of locks in one transaction of DynamoDB.
 pub(crate) const MAX_TRANSACTION: usize = 100;
@@ -46,17 +42,11 @@ pub(crate) struct Locks {
     pub(crate) connection: Connection,
     clock: OnceLock<Clock>,
     observations: Observations,
-    recent_values: RecentValues,
 }
 
 impl Locks {
     pub(crate) fn new(connection: Connection) -> Self {
-        Locks {
-            connection,
-            clock: OnceLock::new(),
-            observations: Observations::default(),
-            recent_values: RecentValues::default(),
-        }
+        Locks { connection, clock: OnceLock::new(), observations: Observations::default() }
     }
 
     /// Returns the number of locks whose holders this client observes.

@@ -45,11 +45,6 @@ impl StoredValue {
         Ok(StoredValue { text: string("val")?, ends_at: ends_at.unwrap_or(0), revision: string("rev")? })
     }
 
-    /// The item after a write of a value without expiry.
-    pub(crate) fn permanent(text: &str, revision: LeaseId) -> Self {
-        StoredValue { text: Some(text.to_owned()), ends_at: u64::MAX, revision: Some(revision.to_string()) }
-    }
-
     /// Returns the value, unless it has expired.
     pub(crate) fn text(&self) -> Option<&str> {
         self.text.as_deref().filter(|_| self.ends_at > wall_micros())

@@ -20,22 +20,14 @@ use crate::{
 
 impl Locks {
     pub(crate) async fn value(&self, key: &Key) -> Result<Option<String>, DynamoError> {
-        let key = value::key(key);
-        let stored = self.stored_value(&key).await?;
-        let text = stored.text().map(str::to_owned);
-        self.recent_values.keep(key, stored, self.now());
-        Ok(text)
+        Ok(self.stored_value(&value::key(key)).await?.text().map(str::to_owned))
     }
 
     pub(crate) async fn change_value(&self, key: &Key, change: &ValueChange) -> Result<bool, DynamoError> {
         let (key, revision) = (value::key(key), LeaseId::fresh());
-        // A deletion can end without a write, so it needs a read.
-        let mut recent = self.recent_values.take(&key, &change.when, self.now()).filter(|_| change.to.is_some());
         loop {
-            let seen = match recent.take() {
-                Some(seen) => seen,
-                None => self.stored_value(&key).await?,
-            };
+            // This read also replaces a dead connection. The write could not, because it is not retried.
+            let seen = self.stored_value(&key).await?;
             if seen.was_written_as(revision) {
                 // This write succeeded, but a client that repeats requests reported the failure of the repetition.
                 return Ok(true);
@@ -49,12 +41,7 @@ impl Locks {
                 None => Change::delete_value(revision),
             };
             match self.connection.write_at_most_once(&key, write.if_unchanged(&seen)).await {
-                Ok(Written::Done(_)) => {
-                    if let Some((text, Ttl::Never)) = &change.to {
-                        self.recent_values.keep(key, StoredValue::permanent(text, revision), self.now());
-                    }
-                    return Ok(true);
-                }
+                Ok(Written::Done(_)) => return Ok(true),
                 // Another client has changed the value since the read.
                 Ok(Written::Refused(_)) | Err(DynamoError::Conflict { .. }) => {}
                 Err(error) => return Err(error),

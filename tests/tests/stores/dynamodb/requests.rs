@@ -143,7 +143,7 @@ async fn tasks_of_one_process_cost_two_requests_a_grant() {
 }
 
 #[tokio::test]
-async fn a_job_is_six_writes_and_four_reads() {
+async fn a_job_is_six_writes_and_eight_reads() {
     let emulator = Emulator::start().await;
     for hour in [1, 2] {
         let lock = Locker::builder(emulator.store()).ttl(Duration::from_secs(600)).build().unwrap();
@@ -153,18 +153,18 @@ async fn a_job_is_six_writes_and_four_reads() {
         until_quiet(&lock).await;
     }
     let seen = emulator.proxy().seen();
-    assert_eq!((seen.len(), emulator.proxy().count(Kind::Read)), (10, 4), "{seen:?}");
+    assert_eq!((seen.len(), emulator.proxy().count(Kind::Read)), (14, 8), "{seen:?}");
 }
 
 #[tokio::test]
-async fn a_remembered_value_saves_a_read_and_decides_nothing() {
+async fn a_swap_is_one_read_and_one_write() {
     let emulator = Emulator::start().await;
     let [here, there] = [(); 2].map(|()| Locker::new(emulator.store()).unwrap().value("job"));
     let replace = async |old: &str| here.set_if(When::Equal(old.into()), "own", Ttl::Never).await.unwrap();
     assert!(here.set_if(When::Absent, "own", Ttl::Never).await.unwrap());
     emulator.proxy().reset_counts();
     assert!(replace("own").await);
-    assert_eq!(emulator.proxy().seen(), [Kind::Value]);
+    assert_eq!(emulator.proxy().seen(), [Kind::Read, Kind::Value]);
     for (stored, expected) in [("own", "own"), ("other", "other"), ("other", "own")] {
         there.set(stored, Ttl::Never).await.unwrap();
         assert_eq!(replace(expected).await, stored == expected);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tasklock::{Locker, locks::ReleaseOutcome};
+use tasklock::{Locker, Ttl, When, locks::ReleaseOutcome};
 use tasklock_tests::{
     Scene,
     servers::{
@@ -57,4 +57,16 @@ async fn a_try_succeeds_after_the_network_has_forgotten_all_connections() {
     });
     network.freeze();
     worker.number("try job", "taken").await;
+}
+
+#[tokio::test]
+async fn a_swap_succeeds_if_the_connection_has_closed_since_the_read() {
+    let emulator = Emulator::start().await;
+    let (forget, forgotten) = tokio::sync::watch::channel(());
+    let network = Proxy::forgetting(emulator.port(), forgotten).await;
+    let value = Scene::on(&emulator).locker_at(&emulator.url_at(network.port())).await.value("job");
+    value.set("old", Ttl::Never).await.unwrap();
+    let old = value.get().await.unwrap().unwrap();
+    forget.send_replace(());
+    assert!(value.set_if(When::Equal(old), "new", Ttl::Never).await.unwrap());
 }

@@ -165,7 +165,6 @@ async fn values_take_few_requests() {
     let lock = Locker::new(emulator.store()).unwrap();
     let value = lock.value("job");
     value.set("w", MINUTE).await.unwrap();
-    value.get().await.unwrap();
     assert!(value.set_if(When::Equal("w".into()), "x", MINUTE).await.unwrap());
     let guard = lock.acquire("job").await.unwrap();
     guard.set_value("y", MINUTE).await.unwrap();
