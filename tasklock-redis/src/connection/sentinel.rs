@@ -34,7 +34,7 @@ use crate::{
     protocol::reply::text,
 };
 
-/// The longest wait for a majority, once a sentinel has named a master.
+/// The longest wait for a majority, once a sentinel has named a master. Also the length of a short search.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Channel for a new master. Messages are `service old-host old-port new-host new-port`.
 const SWITCHED: &str = "+switch-master";
@@ -71,9 +71,31 @@ impl Sentinel {
         Ok(Sentinel { sentinels: endpoints, service, config, latest: AtomicU64::new(0) })
     }
 
+    /// A slow sentinel gets the whole `timeout`. Short searches run meanwhile, so that one that hangs hides none that has come back.
     pub(crate) async fn master(&self) -> StepResult<Master> {
+        tokio::select! {
+            biased;
+            found = self.search(Duration::MAX) => found,
+            master = self.search_repeatedly() => Ok(master),
+        }
+    }
+
+    async fn search_repeatedly(&self) -> Master {
+        let mut last_start = Instant::now();
+        loop {
+            tokio::time::sleep(PATIENCE.saturating_sub(last_start.elapsed())).await;
+            last_start = Instant::now();
+            if let Ok(master) = self.search(PATIENCE).await {
+                return master;
+            }
+        }
+    }
+
+    /// Queries each sentinel once. Its answer may take the shorter of `limit` and `timeout`.
+    async fn search(&self, limit: Duration) -> StepResult<Master> {
         let mut questions = JoinSet::new();
-        for sentinel in self.sentinels.clone() {
+        for mut sentinel in self.sentinels.clone() {
+            sentinel.timeout = sentinel.timeout.min(limit);
             let service = self.service.clone();
             questions.spawn(async move { named_by(&sentinel, &service).await });
         }
