@@ -221,7 +221,7 @@ impl Store {
         }
         let left = self.next_expiry().map_or(Duration::ZERO, |until| Duration::from_nanos(until.saturating_sub(now)));
         let retry_in = Some(left.clamp(Duration::from_secs(1), LONGEST_PAUSE));
-        Answer::Busy { retry_in, enqueued, holder: self.holders.first().map(|holder| holder.token) }
+        Answer::Busy { retry_in, enqueued, holder: self.holders.first().map(|holder| holder.token), is_extra: false }
     }
 
     /// A renewal with the mode of readers turns a writer into a reader.

@@ -201,13 +201,16 @@ pub struct Busy {
     /// Whether core must release the lease ID when this waiter gives up, because the store has a record of the waiter. Set this
     /// only in a backend that declares neither `notifies` nor `fair`. For all others, core always sends that release.
     pub needs_release: bool,
+    /// The backend has requested this attempt only to start its waiter sooner, so `max_attempts` does not count it.
+    #[doc(hidden)]
+    pub is_extra: bool,
 }
 
 impl Busy {
     /// A reply with the holder and the time until the next attempt, as far as they are known.
     #[must_use]
     pub fn new(holder: Option<Arc<Holder>>, retry_in: Option<Duration>) -> Self {
-        Busy { retry_in, holder, position: None, needs_release: false }
+        Busy { retry_in, holder, position: None, needs_release: false, is_extra: false }
     }
 
     /// Sets the number of waiters before this one.

@@ -110,11 +110,11 @@ impl StoreAdapter {
         match reply {
             Ok(AcquireReply::Granted(grant)) => Answer::Granted(grant).into(),
             Ok(AcquireReply::NoMember) => Answer::NoMember.into(),
-            Ok(AcquireReply::Busy(Busy { holder, retry_in, needs_release, position })) => {
+            Ok(AcquireReply::Busy(Busy { holder, retry_in, needs_release, position, is_extra })) => {
                 let waits = !matches!(call.call, Call::TryAcquire { intent: Intent::Try, .. });
                 let enqueued = waits && (needs_release || !self.backend.capabilities().keeps_no_queue());
                 let token = holder.as_ref().and_then(|holder| holder.token);
-                Reply { holder, position, ..Answer::Busy { retry_in, enqueued, holder: token }.into() }
+                Reply { holder, position, ..Answer::Busy { retry_in, enqueued, holder: token, is_extra }.into() }
             }
             Err(error) => error.into(),
         }

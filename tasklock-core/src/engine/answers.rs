@@ -30,9 +30,9 @@ impl KeyState {
         lease.note_outcome(ended, answer);
         match (lease.phase, answer) {
             (Phase::Requested { .. }, Answer::Granted(grant)) => self.granted(cx, index, ended, grant, to),
-            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder }) => {
+            (Phase::Requested { .. }, Answer::Busy { retry_in, enqueued, holder, is_extra }) => {
                 lease.enqueued |= enqueued;
-                self.busy(cx, index, ended, *retry_in, *holder);
+                self.busy(cx, index, ended, *retry_in, *holder, *is_extra);
             }
             (Phase::Requested { .. }, Answer::NoMember) => {
                 let options = lease.options.clone();
@@ -160,6 +160,7 @@ impl KeyState {
         ended: CallUnderWay,
         retry_in: Option<Duration>,
         holder: Option<FencingToken>,
+        is_extra: bool,
     ) {
         self.outage = None;
         self.turn = Mono::NEVER;
@@ -169,10 +170,11 @@ impl KeyState {
         let Some(front) = self.queue.front() else { return };
         // The pauses grow while one waiter finds the same holder.
         let found_before = lease.found_held.as_ref().filter(|found| found.first_waiter == front.task);
-        let (attempts, step, changes) = match found_before {
-            Some(found) if found.holder == holder => (found.attempts + 1, found.step + 1, found.changes),
-            Some(found) => (found.attempts + 1, step_after_new_holder(found.changes), found.changes + 1),
-            None => (1, 1, 0),
+        let attempts = found_before.map_or(1, |found| found.attempts + u32::from(!is_extra));
+        let (step, changes) = match found_before {
+            Some(found) if found.holder == holder => (found.step + 1, found.changes),
+            Some(found) => (step_after_new_holder(found.changes), found.changes + 1),
+            None => (1, 0),
         };
         lease.found_held = Some(Box::new(FoundHeld { first_waiter: front.task, attempts, step, changes, holder }));
         let pause = match cx.policy.notifies {

@@ -83,6 +83,8 @@ pub enum Answer {
         enqueued: bool,
         /// The token of the holder, if the store names it.
         holder: Option<FencingToken>,
+        /// `max_attempts` does not count this attempt.
+        is_extra: bool,
     },
     /// To an attempt: the pool has no member with this name.
     NoMember,

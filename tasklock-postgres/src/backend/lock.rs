@@ -195,13 +195,18 @@ impl PostgresLock {
         if let Some(token) = read_token(token.as_deref()) {
             return granted(token);
         }
-        let mut retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
+        let retry = retry.as_deref().and_then(|retry| retry.parse().ok()).map(Duration::from_millis);
         let holder = Entry::read(holder).filter(|entry| !entry.waits).map(|entry| Arc::new(entry.holder));
         let ahead = ahead.as_deref().and_then(|ahead| ahead.parse().ok()).unwrap_or_default();
-        if ahead == 0 && retry > Some(COMMIT_PAUSES.1) {
-            retry = self.pause_for_a_commit(request).await.or(retry);
+        let mut busy = Busy::new(holder, retry).position(ahead);
+        busy.is_extra = self.inbox.is_extra_poll(request.lease_id);
+        if let Some(regular) = retry.filter(|retry| ahead == 0 && *retry > COMMIT_PAUSES.1) {
+            if let Some(pause) = self.pause_for_a_commit(request).await {
+                busy.retry_in = Some(pause);
+                self.inbox.poll_before(request.lease_id, sent.after(regular));
+            }
         }
-        Ok(AcquireReply::Busy(Busy::new(holder, retry).position(ahead)))
+        Ok(AcquireReply::Busy(busy))
     }
 
     /// Returns a short pause if only an open transaction may keep the first waiter from a permit. No notification follows its commit.

@@ -34,6 +34,8 @@ enum News {
 struct Recipient {
     news: watch::Sender<News>,
     stuck_since: Option<Mono>,
+    /// The time of the poll that the server has requested, if this waiter also polls earlier.
+    regular_poll: Option<Mono>,
 }
 
 pub(crate) struct Inbox {
@@ -80,6 +82,21 @@ impl Inbox {
         let now = self.clock.now();
         let since = self.waiters().get_mut(&lease_id).map(|waiter| *waiter.stuck_since.get_or_insert(now));
         now.since(since.unwrap_or(now))
+    }
+
+    /// Notes that this waiter polls for a commit before its `regular` poll is due.
+    pub(crate) fn poll_before(&self, lease_id: LeaseId, regular: Mono) {
+        if let Some(waiter) = self.waiters().get_mut(&lease_id) {
+            waiter.regular_poll.get_or_insert(regular);
+        }
+    }
+
+    /// Notes a poll of this waiter, and returns whether it [precedes the regular one](Self::poll_before).
+    pub(crate) fn is_extra_poll(&self, lease_id: LeaseId) -> bool {
+        let mut waiters = self.waiters();
+        let Some(waiter) = waiters.get_mut(&lease_id) else { return false };
+        waiter.regular_poll.take_if(|regular| *regular <= self.clock.now());
+        waiter.regular_poll.is_some()
     }
 
     pub(crate) fn forget(&self, lease_id: LeaseId) {

@@ -7,7 +7,7 @@ fn provisional() -> Answer {
 }
 
 fn enqueued() -> Answer {
-    Answer::Busy { retry_in: Some(S(10)), enqueued: true, holder: None }
+    Answer::Busy { retry_in: Some(S(10)), enqueued: true, holder: None, is_extra: false }
 }
 
 /// Task 1 has waited, and the store has notified it. Returns the confirmation.

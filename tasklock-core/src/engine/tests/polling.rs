@@ -72,7 +72,7 @@ fn a_short_wait_for_a_held_lock_times_out_while_an_attempt_is_under_way() {
     let waiter = process.waiter_with(1, |options| options.wait = Wait::For(S(1)));
     let first = call(&process.step(Input::Acquire(waiter)));
     process.now = process.now.after(MS(10));
-    process.answer(&first, Answer::Busy { retry_in: Some(MS(20)), enqueued: false, holder: None });
+    process.answer(&first, Answer::Busy { retry_in: Some(MS(20)), enqueued: false, holder: None, is_extra: false });
     call(&process.wake_after(MS(20)));
     assert_eq!(failed(&process.wake_after(S(1))), Some(AcquireError::Timeout { waited: MS(1030) }));
 }

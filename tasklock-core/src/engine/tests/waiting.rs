@@ -16,7 +16,8 @@ fn an_unneeded_request_is_released_after_its_answer() {
     let mut process = Process::new();
     let attempt = call(&process.acquire(1));
     assert!(process.cancel(1).is_empty(), "the store may still grant the lock");
-    let release = call(&process.answer(&attempt, Answer::Busy { retry_in: None, enqueued: true, holder: None }));
+    let release =
+        call(&process.answer(&attempt, Answer::Busy { retry_in: None, enqueued: true, holder: None, is_extra: false }));
     assert!(matches!(release.call, Call::Release { .. }));
     process.answer(&release, Answer::NotHeld);
     assert!(process.state.is_idle());
@@ -177,7 +178,7 @@ fn a_try_fails_with_the_release_of_its_own_process() {
 fn a_late_notification_leaves_the_position_in_the_wait_queue() {
     let mut process = Process::new();
     let attempt = call(&process.acquire(1));
-    let enqueued = Answer::Busy { retry_in: None, enqueued: true, holder: None };
+    let enqueued = Answer::Busy { retry_in: None, enqueued: true, holder: None, is_extra: false };
     let wait = call(&process.answer(&attempt, enqueued));
     // An operator has revoked this grant, and the store has a new position for the lease.
     process.answer(&wait, grant(7));

@@ -1,7 +1,12 @@
 //! The table of progress, and the cost of waiters and of `all`.
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
-use tasklock::backend::{AcquireReply, AsyncLock as _, Intent, Mode};
+use tasklock::{
+    LockError, RetryPolicy,
+    backend::{AcquireReply, AsyncLock as _, Intent, Mode},
+};
 use tasklock_tests::{
     local::request,
     name,
@@ -51,6 +56,19 @@ async fn a_waiter_behind_living_permits_polls_rarely() {
     assert_eq!(busy.retry_in.unwrap().as_secs(), 10);
 }
 
+#[tokio::test]
+async fn polls_for_a_commit_use_up_no_attempts() {
+    let url = shared().await.url();
+    let key = name("permits");
+    let held = locker(&url).await.semaphore(&key, 1).acquire().await.unwrap();
+    let waiter = locker(&url).await.semaphore(&key, 1).retry(RetryPolicy::default().max_attempts(2));
+    let release = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        held.release().await
+    };
+    drop(tokio::try_join!(waiter.acquire(), release).unwrap());
+}
+
 /// The view has a fixed size, so an entry for each call would evict those of the application.
 #[tokio::test]
 async fn all_adds_few_entries_to_pg_stat_statements() {
@@ -71,6 +89,16 @@ async fn all_adds_few_entries_to_pg_stat_statements() {
 
 mod long {
     use super::*;
+
+    #[tokio::test]
+    async fn regular_polls_use_up_the_attempts_for_a_permit() {
+        let url = shared().await.url();
+        let key = name("permits");
+        let _held = locker(&url).await.semaphore(&key, 1).acquire().await.unwrap();
+        let waiter = locker(&url).await.semaphore(&key, 1).retry(RetryPolicy::default().max_attempts(2));
+        let error = tasklock_tests::soon("the wait ends", waiter.acquire()).await.unwrap_err();
+        assert!(matches!(error, LockError::Timeout { .. }), "{error}");
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn every_waiter_starts_on_revision_4() {
