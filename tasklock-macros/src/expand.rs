@@ -136,7 +136,7 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
 
 /// Generates the function with its new body.
 fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) -> TokenStream {
-    let Function { attrs, vis, mut sig, inner_attrs, kind, .. } = function;
+    let Function { attrs, vis, mut sig, inner_attrs, mut kind, .. } = function;
     if expansion.answer.silent && !expansion.args.on_error.is_given() {
         let krate = &expansion.krate;
         sig.output = syn::parse_quote_spanned! {sig.ident.span()=>
@@ -145,19 +145,27 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) 
     }
     // These run in the function itself, so coverage needs the user's braces there, too.
     let has_own_statements = matches!(&kind, Kind::Future(function) if !function.before.is_empty());
+    let items = if warnings.is_empty() { Vec::new() } else { take_leading_items(&mut kind) };
     let body = match kind {
         Kind::Async(body) => expansion.locked(&body, true),
         Kind::Sync(body) => expansion.locked(&body, false),
         Kind::Future(function) => expansion.future_at_the_end(*function),
         Kind::AnyFuture(function) => expansion.any_future(&function),
     };
-    let content = quote!(#(#inner_attrs)* #warnings #body);
+    let content = quote!(#(#inner_attrs)* #(#items)* #warnings #body);
     let head = quote!(#vis #sig);
     if has_own_statements {
         let head = begun_by_the_macro(head);
         return quote_spanned!(expansion.braces=> #(#attrs)* #head { #content });
     }
     quote!(#(#attrs)* #head { #content })
+}
+
+/// Removes the items that begin the function's own statements. After a warning, they would trigger `clippy::items_after_statements`.
+fn take_leading_items(kind: &mut Kind) -> Vec<syn::Stmt> {
+    let Kind::Future(function) = kind else { return Vec::new() };
+    let count = function.before.iter().take_while(|statement| matches!(statement, syn::Stmt::Item(_))).count();
+    function.before.drain(..count).collect()
 }
 
 /// Gives the first token the macro's span. Lints such as `dead_code` skip a function whose first or last token is the macro's, and

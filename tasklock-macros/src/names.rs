@@ -8,6 +8,8 @@ use syn::{FnArg, Pat, PatIdent, Signature, Stmt, Type};
 #[derive(Default)]
 pub(crate) struct Names {
     pub(crate) params: Vec<Ident>,
+    /// The number of `params` that the signature binds. `#[async_trait]` binds the rest inside its future.
+    pub(crate) in_signature: usize,
     pub(crate) receiver: Option<Span>,
     /// Types of the parameters that are a plain name, not a pattern.
     pub(crate) declared: Vec<(Ident, Declared)>,
@@ -51,7 +53,15 @@ impl Names {
                 }
             }
         }
+        names.in_signature = names.params.len();
         names
+    }
+
+    /// Returns the `#[cfg]` attributes under which the first statement of the function can use this name, or `None` in doubt.
+    pub(crate) fn condition_of(&self, name: &Ident) -> Option<TokenStream> {
+        let bindings = self.params[..self.in_signature].iter().filter(|param| *param == name).count();
+        let conditions = self.conditions.iter().filter(|(param, _)| param == name);
+        (bindings == 1 || name == "self").then(|| conditions.map(|(_, condition)| condition.clone()).collect())
     }
 
     /// The variables that these statements declare.

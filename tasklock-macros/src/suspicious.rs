@@ -1,10 +1,11 @@
 //! Warns of attributes that compile, but almost certainly do not lock what their author means.
 //!
 //! People build with `-D warnings`, so a rule stays silent in doubt. Each message has the line to write, and a silent spelling that
-//! keeps the key. Mostly, that spelling is a raw string.
+//! keeps the key. Mostly, that spelling is a raw string. It comes first if the other line would split one lock into many, because people
+//! follow the first advice.
 
 use proc_macro2::{Span, TokenStream};
-use quote::ToTokens;
+use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
 use syn::{Expr, ExprLit, Lit, LitStr, Token};
@@ -78,19 +79,20 @@ impl Attribute<'_> {
             Key::Template(_) => format!("String::from({})", raw(text)),
         };
         let message = format!(
-            "this key is a constant string, so the function does not exclude those that lock the parameter's value. Write \
-             `#[synchronized({:?})]`, without `key =`. To keep one lock for all calls, write `key = {silent}`",
+            "this key is a constant string, although it names a parameter. To keep one lock, so that all calls exclude each other, \
+             write `key = {silent}`. To exclude only calls and other functions that lock an equal value, write \
+             `#[synchronized({:?})]`, without `key =`",
             text.value()
         );
-        // `key = "config"` is sound if that parameter could not be a key anyway.
-        let is_plain =
-            |name: &str| self.names.conditions.is_empty() && self.names.declared.iter().any(|(plain, _)| plain == name);
-        Some(match quoted {
-            Key::Param(value) if is_plain(&value.text) => {
-                warn_if_key(text.span(), &message, &value.reference(), &self.args.krate())
+        match quoted {
+            // `key = "config"` is sound if that parameter could not be a key anyway. A field gets no probe, because it may not exist.
+            Key::Param(value) if !value.text.contains('.') => {
+                let condition = self.names.condition_of(value.root())?;
+                let probe = warn_if_key(text.span(), &message, &value.reference(), &self.args.krate());
+                Some(quote!(#condition #probe))
             }
-            _ => warn(text.span(), &message),
-        })
+            _ => Some(warn(text.span(), &message)),
+        }
     }
 
     /// `scope = "{tenant}"`
@@ -104,8 +106,9 @@ impl Attribute<'_> {
             (_, keys) => all(keys.iter().map(Key::template).map(in_scope)),
         };
         let message = format!(
-            "`scope` is not a template, so these braces stay in the key. Write `#[synchronized({right})]`, without `scope`. To \
-             keep the braces, write `scope = {}`",
+            "`scope` is not a template, so these braces stay in the key. To keep this key, so that calls exclude each other whatever \
+             that value is, write `scope = {}`. To let calls with different values run at the same time, write \
+             `#[synchronized({right})]`, without `scope`",
             raw(scope)
         );
         Some(warn(scope.span(), &message))

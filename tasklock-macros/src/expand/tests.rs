@@ -223,7 +223,9 @@ fn a_warning_has_the_right_line_and_a_silent_one() {
             panic!("{case}")
         };
         let message = warning(&format!("{rest} {wrong}")).unwrap_or_else(|| panic!("no warning: {case}"));
-        assert!(message.contains(right) && message.ends_with(&format!("`{silent}`")), "{case}: {message}");
+        let (before, after) = message.split_once(&format!("`{silent}`")).unwrap_or_else(|| panic!("{case}: {message}"));
+        let splits_the_lock = wrong.starts_with("key") || wrong.starts_with("scope");
+        assert!(if splits_the_lock { after } else { before }.contains(right), "{case}: {message}");
         assert_eq!(warning(&format!("{rest} {right}")), None);
         assert_eq!(warning(&format!("{rest} {silent}")), None);
     }

@@ -154,6 +154,29 @@ pub mod strict {
         Ok(items.into_iter().map(|item| item + 1).collect::<Vec<_>>().into_iter())
     }
 
+    /// An extractor.
+    #[derive(Debug)]
+    pub struct State<T>(pub T);
+
+    /// The key is also the name of a value that cannot be a key.
+    #[synchronized(key = "catalog", on_error = |_| 0)]
+    pub async fn in_a_pattern(State(catalog): State<Vec<u8>>, #[cfg(any())] other: u8) -> usize {
+        catalog.len()
+    }
+
+    /// The key is also the name of a parameter that is turned off.
+    #[synchronized(key = "catalog", on_error = |_| 0)]
+    pub async fn turned_off(#[cfg(any())] catalog: &str) -> usize {
+        1
+    }
+
+    /// The check of the key must not precede the item.
+    #[synchronized(key = "catalog", on_error = |_| 0)]
+    pub fn item_first(catalog: Vec<u8>) -> impl Future<Output = usize> {
+        const HEADER: usize = 1;
+        async move { catalog.len() + HEADER }
+    }
+
     /// A job.
     pub trait Job {
         /// Runs it.
@@ -197,6 +220,9 @@ async fn all_functions_run() -> Result<(), Box<dyn std::error::Error + Send + Sy
     tasklock::scope(locker, async {
         assert_eq!(strict::parse("5", 0_u8).await?.1, 5);
         assert_eq!(strict::parse("", 0_u8).await?.1, 0);
+        assert_eq!(strict::in_a_pattern(strict::State(vec![7])).await, 1);
+        assert_eq!(strict::turned_off().await, 1);
+        assert_eq!(strict::item_first(vec![7]).await, 2);
         strict::unit(1).await?;
         strict::empty(1).await?;
         assert_eq!(strict::items(1).await?, 2);

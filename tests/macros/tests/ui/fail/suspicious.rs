@@ -38,4 +38,16 @@ async fn save(config: Vec<u8>) {
     drop(config);
 }
 
+pub struct State<T>(T);
+
+#[synchronized(key = "team")]
+async fn in_a_pattern(State(team): State<u32>) {
+    println!("{team}");
+}
+
+#[synchronized(key = "team")]
+async fn under_a_condition(#[cfg(all())] team: u32) {
+    println!("{team}");
+}
+
 fn main() {}
