@@ -20,7 +20,7 @@ use tasklock_core::__private::connect::{named, printable, read_if_present, warn}
 use crate::{
     identity::{Profiles, TOKEN_FILE},
     syntax::{Document, tidy},
-    token::TokenFile,
+    token::TokenSource,
 };
 
 /// Both files, and the profile that a client uses. `Debug` shows no content.
@@ -128,21 +128,21 @@ impl Files {
         }
     }
 
-    /// Returns the file of a token that the SDK reads to log in with the profile.
+    /// Returns the source of a token that the SDK reads to log in with the profile.
     #[must_use]
-    pub fn token_of_profile(&self) -> Option<TokenFile> {
+    pub fn token_of_profile(&self) -> Option<TokenSource> {
         let source = self.clean_profiles().identity(&self.profile).pop()?;
         match source.get("credential_source") {
-            Some(name) if name.eq_ignore_ascii_case("EcsContainer") => TokenFile::of_container(),
-            _ => source.get(TOKEN_FILE).map(|file| TokenFile::WebIdentity(file.into())),
+            Some(name) if name.eq_ignore_ascii_case("EcsContainer") => TokenSource::of_container(),
+            _ => source.get(TOKEN_FILE).map(|file| TokenSource::WebIdentity(file.into())),
         }
     }
 
-    /// Returns the file of a token that the SDK reads if it tries the profile first, and then the roles of the environment.
+    /// Returns the source of a token that the SDK reads if it tries the profile first, and then the roles of the environment.
     #[must_use]
-    pub fn token_file(&self) -> Option<TokenFile> {
+    pub fn token_source(&self) -> Option<TokenSource> {
         let has_credentials = !self.clean_profiles().identity(&self.profile).is_empty();
-        if has_credentials { self.token_of_profile() } else { TokenFile::of_environment() }
+        if has_credentials { self.token_of_profile() } else { TokenSource::of_environment() }
     }
 
     fn clean_profiles(&self) -> Profiles<'_> {

@@ -4,13 +4,14 @@
 //! | file | content |
 //! |---|---|
 //! | `files`, `syntax`, `identity` | read `~/.aws`, so that an upgrade never changes a client's identity |
-//! | `token` | checks the token files that the AWS SDK reads |
+//! | `token`, `header` | check the tokens that the AWS SDK reads, and all credentials that reach a header |
 //! | `loader` | loads credentials in the background |
 //! | `refusal` | which replies of a service are permanent |
 //! | `signature`, `reconnecting` | replace old signatures and dead connections, as after a freeze |
 //! | `sdk` | loads credentials with the AWS SDK, and tells its outages from its permanent errors |
 
 mod files;
+mod header;
 mod identity;
 mod loader;
 #[cfg(feature = "sdk")]
@@ -29,10 +30,11 @@ mod token;
 #[doc(hidden)]
 pub use self::{
     files::{Files, Texts},
+    header::{check_credentials, check_header},
     loader::Loader,
     refusal::is_refusal,
     signature::with_fresh_signature,
-    token::TokenFile,
+    token::TokenSource,
 };
 
 /// The checks that the targets in `fuzz/` call.

@@ -1,32 +1,42 @@
-//! Checks the files of tokens that the AWS SDK reads itself. The SDK offers no way to pass it a token.
+//! Checks the tokens that the AWS SDK reads itself. The SDK offers no way to pass it a token.
 
 use std::{env, path::PathBuf};
 
 use tasklock_core::__private::connect::{PASSWORD_LIMIT, named, read_file, token_in};
 
-/// The path of a token.
+use crate::header::check_header;
+
+const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
+
+/// Where the SDK finds a token.
 #[derive(Clone, Debug)]
-pub enum TokenFile {
+pub enum TokenSource {
     /// The token that STS exchanges for the credentials of a role.
     WebIdentity(PathBuf),
     /// The token for the endpoint of a container's role.
     Container(PathBuf),
+    /// The variable that has the container's token if no file is named.
+    ContainerVariable,
 }
 
-impl TokenFile {
+impl TokenSource {
     pub(crate) fn of_environment() -> Option<Self> {
-        let web_identity = env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").map(|file| TokenFile::WebIdentity(file.into()));
-        web_identity.or_else(TokenFile::of_container)
+        let web_identity = env::var_os("AWS_WEB_IDENTITY_TOKEN_FILE").map(|file| TokenSource::WebIdentity(file.into()));
+        web_identity.or_else(TokenSource::of_container)
     }
 
-    /// The SDK reads this file even outside a container.
+    /// The SDK reads this token even outside a container.
     pub(crate) fn of_container() -> Option<Self> {
-        env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| TokenFile::Container(file.into()))
+        let file =
+            env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| TokenSource::Container(file.into()));
+        file.or_else(|| env::var_os(CONTAINER_TOKEN).map(|_| TokenSource::ContainerVariable))
     }
 
-    /// Fails if the SDK cannot use the file. The SDK's own error would name no file, and would quote a container's token.
+    /// Fails if the SDK cannot use the token. The SDK's own error would name no file, and would quote a container's token.
     pub fn check(&self) -> Result<(), String> {
-        let (TokenFile::WebIdentity(path) | TokenFile::Container(path)) = self;
+        let (TokenSource::WebIdentity(path) | TokenSource::Container(path)) = self else {
+            return check_header("the token", CONTAINER_TOKEN, &env::var(CONTAINER_TOKEN).unwrap_or_default());
+        };
         // A pipe can be read only once.
         if path.exists() && !path.is_file() && !path.is_dir() {
             return Ok(());
@@ -35,7 +45,7 @@ impl TokenFile {
         let token = token_in(&content, path)?;
         // The token of a container becomes a header, which can have no line break.
         let breaks_header =
-            matches!(self, TokenFile::Container(_)) && content.iter().any(|byte| b"\r\n".contains(byte));
+            matches!(self, TokenSource::Container(_)) && content.iter().any(|byte| b"\r\n".contains(byte));
         let cause = if content.trim_ascii() != token.as_bytes() {
             "has a byte order mark, or is not in UTF-8"
         } else if breaks_header {

@@ -6,7 +6,7 @@ use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
-use tasklock_aws::{Loader, TokenFile, sdk};
+use tasklock_aws::{Loader, TokenSource, check_credentials, sdk};
 use tasklock_core::{
     __private::connect::tls_failure,
     backend::{BackendError, StepResult},
@@ -25,10 +25,10 @@ pub(super) struct BackgroundCredentials {
 }
 
 impl BackgroundCredentials {
-    pub(super) fn new(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> Self {
+    pub(super) fn new(provider: SharedCredentialsProvider, token_source: Option<TokenSource>) -> Self {
         let source = provider.clone();
         // The SDK caches credentials until their last seconds, so the previous ones cannot bridge a refresh.
-        let loader = Loader::new("the AWS SDK", Duration::ZERO, move || load(source.clone(), token_file.clone()));
+        let loader = Loader::new("the AWS SDK", Duration::ZERO, move || load(source.clone(), token_source.clone()));
         BackgroundCredentials { provider, loader }
     }
 }
@@ -50,10 +50,10 @@ impl ProvideCredentials for BackgroundCredentials {
     }
 }
 
-async fn load(provider: SharedCredentialsProvider, token_file: Option<TokenFile>) -> StepResult<Credentials> {
+async fn load(provider: SharedCredentialsProvider, token_source: Option<TokenSource>) -> StepResult<Credentials> {
     let first_permanent = OnceLock::new();
     let load_once = || async {
-        token_file.iter().try_for_each(TokenFile::check).map_err(BackendError::fatal)?;
+        token_source.iter().try_for_each(TokenSource::check).map_err(BackendError::fatal)?;
         // The SDK names the fault of a profile only once. Afterwards, it says that its error is "already taken".
         sdk::load(&provider).await.map_err(|error| match error.is_retryable() {
             true => error,
@@ -63,5 +63,8 @@ async fn load(provider: SharedCredentialsProvider, token_file: Option<TokenFile>
     // A file may only be half-written, so even a permanent error gets a few attempts. The SDK has retried a failed handshake.
     let loaded = timeout(LOAD_TIMEOUT, repeat_if(|error: &BackendError| tls_failure(error).is_none(), load_once)).await;
     let loaded = loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))?;
-    loaded?.ok_or_else(|| BackendError::fatal("no variable, AWS file or role supplies credentials"))
+    let credentials =
+        loaded?.ok_or_else(|| BackendError::fatal("no variable, AWS file or role supplies credentials"))?;
+    check_credentials(credentials.access_key_id(), credentials.session_token()).map_err(BackendError::fatal)?;
+    Ok(credentials)
 }

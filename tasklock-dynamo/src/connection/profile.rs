@@ -4,15 +4,15 @@ use std::env;
 
 use aws_config::{ConfigLoader, SdkConfig, environment::EnvironmentVariableCredentialsProvider};
 use aws_credential_types::provider::ProvideCredentials as _;
-use tasklock_aws::{Files, Texts, TokenFile, sdk};
+use tasklock_aws::{Files, Texts, TokenSource, sdk};
 use tasklock_core::__private::connect::warn;
 
 use crate::error::DynamoError;
 
-/// Returns the settings, and the file of a token that the SDK reads to log in.
+/// Returns the settings, and the source of a token that the SDK reads to log in.
 pub(super) async fn load(
     loader: impl Fn() -> ConfigLoader + Send + Sync,
-) -> Result<(SdkConfig, Option<TokenFile>), DynamoError> {
+) -> Result<(SdkConfig, Option<TokenSource>), DynamoError> {
     let named = env::var("AWS_PROFILE").ok();
     let files = Files::read(named.as_deref().unwrap_or("default"));
     let has_keys = EnvironmentVariableCredentialsProvider::new().provide_credentials().await.is_ok();
@@ -27,7 +27,7 @@ pub(super) async fn load(
     } else {
         load_as_before(loader, &files).await
     };
-    Ok((settings, files.token_file()))
+    Ok((settings, files.token_source()))
 }
 
 /// A region or an endpoint that earlier versions have ignored would select another table, and so other locks. The settings of such a

@@ -13,7 +13,7 @@ use object_store::{
     CredentialProvider, RetryConfig,
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
-use tasklock_aws::Loader;
+use tasklock_aws::{Loader, check_credentials};
 use tasklock_core::{
     __private::connect::Login,
     backend::{BackendError, StepResult},
@@ -76,12 +76,7 @@ impl Keys {
                 Arc::new(AwsCredential { key_id, secret_key, token: None })
             }
         };
-        // `object_store` panics for a text that no header can have.
-        if keys.token.iter().chain([&keys.key_id]).any(|text| text.chars().any(char::is_control)) {
-            let problem =
-                "the access key or the session token for S3 has a line break or another control character: remove it";
-            return Err(BackendError::fatal(problem));
-        }
+        check_credentials(&keys.key_id, keys.token.as_deref()).map_err(BackendError::fatal)?;
         Ok(keys)
     }
 }

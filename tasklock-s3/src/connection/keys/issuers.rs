@@ -14,6 +14,7 @@ use object_store::{
     client::{HttpRequest, HttpRequestBody, HttpService as _},
 };
 use serde::Deserialize;
+use tasklock_aws::check_header;
 use tasklock_core::{
     __private::{connect::read_token, lock},
     backend::BackendError,
@@ -90,8 +91,8 @@ async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -
             Token::Fixed(token) => token.trim().to_owned(),
             Token::File(file) => read_token(file).map_err(invalid)?,
         };
-        let token = HeaderValue::from_str(&token);
-        let token = token.map_err(|_| invalid("AWS_CONTAINER_AUTHORIZATION_TOKEN has a control character"))?;
+        check_header("the container's token", "AWS_CONTAINER_AUTHORIZATION_TOKEN", &token).map_err(invalid)?;
+        let token = HeaderValue::from_str(&token).map_err(|error| Failure::of(&error))?;
         request.headers_mut().insert(AUTHORIZATION, token);
     }
     let found: Document = serde_json::from_slice(&send(transport, request).await?).map_err(|_| no_keys())?;

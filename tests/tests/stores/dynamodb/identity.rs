@@ -26,6 +26,15 @@ async fn start() -> (Emulator, Machine) {
 }
 
 #[tokio::test]
+async fn credentials_that_fit_no_header_are_named() {
+    let (emulator, machine) = start().await;
+    aws::credentials_that_fit_no_header_are_named(&machine).await;
+    let without_region =
+        Machine::new(&emulator, |port| emulator.url_at(port).replace(&format!("region={REGION}&"), ""));
+    without_region.await.fails("AWS_REGION=us-east-1\n", &["AWS_REGION has a line break"]).await;
+}
+
+#[tokio::test]
 async fn a_skipped_file_with_a_role_is_an_error() {
     let (_emulator, machine) = start().await;
     aws::a_skipped_file_with_a_role_is_an_error(&machine).await;

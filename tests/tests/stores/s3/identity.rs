@@ -16,6 +16,11 @@ async fn machine() -> Machine {
 }
 
 #[tokio::test]
+async fn credentials_that_fit_no_header_are_named() {
+    aws::credentials_that_fit_no_header_are_named(&machine().await).await;
+}
+
+#[tokio::test]
 async fn a_skipped_file_with_a_role_is_an_error() {
     aws::a_skipped_file_with_a_role_is_an_error(&machine().await).await;
 }

@@ -1,0 +1,23 @@
+//! Checks the texts that become a part of an HTTP header. The AWS SDK and `object_store` panic for an invalid one, or quote it.
+
+use std::env;
+
+/// Fails unless a signed request can carry these credentials.
+pub fn check_credentials(access_key: &str, session_token: Option<&str>) -> Result<(), String> {
+    check_header("the access key", "AWS_ACCESS_KEY_ID", access_key)?;
+    check_header("the session token", "AWS_SESSION_TOKEN", session_token.unwrap_or_default())
+}
+
+/// Fails unless `text` is printable ASCII. The error names `variable` if the text comes from there, and otherwise `subject`.
+pub fn check_header(subject: &str, variable: &str, text: &str) -> Result<(), String> {
+    let fault = match text.chars().find(|c| !matches!(c, ' '..='~')) {
+        None => return Ok(()),
+        Some('\r' | '\n') => "a line break",
+        Some('\u{feff}') => "a byte order mark",
+        Some(c) if c.is_control() => "a control character",
+        Some(_) => "a curly quote or another character outside ASCII",
+    };
+    let is_of_variable = env::var(variable).is_ok_and(|value| value.trim() == text.trim());
+    let name = if is_of_variable { variable } else { subject };
+    Err(format!("{name} has {fault}, but an HTTP header needs printable ASCII: remove that character"))
+}
