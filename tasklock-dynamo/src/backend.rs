@@ -60,7 +60,7 @@ impl DynamoBuilder {
     }
 
     /// Creates the client, checks the table, and returns a builder for the locker. Repeats the check after a temporary error.
-    /// Warns if the credentials only allow reads.
+    /// Warns if the credentials only allow reads, or if this machine's clock is wrong by more than 5 minutes.
     ///
     /// # Errors
     ///
@@ -75,7 +75,8 @@ impl DynamoBuilder {
         let (read, write) = join(connection.repeat(|| connection.check()), connection.check_write()).await;
         read?;
         // A user who only inspects locks needs no more rights.
-        if let Ok(Some(Advice { found, change, .. })) = write {
+        let read_only = write.ok().flatten();
+        for Advice { found, change, .. } in read_only.into_iter().chain(connection.check_clock()) {
             warn(format_args!("{found}: {change}"));
         }
         Ok(Locker::builder(store))

@@ -1,7 +1,9 @@
-//! Finds settings of the table, and missing rights, that endanger locks.
+//! Finds settings of the table, missing permissions, and a wrong clock, which endanger locks.
+
+use std::time::Duration;
 
 use aws_sdk_dynamodb::types::{MultiRegionConsistency, ReturnValue, TableDescription, TimeToLiveStatus};
-use tasklock_core::backend::{Advice, Findings};
+use tasklock_core::backend::{Advice, Clock, Findings};
 
 use super::Connection;
 use crate::{
@@ -9,11 +11,15 @@ use crate::{
     layout::{self, Change, PURGE_AT},
 };
 
+/// AWS rejects a signature whose date is further off. Newer versions of the SDK correct that date, and so hide the wrong clock.
+const MAX_SKEW: Duration = Duration::from_secs(300);
+
 impl Connection {
     pub(crate) async fn findings(&self) -> Result<Findings, DynamoError> {
         let mut findings = Findings::default();
         let table = unless_refused(self.describe().await, "replicas of the table", &mut findings)?.flatten();
         findings.advice.extend(self.check_write().await?);
+        findings.advice.extend(self.check_clock());
         findings.advice.extend(table.as_ref().and_then(|table| self.check_replicas(table)));
         // Such a table cannot have a time to live.
         if !table.is_some_and(|table| is_strong(&table)) {
@@ -34,6 +40,16 @@ impl Connection {
             ))),
             written => written.map(|_| None),
         }
+    }
+
+    /// Compares the wall clock with the `Date` of the last reply.
+    pub(crate) fn check_clock(&self) -> Option<Advice> {
+        let skew = self.clock().skew(Clock::current().now()).filter(|skew| *skew > MAX_SKEW)?;
+        let minutes = (skew.as_secs() + 30) / 60;
+        Some(Advice::new(
+            format!("this machine's clock differs from DynamoDB's by about {minutes} minutes"),
+            "correct the clock, or a proxy's `Date` header: a dead holder can keep tries out for that long, and values expire at the wrong time",
+        ))
     }
 
     pub(crate) async fn describe(&self) -> Result<Option<TableDescription>, DynamoError> {

@@ -60,6 +60,11 @@ impl StoreClock {
         self.stamp(self.estimate(now))
     }
 
+    /// Returns by how much the wall clock differs from DynamoDB's, if the last reply had a date.
+    pub(super) fn skew(&self, now: Mono) -> Option<Duration> {
+        Some(self.estimate(now)?.abs_diff(guess()))
+    }
+
     /// Returns `None` if the next reply will probably have no date that could confirm a stamp.
     fn estimate(&self, now: Mono) -> Option<Duration> {
         match self.last_reply {

@@ -1,16 +1,29 @@
 //! The advice that `doctor` prints.
 
+use std::time::{Duration, SystemTime};
+
 use aws_smithy_http_client::test_util::infallible_client_fn;
 use serde_json::{Value, json};
 use tasklock::{
     Locker,
-    dynamodb::{DynamoLock, aws_sdk_dynamodb::Client},
+    dynamodb::{
+        DynamoLock,
+        aws_sdk_dynamodb::{
+            Client,
+            primitives::{DateTime, DateTimeFormat},
+        },
+    },
 };
 use tasklock_tests::{
     Scene,
-    servers::dynamodb::{Emulator, Fault, Kind, TABLE},
+    servers::{
+        Proxy, Remote as _,
+        dynamodb::{Emulator, Fault, Kind, TABLE},
+    },
     shared::permissions::use_every_feature,
+    status, text,
 };
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy};
 
 async fn advice(store: DynamoLock) -> Vec<String> {
     let advice = Locker::new(store).unwrap().advice().await.unwrap();
@@ -75,4 +88,38 @@ async fn the_documented_actions_cause_no_denial() {
     use_every_feature(&Scene::on(&emulator)).await;
     let actions = emulator.proxy().actions();
     assert_eq!(Vec::from_iter(actions.difference(&before)), ["GetItem", "Scan", "UpdateItem"], "{before:?}");
+}
+
+/// Starts a proxy whose header `Date` precedes that of the emulator.
+async fn with_date(emulator: &Emulator, date: SystemTime) -> Proxy {
+    let date = DateTime::from_secs(DateTime::from(date).secs());
+    Proxy::with(emulator.port(), move |mut client, mut server| async move {
+        let header = format!("\r\ndate: {}\r\n", date.fmt(DateTimeFormat::HttpDate).unwrap());
+        let (mut requests, mut to_client) = client.split();
+        let (mut replies, mut to_server) = server.split();
+        let add_header = async {
+            let mut packet = vec![0; 1 << 16];
+            while let Ok(length @ 1..) = replies.read(&mut packet).await {
+                _ = to_client.write_all(text(&packet[..length]).replacen("\r\n", &header, 1).as_bytes()).await;
+            }
+        };
+        tokio::select! { _ = copy(&mut requests, &mut to_server) => {}, () = add_header => {} }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn connect_and_doctor_warn_of_a_clock_that_is_minutes_off() {
+    const WARNING: &str = "clock differs from DynamoDB's";
+    let emulator = Emulator::start().await;
+    let now = SystemTime::now();
+    let minute = Duration::from_secs(60);
+    for (date, warns) in [(now - minute * 6, true), (now + minute * 60, true), (now + minute * 4, false)] {
+        let proxy = with_date(&emulator, date).await;
+        let scene = Scene::on(&emulator).at(emulator.url_at(proxy.port()));
+        let run = scene.run("run job", "true").await;
+        assert_eq!((status(&run), text(&run.stderr).contains(WARNING)), (0, warns), "{run:?}");
+        let advice = scene.locker().await.advice().await.unwrap();
+        assert_eq!(advice.iter().any(|advice| advice.found.contains(WARNING)), warns, "{advice:?}");
+    }
 }
