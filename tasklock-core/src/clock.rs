@@ -149,13 +149,13 @@ impl Clock {
 }
 
 #[cfg(any(target_os = "linux", target_os = "android"))]
-fn boot_time() -> Duration {
+pub(crate) fn boot_time() -> Duration {
     monotonic(rustix::time::ClockId::Boottime)
 }
 
 /// Other Unix systems have no better clock. On Apple's systems, it also continues during sleep.
 #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
-fn boot_time() -> Duration {
+pub(crate) fn boot_time() -> Duration {
     monotonic(rustix::time::ClockId::Monotonic)
 }
 
@@ -166,7 +166,7 @@ fn monotonic(id: rustix::time::ClockId) -> Duration {
 }
 
 #[cfg(not(unix))]
-fn boot_time() -> Duration {
+pub(crate) fn boot_time() -> Duration {
     (Instant::now() + HEAD_START).saturating_duration_since(*ORIGIN)
 }
 

@@ -13,6 +13,7 @@ mod any_lock;
 pub mod conformance;
 mod faulty;
 mod seeds;
+mod stopwatch;
 
 use std::{
     future::{Future, poll_fn},
@@ -21,11 +22,14 @@ use std::{
     time::Duration,
 };
 
-#[doc(hidden)]
-pub use self::seeds::{Seeds, seeds};
 pub use self::{
     any_lock::AnyLock,
     faulty::{Call, Fault, Faults, Faulty, Op},
+};
+#[doc(hidden)]
+pub use self::{
+    seeds::{Seeds, seeds},
+    stopwatch::Stopwatch,
 };
 use crate::{
     ending::LossReason,

@@ -7,6 +7,7 @@ use tasklock_core::{
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
+    testing::Stopwatch,
 };
 use tokio::time::sleep;
 
@@ -56,14 +57,15 @@ pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: Record
     if store.read(key).await.expect("a read").time.or(store.time().await.expect("the time")).is_none() {
         return;
     }
-    let (mut dead, next, clock, ttl) = (request(key), request(key), Clock::current(), Duration::from_millis(500));
+    let (mut dead, next, ttl) = (request(key), request(key), Duration::from_millis(500));
     dead.ttl = Ttl::For(ttl);
-    let (lock, sent) = (client(make).await, clock.now());
+    let lock = client(make).await;
+    let watch = Stopwatch::start();
     token(&lock, &dead).await.expect("a free key");
     while token(&client(make).await, &next).await.is_none() {
         sleep(PAUSE).await;
     }
-    assert!(clock.now().since(sent) >= ttl, "by the store's time, a lease has ended early");
+    assert!(watch.elapsed() >= ttl, "by the store's time, a lease has ended early, {watch}");
     lock.release(&Claim::of(&next)).await.expect("a release");
 }
 

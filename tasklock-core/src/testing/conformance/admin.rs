@@ -14,7 +14,7 @@ use crate::{
     locker::admin::Availability,
     locks::LockValue,
     options::{Renew, Ttl},
-    testing::until_quiet,
+    testing::{Stopwatch, until_quiet},
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
@@ -51,11 +51,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             }
             // Every renewal is a sign of life, also one that changes the ttl.
             for ttl in [Ttl::For(Duration::from_secs(30)), Ttl::For(Duration::from_secs(40)), Ttl::Never] {
-                let before = clock.now();
+                let watch = Stopwatch::start();
                 holder.extend(ttl).await.expect("a renewal");
                 let silent = silent().await;
-                let since = clock.now().since(before) + Duration::from_millis(2);
-                assert!(silent <= since, "{mode}: silent for {silent:?}, renewed {since:?} ago for {ttl:?}");
+                let since = watch.elapsed() + Duration::from_millis(2);
+                assert!(silent <= since, "{mode}: silent for {silent:?}, renewed for {ttl:?}, {watch}");
             }
             assert!(there.break_if_stale(&name, Duration::ZERO).await.expect("an answer"), "{mode}: not broken");
             assert!(there.inspect(&name).await.expect("an answer").is_free(), "{mode}: broken, and held");
@@ -188,14 +188,14 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         // Some stores measure real time while the time of the test is paused.
-        let (clock, real) = (Clock::current(), Instant::now());
-        let before = clock.now();
+        let real = Instant::now();
+        let watch = Stopwatch::start();
         value.set("short", TTL).await.expect("a change");
         while let Some(found) = value.get().await.expect("an answer") {
             assert_eq!(found, "short");
             pass_on_every_clock(Duration::from_millis(20)).await;
         }
-        assert!(clock.now().since(before).max(real.elapsed()) >= TTL, "ended before its time");
+        assert!(watch.elapsed().max(real.elapsed() + watch.wall_gain()) >= TTL, "ended before its time, {watch}");
         value.set("long", Ttl::Never).await.expect("a change");
         assert!(value.delete_if(When::Always).await.expect("an answer"));
     }

@@ -13,7 +13,7 @@ use crate::{
     lease_id::LeaseId,
     mode::Mode,
     options::{Renew, Ttl},
-    testing::until_quiet,
+    testing::{Stopwatch, until_quiet},
     token::FencingToken,
 };
 
@@ -120,9 +120,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let name = self.name("silent");
         let (here, there) = (locker(here), locker(there));
         let silent = here.key(&name).ttl(SILENT_TTL).renew(Renew::Off);
+        let watch = Stopwatch::start();
         let silent = silent.acquire().await.expect("a free key");
         let next = there.acquire(&name).await.expect("an expired key");
-        assert!(!silent.is_held(), "two holders");
+        assert!(silent.remaining() <= watch.wall_gain(), "two holders {watch}");
         assert!(next.is_held() && fenced_after(&next, &silent), "tokens went back over an expiry");
         next.release().await.expect("a release");
         drop(silent);
@@ -135,6 +136,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         if store.capabilities().expiry != Expiry::Server {
             return;
         }
+        let watch = Stopwatch::start();
         let clock = Clock::current();
         let mut request = request(&key, Intent::Wait);
         request.ttl = Ttl::For(SHORT_TTL);
@@ -156,7 +158,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let promised = promised.max(renewed);
         let next = self::request(&key, Intent::Wait);
         self.until_granted(&store, &next).await;
-        assert!(clock.now() >= promised, "given away {:?} before the end", promised.since(clock.now()));
+        let early = promised.since(clock.now());
+        assert!(early <= watch.wall_gain(), "given away {early:?} before the end, {watch}");
         self.clean(&store, &next).await;
     }
 

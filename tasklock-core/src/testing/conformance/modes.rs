@@ -17,7 +17,7 @@ use crate::{
     key::name::Key,
     mode::Mode,
     options::Renew,
-    testing::{poll_times, until_quiet},
+    testing::{Stopwatch, poll_times, until_quiet},
     token::FencingToken,
 };
 
@@ -249,10 +249,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         if declared.permits {
             let name = self.name("silent permit");
+            let watch = Stopwatch::start();
             let silent = here.semaphore(&name, 2).ttl(SILENT_TTL).renew(Renew::Off).acquire().await.expect("a permit");
             let live = there.semaphore(&name, 2).acquire().await.expect("a permit");
             let next = there.semaphore(&name, 2).acquire().await.expect("an expired permit");
-            assert!(!silent.is_held(), "three of two");
+            assert!(silent.remaining() <= watch.wall_gain(), "three of two {watch}");
             assert!(live.is_held() && next.is_held(), "one permit's end was another's");
             drop(silent);
             until_quiet(&here).await;

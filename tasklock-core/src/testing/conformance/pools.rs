@@ -22,7 +22,7 @@ use crate::{
     mode::Mode,
     mutex,
     options::{Renew, Ttl},
-    testing::{poll_times, until_quiet},
+    testing::{Stopwatch, poll_times, until_quiet},
     token::FencingToken,
 };
 
@@ -102,9 +102,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         pool.assign(["a", "b"]).await.expect("a change");
         let _kept = other.acquire().await.expect("a free member");
         let silent = pool.clone().ttl(SILENT_TTL).renew(Renew::Off);
+        let watch = Stopwatch::start();
         let silent = silent.acquire().await.expect("a free member");
         let next = other.acquire().await.expect("a member whose holder went silent");
-        assert!(!silent.is_held(), "two holders");
+        assert!(silent.remaining() <= watch.wall_gain(), "two holders {watch}");
         assert_eq!(next.member(), silent.member());
         assert!(fenced_after(&next, &silent), "tokens went back over an expiry");
         silent.release().await.expect("an answer");

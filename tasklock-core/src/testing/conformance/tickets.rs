@@ -13,6 +13,7 @@ use crate::{
     holder::Owner,
     mode::Mode,
     options::Ttl,
+    testing::Stopwatch,
     tickets::ticket::Ticket,
     token::FencingToken,
 };
@@ -131,12 +132,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let (here, there) = (locker(first), locker(self.client().await));
         let (key, ticket) = (self.name("expiring ticket"), Ticket::new(PARKED_FOR).expect("a ticket"));
         let guard = here.key(&key).ttl(Duration::from_secs(3600)).acquire().await.expect("a free lock");
-        let before = Clock::current().now();
+        let watch = Stopwatch::start();
         guard.park(&ticket, "").await.expect("a parked lock");
         here.shutdown().await;
         let next = there.acquire(&key).await.expect("the lock");
-        let lasted = Clock::current().now().since(before);
-        assert!(lasted >= PARKED_FOR, "a lock that is parked for {PARKED_FOR:?} is granted after {lasted:?}");
+        assert!(watch.elapsed() >= PARKED_FOR, "a lock that is parked for {PARKED_FOR:?} is granted {watch}");
         let renewed = there.ticket(&key, &ticket).renew().await;
         assert!(matches!(renewed, Err(LockError::TicketEnded { .. })), "an expired ticket is renewed: {renewed:?}");
         assert_eq!(next.release().await.expect("an answer"), ReleaseOutcome::Released);

@@ -1,6 +1,6 @@
 //! Addresses and settings of a quorum, and the errors for wrong ones.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tasklock::{LockError, Locker, QuorumConfig, QuorumLock, RedisConfig, Ttl, connect, redis::Value};
 use tasklock_tests::servers::{
@@ -124,11 +124,11 @@ async fn the_error_says_when_new_servers_vote() {
 /// A server without data may have lost its votes, so it waits for `max_ttl` before it votes.
 #[tokio::test]
 async fn new_servers_wait_before_they_vote() {
-    let start = Instant::now();
+    let watch = tasklock::testing::Stopwatch::start();
     let (nodes, url) = new_servers("2s");
     let lock = connect(format!("{url}&ttl=2s")).await.unwrap();
     lock.acquire("job").await.unwrap().release().await.unwrap();
-    assert!(start.elapsed() >= Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(watch.elapsed() >= Duration::from_secs(2), "granted {watch}");
     nodes[0].kill();
     let error = QuorumConfig::from_url(&url).unwrap().found().await.unwrap_err();
     assert!(error.is_retryable(), "{error}");
