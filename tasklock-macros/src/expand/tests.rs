@@ -169,6 +169,12 @@ fn each_of_several_is_a_key_of_its_own() {
 }
 
 #[test]
+fn documentation_and_attributes_stay() {
+    let code = expand(r#""job""#, "///Text\n#[must_use] #[doc(hidden)] pub async fn f(job: u8) {}");
+    assert!(code.starts_with(r#"#[doc="Text"]#[must_use]#[doc(hidden)]pub"#), "{code}");
+}
+
+#[test]
 fn an_owner_is_borrowed() {
     let code = expand(r#""team", reentrant = o.name, ttl = t"#, "async fn f(team: u8, o: O) {}");
     assert!(code.contains("__private::reentrant(::tasklock::__private::key_lock("), "{code}");

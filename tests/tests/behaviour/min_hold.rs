@@ -2,8 +2,8 @@
 
 use std::{pin::pin, time::Duration};
 
-use tasklock::{LockError, Locker, LossReason, MemoryLock, Renew, inspect::Stats, locks::ReleaseOutcome, testing};
-use tasklock_tests::{faulty, other, poll_once};
+use tasklock::{LockError, Locker, LossReason, MemoryLock, Renew, Ttl, inspect::Stats, locks::ReleaseOutcome, testing};
+use tasklock_tests::{ends_within, faulty, other, poll_once, servers::until};
 use tokio::{
     runtime::Runtime,
     task::yield_now,
@@ -74,11 +74,14 @@ async fn a_lost_lease_has_no_minimum_hold() {
 #[tokio::test]
 async fn limits_are_named() {
     let lock = Locker::new(MemoryLock::new()).unwrap();
-    let unrenewed = lock.key("job").renew(Renew::Off).ttl(S(5)).min_hold(S(6));
-    assert!(matches!(unrenewed.acquire().await, Err(LockError::InvalidOption(_))));
-    let longer = lock.key("job").max_hold(S(5)).min_hold(S(6));
-    assert!(matches!(longer.acquire().await, Err(LockError::InvalidOption(_))));
-    assert!(Locker::builder(MemoryLock::new()).min_hold(S(100_000)).build().is_err());
+    for (result, limit) in [
+        (lock.key("job").renew(Renew::Off).ttl(S(5)).min_hold(S(6)).acquire().await.map(drop), "not renewed, 5s"),
+        (lock.key("job").max_hold(S(5)).min_hold(S(6)).acquire().await.map(drop), "`max_hold`, 5s"),
+        (Locker::builder(MemoryLock::new()).min_hold(S(100_000)).build().map(drop), "the limit, 86400s"),
+    ] {
+        let Err(LockError::InvalidOption(error)) = result else { panic!("{result:?}") };
+        assert!(error.option == "min_hold" && error.limit.ends_with(limit), "{error}");
+    }
 }
 
 /// When the runtime of the locker ends, minimum holds end, too.
@@ -173,17 +176,18 @@ async fn the_minimum_hold_can_be_the_whole_lease() {
     assert!(started.elapsed() >= S(3600), "free after {:?}", started.elapsed());
 }
 
-/// A blocking locker is dropped, and the process continues.
+/// A blocking locker is dropped, and the process continues. The lease never expires, so only the locker's thread can free the lock.
 #[test]
 fn a_minimum_hold_outlives_its_blocking_locker() {
     let store = MemoryLock::new();
     let inner = store.clone();
     let lock = tasklock::blocking::Locker::start(async move { Locker::new(inner) }).unwrap();
     let started = std::time::Instant::now();
-    lock.key("job").min_hold(S(12)).synchronized(|| ()).unwrap();
+    lock.key("job").ttl(Ttl::Never).min_hold(S(1)).synchronized(|| ()).unwrap();
     drop(lock);
-    while !store.is_empty() {
-        std::thread::sleep(Duration::from_millis(10));
-    }
-    assert!(started.elapsed() >= S(12), "free after {:?}", started.elapsed());
+    let free_after = ends_within(S(20), move || {
+        until("the lock is released", || store.is_empty());
+        started.elapsed()
+    });
+    assert!(free_after >= Some(S(1)), "free after {free_after:?}");
 }

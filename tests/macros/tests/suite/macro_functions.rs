@@ -433,6 +433,7 @@ async fn two_locks_on_one_function() {
 }
 
 #[tokio::test]
+#[deny(unused_variables)]
 async fn inner_attributes_stay() {
     #[synchronized("job")]
     async fn f(job: u8) -> Result<u8, LockError> {
@@ -443,18 +444,18 @@ async fn inner_attributes_stay() {
     assert_eq!(with_locker(f(1)).await.unwrap(), 1);
 }
 
+/// Without the attribute before the macro, or the one after it, a lint rejects this function.
 #[tokio::test]
-async fn attributes_docs_and_visibility_stay() {
+async fn attributes_and_visibility_stay() {
+    #[deny(unused_variables, non_snake_case)]
     mod inner {
         use super::*;
 
-        /// Documented.
-        #[must_use = "because"]
-        #[allow(clippy::unused_async)]
+        #[allow(unused_variables)]
         #[synchronized("job")]
-        #[cfg(not(any()))]
-        #[doc(hidden)]
+        #[allow(non_snake_case)]
         pub(super) async fn f(job: u8) -> Result<u8, LockError> {
+            let Unused = 1;
             Ok(job)
         }
     }

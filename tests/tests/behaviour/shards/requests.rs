@@ -60,7 +60,9 @@ async fn a_calm_fleet_makes_nine_requests_for_each_shard_and_seventeen_for_each_
         store.1.store(0, Relaxed);
         sleep(S(8 * 30)).await;
         let requests = store.1.load(Relaxed) / 8;
-        assert!(requests <= 9 * count as usize + 17 * size, "{requests} for {count} shards on {size} instances");
+        // Each shard that has an owner is renewed three times.
+        let expected = 3 * count as usize..=9 * count as usize + 17 * size;
+        assert!(expected.contains(&requests), "{requests} for {count} shards on {size} instances");
         instances.iter().for_each(|instance| instance.abort());
     }
 }
