@@ -16,7 +16,10 @@ use super::{Folder, PATIENCE};
 /// ends, even by SIGKILL. The shell then kills the server and removes the folder.
 ///
 /// A server's children may have process groups of their own. `freeze` pauses and lists them, each parent before its children.
+///
+/// A plain user's soft limit of 1,024 open files is too low for RabbitMQ. Erlang allocates memory by that limit, so it must not be huge.
 const GUARD: &str = r#"
+ulimit -Sn 65536 2>/dev/null || ulimit -Sn "$(ulimit -Hn)"
 env --default-signal "$@" </dev/null >>"$FOLDER/log" 2>&1 & server=$!
 exec 2>/dev/null
 trap '' PIPE
