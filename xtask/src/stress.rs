@@ -4,6 +4,7 @@ mod alone;
 mod fresh;
 mod fuzz;
 mod macros;
+mod newest;
 mod random;
 
 use std::{fs, time::Instant};

@@ -6,6 +6,7 @@ pub(crate) mod runner;
 
 use std::{collections::HashSet, env, path::Path, process::Command, thread};
 
+pub(crate) use self::parts::STARTED_BY_STORES;
 use self::{
     gaps::Gaps,
     parts::{ALL, PARTS, Part},
@@ -71,7 +72,7 @@ fn full_name(program: &Artifact, test: &str) -> String {
     format!("{} {} {test}", program.package, program.name)
 }
 
-fn find(name: &str) -> Result<&'static Part, Failure> {
+pub(crate) fn find(name: &str) -> Result<&'static Part, Failure> {
     let parts = || PARTS.iter().chain([&ALL]);
     let names = parts().map(|part| part.name).collect::<Vec<_>>().join(", ");
     Ok(parts().find(|part| part.name == name).ok_or(format!("there is no part {name}: choose one of {names}"))?)

@@ -1,9 +1,10 @@
-//! `cargo xtask stress fresh`: builds the README's program without our `Cargo.lock`, as a user does.
+//! `cargo xtask stress fresh`: builds the README's program without our `Cargo.lock`, as a user does, and then [tests the stores](newest).
 //!
 //! Cargo then chooses the newest dependencies that the compiler supports. They may deprecate or break what we use.
 
 use std::{fs, path::Path, process::Command};
 
+use super::newest;
 use crate::{Failure, cargo, target, workspace};
 
 /// The compilers that the manual states, from the newest to the oldest, with the features that need a later one.
@@ -12,7 +13,15 @@ const OLDER_COMPILERS: [(&str, &[&str]); 2] = [
     ("1.85", &["dynamodb", "mysql", "rabbitmq", "redis", "redis-tls", "s3-profiles"]),
 ];
 
-pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
+/// With filters, only those tests of stores run.
+pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
+    if filters.is_empty() {
+        build_with_each_compiler()?;
+    }
+    newest::test_stores(filters)
+}
+
+fn build_with_each_compiler() -> Result<(), Failure> {
     let mut features = all_features()?;
     build(&mut cargo::command("run"), &features)?;
     for (compiler, too_new) in OLDER_COMPILERS {

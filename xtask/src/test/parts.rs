@@ -8,8 +8,8 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Part {
-    pub(super) name: &'static str,
+pub(crate) struct Part {
+    pub(crate) name: &'static str,
     /// Packages and features, as arguments of cargo.
     selection: &'static str,
     /// The test programs, as arguments of cargo. Empty for all of them.
@@ -18,7 +18,7 @@ pub(super) struct Part {
     pub(super) modules: Option<&'static [&'static str]>,
     /// The other test programs that start servers.
     pub(super) with_servers: &'static [&'static str],
-    pub(super) programs: &'static [&'static str],
+    pub(crate) programs: &'static [&'static str],
     /// Whether its tests create namespaces.
     pub(super) namespaces: bool,
     pub(super) doctests: bool,
@@ -28,6 +28,8 @@ pub(super) struct Part {
 
 pub(super) const ALL: Part = Part { doctests: true, examples: true, ..Part::new("all", EVERYTHING) };
 const EVERYTHING: &str = "--workspace --all-features";
+/// The programs that the tests of stores start, as arguments of cargo.
+pub(crate) const STARTED_BY_STORES: [&str; 6] = ["--bin", "tasklock", "--bin", "worker", "--example", "quickstart"];
 
 pub(super) const PARTS: &[Part] = &[
     Part {
@@ -121,20 +123,15 @@ impl Part {
     /// Each task has the same selection, so that cargo compiles each dependency once.
     pub(super) fn cargo(&self, task: &str) -> Command {
         let mut command = cargo::command(task);
-        command.args(self.selection.split(' '));
-        if self.modules.is_some() {
-            command.args([
-                "-p",
-                "tasklock-tests",
-                "-p",
-                "tasklock-cli",
-                "-p",
-                "tasklock-examples",
-                "-F",
-                "tasklock-tests/cli",
-            ]);
-        }
+        command.args(self.packages());
         command
+    }
+
+    /// Returns the packages and features, as arguments of cargo.
+    pub(crate) fn packages(&self) -> impl Iterator<Item = &'static str> {
+        let harness =
+            self.modules.map(|_| "-p tasklock-tests -p tasklock-cli -p tasklock-examples -F tasklock-tests/cli");
+        [self.selection].into_iter().chain(harness).flat_map(str::split_whitespace)
     }
 
     /// Returns the test programs and the examples.
@@ -145,7 +142,7 @@ impl Part {
         let built = cargo::artifacts(self.cargo("test").arg("--no-run").args(self.targets.split_whitespace()))?;
         if self.modules.is_some() || self.selection == EVERYTHING {
             // This also lists the sources of each program, by which the tests notice an old one.
-            cargo::run(self.cargo("build").args(["--bin", "tasklock", "--bin", "worker", "--example", "quickstart"]))?;
+            cargo::run(self.cargo("build").args(STARTED_BY_STORES))?;
         }
         Ok(built)
     }
