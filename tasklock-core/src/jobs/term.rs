@@ -88,13 +88,13 @@ pub(super) struct InstantEnds(Arc<AtomicU32>);
 impl InstantEnds {
     const SUSPICIOUS: u32 = 3;
 
-    /// Runs the work of one term.
-    pub(super) async fn watch<F: Future>(
+    /// Runs the work of one term. With `F::Output` instead of `T`, a leader whose work is a combinator could not be spawned.
+    pub(super) async fn watch<T, F: Future<Output = T>>(
         &self,
         lock: &KeyLock,
         mut work: Pin<Box<F>>,
-        is_success: impl Fn(&F::Output) -> bool,
-    ) -> F::Output {
+        is_success: impl Fn(&T) -> bool,
+    ) -> T {
         let before = self.0.swap(0, Relaxed);
         if let Poll::Ready(output) = poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
             let count = if is_success(&output) { before.saturating_add(1) } else { 0 };

@@ -6,6 +6,8 @@ mod any;
 mod blocking;
 mod blocking_threads;
 mod bodies;
+#[cfg(feature = "slow")]
+mod callers;
 mod cancellation;
 mod checklist;
 mod conformance;
