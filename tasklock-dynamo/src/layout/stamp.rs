@@ -68,6 +68,7 @@ impl Stamp {
             return StampCheck::Good(Validity::Until(sent.after(ttl)));
         }
         let Some(reply) = reply else { return StampCheck::Unconfirmed };
+        // A slow request causes a lag, too. It still counts, because stopped clocks and a slow reply look exactly the same.
         let lag = reply.sent_by().saturating_sub(Duration::from_secs(self.by_store));
         let validity = Validity::Until(sent.after(ttl.saturating_sub(lag)));
         // Core may renew as late as after two thirds of the ttl, whatever the validity is.

@@ -204,6 +204,21 @@ async fn a_lag_shortens_the_validity_or_costs_a_write() {
     }
 }
 
+/// To the holder, this looks like a request that took 8 s to arrive. If it therefore ignored the lag, the lock would have two holders.
+#[tokio::test(start_paused = true)]
+async fn a_late_reply_after_stopped_clocks_gives_no_second_holder() {
+    let table = Table::new();
+    let client = table.process(Clocks::RIGHT);
+    let claim = hold(&client, Mode::Exclusive, TTL).await;
+    table.freeze(seconds(8));
+    table.network().slow = Some(seconds(8));
+    let reply = client.renew(&[claim]).await.remove(0).unwrap();
+    let RenewReply::Held { validity: Validity::Until(until), .. } = reply else { panic!("{reply:?}") };
+    let left = until.since(Clock::current().now());
+    sleep(left.saturating_sub(TTL / 50)).await;
+    assert!(!is_free(&table).await, "two holders");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_renewal_whose_second_write_fails_has_an_unknown_outcome() {
     let table = Table::new();
