@@ -293,15 +293,9 @@ impl Job {
                 self.index()?.add(self.0.wanted()?.0.name()).await?;
             }
             let changed = status.to_string();
-            match value.set_if(text.map_or(When::Absent, When::Equal), &changed, Ttl::Never).await {
-                Ok(true) => {
-                    seen.set(&changed);
-                    return Ok(result);
-                }
-                Ok(false) => {}
-                // The connection may have died during the job. The skipped read would have replaced it.
-                Err(error) if !is_read && error.is_retryable() => {}
-                Err(error) => return Err(error),
+            if value.set_if(text.map_or(When::Absent, When::Equal), &changed, Ttl::Never).await? {
+                seen.set(&changed);
+                return Ok(result);
             }
         }
     }

@@ -547,7 +547,10 @@ impl<'a> Run<'a> {
     }
 
     async fn note_failed_attempts(&self, start: &Start, count: u32) {
-        self.write_history("failed attempts", || self.job.note_failed_attempts(&self.seen_status, start, count)).await;
+        self.write_history_after_job("failed attempts", || {
+            self.job.note_failed_attempts(&self.seen_status, start, count)
+        })
+        .await;
     }
 
     /// Records the tick if that is due, and notes the end. Fails only if the tick is not recorded.
@@ -561,8 +564,21 @@ impl<'a> Run<'a> {
             self.job.note_end(&self.seen_status, start, ended, cause).await?;
             if is_done { self.job.describe(self.tick, ended, took, cause.is_some()).await } else { Ok(()) }
         };
-        self.write_history("details", note).await;
+        self.write_history_after_job("details", note).await;
         Ok(())
+    }
+
+    /// The connection may have died during the job. The call that finds this out must not use up the time for retries.
+    async fn write_history_after_job<F: Future<Output = Result<(), LockError>>>(
+        &self,
+        part: &str,
+        mut write: impl FnMut() -> F,
+    ) {
+        match write().await {
+            Ok(()) => {}
+            Err(error) if error.is_retryable() => _ = self.write_history(part, write).await,
+            Err(error) => self.warn_of_history(part, &error),
+        }
     }
 
     async fn write_history<T, F: Future<Output = Result<T, LockError>>>(
@@ -571,7 +587,11 @@ impl<'a> Run<'a> {
         write: impl FnMut() -> F,
     ) -> Option<T> {
         let written = RetryRule::fail_fast().for_outage(HISTORY_PATIENCE).repeat(write).await;
-        written.map_err(|error| self.warn(format!("could not record the {part} of this run: {error}"))).ok()
+        written.map_err(|error| self.warn_of_history(part, &error)).ok()
+    }
+
+    fn warn_of_history(&self, part: &str, error: &LockError) {
+        self.warn(format!("could not record the {part} of this run: {error}"));
     }
 
     fn clock(&self) -> u64 {

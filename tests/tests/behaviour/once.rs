@@ -309,7 +309,12 @@ async fn only_a_long_outage_at_the_end_of_a_job_gets_a_warning() {
 #[tokio::test(start_paused = true)]
 async fn a_job_shows_its_success_if_the_connection_died_while_it_ran() {
     let (lock, faults, _) = faulty();
-    let ran = job(&lock).at_most_once().run(async { faults.next(Op::Change, Fault::Hang) }).await;
+    let lose_connection = async {
+        faults.next(Op::Change, Fault::Hang);
+        // The backend is still reconnecting.
+        faults.next(Op::Value, Fault::Refuse);
+    };
+    let ran = job(&lock).at_most_once().run(lose_connection).await;
     assert_eq!(ran.unwrap(), Once::Ran(()));
     let status = lock.job("report").status().await.unwrap().unwrap();
     assert!(!status.is_failing && status.last_run.unwrap().ended.is_some());
