@@ -23,21 +23,22 @@ use self::{
 use crate::{peer::Version, store::Kind};
 
 /// Returns the time limits that the manual states for this operation on this store, in seconds.
-fn stated_limits(kind: Kind, row: Row) -> Vec<u64> {
+fn stated_limits(kind: Kind, row: Row) -> Vec<f64> {
     let of_call = match row {
-        Row::Release => 5,
-        Row::Keep if kind == Kind::DynamoDb => return vec![3, 9, 12],
-        Row::Keep => 12,
-        Row::KeepWithGrace if kind == Kind::DynamoDb => return vec![3, 5, 10],
-        _ => 10,
+        Row::Release => 5.0,
+        Row::Keep if kind == Kind::DynamoDb => return vec![3.0, 9.0, 12.0],
+        Row::Keep => 12.0,
+        Row::KeepWithGrace if kind == Kind::DynamoDb => return vec![3.0, 4.5, 8.0],
+        Row::KeepWithGrace => 8.0,
+        _ => 10.0,
     };
     let mut limits = match kind {
         // On these stores, `timeout` ends every call.
-        Kind::Redis => vec![3],
-        Kind::Quorum => vec![1],
-        Kind::RabbitMq => vec![5],
-        Kind::Postgres | Kind::Etcd => vec![5, of_call],
-        Kind::DynamoDb | Kind::S3 => vec![3, of_call],
+        Kind::Redis => vec![3.0],
+        Kind::Quorum => vec![1.0],
+        Kind::RabbitMq => vec![5.0],
+        Kind::Postgres | Kind::Etcd => vec![5.0, of_call],
+        Kind::DynamoDb | Kind::S3 => vec![3.0, of_call],
         _ => vec![of_call],
     };
     limits.dedup();
@@ -47,7 +48,7 @@ fn stated_limits(kind: Kind, row: Row) -> Vec<u64> {
 fn cells(kind: Kind) -> Vec<Cell> {
     let mut cells = Vec::new();
     for row in Row::ALL.into_iter().filter(|row| row.is_supported_by(kind)) {
-        let delays = stated_limits(kind, row).into_iter().map(|limit| Duration::from_secs(limit) * 8 / 10);
+        let delays = stated_limits(kind, row).into_iter().map(|limit| Duration::from_secs_f64(limit) * 8 / 10);
         let slow = delays.flat_map(|delay| [Fault::OneSlow(delay), Fault::AllSlow(delay)]);
         cells.extend(slow.chain([Fault::Closed, Fault::Silent]).map(|fault| Cell { row, fault }));
     }

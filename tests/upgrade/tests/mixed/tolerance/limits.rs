@@ -23,7 +23,7 @@ pub(super) fn reason(kind: Kind, Cell { row, fault }: Cell) -> Option<Reason> {
     let is_limit = match (kind, row, fault) {
         // The lag of a stamp shortens the lease.
         (DynamoDb, Keep, AllSlow(_)) if delay > 9.0 => return Some(Reason::Exclusion),
-        (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 5.0 => return Some(Reason::Exclusion),
+        (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 4.5 => return Some(Reason::Exclusion),
 
         // A swap or a break is never retried, so it needs an earlier request that finds the dead connection.
         (DynamoDb, Swap, Closed | Silent | OneSlow(_)) | (MySql, Swap | Break, Closed) => false,
