@@ -1,7 +1,7 @@
 //! The table of tolerance: each operation meets a slow store and a dead connection, with the default time limits.
 //!
 //! The present code must pass each cell, unless [`limits`] lists it. The releases run side by side with it, and check that list: a cell
-//! that a release passes three times is no limit, unless exclusion forbids it.
+//! that a release passes three times is no limit, unless exclusion or another cell forbids it.
 
 mod cell;
 mod limits;
@@ -81,7 +81,7 @@ async fn check_cell(kind: Kind, target: &Target<'_>, cell: Cell) -> Vec<String> 
                 }
             }
         }
-        Some(Reason::Exclusion) => {}
+        Some(Reason::Exclusion | Reason::Conflict) => {}
     }
     problems
 }

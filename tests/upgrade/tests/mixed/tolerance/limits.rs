@@ -11,6 +11,8 @@ pub(super) enum Reason {
     NoReleasePasses,
     /// A release passes the cell, but the present code would risk two holders.
     Exclusion,
+    /// A release passes the cell, but only in a way that fails another one.
+    Conflict,
 }
 
 pub(super) fn reason(kind: Kind, Cell { row, fault }: Cell) -> Option<Reason> {
@@ -24,6 +26,8 @@ pub(super) fn reason(kind: Kind, Cell { row, fault }: Cell) -> Option<Reason> {
         // The lag of a stamp shortens the lease.
         (DynamoDb, Keep, AllSlow(_)) if delay > 9.0 => return Some(Reason::Exclusion),
         (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 4.5 => return Some(Reason::Exclusion),
+        // Without a read, the write would time out and still arrive. But a swap needs that read to find a dead connection.
+        (DynamoDb, JobEnd, AllSlow(_)) if exceeds_timeout => return Some(Reason::Conflict),
 
         // A swap or a break is never retried, so it needs an earlier request that finds the dead connection.
         (DynamoDb, Swap, Closed | Silent | OneSlow(_)) | (MySql, Swap | Break, Closed) => false,
