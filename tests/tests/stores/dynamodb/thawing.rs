@@ -64,8 +64,10 @@ async fn a_swap_succeeds_if_the_connection_has_closed_since_the_read() {
     let emulator = Emulator::start().await;
     let (forget, forgotten) = tokio::sync::watch::channel(());
     let network = Proxy::forgetting(emulator.port(), forgotten).await;
-    let value = Scene::on(&emulator).locker_at(&emulator.url_at(network.port())).await.value("job");
-    value.set("old", Ttl::Never).await.unwrap();
+    let scene = Scene::on(&emulator);
+    // The fixture's client keeps its other idle connections after a failure, so it must have made only one request.
+    scene.locker().await.value("job").set("old", Ttl::Never).await.unwrap();
+    let value = scene.locker_at(&emulator.url_at(network.port())).await.value("job");
     let old = value.get().await.unwrap().unwrap();
     forget.send_replace(());
     assert!(value.set_if(When::Equal(old), "new", Ttl::Never).await.unwrap());
