@@ -30,7 +30,7 @@ mod token;
 #[doc(hidden)]
 pub use self::{
     files::{Files, Texts},
-    header::{check_credentials, check_header},
+    header::{Charset, check_credentials, check_header},
     loader::Loader,
     refusal::is_refusal,
     signature::with_fresh_signature,

@@ -4,7 +4,7 @@ use std::{env, path::PathBuf};
 
 use tasklock_core::__private::connect::{PASSWORD_LIMIT, named, read_file, token_in};
 
-use crate::header::check_header;
+use crate::header::{Charset, check_header};
 
 const CONTAINER_TOKEN: &str = "AWS_CONTAINER_AUTHORIZATION_TOKEN";
 
@@ -35,7 +35,8 @@ impl TokenSource {
     /// Fails if the SDK cannot use the token. The SDK's own error would name no file, and would quote a container's token.
     pub fn check(&self) -> Result<(), String> {
         let (TokenSource::WebIdentity(path) | TokenSource::Container(path)) = self else {
-            return check_header("the token", CONTAINER_TOKEN, &env::var(CONTAINER_TOKEN).unwrap_or_default());
+            let token = env::var(CONTAINER_TOKEN).unwrap_or_default();
+            return check_header("the token", CONTAINER_TOKEN, &token, Charset::Ascii);
         };
         // A pipe can be read only once.
         if path.exists() && !path.is_file() && !path.is_dir() {

@@ -287,19 +287,15 @@ pub async fn a_refusal_or_a_broken_profile_is_not_retried(machine: &Machine) {
     assert!(!machine.shell.folder.file("retried").exists());
 }
 
-/// Such texts come from `echo | base64`, from Windows, and from a word processor.
-pub async fn credentials_that_fit_no_header_are_named(machine: &Machine) {
+/// Such texts come from `echo | base64`, and from Windows.
+pub async fn credentials_with_a_line_break_are_named(machine: &Machine) {
     let keys = "AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=hunter2";
     let container = "AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded";
-    for (others, variable, value, fault) in [
-        (keys, "AWS_ACCESS_KEY_ID", "hunter2\n", "a line break"),
-        (keys, "AWS_ACCESS_KEY_ID", "\u{feff}hunter2", "a byte order mark"),
-        (keys, "AWS_ACCESS_KEY_ID", "“hunter2”", "a curly quote"),
-        (keys, "AWS_SESSION_TOKEN", "hunter2\r\nhunter2", "a line break"),
-        (container, "AWS_CONTAINER_AUTHORIZATION_TOKEN", "hunter2\nhunter2", "a line break"),
+    for (others, variable, value) in [
+        (keys, "AWS_ACCESS_KEY_ID", "hunter2\n"),
+        (keys, "AWS_SESSION_TOKEN", "hunter2\r\nhunter2"),
+        (container, "AWS_CONTAINER_AUTHORIZATION_TOKEN", "hunter2\nhunter2"),
     ] {
-        machine.fails(&format!("{others} {variable}={value}"), &[&format!("{variable} has {fault}")]).await;
+        machine.fails(&format!("{others} {variable}={value}"), &[&format!("{variable} has a line break")]).await;
     }
-    machine.save(".aws/credentials", OTHER_KEYS.replace("other", "“other”"));
-    machine.fails("AWS_PROFILE=work", &["the access key has a curly quote"]).await;
 }

@@ -8,7 +8,7 @@ use aws_sdk_dynamodb::{
     config::{Builder, retry::RetryConfig, timeout::TimeoutConfig},
 };
 use tasklock_aws::{
-    check_header,
+    Charset, check_header,
     reconnecting::Reconnecting,
     sdk::{authorities, http_client, observed},
 };
@@ -35,7 +35,8 @@ pub(crate) async fn build(settings: Settings) -> Result<Client, LockError> {
     let Some(region) = aws.region().map(AsRef::as_ref) else {
         return Err(invalid_option("region", "", "no region is configured: add `region=…`, or set AWS_REGION"));
     };
-    check_header("the region", "AWS_REGION", region).map_err(|problem| invalid_option("region", region, &problem))?;
+    check_header("the region", "AWS_REGION", region, Charset::Unicode)
+        .map_err(|problem| invalid_option("region", region, &problem))?;
     let timeouts = TimeoutConfig::builder()
         .connect_timeout(CONNECT_TIMEOUT.min(call_timeout))
         .operation_attempt_timeout(call_timeout)

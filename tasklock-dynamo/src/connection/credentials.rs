@@ -6,7 +6,7 @@ use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
-use tasklock_aws::{Loader, TokenSource, check_credentials, sdk};
+use tasklock_aws::{Charset, Loader, TokenSource, check_credentials, sdk};
 use tasklock_core::{
     __private::connect::tls_failure,
     backend::{BackendError, StepResult},
@@ -65,6 +65,7 @@ async fn load(provider: SharedCredentialsProvider, token_source: Option<TokenSou
     let loaded = loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))?;
     let credentials =
         loaded?.ok_or_else(|| BackendError::fatal("no variable, AWS file or role supplies credentials"))?;
-    check_credentials(credentials.access_key_id(), credentials.session_token()).map_err(BackendError::fatal)?;
+    check_credentials(credentials.access_key_id(), credentials.session_token(), Charset::Unicode)
+        .map_err(BackendError::fatal)?;
     Ok(credentials)
 }

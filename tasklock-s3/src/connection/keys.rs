@@ -13,7 +13,7 @@ use object_store::{
     CredentialProvider, RetryConfig,
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
-use tasklock_aws::{Loader, check_credentials};
+use tasklock_aws::{Charset, Loader, check_credentials};
 use tasklock_core::{
     __private::connect::Login,
     backend::{BackendError, StepResult},
@@ -76,7 +76,7 @@ impl Keys {
                 Arc::new(AwsCredential { key_id, secret_key, token: None })
             }
         };
-        check_credentials(&keys.key_id, keys.token.as_deref()).map_err(BackendError::fatal)?;
+        check_credentials(&keys.key_id, keys.token.as_deref(), Charset::Ascii).map_err(BackendError::fatal)?;
         Ok(keys)
     }
 }

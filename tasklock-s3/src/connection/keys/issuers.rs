@@ -14,7 +14,7 @@ use object_store::{
     client::{HttpRequest, HttpRequestBody, HttpService as _},
 };
 use serde::Deserialize;
-use tasklock_aws::check_header;
+use tasklock_aws::{Charset, check_header};
 use tasklock_core::{
     __private::{connect::read_token, lock},
     backend::BackendError,
@@ -91,7 +91,8 @@ async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -
             Token::Fixed(token) => token.trim().to_owned(),
             Token::File(file) => read_token(file).map_err(invalid)?,
         };
-        check_header("the container's token", "AWS_CONTAINER_AUTHORIZATION_TOKEN", &token).map_err(invalid)?;
+        check_header("the container's token", "AWS_CONTAINER_AUTHORIZATION_TOKEN", &token, Charset::Ascii)
+            .map_err(invalid)?;
         let token = HeaderValue::from_str(&token).map_err(|error| Failure::of(&error))?;
         request.headers_mut().insert(AUTHORIZATION, token);
     }

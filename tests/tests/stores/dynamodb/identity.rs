@@ -26,12 +26,21 @@ async fn start() -> (Emulator, Machine) {
 }
 
 #[tokio::test]
-async fn credentials_that_fit_no_header_are_named() {
+async fn credentials_with_a_line_break_are_named() {
     let (emulator, machine) = start().await;
-    aws::credentials_that_fit_no_header_are_named(&machine).await;
+    aws::credentials_with_a_line_break_are_named(&machine).await;
     let without_region =
         Machine::new(&emulator, |port| emulator.url_at(port).replace(&format!("region={REGION}&"), ""));
     without_region.await.fails("AWS_REGION=us-east-1\n", &["AWS_REGION has a line break"]).await;
+}
+
+/// Some emulators accept any credentials. Ours accepts any session token.
+#[tokio::test]
+async fn credentials_outside_ascii_reach_the_store() {
+    let (_emulator, machine) = start().await;
+    let run = machine.run("AWS_ACCESS_KEY_ID=“test” AWS_SECRET_ACCESS_KEY=hunter2").await;
+    assert_eq!(run.keys, ["“test”"], "{run:?}");
+    machine.logs_in("AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=hunter2 AWS_SESSION_TOKEN=“a\tb”").await;
 }
 
 #[tokio::test]

@@ -16,8 +16,20 @@ async fn machine() -> Machine {
 }
 
 #[tokio::test]
-async fn credentials_that_fit_no_header_are_named() {
-    aws::credentials_that_fit_no_header_are_named(&machine().await).await;
+async fn credentials_with_a_line_break_are_named() {
+    aws::credentials_with_a_line_break_are_named(&machine().await).await;
+}
+
+/// Such texts come from Windows, and from a word processor. `object_store` panics for them.
+#[tokio::test]
+async fn credentials_outside_ascii_are_named() {
+    let machine = machine().await;
+    for (key, fault) in [("\u{feff}hunter2", "a byte order mark"), ("“hunter2”", "a curly quote")] {
+        let variables = format!("AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY=hunter2");
+        machine.fails(&variables, &[&format!("AWS_ACCESS_KEY_ID has {fault}")]).await;
+    }
+    machine.save(".aws/credentials", "[work]\naws_access_key_id = “other”\naws_secret_access_key = hunter2\n");
+    machine.fails("AWS_PROFILE=work", &["the access key has a curly quote"]).await;
 }
 
 #[tokio::test]
