@@ -136,7 +136,8 @@ impl Statements<'_> {
         let (krate, later) = (&expansion.krate, Names::declared_by(&self.all[index..]));
         let (exists, terms) = (hidden("exists"), hidden("terms"));
         let mut written = expansion.terms_with(&|access: &Access| {
-            let (method, reference) = (Ident::new(method, access.span), access.reference(krate));
+            let method = Ident::new(method, access.span);
+            let reference = access.reference(krate);
             match later.contains(access.root()) {
                 true => quote!((&&&#krate::__private::Early(#reference)).#method(&mut #exists)),
                 false => access.value(krate),

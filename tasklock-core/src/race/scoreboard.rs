@@ -148,12 +148,12 @@ impl Scoreboard {
             loss_count: self.loss_count,
             longest_outage: longest(without_waits.clone().flat_map(|(_, tally)| tally.outages())),
             slowest_moment: slowest(without_waits.flat_map(|(_, tally)| tally.stalls())),
-            gaps: self.gaps(),
+            gaps: self.reasons_for_doubt(),
         }
     }
 
     /// Lists the reasons why the race is inconclusive. Contests are grouped by reason, because an outage affects all of them.
-    fn gaps(&self) -> Vec<String> {
+    fn reasons_for_doubt(&self) -> Vec<String> {
         let mut gaps = BTreeMap::<_, Vec<_>>::new();
         for (contest, tally) in &self.tallies {
             if let Some(gap) = self.inconclusive_reason(tally) {

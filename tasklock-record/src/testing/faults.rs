@@ -57,7 +57,8 @@ pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: Record
     if store.read(key).await.expect("a read").time.or(store.time().await.expect("the time")).is_none() {
         return;
     }
-    let (mut dead, next, ttl) = (request(key), request(key), Duration::from_millis(500));
+    let (mut dead, next) = (request(key), request(key));
+    let ttl = Duration::from_millis(500);
     dead.ttl = Ttl::For(ttl);
     let lock = client(make).await;
     let watch = Stopwatch::start();

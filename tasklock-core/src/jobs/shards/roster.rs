@@ -161,7 +161,7 @@ impl<'a> Roster<'a> {
             return Ok(obstacle);
         }
         if self.statement.token().is_none() {
-            self.state(wanted).await?;
+            self.publish_statement(wanted).await?;
             statements = self.read_statements().await?;
             if let Some(obstacle) = self.find_obstacle(&statements).await? {
                 return Ok(obstacle);
@@ -179,7 +179,7 @@ impl<'a> Roster<'a> {
         let wanted = Statement { entry: Some(own.get()), ..wanted };
         if self.stated != Some(wanted) {
             // Ignore an error: the earlier statement still publishes the count, and the next round tries again.
-            _ = self.state(wanted).await;
+            _ = self.publish_statement(wanted).await;
         }
 
         let entries = Entry::all(&list, &statements, self.ttl, self.expiry()?);
@@ -221,7 +221,7 @@ impl<'a> Roster<'a> {
         Ok(None)
     }
 
-    async fn state(&mut self, statement: Statement) -> Result<(), LockError> {
+    async fn publish_statement(&mut self, statement: Statement) -> Result<(), LockError> {
         let owner = Owner::named(statement.to_string());
         let lock = self.statement.lock.clone().set(|options| options.owner = owner.clone());
         self.statement.replace(lock).await?;
