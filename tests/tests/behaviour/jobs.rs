@@ -196,3 +196,11 @@ async fn the_name_of_a_holder_controls_no_terminal() {
     assert_eq!(error.holder().unwrap().owner.name(), "a\x1b[2J\nb");
     assert!(log.count("still waiting") > 0 && log.count("\x1b") == 0, "{:?}", log.lines());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_age_of_a_new_holder_is_not_shown_as_zero() {
+    let (lock, _, store) = faulty();
+    let _guard = lock.acquire("job").await.unwrap();
+    let error = other(&store).key("job").wait(Duration::ZERO).acquire().await.unwrap_err();
+    assert!(error.to_string().contains(" for less than 1ms, "), "{error}");
+}
