@@ -96,7 +96,8 @@ impl Owner {
         &self.details().application
     }
 
-    /// Whether the lock is [parked](crate::Guard::park), so that no process renews it. `name` then returns the message passed to `park`.
+    /// Whether the lock is [parked](crate::Guard::park), so that no process renews it. `name` then returns the message passed to `park`,
+    /// or the previous holder's name if that message was empty.
     #[must_use]
     pub fn is_parked(&self) -> bool {
         self.application().starts_with(PARKED)

@@ -1,6 +1,8 @@
 //! Holds a lock until a streamed response has ended.
 //!
-//! One `synchronized` call covers the handler and its stream, so both run with the lease and its span, and a lost lock cancels both.
+//! One `synchronized` call covers the handler and its stream, so both run with the lease and its span.
+//! A lost lock cancels both, unless the layer has `OnLost::Finish`.
+//!
 //! The server needs the response before that call returns, so the parts of the response leave the call in three ways:
 //!
 //! 1. The head goes through a oneshot channel. The server receives it with a [`Relay`] as its body.

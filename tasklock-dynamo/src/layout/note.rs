@@ -46,8 +46,7 @@ pub(crate) struct Note {
 
 impl ReplyTime {
     /// Computes the bounds for a reply that has just arrived. The server may have read its clock at any moment of the round trip, also
-    /// before it
-    /// read the item.
+    /// before it read the item.
     pub(crate) fn new(date: Duration, round_trip: Duration) -> Self {
         let latest = date.saturating_add(RESOLUTION).saturating_add(round_trip);
         ReplyTime { earliest: date, latest, round_trip, wall: Duration::from_micros(wall_micros()) }

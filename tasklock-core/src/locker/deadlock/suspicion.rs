@@ -3,8 +3,8 @@
 //! | search with the same waits | shows |
 //! |---|---|
 //! | the first | All waits have begun. |
-//! | the second | The baseline: the counters at a moment when all waits had begun. |
-//! | a later one, with each counter higher by two | No wait had ended before the baseline. |
+//! | the second | The baseline: each counter, read after the first search has ended. |
+//! | a later one, with each counter higher by two | No wait had ended by the end of the first search, so all waits existed then. |
 //!
 //! A rise by one proves nothing, because that write may have been in flight for long. A rise by two is a proof, because a wait sends each
 //! write only after the reply to the previous write.
