@@ -50,7 +50,7 @@ fn cells(kind: Kind) -> Vec<Cell> {
     for row in Row::ALL.into_iter().filter(|row| row.is_supported_by(kind)) {
         let delays = stated_limits(kind, row).into_iter().map(|limit| Duration::from_secs_f64(limit) * 8 / 10);
         let slow = delays.flat_map(|delay| [Fault::OneSlow(delay), Fault::AllSlow(delay)]);
-        cells.extend(slow.chain([Fault::Closed, Fault::Silent]).map(|fault| Cell { row, fault }));
+        cells.extend(slow.chain([Fault::Closed, Fault::Silent]).map(|fault| Cell::new(kind, row, fault)));
     }
     cells
 }

@@ -14,6 +14,8 @@ use super::network::{Fault, Link};
 use crate::{peer::Version, store::Kind};
 
 const IDLE: Duration = Duration::from_millis(1_500);
+/// Halfway between the first heartbeat of PostgreSQL's listener and the first renewal.
+const IDLE_PAST_HEARTBEAT: Duration = Duration::from_millis(7_500);
 /// An operation that takes longer has failed. The harness would panic after a minute.
 const LONGEST_OPERATION: Duration = Duration::from_secs(58);
 
@@ -72,9 +74,20 @@ impl Row {
 pub(super) struct Cell {
     pub(super) row: Row,
     pub(super) fault: Fault,
+    idle: Duration,
 }
 
 impl Cell {
+    pub(super) fn new(kind: Kind, row: Row, fault: Fault) -> Self {
+        let idle = match (kind, row, fault) {
+            // A slow heartbeat closes a quiet client's only connection, and no version can log in again. The first heartbeat would
+            // time out within milliseconds of the first renewal, so chance would decide whether that renewal gets a connection.
+            (Kind::Postgres, Row::Keep | Row::KeepWithGrace, Fault::AllSlow(_)) => IDLE_PAST_HEARTBEAT,
+            _ => IDLE,
+        };
+        Cell { row, fault, idle }
+    }
+
     pub(super) async fn run(self, target: &Target<'_>, version: &Version) -> Result<(), String> {
         let (before, command, right_answer) = self.row.script();
         let key = LeaseId::fresh().to_string();
@@ -87,7 +100,7 @@ impl Cell {
         }
         drop(turn);
 
-        sleep(IDLE).await;
+        sleep(self.idle).await;
         links.iter().for_each(Link::fail);
         let command = format!("catch {}", command.replace("KEY", &key));
         let answer = timeout(LONGEST_OPERATION, peer.ask(&command)).await.map_err(|_| "the call hangs")?;

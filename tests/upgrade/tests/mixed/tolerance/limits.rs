@@ -15,7 +15,7 @@ pub(super) enum Reason {
     Conflict,
 }
 
-pub(super) fn reason(kind: Kind, Cell { row, fault }: Cell) -> Option<Reason> {
+pub(super) fn reason(kind: Kind, Cell { row, fault, .. }: Cell) -> Option<Reason> {
     let delay = if let OneSlow(delay) | AllSlow(delay) = fault { delay.as_secs_f64() } else { 0.0 };
     let exceeds_timeout = match kind {
         DynamoDb => delay > 3.0,
