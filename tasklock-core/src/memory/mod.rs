@@ -172,7 +172,8 @@ impl MemoryLock {
 
     fn attempt(&self, request: &Request) -> StepResult<AcquireReply> {
         // A first attempt reuses the time that was read just before it. If the attempt was delayed, its lease is shorter, which is safe.
-        let now = if let Intent::Poll { .. } = request.intent { self.now() } else { request.first_sent };
+        // Only `Wait` is always a first attempt: a try keeps its intent when core retries it.
+        let now = if request.intent == Intent::Wait { request.first_sent } else { self.now() };
         let mut guard = self.store.stripes.of(&request.key);
         let LockTable { slots, token } = &mut *guard;
         self.store.withdrawn.check(request.lease_id, || self.now())?;

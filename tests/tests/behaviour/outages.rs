@@ -217,6 +217,20 @@ async fn the_patience_of_any_begins_with_the_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_try_that_is_retried_gets_its_whole_ttl() {
+    let (lock, faults, _) = faulty();
+    let jobs = lock.any(["a", "b"]).ttl(S(10));
+    let mut acquiring = pin!(jobs.acquire());
+    faults.always(Op::TryAcquire, Fault::Refuse);
+    timeout(S(2), &mut acquiring).await.unwrap_err();
+
+    faults.clear();
+    let guard = acquiring.await.unwrap();
+
+    assert!(guard.remaining() > S(9), "{:?}", guard.remaining());
+}
+
+#[tokio::test(start_paused = true)]
 async fn any_makes_three_attempts_without_patience() {
     let (lock, faults, _) = faulty_with(|builder| builder.patience(Duration::ZERO));
     faults.always(Op::TryAcquire, Fault::Refuse);
