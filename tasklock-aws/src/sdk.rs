@@ -39,7 +39,7 @@ use tasklock_core::{
     backend::{BackendError, StepResult},
 };
 
-use crate::{files::Texts, refusal::is_refusal};
+use crate::{files::Texts, refusal::is_refusal, token::without_container_token};
 
 tokio::task_local! {
     /// Whether the load of this task has sent a request, and the last one was not refused.
@@ -77,7 +77,7 @@ fn describe(error: &CredentialsError) -> String {
     let causes = iter::successors(error.source().or(Some(error)), |cause| (*cause).source());
     let mut texts: Vec<_> = causes.map(|cause| cause.to_string().trim_end().to_owned()).collect();
     texts.dedup();
-    texts.join(": ")
+    without_container_token(texts.join(": "))
 }
 
 /// Returns the client for the requests of a provider of credentials.

@@ -36,7 +36,7 @@ impl TokenSource {
     pub fn check(&self) -> Result<(), String> {
         let (TokenSource::WebIdentity(path) | TokenSource::Container(path)) = self else {
             let token = env::var(CONTAINER_TOKEN).unwrap_or_default();
-            return check_header("the token", CONTAINER_TOKEN, &token, Charset::Ascii);
+            return check_header("the token", CONTAINER_TOKEN, &token, Charset::Unicode);
         };
         // A pipe can be read only once.
         if path.exists() && !path.is_file() && !path.is_dir() {
@@ -58,5 +58,15 @@ impl TokenSource {
             "the token file {} {cause}: the AWS SDK needs only the token, as `printf %s` writes it",
             named(path)
         ))
+    }
+}
+
+/// Replaces a message that quotes the container's token. Some SDKs reject a token outside ASCII with such a message, and others send it.
+#[cfg(feature = "sdk")]
+pub(crate) fn without_container_token(message: String) -> String {
+    let token = env::var(CONTAINER_TOKEN).unwrap_or_default();
+    match check_header("the token", CONTAINER_TOKEN, &token, Charset::Ascii) {
+        Err(problem) if message.contains(&token) => problem,
+        _ => message,
     }
 }

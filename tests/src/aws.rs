@@ -299,3 +299,14 @@ pub async fn credentials_with_a_line_break_are_named(machine: &Machine) {
         machine.fails(&format!("{others} {variable}={value}"), &[&format!("{variable} has a line break")]).await;
     }
 }
+
+/// The mock ignores what follows the `=` in the token.
+pub async fn a_token_of_a_container_needs_no_printable_ascii(machine: &Machine) {
+    let container =
+        format!("AWS_CONTAINER_CREDENTIALS_FULL_URI=MOCK/guarded AWS_CONTAINER_AUTHORIZATION_TOKEN={TOKEN}");
+    machine.logs_in(&format!("{container}=a\tb")).await;
+
+    // The version of the SDK decides whether it sends this token. `run` asserts that no message quotes it.
+    let run = machine.run(&format!("{container}=“a”")).await;
+    assert!(run.status == 0 || run.messages.contains("AWS_CONTAINER_AUTHORIZATION_TOKEN has a curly quote"), "{run:?}");
+}

@@ -91,9 +91,9 @@ async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -
             Token::Fixed(token) => token.trim().to_owned(),
             Token::File(file) => read_token(file).map_err(invalid)?,
         };
-        check_header("the container's token", "AWS_CONTAINER_AUTHORIZATION_TOKEN", &token, Charset::Ascii)
+        check_header("the container's token", "AWS_CONTAINER_AUTHORIZATION_TOKEN", &token, Charset::Unicode)
             .map_err(invalid)?;
-        let token = HeaderValue::from_str(&token).map_err(|error| Failure::of(&error))?;
+        let token = HeaderValue::from_bytes(token.as_bytes()).map_err(|error| Failure::of(&error))?;
         request.headers_mut().insert(AUTHORIZATION, token);
     }
     let found: Document = serde_json::from_slice(&send(transport, request).await?).map_err(|_| no_keys())?;

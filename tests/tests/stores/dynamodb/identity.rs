@@ -34,6 +34,12 @@ async fn credentials_with_a_line_break_are_named() {
     without_region.await.fails("AWS_REGION=us-east-1\n", &["AWS_REGION has a line break"]).await;
 }
 
+#[tokio::test]
+async fn a_token_of_a_container_needs_no_printable_ascii() {
+    let (_emulator, machine) = start().await;
+    aws::a_token_of_a_container_needs_no_printable_ascii(&machine).await;
+}
+
 /// Some emulators accept any credentials. Ours accepts any session token.
 #[tokio::test]
 async fn credentials_outside_ascii_reach_the_store() {

@@ -20,6 +20,11 @@ async fn credentials_with_a_line_break_are_named() {
     aws::credentials_with_a_line_break_are_named(&machine().await).await;
 }
 
+#[tokio::test]
+async fn a_token_of_a_container_needs_no_printable_ascii() {
+    aws::a_token_of_a_container_needs_no_printable_ascii(&machine().await).await;
+}
+
 /// Such texts come from Windows, and from a word processor. `object_store` panics for them.
 #[tokio::test]
 async fn credentials_outside_ascii_are_named() {
