@@ -57,9 +57,10 @@ pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: Record
     if store.read(key).await.expect("a read").time.or(store.time().await.expect("the time")).is_none() {
         return;
     }
-    let (mut dead, next) = (request(key), request(key));
     let ttl = Duration::from_millis(500);
+    let mut dead = request(key);
     dead.ttl = Ttl::For(ttl);
+    let next = request(key);
     let lock = client(make).await;
     let watch = Stopwatch::start();
     token(&lock, &dead).await.expect("a free key");
