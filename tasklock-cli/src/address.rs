@@ -19,12 +19,12 @@ use crate::{
 };
 
 /// Variables that sudo, doas and pkexec set when they remove those of the user.
-const OF_SUDO: [&str; 4] = ["SUDO_USER", "SUDO_UID", "DOAS_USER", "PKEXEC_UID"];
+const SUDO_VARIABLES: [&str; 4] = ["SUDO_USER", "SUDO_UID", "DOAS_USER", "PKEXEC_UID"];
 /// The bit of a file's mode that lets every user read it.
 const READABLE_BY_ALL: u32 = 0o004;
 
-/// Read once, so that all connections of this process reach the same store.
-static IN_FILE: LazyLock<Result<Option<String>, String>> = LazyLock::new(read_machine_file);
+/// The address in the machine's file. It is read once, so that all connections of this process reach the same store.
+static MACHINE_FILE_ADDRESS: LazyLock<Result<Option<String>, String>> = LazyLock::new(read_machine_file);
 
 /// Where an address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,15 +46,18 @@ pub(crate) fn find(cli: &Cli) -> Result<Found, Failure> {
         Some(url) => (url.clone(), Source::Flag),
         None => without_flag()?,
     };
-    let parsed = Address::parse(&text).map_err(|error| source.name_file(LockError::from(error).into()));
+    let parsed = Address::parse(&text).map_err(|error| source.annotate_if_file(LockError::from(error).into()));
     Ok(Found { address: parsed?, text, source })
 }
 
 fn without_flag() -> Result<(String, Source), Failure> {
     let in_environment = address_in_environment();
-    // Without the file, a service link stays an error, because local files would exclude no other pod.
+    // The file also overrides a service link: the `REDIS_PORT` that Kubernetes sets for a Service called `redis`.
+    // Without the file, a service link stays an error, because local lock files would not exclude other pods.
     let names_no_store = matches!(in_environment, Ok((_, Origin::Default))) || has_only_service_link();
-    if names_no_store && let Some(text) = IN_FILE.clone().map_err(|problem| Failure::new(USAGE, problem))? {
+    if names_no_store
+        && let Some(text) = MACHINE_FILE_ADDRESS.clone().map_err(|problem| Failure::new(USAGE, problem))?
+    {
         return Ok((text, Source::File));
     }
     let (text, origin) = in_environment?;
@@ -98,9 +101,9 @@ fn has_password(text: &str) -> bool {
     Address::parse(text).is_ok_and(|address| address.password().is_some() || address.peek("password").is_some())
 }
 
-/// Returns why this call probably needs a store, in case that nothing names one.
-pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
-    if OF_SUDO.iter().any(|name| env::var_os(name).is_some()) {
+/// Returns the warning to print if no store is configured, or `None` if local lock files probably suit this call.
+pub(crate) fn file_store_warning(task: &Task) -> Option<String> {
+    if SUDO_VARIABLES.iter().any(|name| env::var_os(name).is_some()) {
         return Some(format!(
             "no store is configured, and sudo removes TASKLOCK_URL, so the locks are files that other users and machines do not see: \
              write the address of a server, such as redis://host, into {MACHINE_FILE}"
@@ -115,7 +118,8 @@ pub(crate) fn warning_of_files(task: &Task) -> Option<String> {
     })
 }
 
-/// Other programs need these variables, too, so the operator may not have chosen their server for the locks.
+/// Warns if `REDIS_HOST` or a similar variable overrides the machine's file. Other programs use these variables, too,
+/// so the operator may not have meant that server for the locks.
 pub(crate) fn warn_of_unused_file(source: Source) {
     if source == Source::Environment(Origin::Redis) && Path::new(MACHINE_FILE).exists() {
         warn(format_args!(
@@ -124,7 +128,8 @@ pub(crate) fn warn_of_unused_file(source: Source) {
     }
 }
 
-/// The file is there to give a shell and cron one store, but their default directories can differ.
+/// Warns if the machine's file selects local locks without a directory. The file should give a shell and cron the same
+/// store, but their default directories can differ.
 pub(crate) fn warn_of_default_directory(address: &Address, source: Source) {
     let Some(scheme) = address.scheme().filter(|scheme| matches!(scheme.name, "file" | "socket")) else { return };
     if source == Source::File && matches!(address.url().path(), "" | "/") {
@@ -135,13 +140,14 @@ pub(crate) fn warn_of_default_directory(address: &Address, source: Source) {
 
 impl Source {
     /// Adds this source to the message.
-    pub(crate) fn name_in(self, failure: Failure) -> Failure {
+    pub(crate) fn annotate(self, failure: Failure) -> Failure {
         failure.followed_by(format_args!("the address is from {self}"))
     }
 
-    /// The user sees a flag or a variable, but may not know of the file.
-    pub(crate) fn name_file(self, failure: Failure) -> Failure {
-        if self == Source::File { self.name_in(failure) } else { failure }
+    /// Adds this source to the message only if it is the file. Users see a flag or a variable, but may not know that
+    /// the file exists.
+    pub(crate) fn annotate_if_file(self, failure: Failure) -> Failure {
+        if self == Source::File { self.annotate(failure) } else { failure }
     }
 }
 

@@ -4,15 +4,15 @@ use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// A command needs its watcher's socket and process, the terminal, and on `file:` its lock.
+/// Descriptors needed for each command: for its watcher's socket and process, the terminal, and with `file:` its lock.
 const PER_COMMAND: u64 = 6;
-/// For the store, the runtime, and what `tasklock` has inherited.
-const OTHERS: u64 = 256;
+/// Descriptors reserved for the store, the runtime, and the files that `tasklock` has inherited.
+const BASE_DESCRIPTORS: u64 = 256;
 
-/// Raises the soft limit if so many commands need that. Then returns the former limit, which the commands get: a program that uses
-/// `select` fails with a descriptor above 1023.
-pub(crate) fn allow_for(commands: u32) -> Option<u64> {
-    let needed = u64::from(commands) * PER_COMMAND + OTHERS;
+/// Raises the soft limit if it is too low for this many commands. Returns the former limit if it was raised. The
+/// commands run with the former limit, because a program that uses `select` fails on a descriptor above 1023.
+pub(crate) fn raise_limit_for(commands: u32) -> Option<u64> {
+    let needed = u64::from(commands) * PER_COMMAND + BASE_DESCRIPTORS;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let former = current.filter(|current| *current < needed)?;
     let allowed = maximum.map_or(needed, |maximum| maximum.min(needed));

@@ -18,15 +18,16 @@ use self::finding::{Finding, print};
 use crate::{
     args::{Cli, Doctor},
     exit::{Failure, STORE},
-    store::{connect, describe, has, leave},
+    store::{connect, describe, has_property, shut_down},
 };
 
-/// Leases end by the clock of the store. A difference to other clocks only confuses people who compare logs.
+/// The largest accepted skew between the store's clock and this machine's. Leases expire by the store's clock, so skew
+/// only confuses people who compare logs.
 const CLOCK_DIFFERENCE: Duration = Duration::from_secs(2);
-/// A slower store makes each lock slow.
-const SLOW: Duration = Duration::from_millis(100);
+/// A higher latency is reported as a problem, because it slows down every lock.
+const LATENCY_THRESHOLD: Duration = Duration::from_millis(100);
 /// How long the check of notifications holds a lock. Without a notification, the waiter gets the lock after 1 s.
-const HELD: Duration = Duration::from_millis(300);
+const HOLD_TIME: Duration = Duration::from_millis(300);
 /// How long a check waits for its lock. The `wait` of the address is meant for the service, and may be zero.
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -37,7 +38,7 @@ const NOT_NOTIFIED: &str =
 
 /// Performs all checks, and returns the exit status.
 pub(crate) async fn check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
-    // The services need the other connections of their store.
+    // Limit the connections, because the services that use this store need the remaining ones.
     with_one_connection(connect_and_check(cli, wanted)).await
 }
 
@@ -45,7 +46,7 @@ async fn connect_and_check(cli: &Cli, wanted: &Doctor) -> Result<u8, Failure> {
     match connect(cli).await {
         Ok(lock) => {
             let status = check_with(cli, &lock, wanted).await;
-            leave(&lock).await;
+            shut_down(&lock).await;
             status
         }
         Err(failure) if failure.code == STORE => {
@@ -68,7 +69,7 @@ async fn check_with(cli: &Cli, lock: &Locker, wanted: &Doctor) -> Result<u8, Fai
     } else {
         report::not_run("whether clients exclude each other", "a store that grants locks".to_owned())
     };
-    // A script that waits for the verdict of `--stress` must not take a missing one for a good one.
+    // Fail if `--stress` has no verdict, so that a script does not mistake a missing verdict for a good one.
     let lacks_verdict = wanted.stress.is_some() && race.unchecked.is_some();
     let status = if needs_change || race.advice.is_some() {
         1
@@ -87,8 +88,8 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     let reach = if capabilities.reach == Reach::Host { "; other machines do not see these locks" } else { "" };
     let mut findings = vec![Finding::good("store", format!("{}{reach}", describe(cli, lock)))];
 
-    findings.push(match reply(lock).await {
-        Ok(time) if time > SLOW => Finding::bad(
+    findings.push(match median_latency(lock).await {
+        Ok(time) if time > LATENCY_THRESHOLD => Finding::bad(
             "reply",
             format!("after {time:.1?}"),
             "use a store that is nearer: each lock costs one or two replies",
@@ -100,7 +101,7 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     #[cfg(feature = "postgres")]
     findings.extend(schema(cli).await);
 
-    let key = if has(cli, |store| store.keeps_every_key) {
+    let key = if has_property(cli, |store| store.keeps_every_key) {
         "doctor".to_owned()
     } else {
         format!("doctor-{}", std::process::id())
@@ -122,13 +123,13 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     match trial(lock, &key).await {
         Ok(Trial { token, acquiring, renewal }) => {
             findings.push(Finding::good("lock", "acquired, renewed and released"));
-            if capabilities.fencing == Fencing::Strong && has(cli, |store| store.tokens_are_time) {
+            if capabilities.fencing == Fencing::Strong && has_property(cli, |store| store.tokens_are_time) {
                 findings.push(clock(token, acquiring));
             }
             if capabilities.notifies {
-                findings.push(match notification(cli, lock, &key).await {
+                findings.push(match notification_latency(cli, lock, &key).await {
                     // A notified waiter first confirms its grant with a renewal, which may wait for distant replicas.
-                    Ok(time) if time > HELD + renewal => {
+                    Ok(time) if time > HOLD_TIME + renewal => {
                         Finding::bad("waiters", "are not notified of a free lock", NOT_NOTIFIED)
                     }
                     Ok(time) => Finding::good("waiters", format!("get a free lock after {time:.1?}")),
@@ -141,7 +142,8 @@ async fn findings(cli: &Cli, lock: &Locker) -> Vec<Finding> {
     findings
 }
 
-/// The token is the store's time at some moment of the acquisition, which may have waited or been retried.
+/// Compares the store's clock with this machine's. The token is the store's time at some moment within `acquiring`,
+/// which may include waits and retries.
 fn clock(token: FencingToken, acquiring: Range<SystemTime>) -> Finding {
     let store = UNIX_EPOCH + Duration::from_micros(token.get());
     let behind = acquiring.start.duration_since(store).unwrap_or_default();
@@ -179,7 +181,7 @@ async fn schema(cli: &Cli) -> Option<Finding> {
 }
 
 /// Returns the usual time until the store replies.
-async fn reply(lock: &Locker) -> Result<Duration, LockError> {
+async fn median_latency(lock: &Locker) -> Result<Duration, LockError> {
     let mut times = Vec::new();
     for _ in 0..5 {
         let start = Instant::now();
@@ -212,17 +214,17 @@ async fn trial(lock: &Locker, key: &str) -> Result<Trial, LockError> {
 }
 
 /// Returns the time from a release until another process would have the lock.
-async fn notification(cli: &Cli, lock: &Locker, key: &str) -> Result<Duration, Failure> {
+async fn notification_latency(cli: &Cli, lock: &Locker, key: &str) -> Result<Duration, Failure> {
     let other = connect(cli).await?;
     let guard = lock.key(key).wait(WAIT).acquire().await?;
     let release = async {
-        sleep(HELD).await;
+        sleep(HOLD_TIME).await;
         let start = Instant::now();
         guard.release().await.map(|_| start)
     };
     let acquire = async { other.key(key).wait(WAIT).acquire().await.map(|_guard| Instant::now()) };
     let (released, acquired) = join!(release, acquire);
     let time = acquired?.saturating_duration_since(released?);
-    leave(&other).await;
+    shut_down(&other).await;
     Ok(time)
 }

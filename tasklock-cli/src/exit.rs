@@ -15,8 +15,8 @@ pub(crate) const LOST: u8 = 79;
 /// The command was ended after `--max-hold`. `timeout` has this status, too.
 pub(crate) const TOO_LONG: u8 = 124;
 
-/// Parts of the library's messages, and what they mean on the command line.
-const OWN_WORDS: [(&str, &str); 8] = [
+/// Phrases in the library's error messages, each with its replacement for the command line.
+const CLI_WORDING: [(&str, &str); 8] = [
     (", and then restart this process)", ")"),
     (", `file:` or `memory:`", " or `file:`"),
     ("use `any` with one key for each permit, or choose", "leave out `--permits`, or choose"),
@@ -77,7 +77,7 @@ impl From<LockError> for Failure {
             }
             _ => error.to_string(),
         };
-        let message = OWN_WORDS.iter().fold(message, |message, (rust, own)| message.replace(rust, own));
+        let message = CLI_WORDING.iter().fold(message, |message, (rust, own)| message.replace(rust, own));
         let repair = if let LockError::Backend(error) = &error { error.repair() } else { None };
         Failure { is_temporary: code == STORE && error.is_retryable(), repair, ..Failure::new(code, message) }
     }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     args::Fleet,
     exit::Failure,
-    output::{print, short},
+    output::{print, short_duration},
     show::holder_object,
     table::{Column, Table},
 };
@@ -115,7 +115,7 @@ fn object(key: &str, fleet: &Overview, unowned: &[usize]) -> Value {
 
 fn tables(fleet: &Overview, problem: Option<&str>) -> String {
     use Column::{Name, Number, Text};
-    let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short);
+    let time = |time: Option<Duration>| time.map_or_else(|| "?".to_owned(), short_duration);
     let if_count_is_known = |number: usize| if fleet.shards.is_empty() { "?".to_owned() } else { number.to_string() };
     let mut parts = Vec::new();
 

@@ -16,11 +16,12 @@ pub(crate) fn completions(shell: Shell) -> Result<u8, Failure> {
     // The generator panics if a write fails.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), "tasklock", &mut script);
-    write(&with_programs(shell, &String::from_utf8_lossy(&script)))
+    write(&with_program_completion(shell, &String::from_utf8_lossy(&script)))
 }
 
-/// The generated scripts do not know that another command line begins after `--`.
-fn with_programs(shell: Shell, script: &str) -> String {
+/// Extends a generated script to complete the program after `--`. The generator does not know that another command line
+/// begins there.
+fn with_program_completion(shell: Shell, script: &str) -> String {
     const START: &str = "\n_tasklock() {\n";
     let calling = |function: &str| format!("\n{function}{START}    _tasklock_program && return\n");
     match shell {
@@ -46,9 +47,10 @@ pub(crate) fn manpages(directory: &Path) -> Result<u8, Failure> {
     written.map(|()| 0).map_err(failure)
 }
 
-/// The generator would put the end of the help under the heading "EXTRA", and join its lines.
+/// Writes the manual page of one command. The closing text of the help is rendered separately, because the generator
+/// would put it under the heading "EXTRA" and join its lines.
 fn write_page(command: &Command, directory: &Path) -> io::Result<()> {
-    // A hyphen inside a path or a flag would be copied with it.
+    // Turns off hyphenation, because a reader who copies a path or a flag would copy the inserted hyphen, too.
     const NO_HYPHENATION: &str = "\n.nr HY 0\n.nh\n.SH";
     let page = Man::new(command.clone().after_help(None).after_long_help(None));
     let mut text = Vec::new();
@@ -73,7 +75,7 @@ fn sections(help: &str) -> String {
     roff.render()
 }
 
-/// The generator's own synopsis lists all options, but without their values.
+/// Uses the usage line as the synopsis. The generator's own synopsis lists all options, but without their values.
 fn with_usage_as_synopsis(mut command: Command) -> Command {
     let usage = command.render_usage().to_string();
     command.override_usage(usage.trim_start_matches("Usage: ").to_owned())

@@ -12,13 +12,13 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     args,
     exit::{Failure, LOST, TOO_LONG},
-    nesting::{check_parents, must_not_wait, never_free},
+    nesting::{check_parents, deadlock_failure, must_not_wait},
     outage::announce,
     supervisor::{Limits, Link, Outcome},
 };
 
 /// How long a command waits for a store that fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(3600);
+pub(crate) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// `tasklock run`.
 pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bool) -> Result<u8, Failure> {
@@ -30,7 +30,7 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
     };
     let key = key.ttl(Limits::of(&run.guarded).ttl).wait(if is_nested { Wait::Try } else { wait });
     let failure = |error: LockError| {
-        if is_nested && error.is_contended() { never_free(&run.key) } else { run.wait.failure(error) }
+        if is_nested && error.is_contended() { deadlock_failure(&run.key) } else { run.wait.failure(error) }
     };
     let guard = acquire(key, &run.key, &run.wait).await.map_err(failure)?;
     if verbose {
@@ -42,7 +42,7 @@ pub(crate) async fn run(lock: &Locker, run: &args::Run, link: &Link, verbose: bo
 /// Acquires a lock, and outlasts an outage for as long as the command may wait.
 pub(crate) async fn acquire(lock: KeyLock, key: &str, wait: &args::Wait) -> Result<Guard, LockError> {
     let warn = |text| say!("warning: {key:?}: {text}");
-    let mut retries = RetryRule::at_start(&warn).for_outage(wait.patience()).announcing(&announce);
+    let mut retries = RetryRule::at_start(&warn).for_outage(wait.outage_timeout()).announcing(&announce);
     retries.acquire(&lock.take_over(true)).await
 }
 
@@ -57,7 +57,7 @@ pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verb
             say!("became the leader of {:?} with token {}", leader.key, term.fencing_token());
         }
         match link.run(&leader.guarded, &term, None).await {
-            Ok(Outcome::Lost) => link.waits(),
+            Ok(Outcome::Lost) => link.set_waiting(),
             outcome => {
                 _ = ending.set(outcome.map(|outcome| status(outcome, link)));
                 has_ended.cancel();
@@ -77,22 +77,22 @@ pub(crate) fn status(outcome: Outcome, link: &Link) -> u8 {
         Outcome::Status(status) => status,
         Outcome::TooLong => TOO_LONG,
         Outcome::Lost => LOST,
-        Outcome::NotStarted => link.stopped().code,
+        Outcome::NotStarted => link.stop_failure().code,
     }
 }
 
-/// A command that may wait for the lock also waits for a store that fails.
-pub(crate) fn patience_of(wait: Wait) -> Duration {
+/// Returns how long to retry during an outage. A command that may wait for the lock also waits for the store.
+pub(crate) fn outage_timeout_for(wait: Wait) -> Duration {
     match wait {
         Wait::Try => Duration::ZERO,
         Wait::For(time) => time,
-        Wait::Forever => PATIENCE,
+        Wait::Forever => OUTAGE_TIMEOUT,
     }
 }
 
 impl args::Wait {
-    pub(crate) fn patience(&self) -> Duration {
-        patience_of(self.limit())
+    pub(crate) fn outage_timeout(&self) -> Duration {
+        outage_timeout_for(self.limit())
     }
 
     pub(crate) fn limit(&self) -> Wait {

@@ -13,14 +13,14 @@ use tasklock::{
 use crate::{
     args::{Cli, Forget, Jobs},
     exit::Failure,
-    output::{ms, print, short},
+    output::{ms, print, short_duration},
     store,
     table::{Column, Table},
     tick::utc,
 };
 
-/// By this much, correct clocks may differ.
-const CLOCKS: Duration = Duration::from_secs(60);
+/// The largest difference between two clocks that still count as correct.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// The flags that say when a job has a problem.
 #[derive(Clone, Copy)]
@@ -70,7 +70,7 @@ fn verdict(jobs: usize, min_jobs: usize, problems: &[String]) -> String {
 
 fn problem(key: &Key, status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let failure = status.is_failing.then(|| status.last_failure.as_ref().map_or("failed".to_owned(), failed));
-    let all = [failure, missed(status, tolerance), hung(status, tolerance), early(status)];
+    let all = [failure, missed(status, tolerance), hung(status, tolerance), clock_ahead(status)];
     let problems: Vec<_> = all.into_iter().flatten().collect();
     (!problems.is_empty()).then(|| format!("{} {}", key.name(), problems.join(", and ")))
 }
@@ -91,7 +91,8 @@ fn missed(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
 fn hung(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     let running = status.running.as_ref()?;
     let took = running.began.elapsed().ok()?;
-    // A job with a period has no known next tick. Monthly jobs have the period `1d`, so the distance from the last tick may say more.
+    // A job with a period has no known next tick, so estimate its interval. Monthly jobs have the period `1d`, so use
+    // the distance from the last tick if that is longer.
     let distance = status.last_run.as_ref().and_then(|run| running.tick.duration_since(run.tick).ok());
     let interval = status.period.map(|period| period.max(distance.unwrap_or_default()));
     let outlasts_interval = interval.is_some_and(|interval| took > interval.saturating_add(tolerance.max_delay));
@@ -103,7 +104,7 @@ fn hung(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("hangs on {}: it has been running for {}, {limit}", running.owner.name(), short(took)))
+    Some(format!("hangs on {}: it has been running for {}, {limit}", running.owner.name(), short_duration(took)))
 }
 
 /// `tasklock forget`. The exit status is 1 if nothing was forgotten.
@@ -132,15 +133,15 @@ pub(crate) async fn forget(lock: &Locker, forget: &Forget) -> Result<u8, Failure
 /// Adds the fields of a job to the JSON object of its key.
 pub(crate) fn describe(object: &mut Value, status: Option<&JobStatus>) {
     let schedule = status.and_then(|status| status.schedule.as_ref());
-    object["last_run"] = status.and_then(|status| status.last_run.as_ref()).map(of_run).into();
-    object["running"] = status.and_then(of_running).into();
-    object["last_failure"] = status.and_then(|status| status.last_failure.as_ref()).map(of_failure).into();
+    object["last_run"] = status.and_then(|status| status.last_run.as_ref()).map(run_json).into();
+    object["running"] = status.and_then(running_json).into();
+    object["last_failure"] = status.and_then(|status| status.last_failure.as_ref()).map(failure_json).into();
     object["failing"] = status.is_some_and(|status| status.is_failing).into();
     object["schedule"] =
         schedule.map(|it| json!({ "cron": it.expression, "zone": it.zone, "next_due": it.next_due.map(utc) })).into();
 }
 
-fn of_run(run: &JobRun) -> Value {
+fn run_json(run: &JobRun) -> Value {
     let (ended, took) = (run.ended.map(utc), run.took.map(ms));
     with_owner(
         json!({ "tick": utc(run.tick), "ended": ended, "took_ms": took, "failed": run.failed }),
@@ -148,18 +149,18 @@ fn of_run(run: &JobRun) -> Value {
     )
 }
 
-fn of_running(status: &JobStatus) -> Option<Value> {
-    let mut object = of_start(status.running.as_ref()?);
+fn running_json(status: &JobStatus) -> Option<Value> {
+    let mut object = start_json(status.running.as_ref()?);
     object["failed_attempts"] = status.failed_attempts.into();
     Some(object)
 }
 
-fn of_start(start: &JobStart) -> Value {
+fn start_json(start: &JobStart) -> Value {
     with_owner(json!({ "tick": utc(start.tick), "began": utc(start.began) }), Some(&start.owner))
 }
 
-fn of_failure(failure: &JobFailure) -> Value {
-    let mut object = of_start(&failure.start);
+fn failure_json(failure: &JobFailure) -> Value {
+    let mut object = start_json(&failure.start);
     object["ended"] = failure.ended.map(utc).into();
     object["cause"] = failure.cause.as_str().into();
     object["exit_status"] = if let FailureCause::Exit(status) = failure.cause { status.into() } else { Value::Null };
@@ -193,19 +194,19 @@ pub(crate) fn table(jobs: &[(Key, JobStatus)], tolerance: Tolerance) -> String {
             key.name().to_owned(),
             known(run.map(|run| utc(run.tick))),
             known(run.and_then(|run| run.ended).map(ago)),
-            known(run.and_then(|run| run.took).map(short)),
+            known(run.and_then(|run| run.took).map(short_duration)),
             status.schedule.as_ref().and_then(|schedule| schedule.next_due).map_or_else(|| "-".to_owned(), ago),
             known(run.and_then(|run| run.owner.as_ref()).map(|owner| owner.name().to_owned())) + has_failed,
         ];
-        table.add(cells, facts(status, tolerance));
+        table.add(cells, notes(status, tolerance));
     }
     table.to_string()
 }
 
-fn facts(status: &JobStatus, tolerance: Tolerance) -> impl Iterator<Item = String> {
+fn notes(status: &JobStatus, tolerance: Tolerance) -> impl Iterator<Item = String> {
     let since = if status.is_failing { "" } else { ", and has succeeded since" };
     let failure = status.last_failure.as_ref().map(|failure| failed(failure) + since);
-    [running(status, tolerance), failure, missed(status, tolerance), early(status)].into_iter().flatten()
+    [running(status, tolerance), failure, missed(status, tolerance), clock_ahead(status)].into_iter().flatten()
 }
 
 fn running(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
@@ -219,14 +220,14 @@ fn running(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
     Some(format!("is running for {} on {}, begun {}{hangs}{attempts}", utc(*tick), owner.name(), ago(*began)))
 }
 
-fn early(status: &JobStatus) -> Option<String> {
-    let is_early = status.last_run.as_ref()?.ended? > SystemTime::now() + CLOCKS;
+fn clock_ahead(status: &JobStatus) -> Option<String> {
+    let is_early = status.last_run.as_ref()?.ended? > SystemTime::now() + MAX_CLOCK_SKEW;
     is_early.then(|| "ran with a clock that was ahead, so ticks that are done will not run at their time".to_owned())
 }
 
 fn ago(time: SystemTime) -> String {
     match time.elapsed() {
-        Err(ahead) if ahead.duration() >= Duration::from_secs(1) => format!("in {}", short(ahead.duration())),
-        since => format!("{} ago", short(since.unwrap_or_default())),
+        Err(ahead) if ahead.duration() >= Duration::from_secs(1) => format!("in {}", short_duration(ahead.duration())),
+        since => format!("{} ago", short_duration(since.unwrap_or_default())),
     }
 }

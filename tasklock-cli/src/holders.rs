@@ -5,14 +5,15 @@ use std::{convert::Infallible, time::Duration};
 use tasklock::{Locker, inspect::Owner};
 use tokio::time::sleep;
 
-/// No store keeps the number of permits, so it ends the name of the holder.
+/// Precedes the number of permits at the end of a holder's name. The name carries that number, because no store keeps
+/// it.
 const PERMITS: &str = " --permits ";
-/// A lock that is free is acquired within this time.
-const FIRST_LOOK: Duration = Duration::from_millis(250);
-const LOOK: Duration = Duration::from_secs(2);
+/// Delay before the first poll of the holders. A free lock is acquired within this time.
+const FIRST_POLL_DELAY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns this process as others see it.
-pub(crate) fn this(name: Option<&str>, permits: Option<u32>) -> Owner {
+pub(crate) fn this_owner(name: Option<&str>, permits: Option<u32>) -> Owner {
     let owner = name.map_or_else(Owner::this_process, Owner::named);
     permits.map_or(owner.clone(), |permits| Owner::named(format!("{}{PERMITS}{permits}", owner.name())))
 }
@@ -26,7 +27,7 @@ pub(crate) fn name_and_permits(owner: &Owner) -> (&str, Option<u32>) {
 /// Says which holders have the lock, whenever they change while this process waits.
 pub(crate) async fn announce(lock: &Locker, key: &str, waits: impl Fn() -> bool) -> Infallible {
     let (this, mut said) = (Owner::this_process(), Vec::new());
-    sleep(FIRST_LOOK).await;
+    sleep(FIRST_POLL_DELAY).await;
     loop {
         if waits()
             && let Ok(state) = lock.inspect(key).await
@@ -40,6 +41,6 @@ pub(crate) async fn announce(lock: &Locker, key: &str, waits: impl Fn() -> bool)
                 said = owners;
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -18,9 +18,11 @@ const WAS_READ: &str =
     "the command has read from a pipe or socket, so it would get only the rest of its input; give it a file with `<`";
 const MAY_BE_READ: &str =
     "tasklock cannot see whether the command has read from its pipe or socket; give it a file, or `< /dev/null`";
-/// Cron closes its end of the pipe just after the start of the job, which takes a moment on a busy machine.
-const WRITER_ENDS: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
-/// The writer of a socket can close only its own direction, as sshd does.
+/// How long to wait for the writer to close the pipe. Cron closes its end just after it starts the job, which takes a
+/// moment on a busy machine.
+const WRITER_CLOSE_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+/// The poll events that show that the writer is gone. `RDHUP` covers a socket whose writer has closed only its own
+/// direction, as sshd does.
 #[cfg(target_os = "linux")]
 const CLOSED: PollFlags = PollFlags::HUP.union(PollFlags::RDHUP);
 #[cfg(not(target_os = "linux"))]
@@ -31,10 +33,10 @@ pub(crate) enum Input {
     File {
         position: u64,
     },
-    /// Also a socket.
+    /// A pipe or a socket.
     Pipe {
         before: Pipe,
-        /// Has an event after a read. Only Linux has this, and not for another user's pipe.
+        /// An inotify descriptor that reports a read. Only Linux has inotify, and it cannot watch another user's pipe.
         reads: Option<OwnedFd>,
         evidence: Evidence,
     },
@@ -54,8 +56,8 @@ pub(crate) enum Caller {
 pub(crate) enum Evidence {
     /// Each read from this pipe has an event.
     NoEvent,
-    /// The input is empty and open, before and after. That is no proof, but sshd and supervisord provide such an input. A socket
-    /// has no event for `recv`.
+    /// The input is empty and open, both before and after the attempt. This is no proof, but it is accepted, because
+    /// sshd and supervisord provide such an input, and inotify does not report `recv` on a socket.
     Idle,
     Nothing,
 }
@@ -77,7 +79,7 @@ impl Input {
                     _ => Evidence::Idle,
                 };
                 if !matches!(evidence, Evidence::NoEvent) {
-                    _ = poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&WRITER_ENDS));
+                    _ = poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&WRITER_CLOSE_TIMEOUT));
                 }
                 Input::Pipe { before: Pipe::now(), reads, evidence }
             }
@@ -111,14 +113,14 @@ impl Pipe {
 
     fn now() -> Self {
         let pipe = stdin();
-        // In this order, the count of a pipe without a writer is final.
+        // Check for a writer before counting the bytes, so that the count is final if there is no writer.
         let mut polled = [PollFd::new(&pipe, PollFlags::IN | CLOSED)];
         let is_closed = poll(&mut polled, Some(&Timespec::default())).is_ok() && polled[0].revents().intersects(CLOSED);
         Pipe { has_writer: !is_closed, unread: ioctl_fionread(&pipe).unwrap_or(0) }
     }
 }
 
-/// Applies if no event has shown a read.
+/// Returns why a retry would not get the same input, given that inotify has reported no read.
 fn obstacle(before: Pipe, after: Pipe, evidence: Evidence) -> Option<&'static str> {
     if after.unread < before.unread {
         return Some(WAS_READ);

@@ -25,8 +25,8 @@ use crate::{
     tick::{self, utc},
 };
 
-/// Machines start a job within this time of each other.
-const OTHER_START: Duration = Duration::from_secs(600);
+/// The longest expected time between the starts of the same run on different machines.
+const MAX_START_SKEW: Duration = Duration::from_secs(600);
 
 /// `tasklock once`.
 pub(crate) async fn once(
@@ -57,17 +57,17 @@ pub(crate) async fn once(
     let command = || async {
         let attempted = runner.attempt(tick).await;
         if attempted.as_ref().is_err_and(|failed| failed.cause == FailureCause::Interrupted) {
-            link.waits();
+            link.set_waiting();
         }
         attempted
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
-    let retries = RetryRule::fail_fast().for_outage(once.wait.patience()).announcing(&announce);
+    let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
     match run_once(job.retries(once.job.retries), times, link.stop.clone(), &warn, retries, command).await? {
         Once::Done if was_done_long_before(lock, once, tick, start).await => tick::warn_of_zone(once, tick, start)?,
         Once::Done if verbose => say!("{:?} is done for this period (tick {})", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
-        Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stopped()),
+        Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stop_failure()),
         Once::RunningAt(holder) => {
             let by = holder.map_or_else(String::new, |holder| format!(" by {holder}"));
             return Err(once.wait.conflict(format!("{:?} is being run{by}", once.key)));
@@ -78,7 +78,7 @@ pub(crate) async fn once(
 
 /// Whether the run of this tick ended so long ago that this start was probably meant as another run.
 async fn was_done_long_before(lock: &Locker, once: &args::Once, tick: SystemTime, start: SystemTime) -> bool {
-    let is_long_before = |time: SystemTime| time + OTHER_START <= start;
+    let is_long_before = |time: SystemTime| time + MAX_START_SKEW <= start;
     if once.cron.is_none() || !is_long_before(tick) {
         return false;
     }
@@ -99,7 +99,7 @@ pub(crate) async fn schedule(
         if let ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } = event {
             return say!("warning: {key:?}: {event}");
         }
-        supervisor.waits();
+        supervisor.set_waiting();
         if let ScheduleEvent::Interrupted { error: LockError::Backend(_), .. } = event {
             outage::report(Failure::new(STORE, format!("{key:?}: {event}")), Duration::MAX);
         } else if verbose || event.is_problem() {
@@ -126,7 +126,7 @@ pub(crate) async fn schedule(
     announce_delay(&wanted.key, &wanted.job, verbose);
     let runner = Runner::new(Caller::Schedule, &wanted.guarded, &wanted.job, link);
     run_schedule(schedule.until(link.stop.cancelled()), |tick| runner.attempt_until_lost(tick)).await?;
-    if link.stop.is_cancelled() { Err(link.stopped()) } else { Ok(0) }
+    if link.stop.is_cancelled() { Err(link.stop_failure()) } else { Ok(0) }
 }
 
 fn announce_delay(key: &str, job: &args::Job, verbose: bool) {
@@ -150,7 +150,8 @@ impl<'a> Runner<'a> {
         Runner { caller, guarded, job, link, first_attempt: Mutex::default() }
     }
 
-    /// Repeats a command that was ended for a lease which is then renewed after all. After a loss, the schedule acquires the lock again.
+    /// Runs the command, and runs it again if it was terminated for a nearly lost lease that is then renewed after all.
+    /// If the lease is lost, this returns, and the schedule acquires the lock again.
     async fn attempt_until_lost(&self, tick: SystemTime) -> Result<(), Failed<()>> {
         let limits = Limits::of(self.guarded);
         loop {
@@ -170,7 +171,7 @@ impl<'a> Runner<'a> {
         };
         let lease = tasklock::current().ok_or_else(|| not_started(LockError::NoLocker.into()))?;
         if let Err(obstacle) = self.prepare_input(tick) {
-            let error = Failure::new(1, not_again(obstacle));
+            let error = Failure::new(1, no_retry_message(obstacle));
             return Err(Failed { obstacle: Some(obstacle), ..not_started(error) });
         }
         let outcome = self.link.run(self.guarded, &lease, Some(tick)).await.map_err(not_started)?;
@@ -181,7 +182,7 @@ impl<'a> Runner<'a> {
             Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
             Outcome::Lost => {
                 let error = match obstacle {
-                    Some(obstacle) if !self.job.at_most_once => Failure::new(LOST, not_again(obstacle)),
+                    Some(obstacle) if !self.job.at_most_once => Failure::new(LOST, no_retry_message(obstacle)),
                     _ => Failure::silent(LOST),
                 };
                 Failed {
@@ -196,7 +197,7 @@ impl<'a> Runner<'a> {
                         "the command has not run, but its tick {tick} is recorded as done: `tasklock forget` lets it run"
                     );
                 }
-                Failed::new(self.link.stopped(), FailureCause::Interrupted)
+                Failed::new(self.link.stop_failure(), FailureCause::Interrupted)
             }
         };
         Err(Failed { obstacle, ..failed })
@@ -214,6 +215,6 @@ impl<'a> Runner<'a> {
     }
 }
 
-fn not_again(obstacle: &str) -> String {
+fn no_retry_message(obstacle: &str) -> String {
     format!("not running the job again, because {obstacle}")
 }

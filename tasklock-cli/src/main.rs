@@ -31,7 +31,7 @@
 //! | `warnings` | prints the library's warnings about the set-up |
 //! | `exit` | failures and their exit status |
 
-/// Says something to the user. Nothing depends on whether anybody reads it.
+/// Prints a message to stderr, with control characters escaped. A failed write is ignored.
 macro_rules! say {
     ($($text:tt)*) => {
         $crate::messages::say(&$crate::output::escape_lines(&format!($($text)*)))
@@ -80,39 +80,40 @@ use tokio::select;
 use crate::{
     args::{Cli, Run, Task},
     exit::Failure,
-    supervisor::{Deferred, Link, Signals, Supervisor, first_process},
+    supervisor::{BlockedSignals, Link, Signals, Supervisor, first_process},
 };
 
 fn main() -> ExitCode {
-    let status = supervisor::play_role().unwrap_or_else(|| run(Deferred::from_now()).unwrap_or_else(Failure::report));
+    let status = supervisor::run_internal_role()
+        .unwrap_or_else(|| run(BlockedSignals::from_now()).unwrap_or_else(Failure::report));
     messages::flush();
     status.into()
 }
 
-fn run(deferred: Deferred) -> Result<u8, Failure> {
+fn run(blocked: BlockedSignals) -> Result<u8, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(perform(deferred));
-    runtime.shutdown_background(); // a search for the address of the store may hang
+    let ended = runtime.block_on(parse_and_run(blocked));
+    runtime.shutdown_background(); // do not wait for a lookup of the store's host name, which may hang
     ended
 }
 
-async fn perform(deferred: Deferred) -> Result<u8, Failure> {
+async fn parse_and_run(blocked: BlockedSignals) -> Result<u8, Failure> {
     if process::id() == 1 {
-        return Ok(first_process::serve(Signals::listen(deferred)?).await?);
+        return Ok(first_process::serve(Signals::listen(blocked)?).await?);
     }
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => {
-            drop(deferred);
+            drop(blocked);
             return Ok(usage::explain(error));
         }
     };
     warnings::print(matches!(cli.task, Task::Shards(_)));
     if !cli.task.needs_supervisor() {
-        drop(deferred);
+        drop(blocked);
         return without_supervisor(&cli).await;
     }
-    let (mut supervisor, link) = Supervisor::new(Signals::listen(deferred)?, cli.task.job());
+    let (mut supervisor, link) = Supervisor::new(Signals::listen(blocked)?, cli.task.job());
     let status = with_supervisor(cli, &mut supervisor, &link).await.unwrap_or_else(Failure::report);
     supervisor.pass_on_interrupt(status);
     Ok(status)
@@ -131,14 +132,14 @@ async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
 }
 
 async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link) -> Result<u8, Failure> {
-    store::complete(&mut cli);
+    store::apply_defaults(&mut cli);
     if let Some((key, guarded)) = cli.task.guarded() {
         usage::warn_of_forgotten_key(key, guarded);
     }
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();
     let due = match &cli.task {
-        Task::Once(once) => tick::of(once, now)?,
+        Task::Once(once) => tick::for_once(once, now)?,
         Task::Schedule(wanted) => {
             let cron = Cron::new(&wanted.cron, &wanted.job.zone).map_err(LockError::from)?;
             tick::warn_of_jitter(&wanted.job, tick::shortest_distance(&cron, now));
@@ -153,20 +154,20 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
     let permits = if let Task::Run(run) = &cli.task { run.permits } else { None };
     let mut awaited = None;
     if let Some((key, guarded)) = cli.task.guarded() {
-        lock = with_owner(&lock, holders::this(guarded.name.as_deref(), permits));
+        lock = with_owner(&lock, holders::this_owner(guarded.name.as_deref(), permits));
         guarded.store.clone_from(&cli.url);
         awaited = cli.verbose.then(|| key.to_owned());
     }
     if let Task::Acquire(wanted) = &cli.task {
-        lock = with_owner(&lock, holders::this(wanted.name.as_deref(), None));
+        lock = with_owner(&lock, holders::this_owner(wanted.name.as_deref(), None));
         awaited = cli.verbose.then(|| wanted.key.clone());
     }
     if let Task::Shards(wanted) = &cli.task {
         let ended = shards::run(&lock, wanted, supervisor.signals(), cli.verbose).await;
-        store::leave(&lock).await;
+        store::shut_down(&lock).await;
         return ended;
     }
-    link.waits();
+    link.set_waiting();
     let announce = holders::announce(&lock, awaited.as_deref().unwrap_or_default(), || link.is_waiting());
     let ended = select! {
         ended = supervisor.supervise(Box::pin(use_locks(&cli, &lock, due, link))) => ended,
@@ -175,11 +176,11 @@ async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link)
     if link.stop.is_cancelled() {
         tickets::release_printed(cli.verbose).await;
     }
-    store::leave(&lock).await;
+    store::shut_down(&lock).await;
     ended
 }
 
-/// `due` is the tick of `once`, or the start of `schedule`.
+/// Runs a subcommand that needs a connected locker. `due` is the tick of `once`, or the start time of `schedule`.
 async fn use_locks(cli: &Cli, lock: &Locker, due: SystemTime, link: &Link) -> Result<u8, Failure> {
     match &cli.task {
         Task::Run(run) => match &run.ticket {
@@ -221,13 +222,13 @@ impl Task {
     }
 
     /// How long to wait for a store that fails.
-    fn patience(&self) -> Duration {
+    fn outage_timeout(&self) -> Duration {
         match self {
-            Task::Run(Run { ticket: Some(_), wait, .. }) => tickets::patience(wait.wait.filter(|_| !wait.r#try)),
-            Task::Renew(ticketed) | Task::Release(ticketed) => tickets::patience(ticketed.wait),
-            Task::Run(run) => run.wait.patience(),
-            Task::Acquire(acquire) => acquire.wait.patience(),
-            Task::Once(once) => once.wait.patience(),
+            Task::Run(Run { ticket: Some(_), wait, .. }) => tickets::outage_timeout(wait.wait.filter(|_| !wait.r#try)),
+            Task::Renew(ticketed) | Task::Release(ticketed) => tickets::outage_timeout(ticketed.wait),
+            Task::Run(run) => run.wait.outage_timeout(),
+            Task::Acquire(acquire) => acquire.wait.outage_timeout(),
+            Task::Once(once) => once.wait.outage_timeout(),
             Task::Leader(_) | Task::Schedule(_) | Task::Shards(_) => Duration::MAX,
             _ => Duration::ZERO,
         }

@@ -11,11 +11,11 @@ use std::{
 use tasklock::__private::lock;
 
 /// If this many messages wait for their reader, further ones are dropped.
-const MOST: usize = 1000;
+const MAX_QUEUED: usize = 1000;
 /// A message that is written within this time appears before later output of the command.
-const IN_ORDER: Duration = Duration::from_millis(20);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(20);
 /// How long the last messages may delay the exit.
-const AT_EXIT: Duration = Duration::from_secs(1);
+const EXIT_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A message stays here until it is written.
 static UNWRITTEN: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
@@ -29,17 +29,17 @@ pub(crate) fn say(text: &str) {
         return write(&line);
     }
     let mut unwritten = lock(&UNWRITTEN);
-    if unwritten.len() < MOST {
+    if unwritten.len() < MAX_QUEUED {
         unwritten.push_back(line);
         CHANGED.notify_all();
     }
     if unwritten.len() == 1 {
-        until_written(unwritten, IN_ORDER);
+        until_written(unwritten, WRITE_TIMEOUT);
     }
 }
 
 pub(crate) fn flush() {
-    until_written(lock(&UNWRITTEN), AT_EXIT);
+    until_written(lock(&UNWRITTEN), EXIT_FLUSH_TIMEOUT);
 }
 
 fn until_written(unwritten: MutexGuard<'_, VecDeque<String>>, longest: Duration) {

@@ -1,4 +1,5 @@
-//! Finds out whether a command would wait for a command that has started it, which ends only after this process.
+//! Detects a deadlock between nested calls: an inner `tasklock` must not wait for a lock of an outer `tasklock`, which
+//! releases it only after the inner one has exited.
 
 use std::{env, sync::Arc};
 
@@ -9,28 +10,32 @@ use crate::{
     holders::name_and_permits,
 };
 
-/// The variable with the tokens of all commands that have started a process, separated by spaces.
+/// The variable that lists the fencing tokens of all outer `tasklock` processes, separated by spaces.
 pub(crate) const TOKENS: &str = "TASKLOCK_TOKENS";
 
-/// Returns the value for a variable that has one word for each outer `tasklock`, with a further word.
-pub(crate) fn with_word(variable: &str, word: &str) -> String {
+/// Returns the value of an environment variable with `word` appended. The variable has one word for each outer
+/// `tasklock`.
+pub(crate) fn env_with_appended(variable: &str, word: &str) -> String {
     env::var(variable).map_or_else(|_| word.to_owned(), |outer| format!("{outer} {word}"))
 }
 
 /// Fails if an exclusive lock would never be free.
 pub(crate) async fn check_parents(lock: &Locker, key: &str, wait: Wait) -> Result<(), Failure> {
-    if parents(lock, key, wait).await.is_empty() { Ok(()) } else { Err(never_free(key)) }
+    if parents(lock, key, wait).await.is_empty() { Ok(()) } else { Err(deadlock_failure(key)) }
 }
 
-/// Whether a reader, or a command with `permits`, can only enter at once or never. It is so for a reader, because a writer that
-/// waits is before it. A permit can still come from another holder, unless the parents have all permits, or another kind of lock.
+/// Returns whether a reader, or a command with `permits`, must try only once, because waiting could deadlock with an
+/// outer `tasklock` that holds the lock.
+///
+/// A nested reader must never wait, because a waiting writer is ahead of it in the queue. A command with `permits` may
+/// wait for another holder's permit, unless the outer processes hold all permits, or another kind of lock.
 pub(crate) async fn must_not_wait(lock: &Locker, key: &str, wait: Wait, permits: Option<u32>) -> bool {
     let parents = parents(lock, key, wait).await;
     let have_permits = parents.iter().all(|parent| name_and_permits(&parent.owner).1.is_some());
     !parents.is_empty() && permits.is_none_or(|permits| !have_permits || parents.len() >= permits as usize)
 }
 
-pub(crate) fn never_free(key: &str) -> Failure {
+pub(crate) fn deadlock_failure(key: &str) -> Failure {
     let problem =
         format!("{key:?} is held by the command that started this one, and would never be free: use a different key");
     Failure::new(USAGE, problem)

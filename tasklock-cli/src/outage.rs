@@ -13,10 +13,10 @@ use crate::exit::Failure;
 /// The time from the first report to the second. Each further interval is twice as long.
 const FIRST_INTERVAL: Duration = Duration::from_secs(60);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(3600);
-/// Retries fail more often than this, so after such a pause the store has worked.
-const RECOVERED: Duration = Duration::from_secs(120);
+/// After this long without a failure, the outage counts as over. During an outage, retries fail more often than this.
+const RECOVERED_AFTER: Duration = Duration::from_secs(120);
 
-/// A process has one store.
+/// The current outage. One is enough, because a process uses only one store.
 static CURRENT: Mutex<Option<Outage>> = Mutex::new(None);
 
 struct Outage {
@@ -45,14 +45,14 @@ pub(crate) fn report(failure: Failure, time_left: Duration) {
     failure.followed_by(retries).report();
 }
 
-/// The store has worked, so its next failure is news.
+/// Ends the current outage after the store has answered, so that its next failure is reported at once.
 pub(crate) fn end() {
     *lock(&CURRENT) = None;
 }
 
 /// Returns how long the outage has lasted, if a report is due.
 fn note_failure(current: &mut Option<Outage>, now: Instant) -> Option<Duration> {
-    current.take_if(|outage| now - outage.last_failure >= RECOVERED);
+    current.take_if(|outage| now - outage.last_failure >= RECOVERED_AFTER);
     let outage =
         current.get_or_insert(Outage { began: now, last_failure: now, next_report: now, interval: FIRST_INTERVAL });
     outage.last_failure = now;
@@ -64,7 +64,7 @@ fn note_failure(current: &mut Option<Outage>, now: Instant) -> Option<Duration> 
     Some(now - outage.began)
 }
 
-/// Rounds up, because the first failed call has used some milliseconds of the user's round figure.
+/// Rounds up to whole seconds, because the first failed call has already used some milliseconds of the user's limit.
 fn in_whole_seconds(time: Duration) -> Duration {
     Duration::from_secs(time.as_secs().saturating_add(u64::from(time.subsec_nanos() > 0)))
 }

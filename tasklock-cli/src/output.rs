@@ -39,7 +39,7 @@ pub(crate) fn ms(time: Duration) -> u64 {
 }
 
 /// A time in its largest unit, such as `3m`.
-pub(crate) fn short(time: Duration) -> String {
+pub(crate) fn short_duration(time: Duration) -> String {
     match time.as_secs() {
         0 => format!("{}ms", time.as_millis()),
         seconds @ 1..120 => format!("{seconds}s"),

@@ -17,7 +17,7 @@ pub(crate) async fn perform(lock: &Locker, wanted: &Break) -> Result<u8, Failure
         (None, None) => lock.break_lock(key).await,
     };
     let broken = broken.map_err(failure)?;
-    // A crontab makes this check regularly, and mails each line on stderr.
+    // Stay quiet if `--if-silent` broke nothing: cron runs this check regularly, and mails each line on stderr.
     let is_routine = wanted.if_silent.is_some() && !broken;
     if let (Err(error), false) = (&seen, is_routine) {
         say!("warning: cannot identify the holder of {key:?}: {error}");
@@ -47,7 +47,7 @@ fn why_not(wanted: &Break) -> &'static str {
     }
 }
 
-/// A blind second `break` could end the next holder.
+/// Converts the error, and adds a warning if the outcome is unknown: a blind retry could revoke the next holder.
 fn failure(error: LockError) -> Failure {
     let is_in_doubt = matches!(&error, LockError::Backend(error) if error.applied() == Applied::Unknown);
     let failure = Failure::from(error);

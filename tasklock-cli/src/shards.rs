@@ -17,10 +17,10 @@ use crate::{
 /// As in a shell: the program cannot be executed, or does not exist.
 const CANNOT_RUN: [u8; 2] = [126, 127];
 /// The highest number of shards.
-const MOST: u32 = 256;
+const MAX_SHARDS: u32 = 256;
 
 /// What the commands of all shards share.
-struct Common {
+struct SharedState {
     guarded: Guarded,
     verbose: bool,
     signals: broadcast::Sender<Signal>,
@@ -37,23 +37,23 @@ pub(crate) async fn run(
     verbose: bool,
 ) -> Result<u8, Failure> {
     // The library rejects a higher count.
-    let descriptors = descriptors::allow_for(wanted.count.min(MOST));
+    let descriptors = descriptors::raise_limit_for(wanted.count.min(MAX_SHARDS));
     let guarded = Guarded { descriptors, ..wanted.guarded.clone() };
     let stop = CancellationToken::new();
-    let common =
-        Arc::new(Common { guarded, verbose, signals: broadcast::Sender::new(64), stop, status: OnceLock::new() });
+    let shared =
+        Arc::new(SharedState { guarded, verbose, signals: broadcast::Sender::new(64), stop, status: OnceLock::new() });
     let mut shards = lock.shards(&wanted.key, wanted.count).ttl(Limits::of(&wanted.guarded).ttl);
     if let Some(max) = wanted.max_shards {
         shards = shards.max_shards(max);
     }
     // Each supervisor ends its command in time. The library must wait for that.
-    let shards = shards.grace(Duration::MAX).on_lost(OnLost::Finish).until(common.stop.cancelled());
-    let work = shards.run_result(|shard| Common::supervise(common.clone(), shard, common.signals.subscribe()));
-    select! { biased; never = common.pass_on(signals) => match never {}, ended = work => ended? }
-    Ok(common.status.get().copied().unwrap_or(0))
+    let shards = shards.grace(Duration::MAX).on_lost(OnLost::Finish).until(shared.stop.cancelled());
+    let work = shards.run_result(|shard| SharedState::supervise(shared.clone(), shard, shared.signals.subscribe()));
+    select! { biased; never = shared.pass_on(signals) => match never {}, ended = work => ended? }
+    Ok(shared.status.get().copied().unwrap_or(0))
 }
 
-impl Common {
+impl SharedState {
     async fn pass_on(&self, signals: &mut Signals) -> Infallible {
         loop {
             let signal = signals.next().await;
@@ -79,13 +79,14 @@ impl Common {
         }
         let moves = async {
             shard.cancellation_token().cancelled().await;
-            // The supervisor handles a loss by itself, and has passed on a signal that stops this process.
+            // Report a move, unless the lease is lost or a signal is stopping this process. The supervisor handles a
+            // loss by itself, and has already forwarded that signal.
             if shard.is_held() && self.status.get().is_none_or(|status| *status < 128) {
-                link.moves.notify_one();
+                link.shard_moved.notify_one();
             }
             pending().await
         };
-        link.waits();
+        link.set_waiting();
         let command = async {
             select! { outcome = link.run(&guarded, &shard, None) => outcome, never = moves => never }
         };

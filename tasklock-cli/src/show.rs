@@ -22,7 +22,7 @@ use crate::{
     exit::Failure,
     history,
     holders::name_and_permits,
-    output::{ms, print_on_empty_screen, short},
+    output::{ms, print_on_empty_screen, short_duration},
     table::{Column, Table},
     terminal::rows,
 };
@@ -39,12 +39,12 @@ const COLUMNS: [(&str, Column); 5] = [
 /// `tasklock ls`.
 pub(crate) async fn list(lock: &Locker, list: &List) -> Result<u8, Failure> {
     loop {
-        let text = found(lock, list).await;
+        let text = render_locks(lock, list).await;
         if !list.watch {
             return print(&text?);
         }
         match (text, rows()) {
-            (Ok(text), Some(rows)) if !list.output.json => print_on_empty_screen(&first(&text, rows))?,
+            (Ok(text), Some(rows)) if !list.output.json => print_on_empty_screen(&fit_to_screen(&text, rows))?,
             (Ok(text), _) => print(&text)?,
             (Err(failure), _) if failure.is_temporary => failure.report(),
             (Err(failure), _) => return Err(failure),
@@ -54,7 +54,7 @@ pub(crate) async fn list(lock: &Locker, list: &List) -> Result<u8, Failure> {
 }
 
 /// Returns the locks as text.
-async fn found(lock: &Locker, list: &List) -> Result<String, Failure> {
+async fn render_locks(lock: &Locker, list: &List) -> Result<String, Failure> {
     let limit = list.limit.unwrap_or(if list.output.json { usize::MAX } else { 1000 });
     // A page can repeat locks of earlier pages.
     let mut found = BTreeMap::new();
@@ -74,7 +74,7 @@ async fn found(lock: &Locker, list: &List) -> Result<String, Failure> {
 }
 
 /// Returns the lines that fit on a terminal, so that the first one stays visible. The cursor needs a row, too.
-fn first(text: &str, rows: usize) -> String {
+fn fit_to_screen(text: &str, rows: usize) -> String {
     let lines: Vec<_> = text.split_inclusive('\n').collect();
     if lines.len() < rows { text.to_owned() } else { lines[..rows.saturating_sub(2)].concat() + "…\n" }
 }
@@ -88,7 +88,7 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool, verbose:
         history::describe(&mut object, jobs.iter().find(|(job, _)| job == key).map(|(_, status)| status));
         format!("{object}\n")
     };
-    // Scripts may take the end of a line for the holder.
+    // Omit TOKEN in a pipe, unless `--verbose` is set: scripts may read the last column as the holder.
     let table = if verbose || stdout().is_terminal() { table_with_tokens } else { table };
     print(&match (json, jobs.is_empty()) {
         (true, _) => locks.iter().map(line).collect(),
@@ -178,10 +178,11 @@ fn rows_of(key: &Key, state: &LockState) -> Vec<([String; 5], String)> {
             None if holder.owner.is_parked_for_ever() => "never".to_owned(),
             // Then `remaining` is the time that this process would have to observe the holder, and not an expiry.
             _ if holder.overdue => "overdue".to_owned(),
-            remaining => remaining.map_or_else(unknown, short),
+            remaining => remaining.map_or_else(unknown, short_duration),
         };
         let state = if holder.owner.is_parked() { "parked: " } else { "" };
-        let cells = cells(holder.held.map_or_else(unknown, short), expires, format!("{state}{}", holder.owner.name()));
+        let cells =
+            cells(holder.held.map_or_else(unknown, short_duration), expires, format!("{state}{}", holder.owner.name()));
         (cells, holder.token.map_or_else(unknown, |token| token.to_string()))
     };
     state.holders().map(|holder| row(holder)).collect()
@@ -198,7 +199,7 @@ mod tests {
     #[test]
     fn an_overdue_holder_has_no_expiry_in_the_table_and_keeps_it_in_json() {
         let remaining = Duration::from_secs(30);
-        for (overdue, expires) in [(false, short(remaining)), (true, "overdue".to_owned())] {
+        for (overdue, expires) in [(false, short_duration(remaining)), (true, "overdue".to_owned())] {
             let holder = Holder::new(Owner::recorded("a", "web", 7, "api")).remaining(Some(remaining)).overdue(overdue);
             let (key, state) = (Key::new("job").unwrap(), LockState::new(Some(Arc::new(holder)), None));
             let json = &object(&key, &state)["holders"][0];

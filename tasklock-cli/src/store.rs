@@ -15,20 +15,20 @@ use tasklock::{
 use tokio::time::timeout;
 
 use crate::{
-    address::{Found, Source, find, warn_of_default_directory, warn_of_unused_file, warning_of_files},
+    address::{Found, Source, file_store_warning, find, warn_of_default_directory, warn_of_unused_file},
     args::{Cli, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
     outage,
 };
 
 /// The longest time for the release of all locks.
-const RELEASE: Duration = Duration::from_secs(2);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Waits for a store that fails as long as the task may wait.
+/// Connects to the store. During an outage, retries for as long as the task may wait.
 pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     let Found { text, address, source } = find(cli)?;
     let shows_source = cli.verbose || matches!(cli.task, Task::Doctor(_));
-    let explain = |failure| if shows_source { source.name_in(failure) } else { source.name_file(failure) };
+    let explain = |failure| if shows_source { source.annotate(failure) } else { source.annotate_if_file(failure) };
     check(&address).map_err(explain)?;
     if cli.task.needs_tickets() && source == Source::Environment(Origin::Default) {
         let advice = format!("write its address, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL");
@@ -36,33 +36,34 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     }
     warn_of_unused_file(source);
     warn_of_default_directory(&address, source);
-    let warning = warning_of_files(&cli.task);
+    let warning = file_store_warning(&cli.task);
     let connect = async || match source {
         Source::Flag | Source::File => connect_cli(&text).await,
         Source::Environment(_) => from_env_with_warning(warning.as_deref()).await,
     };
-    let patience = cli.task.patience();
-    if patience.is_zero() {
-        return connect().await.map_err(|error| explain(of_connect(error, &address)));
+    let outage_timeout = cli.task.outage_timeout();
+    if outage_timeout.is_zero() {
+        return connect().await.map_err(|error| explain(connect_failure(error, &address)));
     }
     let start = Instant::now();
     let announce = |error: &LockError, time_left| outage::report(explain(error.clone().into()), time_left);
-    let mut retries = RetryRule::fail_fast().for_outage(patience).announcing(&announce);
+    let mut retries = RetryRule::fail_fast().for_outage(outage_timeout).announcing(&announce);
     loop {
-        let retry = match with_patience(patience.saturating_sub(start.elapsed()), connect()).await {
+        let retry = match with_patience(outage_timeout.saturating_sub(start.elapsed()), connect()).await {
             Ok(lock) => {
                 outage::end();
                 return Ok(lock);
             }
-            Err(error) if start.elapsed() < patience => retries.pause_or_fail(error).await,
+            Err(error) if start.elapsed() < outage_timeout => retries.pause_or_fail(error).await,
             Err(error) => Err(error),
         };
-        retry.map_err(|error| explain(of_connect(error, &address)))?;
+        retry.map_err(|error| explain(connect_failure(error, &address)))?;
     }
 }
 
-/// No flag counts before the store is connected, so an invalid option comes from the address if the address has it.
-fn of_connect(error: LockError, address: &Address) -> Failure {
+/// Converts an error from connecting. An invalid `ttl` or `wait` is attributed to the address if the address has that
+/// parameter, because flags apply only after the store is connected.
+fn connect_failure(error: LockError, address: &Address) -> Failure {
     let LockError::InvalidOption(wrong) = &error else { return error.into() };
     let Some(value) = address.peek(wrong.option).filter(|_| matches!(wrong.option, "ttl" | "wait")) else {
         return error.into();
@@ -72,14 +73,14 @@ fn of_connect(error: LockError, address: &Address) -> Failure {
 }
 
 /// Releases all locks.
-pub(crate) async fn leave(lock: &Locker) {
-    if timeout(RELEASE, lock.shutdown()).await.is_err() && lock.stats().background > 0 {
+pub(crate) async fn shut_down(lock: &Locker) {
+    if timeout(SHUTDOWN_TIMEOUT, lock.shutdown()).await.is_err() && lock.stats().background > 0 {
         say!("the store does not answer: the lock may stay taken until its ttl expires");
     }
 }
 
 /// Takes `ttl` and `wait` from the address, or else from the environment, if the command line does not have them.
-pub(crate) fn complete(cli: &mut Cli) {
+pub(crate) fn apply_defaults(cli: &mut Cli) {
     // `connect` reports an invalid address or value.
     let Ok(Found { address, source, .. }) = find(cli) else { return };
     if cli.task.guarded().is_none() && cli.task.wait().is_none() {
@@ -111,7 +112,7 @@ fn check(address: &Address) -> Result<(), Failure> {
 }
 
 /// Returns whether the description of the store has this property.
-pub(crate) fn has(cli: &Cli, property: fn(&Description) -> bool) -> bool {
+pub(crate) fn has_property(cli: &Cli, property: fn(&Description) -> bool) -> bool {
     let scheme = find(cli).ok().and_then(|found| found.address.scheme());
     scheme.is_some_and(|scheme| property(scheme.store.description()))
 }

@@ -1,4 +1,4 @@
-//! [`Supervisor`]: the one place that hears signals, and that starts and ends commands.
+//! [`Supervisor`]: the one place that receives signals, and that starts and terminates commands.
 //!
 //! | file | content |
 //! |---|---|
@@ -54,11 +54,11 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use self::{
     limits::Limits,
     program::Outcome,
-    signals::{Deferred, Signals},
+    signals::{BlockedSignals, Signals},
     spare::spare,
 };
 use self::{
-    phase::{Action, Event, Facts, Limit, Phase, Step, react},
+    phase::{Action, Context, Event, Limit, Phase, Step, react},
     program::Program,
 };
 use crate::{
@@ -67,8 +67,8 @@ use crate::{
     messages, outage,
 };
 
-/// How long the store has for the writes of a job after a signal.
-const LAST_WRITES: Duration = Duration::from_secs(5);
+/// After a signal, how long a job may take to finish its writes to the store.
+const FINAL_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Supervisor {
     link: Link,
@@ -83,23 +83,23 @@ pub(crate) struct Supervisor {
     interrupted: Option<Interrupted>,
 }
 
-/// What SIGINT has ended.
+/// What SIGINT has interrupted.
 #[derive(Clone, Copy)]
 enum Interrupted {
     LastCommand,
-    /// For the lock, for a tick, or before a retry.
+    /// A wait for the lock, for a tick, or before a retry.
     Wait,
 }
 
-/// The supervisor, as the code that uses the store sees it.
+/// A handle to the supervisor, for the code that uses the store.
 #[derive(Clone)]
 pub(crate) struct Link {
-    state: tokio::sync::watch::Sender<(Phase, Facts)>,
+    state: tokio::sync::watch::Sender<(Phase, Context)>,
     requests: mpsc::UnboundedSender<Request>,
     /// Ends the wait of a job.
     pub(crate) stop: CancellationToken,
     /// Ends the command with its grace period, because its shard moves.
-    pub(crate) moves: Arc<Notify>,
+    pub(crate) shard_moved: Arc<Notify>,
 }
 
 struct Request {
@@ -111,8 +111,9 @@ struct Request {
 
 type Reply = oneshot::Sender<Result<Outcome, Failure>>;
 
-/// Plays the role that the first argument names, and returns the exit status. Returns `None` if the user has started this process.
-pub(crate) fn play_role() -> Option<u8> {
+/// Runs the internal [`role`] that the first argument names, and returns the exit status. Returns `None` if the
+/// argument names no role, as when the user has started this process.
+pub(crate) fn run_internal_role() -> Option<u8> {
     let arguments: Vec<_> = env::args_os().skip(1).collect();
     let (name, arguments) = arguments.split_first()?;
     let watch = || runtime::Builder::new_current_thread().enable_all().build()?.block_on(watch::watch());
@@ -130,10 +131,10 @@ pub(crate) fn play_role() -> Option<u8> {
 impl Supervisor {
     pub(crate) fn new(signals: Signals, job: Option<&Job>) -> (Self, Link) {
         let drain = job.and_then(|job| job.drain).unwrap_or_default();
-        let facts = Facts { is_job: job.is_some(), drains: !drain.is_zero(), stopped_by: None };
+        let context = Context { is_job: job.is_some(), drains: !drain.is_zero(), stopped_by: None };
         let (sender, requests) = mpsc::unbounded_channel();
-        let state = tokio::sync::watch::Sender::new((Phase::Connecting, facts));
-        let link = Link { state, requests: sender, stop: CancellationToken::new(), moves: Arc::default() };
+        let state = tokio::sync::watch::Sender::new((Phase::Connecting, context));
+        let link = Link { state, requests: sender, stop: CancellationToken::new(), shard_moved: Arc::default() };
         let supervisor = Supervisor {
             link: link.clone(),
             signals,
@@ -152,25 +153,25 @@ impl Supervisor {
         let mut work = pin!(work);
         loop {
             let event = select! { biased; event = self.next_event() => event, ended = &mut work => return ended };
-            let (phase, facts) = *self.link.state.borrow();
-            let step = react(phase, event, facts);
+            let (phase, context) = *self.link.state.borrow();
+            let step = react(phase, event, context);
             self.enter(step);
             if step.action == Action::Exit {
-                if event == Event::TimeIsOver && facts.is_job {
+                if event == Event::TimeIsOver && context.is_job {
                     say!("the store does not answer, so a tick may be repeated or skipped: see `tasklock jobs`");
                 }
-                return Err(self.link.stopped());
+                return Err(self.link.stop_failure());
             }
             self.perform(step.action);
         }
     }
 
-    /// For a task with several commands, each of which has a supervisor of its own.
+    /// Returns the signal source, for a task that runs several commands, each with its own supervisor.
     pub(crate) fn signals(&mut self) -> &mut Signals {
         &mut self.signals
     }
 
-    /// Does not return if this status comes from SIGINT, which then ends this process, too.
+    /// Terminates this process by SIGINT if SIGINT has caused this exit status. Otherwise, returns.
     pub(crate) fn pass_on_interrupt(&self, status: u8) {
         let comes_from_it = match self.interrupted {
             Some(Interrupted::LastCommand) => status == 128 + Signal::SIGINT as u8,
@@ -196,7 +197,7 @@ impl Supervisor {
         select! {
             biased; // a signal that arrives while the command ends was for the command
             signal = self.signals.next() => match &mut self.program {
-                Some((program, _)) => program.hear(signal),
+                Some((program, _)) => program.on_signal(signal),
                 None => Event::Signal(signal),
             },
             event = of_program => event,
@@ -204,16 +205,16 @@ impl Supervisor {
                 self.request = Some(request);
                 Event::Granted
             }
-            () = self.link.moves.notified(), if runs => Event::Limit(Limit::Moved),
+            () = self.link.shard_moved.notified(), if runs => Event::Limit(Limit::Moved),
             () = sleep_until(time_limit.unwrap_or_else(Instant::now)), if time_limit.is_some() => Event::TimeIsOver,
         }
     }
 
     fn enter(&mut self, Step { next, stop, .. }: Step) {
-        let (phase, mut facts) = *self.link.state.borrow();
-        let is_first_stop = stop.is_some() && facts.stopped_by.is_none();
+        let (phase, mut context) = *self.link.state.borrow();
+        let is_first_stop = stop.is_some() && context.stopped_by.is_none();
         if is_first_stop {
-            facts.stopped_by = stop;
+            context.stopped_by = stop;
             if stop == Some(Signal::SIGINT) && self.program.is_none() {
                 self.interrupted = Some(Interrupted::Wait);
             }
@@ -222,7 +223,7 @@ impl Supervisor {
         if next != phase || is_first_stop {
             let time = match next {
                 Phase::Draining => Some(self.drain),
-                Phase::Waiting | Phase::Recording => facts.stopped_by.map(|_| LAST_WRITES),
+                Phase::Waiting | Phase::Recording => context.stopped_by.map(|_| FINAL_WRITE_TIMEOUT),
                 Phase::Connecting | Phase::Running | Phase::Ending => None,
             };
             self.time_limit = time.and_then(|time| Instant::now().checked_add(time));
@@ -231,7 +232,7 @@ impl Supervisor {
             let drain = humantime::format_duration(self.drain);
             say!("letting the command continue for up to {drain} after TERM; a second signal reaches it at once");
         }
-        self.link.state.send_replace((next, facts));
+        self.link.state.send_replace((next, context));
     }
 
     fn perform(&mut self, action: Action) {
@@ -264,7 +265,7 @@ impl Supervisor {
         self.interrupted = is_interrupted.then_some(Interrupted::LastCommand);
         _ = reply.send(Ok(match outcome {
             // Otherwise, the caller would run the command again.
-            Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Status(self.link.stopped().code),
+            Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Status(self.link.stop_failure().code),
             outcome => outcome,
         }));
     }
@@ -284,8 +285,8 @@ impl Link {
         outcome.await.unwrap_or(Ok(Outcome::NotStarted))
     }
 
-    /// The caller begins to wait for a lock or for a tick.
-    pub(crate) fn waits(&self) {
+    /// Tells the supervisor that the caller begins to wait for a lock or for a tick.
+    pub(crate) fn set_waiting(&self) {
         self.state.send_modify(|(phase, _)| {
             if matches!(phase, Phase::Connecting | Phase::Recording) {
                 *phase = Phase::Waiting;
@@ -297,8 +298,9 @@ impl Link {
         self.state.borrow().0 == Phase::Waiting
     }
 
-    /// The end of this process after the signal that has stopped it.
-    pub(crate) fn stopped(&self) -> Failure {
+    /// Returns the silent failure with which to exit after a stop: 128 plus the signal number, or [`LOST`] without a
+    /// signal.
+    pub(crate) fn stop_failure(&self) -> Failure {
         Failure::silent(self.state.borrow().1.stopped_by.map_or(LOST, |signal| 128 + signal as u8))
     }
 }

@@ -8,7 +8,7 @@ use unicode_width::{UnicodeWidthChar as _, UnicodeWidthStr as _};
 use crate::terminal;
 
 const GAP: &str = "  ";
-/// On a very narrow terminal, lines wrap instead.
+/// Names are not cut below this width. On a very narrow terminal, lines wrap instead.
 const SHORTEST_NAME: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl<const N: usize> Table<N> {
         self.rows.push((cells.map(escape), notes.into_iter().map(escape).collect()));
     }
 
-    /// Takes from the widest name until the table fits.
+    /// Returns the width of each column. Narrows the widest name column until the table fits.
     fn widths(&self) -> [usize; N] {
         let widest = |column: usize| self.rows.iter().map(|(cells, _)| cells[column].width()).max().unwrap_or(0);
         let mut widths = std::array::from_fn(widest);

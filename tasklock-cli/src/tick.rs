@@ -16,7 +16,7 @@ use tasklock::{
 use crate::{
     args::{Job, Next, Once},
     exit::{Failure, USAGE},
-    output::{print, short},
+    output::{print, short_duration},
 };
 
 const MINUTE: u64 = 60;
@@ -24,14 +24,15 @@ const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
 /// Returns the tick of a command that has started at `start`.
-pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> {
+pub(crate) fn for_once(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> {
     if let Some(expression) = &once.cron {
         let cron = Cron::new(expression, &once.job.zone).map_err(LockError::from)?;
         let tick =
             cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "this machine's clock is wrong: correct it"))?;
         let distance = shortest_distance(&cron, tick);
         warn_of_jitter(&once.job, distance);
-        // Two starts can then belong to one tick. A start that a scheduler catches up on the next morning is not so late.
+        // Warn if this start is so late that two starts could belong to one tick. A start that a scheduler catches up
+        // on the next morning is not that late.
         if start.duration_since(tick).unwrap_or_default() >= distance {
             warn_of_zone(once, tick, start)?;
         }
@@ -46,12 +47,12 @@ pub(crate) fn of(once: &Once, start: SystemTime) -> Result<SystemTime, Failure> 
         );
     }
     let zone = match time_zone(&once.job.zone) {
-        // With a period, a wrong `TZ` has never been an error.
+        // With `--every`, an invalid `TZ` has never been an error, so fall back to the system's zone.
         Err(_) if once.job.zone == "local" => TimeZone::try_system_with_tz_env(None).unwrap_or(TimeZone::UTC),
         zone => zone.map_err(LockError::from)?,
     };
     let now = start.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    Ok(UNIX_EPOCH + Duration::from_secs(of_period(every, now, &zone)))
+    Ok(UNIX_EPOCH + Duration::from_secs(period_start(every, now, &zone)))
 }
 
 /// Warns of a start that fits no time of `--cron`. The warning is printed once.
@@ -60,7 +61,7 @@ pub(crate) fn warn_of_zone(once: &Once, tick: SystemTime, start: SystemTime) -> 
     warn(format_args!(
         "this run started {} after the last tick of {:?} in the zone {}, so runs can be skipped: --cron and --zone must match your \
          scheduler",
-        short(start.duration_since(tick).unwrap_or_default()),
+        short_duration(start.duration_since(tick).unwrap_or_default()),
         once.cron.as_deref().unwrap_or_default(),
         zone.iana_name().unwrap_or("of this machine"),
     ));
@@ -114,7 +115,7 @@ fn fits_a_crontab(every: Duration) -> bool {
 }
 
 /// The period that has begun last, in seconds since 1970. These values are frozen, because all versions must agree on them.
-fn of_period(every: Duration, now: u64, zone: &TimeZone) -> u64 {
+fn period_start(every: Duration, now: u64, zone: &TimeZone) -> u64 {
     let offset = |second: u64| {
         let time = i64::try_from(second).ok().and_then(|second| Timestamp::from_second(second).ok());
         time.map_or(0, |time| i64::from(zone.to_offset(time).seconds()))
@@ -126,8 +127,8 @@ fn of_period(every: Duration, now: u64, zone: &TimeZone) -> u64 {
         return local - local % length;
     }
     let begin = now - now % length;
-    // If the clocks go forward, the next local period comes early by that jump. A run at the end of this period of UTC then follows
-    // another run in this period, and needs a tick of its own.
+    // When daylight saving time begins, the next local period starts early by the size of the jump. Two runs then fall
+    // into this UTC period, and the second one needs its own tick.
     let jump = u64::try_from(offset(now) - offset(begin.saturating_sub(1))).unwrap_or(0);
     let second_begin = begin + length - jump % length;
     if now >= second_begin && fits_a_crontab(every) { second_begin } else { begin }
@@ -141,7 +142,7 @@ mod tests {
 
     fn tick(every: &str, time: &str, zone: &str) -> String {
         let now = time.parse::<Timestamp>().unwrap().as_second().try_into().unwrap();
-        let tick = of_period(humantime::parse_duration(every).unwrap(), now, &time_zone(zone).unwrap());
+        let tick = period_start(humantime::parse_duration(every).unwrap(), now, &time_zone(zone).unwrap());
         utc(UNIX_EPOCH + Duration::from_secs(tick))
     }
 
@@ -183,7 +184,7 @@ mod tests {
                         continue;
                     };
                     let now: u64 = time.as_second().try_into().unwrap();
-                    let (tick, released) = (of_period(Duration::from_secs(length), now, &zone), now - now % length);
+                    let (tick, released) = (period_start(Duration::from_secs(length), now, &zone), now - now % length);
                     assert!(tick > before, "{shown} in {zone:?}, every {hours}h");
                     assert!(
                         tick == released || released == before || before == 0,

@@ -17,17 +17,18 @@ use tokio::time::timeout;
 use crate::{
     args::{self, Acquire, Ticketed},
     exit::{Failure, HELD, LOST, STORE, USAGE},
-    guarded::{PATIENCE, acquire, patience_of, status},
+    guarded::{OUTAGE_TIMEOUT, acquire, outage_timeout_for, status},
     nesting::{check_parents, is_parent},
     outage::announce,
     output,
     supervisor::{Limits, Link, Outcome},
 };
 
-/// A shorter outage at the end of a step prints nothing, because cron mails each line.
+/// The shortest time for which a ticket command retries connecting. Parking after a step also prints nothing for this
+/// long, because cron mails each line.
 const SHORT_OUTAGE: Duration = Duration::from_secs(10);
 /// How long a cancelled `acquire` tries to release its ticket.
-const LAST_RELEASE: Duration = Duration::from_secs(5);
+const CANCEL_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The lock of the ticket that this process has printed. It outlives the future of `acquire`, which a signal drops.
 static PRINTED: OnceLock<ParkedLock> = OnceLock::new();
@@ -54,13 +55,14 @@ pub(crate) async fn acquire_and_park(lock: &Locker, wanted: &Acquire, verbose: b
     Ok(0)
 }
 
-/// Undoes an `acquire` that a signal has interrupted. Its parking continues in the background, and could end after the caller's clean-up.
+/// Releases the printed ticket after a signal has interrupted `acquire`. The parking continues in the background, and
+/// could otherwise complete after the calling script has cleaned up.
 pub(crate) async fn release_printed(verbose: bool) {
     let Some(parked) = PRINTED.get() else { return };
     if verbose {
         say!("releasing the ticket after a signal");
     }
-    if !matches!(timeout(LAST_RELEASE, parked.release()).await, Ok(Ok(_))) {
+    if !matches!(timeout(CANCEL_RELEASE_TIMEOUT, parked.release()).await, Ok(Ok(_))) {
         say!("the lock may be parked despite the signal: release the ticket on stdout, or see `tasklock who`");
     }
 }
@@ -122,18 +124,19 @@ pub(crate) async fn run(
     };
     let verdict = if failure.code == LOST { "is not" } else { "may not be" };
     say!("{key:?} {verdict} parked again: {}", failure.message.unwrap_or_default());
-    // The next step must not take the success of the command for a lock that is still there.
+    // Fail even if the command succeeded, so that the next step does not assume that the lock is still parked.
     Ok(if status == 0 { failure.code } else { status })
 }
 
-/// Tries for the rest of the lease, because the ticket ends with it. After a signal, the supervisor drops this future.
+/// Parks the lock again after the command. Retries for the rest of the lease, because the ticket ends when the lease
+/// expires. After a signal, the supervisor drops this future.
 async fn park_again(guard: ResumedGuard, key: &str) -> Result<(), LockError> {
-    let patience = guard.remaining().min(PATIENCE);
-    let mut parking = pin!(park_with_patience(guard, patience));
+    let outage_timeout = guard.remaining().min(OUTAGE_TIMEOUT);
+    let mut parking = pin!(park_with_patience(guard, outage_timeout));
     if let Ok(outcome) = timeout(SHORT_OUTAGE, &mut parking).await {
         return outcome;
     }
-    if let Some(left) = patience.checked_sub(SHORT_OUTAGE) {
+    if let Some(left) = outage_timeout.checked_sub(SHORT_OUTAGE) {
         say!("{key:?} is not parked yet, because the store is failing; retrying for up to {}s", left.as_secs() + 1);
     }
     parking.await
@@ -141,8 +144,8 @@ async fn park_again(guard: ResumedGuard, key: &str) -> Result<(), LockError> {
 
 /// Returns how long a command with a ticket waits for a store that fails. A parked lock waits for its next step, so a short outage
 /// does not fail that step even without `--wait`.
-pub(crate) fn patience(wait: Option<Wait>) -> Duration {
-    wait.map_or(Duration::ZERO, patience_of).max(SHORT_OUTAGE)
+pub(crate) fn outage_timeout(wait: Option<Wait>) -> Duration {
+    wait.map_or(Duration::ZERO, outage_timeout_for).max(SHORT_OUTAGE)
 }
 
 /// Repeats a call during an outage, until `--wait` is over.
@@ -154,7 +157,7 @@ async fn retry<T>(
 ) -> Result<T, LockError> {
     let start = Instant::now();
     let wait = wait.unwrap_or(Wait::Try);
-    let mut retries = RetryRule::fail_fast().for_outage(patience_of(wait)).announcing(&announce);
+    let mut retries = RetryRule::fail_fast().for_outage(outage_timeout_for(wait)).announcing(&announce);
     loop {
         let outcome = call(&parked).await;
         let is_over = matches!(wait, Wait::For(wait) if start.elapsed() >= wait);

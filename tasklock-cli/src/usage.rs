@@ -32,7 +32,7 @@ pub(crate) fn explain(mut error: Error) -> u8 {
     if error.use_stderr() { USAGE } else { 0 }
 }
 
-/// Other tools have the commands `lock` and `unlock`.
+/// Returns a hint for `lock` and `unlock`, which are subcommands of other tools.
 fn hint_for(command: &str) -> Option<&'static str> {
     Some(match command {
         "lock" => {
@@ -47,7 +47,8 @@ fn hint_for(command: &str) -> Option<&'static str> {
     })
 }
 
-/// The word is often a key, as `flock` would take it. The parser's loose match would turn `backup` into `break`.
+/// Replaces clap's suggestion for an unknown subcommand. The word is often a key, as in `flock KEY`, and clap's fuzzy
+/// match would suggest `break` for `backup`.
 fn advise_on_command(word: &str, error: &mut Error) {
     let cli = Cli::command();
     let names = || cli.get_subcommands().map(Command::get_name);
@@ -60,7 +61,8 @@ fn advise_on_command(word: &str, error: &mut Error) {
     set_tip(error, tip);
 }
 
-/// The parser would advise `-- --option`, which runs the option as a program. Only a key such as `-1` needs that advice.
+/// Replaces clap's advice for an unknown option. Clap would suggest `-- --option`, which runs the option as a program.
+/// Only a key such as `-1` needs that advice.
 fn advise_on_option(word: &str, error: &mut Error) {
     let Some(name) = word.strip_prefix('-').filter(|name| !name.starts_with(|c: char| c.is_ascii_digit())) else {
         return;
@@ -94,7 +96,8 @@ fn set_tip(error: &mut Error, tip: String) {
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
 }
 
-/// The parser repeats a wrong argument. That may be an address with its password, if the user has forgotten `--url`.
+/// Prints clap's error with any store address redacted. Clap echoes a wrong argument, which may be an address with a
+/// password if the user has forgotten `--url`.
 fn print_without_addresses(error: &Error) {
     let message = error.to_string();
     let words = env::args_os().map(|word| word.to_string_lossy().into_owned());
@@ -110,7 +113,8 @@ fn print_without_addresses(error: &Error) {
     }
 }
 
-/// In `once --every 1d -- nice backup`, the key is `nice`. All such lines would be one job, and only one of them would run.
+/// Warns if the key comes after `--`, so that it is probably the program. In `once --every 1d -- nice backup`, the key
+/// is `nice`. All such crontab lines would be one job, and only one of them would run.
 pub(crate) fn warn_of_forgotten_key(key: &str, guarded: &Guarded) {
     let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
     let is_after_dashes = after_dashes.len() > guarded.command.len() && after_dashes[0] == key;

@@ -12,7 +12,7 @@ pub(crate) fn print(all: bool) {
 
 struct Warnings {
     all: bool,
-    /// The command may connect several times.
+    /// The set-up warnings printed so far. They can recur, because the CLI may connect several times.
     printed: Mutex<BTreeSet<String>>,
 }
 

@@ -14,7 +14,7 @@ pub(super) fn parse_time(text: &str) -> Result<Duration, String> {
 
 fn parse_with_unit(text: &str, advice: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| match error {
-        // These only name a position in the text.
+        // Omit the text of these errors, because it only names a position in the input.
         DurationError::NumberExpected(_) | DurationError::InvalidCharacter(_) => advice.to_owned(),
         error => format!("{error}; {advice}"),
     })?;
@@ -24,7 +24,7 @@ fn parse_with_unit(text: &str, advice: &str) -> Result<Duration, String> {
     Ok(time)
 }
 
-/// Newer flags refuse what older ones only warn of.
+/// Parses a time, and rejects the unit `M` (months). Newer flags use this; older flags only warn about `M`.
 pub(super) fn parse_without_months(text: &str) -> Result<Duration, String> {
     if text.contains('M') {
         return Err("`M` would mean months: write `m` for minutes, or `d` for days".to_owned());
@@ -59,7 +59,7 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
     if period < Duration::from_secs(1) { Err("the shortest period is 1s".to_owned()) } else { Ok(period) }
 }
 
-/// Reads a ttl as an address has it.
+/// Parses a ttl in the syntax of a store's address: a time, or `never`.
 pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, String> {
     if text == "never" {
         return Ok(Ttl::Never);
@@ -67,7 +67,7 @@ pub(crate) fn parse_ttl(text: &str) -> Result<Ttl, String> {
     parse_time(text).map(Ttl::from).map_err(|problem| format!("{problem}, or `never`"))
 }
 
-/// Reads the longest wait as an address has it.
+/// Parses a wait limit in the syntax of a store's address: a time, or `forever`.
 pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, String> {
     if text == "forever" {
         return Ok(tasklock::Wait::Forever);

@@ -5,7 +5,7 @@ use tasklock::inspect::Unchecked;
 
 use crate::{exit::Failure, output};
 
-/// Further lines of a finding begin below its result.
+/// Indents the further lines of a finding, so that they align with its result.
 const INDENT: &str = "              ";
 const TEMPORARY: &str =
     "this error may pass. If it stays, correct what the message names, or read the log of the server and of any proxy";
@@ -34,7 +34,8 @@ impl Finding {
         Finding { advice: Some(advice.into()), ..Self::good(check, result) }
     }
 
-    /// Only the backend has seen the cause, so the advice guesses none. A backend names a missing permission in its message.
+    /// The finding of a check that returned an error. The advice is the backend's, or else generic, because only the
+    /// backend knows the cause. For example, a backend names a missing permission in its message.
     pub(super) fn failed(check: &'static str, error: impl Into<Failure>) -> Self {
         let Failure { message, is_temporary, repair, .. } = error.into();
         let general = if is_temporary { TEMPORARY } else { PERMANENT };

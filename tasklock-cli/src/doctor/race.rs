@@ -17,17 +17,17 @@ use super::{finding::Finding, report};
 use crate::{
     args::Cli,
     exit::Failure,
-    store::{connect, leave},
+    store::{connect, shut_down},
 };
 
 const CLIENTS: usize = 4;
-/// The length of the short race. A slow store gets up to [`LONGEST`] to answer enough attempts.
-const USUAL: Duration = Duration::from_millis(1500);
-const LONGEST: Duration = Duration::from_secs(5);
+/// The length of the short race. A slow store gets up to [`MAX_SHORT_RACE`] to answer enough attempts.
+const MIN_SHORT_RACE: Duration = Duration::from_millis(1500);
+const MAX_SHORT_RACE: Duration = Duration::from_secs(5);
 /// How often the state of a race is read.
-const STEP: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time between two lines of progress.
-const PROGRESS: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs the short race, or with `stress` the long one. `first` is one of the clients.
 pub(super) async fn check(cli: &Cli, first: &Locker, stress: Option<Duration>) -> Finding {
@@ -47,7 +47,7 @@ pub(super) async fn check(cli: &Cli, first: &Locker, stress: Option<Duration>) -
         Ok(report) => report::finding(&report, stress.is_some()),
         Err(failure) => report::not_run(&failure.message.unwrap_or_default(), format!("{CLIENTS} clients at once")),
     };
-    let leaving: JoinSet<()> = others.into_iter().map(|other| async move { leave(&other).await }).collect();
+    let leaving: JoinSet<()> = others.into_iter().map(|other| async move { shut_down(&other).await }).collect();
     leaving.join_all().await;
     finding
 }
@@ -55,16 +55,17 @@ pub(super) async fn check(cli: &Cli, first: &Locker, stress: Option<Duration>) -
 async fn run_short(race: Race) -> Report {
     let needs_time = |report: Report| {
         let has_errors = report.scores.iter().any(|score| score.errors > 0);
-        report.verdict() == Verdict::Unchecked && !has_errors && report.length < LONGEST
+        report.verdict() == Verdict::Unchecked && !has_errors && report.length < MAX_SHORT_RACE
     };
-    sleep(USUAL).await;
+    sleep(MIN_SHORT_RACE).await;
     while needs_time(race.report()) {
-        sleep(STEP).await;
+        sleep(POLL_INTERVAL).await;
     }
     race.finish().await
 }
 
-/// A signal ends the race early, so that an operator whose failover is done still gets the verdict.
+/// Runs the race of `--stress`. A signal ends it early, so that an operator can get the verdict once a failover is
+/// done.
 async fn run_long(race: Race, length: Duration) -> Result<Report, Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -83,7 +84,7 @@ async fn show_progress(race: &Race, length: Duration) {
     let mut last_line = Instant::now();
     let mut shown_violations = 0;
     loop {
-        sleep(STEP).await;
+        sleep(POLL_INTERVAL).await;
         let report = race.report();
         for violation in &report.violations[shown_violations..] {
             say!("violation: {}", violation.description);
@@ -92,7 +93,7 @@ async fn show_progress(race: &Race, length: Duration) {
         if report.length >= length {
             return;
         }
-        if last_line.elapsed() >= PROGRESS {
+        if last_line.elapsed() >= PROGRESS_INTERVAL {
             last_line = Instant::now();
             say!("{}", report::progress(&report));
         }

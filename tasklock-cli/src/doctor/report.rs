@@ -13,7 +13,7 @@ use crate::{output::ms, supervisor::Limits};
 
 const CHECK: &str = "race";
 /// The text lists this many violations and losses. The JSON has all that the report has.
-const LISTED: usize = 10;
+const MAX_LISTED: usize = 10;
 
 const UNSAFE_SERVER: &str = "two processes can hold one lock: check that the address leads to one server, without a cache or a load \
     balancer. If it does, upgrade the server, or choose another store";
@@ -22,9 +22,9 @@ const UNSAFE_AT_FAULTS: &str = "two processes can hold one lock. If you caused a
 
 pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
     let finding = match report.verdict() {
-        Verdict::NoViolation => Finding::good(CHECK, format!("no violation seen: {}", extent(report))),
+        Verdict::NoViolation => Finding::good(CHECK, format!("no violation seen: {}", summary(report))),
         Verdict::Unsafe => {
-            let result = format!("unsafe: {}; {}", count(report.violation_count, "violation"), extent(report));
+            let result = format!("unsafe: {}; {}", count(report.violation_count, "violation"), summary(report));
             Finding::bad(CHECK, result, if is_stress { UNSAFE_AT_FAULTS } else { UNSAFE_SERVER })
         }
         Verdict::Unchecked => {
@@ -35,13 +35,14 @@ pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
                 None if was_shut_out => "a pause of one ttl after any other run of doctor".to_owned(),
                 None => "more time: run `tasklock doctor --stress 1m`".to_owned(),
             };
-            // An operator causes the failures of a drill on purpose.
+            // With `--stress`, errors are no problem, because the operator causes failures on purpose.
             let failure = failure_in(report).filter(|_| !is_stress);
             let advice = failure.map(|error| format!("calls must not fail. One error was: {error}"));
             Finding { advice, ..Finding::unchecked(CHECK, &report.gaps.join("; "), needs) }
         }
     };
-    let details = if is_stress { details(report) } else { report.violations.iter().take(1).map(line_of).collect() };
+    let details =
+        if is_stress { details(report) } else { report.violations.iter().take(1).map(violation_line).collect() };
     Finding { details, fields: fields(report), ..finding }
 }
 
@@ -69,7 +70,7 @@ pub(super) fn progress(report: &Report) -> String {
     format!("after {}s: {}{}", report.length.as_secs(), counts.join(", "), outage.or(stall).unwrap_or_default())
 }
 
-fn extent(report: &Report) -> String {
+fn summary(report: &Report) -> String {
     format!("{} clients got {} in {:.1?}", report.clients, count(answers(report), "answer"), report.length)
 }
 
@@ -78,14 +79,15 @@ fn answers(report: &Report) -> u64 {
 }
 
 fn details(report: &Report) -> Vec<String> {
-    let mut lines = list("violations", report.violation_count, report.violations.iter().map(line_of));
-    let loss = |loss: &Loss| format!("{} {}: {}", moment(loss.at), loss.contest, loss.reason);
+    let mut lines = list("violations", report.violation_count, report.violations.iter().map(violation_line));
+    let loss = |loss: &Loss| format!("{} {}: {}", timestamp(loss.at), loss.contest, loss.reason);
     lines.extend(list("lost locks", report.loss_count, report.losses.iter().map(loss)));
     lines.push(match report.longest_outage {
-        Some(outage) => format!("longest outage: {}, from {}", length_of(outage), moment(outage.at)),
+        Some(outage) => format!("longest outage: {}, from {}", length_of(outage), timestamp(outage.at)),
         None => "longest outage: none seen".to_owned(),
     });
-    let stall = |stall: Stall| format!("slowest moment: no answer for {:.1?}, from {}", stall.length, moment(stall.at));
+    let stall =
+        |stall: Stall| format!("slowest moment: no answer for {:.1?}, from {}", stall.length, timestamp(stall.at));
     lines.extend(report.slowest_moment.map(stall));
     let NeededTtl { rust, cli } = NeededTtl::of(report);
     lines.push(format!(
@@ -103,7 +105,7 @@ fn details(report: &Report) -> Vec<String> {
     lines
 }
 
-/// The shortest ttls with which holders outlast the longest time in which a client got no success.
+/// The shortest ttls with which a holder keeps its lock through the longest outage or stall of the race.
 struct NeededTtl {
     rust: Duration,
     cli: Duration,
@@ -121,18 +123,18 @@ impl NeededTtl {
 fn list(title: &str, total: u64, items: impl Iterator<Item = String>) -> Vec<String> {
     let heading = match total {
         0 => format!("{title}: none"),
-        _ if total > LISTED as u64 => format!("{title}: {total}, of which the first {LISTED} follow"),
+        _ if total > MAX_LISTED as u64 => format!("{title}: {total}, of which the first {MAX_LISTED} follow"),
         _ => format!("{title}: {total}"),
     };
-    [heading].into_iter().chain(items.take(LISTED).map(|item| format!("  {item}"))).collect()
+    [heading].into_iter().chain(items.take(MAX_LISTED).map(|item| format!("  {item}"))).collect()
 }
 
 fn row([name, cells @ ..]: [String; 7]) -> String {
     format!("{name:<10}{}", cells.map(|cell| format!("{cell:>10}")).concat())
 }
 
-fn line_of(violation: &Violation) -> String {
-    format!("{} {}", moment(violation.at), violation.description)
+fn violation_line(violation: &Violation) -> String {
+    format!("{} {}", timestamp(violation.at), violation.description)
 }
 
 fn length_of(outage: Outage) -> String {
@@ -143,14 +145,14 @@ fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-fn moment(time: SystemTime) -> String {
+fn timestamp(time: SystemTime) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
 fn fields(report: &Report) -> Vec<(&'static str, Value)> {
     let outage =
-        |outage: Outage| json!({ "at": moment(outage.at), "length_ms": ms(outage.length), "over": outage.is_over });
-    let stall = |stall: Stall| json!({ "at": moment(stall.at), "length_ms": ms(stall.length) });
+        |outage: Outage| json!({ "at": timestamp(outage.at), "length_ms": ms(outage.length), "over": outage.is_over });
+    let stall = |stall: Stall| json!({ "at": timestamp(stall.at), "length_ms": ms(stall.length) });
     let needed = NeededTtl::of(report);
     vec![
         ("verdict", json!(name_of(report.verdict()))),
@@ -184,7 +186,7 @@ fn violation_object(violation: &Violation) -> Value {
         _ => "other",
     };
     let Violation { at, contest, description, .. } = violation;
-    json!({ "at": moment(*at), "contest": contest.to_string(), "kind": kind, "description": description })
+    json!({ "at": timestamp(*at), "contest": contest.to_string(), "kind": kind, "description": description })
 }
 
 fn loss_object(loss: &Loss) -> Value {
@@ -195,7 +197,7 @@ fn loss_object(loss: &Loss) -> Value {
         LossReason::SessionClosed => "session_closed",
         _ => "other",
     };
-    json!({ "at": moment(loss.at), "contest": loss.contest.to_string(), "reason": reason })
+    json!({ "at": timestamp(loss.at), "contest": loss.contest.to_string(), "reason": reason })
 }
 
 fn score_object(score: &Score) -> Value {

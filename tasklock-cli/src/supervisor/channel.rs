@@ -37,7 +37,8 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    /// Returns the end of `tasklock`, and the standard input for a watcher.
+    /// Creates the socket. Returns the channel for `tasklock`, and the other end, which becomes the watcher's standard
+    /// input.
     pub(super) fn to_watcher() -> io::Result<(Self, OwnedFd)> {
         let (socket, other_end) = UnixStream::pair()?;
         let input = stdin();
@@ -49,7 +50,7 @@ impl Channel {
         Ok((Self::new(socket)?, other_end.into()))
     }
 
-    /// Returns the end of the watcher, and the standard input for its command.
+    /// Opens the channel in the watcher. Also returns the real standard input, which the command gets.
     pub(super) fn to_tasklock() -> io::Result<(Self, OwnedFd)> {
         let socket = UnixStream::from(stdin().as_fd().try_clone_to_owned()?);
         let mut space = [MaybeUninit::uninit(); cmsg_space!(ScmRights(1))];
@@ -81,7 +82,8 @@ impl Channel {
         self.write();
     }
 
-    /// Returns the next message if it has arrived. This asks the system, because the runtime's knowledge is old after a STOP.
+    /// Returns the next message if it has arrived. Reads the socket directly, because tokio's readiness state is stale
+    /// after SIGSTOP.
     pub(super) fn receive<T: DeserializeOwned>(&mut self) -> Option<T> {
         let mut bytes = [0; 4096];
         self.is_closed = loop {

@@ -38,7 +38,7 @@ pub(super) struct Descendants {
     has_children: bool,
 }
 
-/// The processes that the log names after a signal for all.
+/// The processes to name in the log after a signal was sent to all descendants.
 pub(super) struct Signalled {
     /// The command or background processes that belong to another user. `sudo` passes the signal on to its own child.
     pub(super) refused: Vec<Process>,
@@ -51,7 +51,7 @@ impl Descendants {
     pub(super) fn start(launch: &Launch, input: OwnedFd) -> io::Result<(Self, Pid)> {
         let is_subreaper = role::become_subreaper();
         launch.descriptors.map(descriptors::set_limit).transpose()?;
-        let mut command = Command::new(role::this_program()?);
+        let mut command = Command::new(role::current_executable()?);
         command.arg(role::EXECUTE).arg(process::id().to_string()).args(&launch.command).stdin(input);
         if launch.group == Group::Own {
             command.process_group(0);
@@ -92,14 +92,15 @@ impl Descendants {
         !self.is_subreaper || !self.has_children || has_only_spared_children()
     }
 
-    /// Whether the end of the last process comes with SIGCHLD.
+    /// Whether the watcher is a subreaper, and so receives SIGCHLD when the last descendant exits.
     pub(super) fn is_subreaper(&self) -> bool {
         self.is_subreaper
     }
 
     /// Returns the processes that remain after the command, if no signal can end them because they belong to another user.
     ///
-    /// The children decide. Below them may be zombies, or new processes, that accept KILL for ever.
+    /// Only the watcher's direct children count. Their descendants may include zombies, or ever new processes, that
+    /// accept KILL for ever.
     pub(super) fn out_of_reach(&self) -> Option<Vec<Process>> {
         if self.has_command() {
             return None;
@@ -141,7 +142,8 @@ impl Descendants {
     }
 
     fn signal(&self, signal: Signal, except: &[&str]) -> Signalled {
-        // The list comes first, so that a process which a handler starts to clean up receives no signal. A scan is too slow for that.
+        // List the processes before signalling, so that a clean-up process started by a signal handler is not
+        // signalled. A full scan of `/proc` is too slow for that, so it runs afterwards.
         let listed = Tree::without_scan().map(|tree| self.list(&tree, except));
         match (self.group, self.command) {
             (Some(group), _) => send(Pid::from_raw(-group.as_raw()), signal),
@@ -173,7 +175,7 @@ impl Descendants {
 
     /// Sends KILL to all processes that can be listed. Repeat this until they [have ended](Self::have_ended).
     pub(super) fn kill(&self, kills: &mut Kills) {
-        // The lock may be free soon, so no list delays these two signals.
+        // Kill the group and the command before listing any processes, because the lock may be free soon.
         _ = self.group.map(|group| killpg(group, Signal::SIGKILL));
         self.command.into_iter().for_each(|command| kills.kill(Process::of(command)));
         Tree::now().below(getpid(), &[KEEPER]).into_iter().for_each(|process| kills.kill(process));

@@ -1,7 +1,7 @@
 //! The first process of a container, which inherits every process whose parent has ended.
 //!
-//! It starts `tasklock` as its child, and does nothing else. In one process, waiting for any child would take the exit status of a
-//! program that a driver has started for its credentials.
+//! This process only starts `tasklock` as its child, forwards signals and reaps orphans. If `tasklock` reaped the
+//! orphans itself, it could steal the exit status of a credential plugin that a driver has started.
 
 use std::{env, io, os::unix::process::CommandExt as _, process::Command};
 
@@ -20,7 +20,7 @@ use crate::supervisor::terminal::Terminal;
 /// Passes signals on, and reaps processes. Returns the exit status of `tasklock`.
 pub(crate) async fn serve(mut signals: Signals) -> io::Result<u8> {
     let mut ends = unix::signal(SignalKind::child())?;
-    let mut command = Command::new(role::this_program()?);
+    let mut command = Command::new(role::current_executable()?);
     command.arg0(env::args_os().next().unwrap_or_default()).args(env::args_os().skip(1));
     if Terminal::open().is_none() {
         command.process_group(0); // a signal for the group must arrive only once

@@ -15,9 +15,9 @@ use nix::{
 use super::processes::Process;
 
 /// After KILL, a process ends within this time, unless something is wrong.
-const KILLED: Duration = Duration::from_secs(1);
-/// So many processes stand in one line of the log.
-const IN_A_LINE: usize = 20;
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The most processes that one line of the log names.
+const PROCESSES_PER_LINE: usize = 20;
 
 /// The kills of one command. They come in rounds, because each round can reveal further processes.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl Kills {
             return; // the caller decides whether to wait for it
         }
         let is_new = !self.known.contains_key(&process.id);
-        let survives = now - *self.known.entry(process.id).or_insert(now) >= KILLED && sent != Err(Errno::ESRCH);
+        let survives = now - *self.known.entry(process.id).or_insert(now) >= KILL_TIMEOUT && sent != Err(Errno::ESRCH);
         if is_new && sent != Err(Errno::EPERM) {
             self.killed.push(process);
         } else if survives && self.named_survivors.insert(process.id) {
@@ -56,7 +56,8 @@ impl Kills {
         }
     }
 
-    /// The signal for the process group also kills processes that no list has shown.
+    /// Records a process that died of KILL, unless it is known already. The signal to the process group also kills
+    /// processes that were never listed.
     pub(super) fn note_death(&mut self, id: Pid) {
         if self.first.is_some() && self.known.remove(&id).is_none() {
             self.killed.push(Process { id, name: String::new() });
@@ -67,10 +68,10 @@ impl Kills {
     /// because a full log would delay them.
     pub(super) fn end_round(&mut self, cause: &str) -> Duration {
         let elapsed = self.first.get_or_insert_with(Instant::now).elapsed();
-        if elapsed >= KILLED {
+        if elapsed >= KILL_TIMEOUT {
             self.log(cause);
         }
-        (elapsed / 4).clamp(Duration::from_millis(2), KILLED / 4)
+        (elapsed / 4).clamp(Duration::from_millis(2), KILL_TIMEOUT / 4)
     }
 
     /// Ends the last round: nobody waits for these processes any more.
@@ -81,28 +82,29 @@ impl Kills {
 
     /// Names each process once.
     pub(super) fn log(&mut self, cause: &str) {
-        for processes in lines(&take(&mut self.killed)) {
+        for processes in process_lists(&take(&mut self.killed)) {
             say!("sent KILL to {processes} of {:?}, because {cause}", self.key);
         }
         for (process, sent) in take(&mut self.survivors) {
             let why = if sent.is_ok() { "may be blocked on disk I/O" } else { "may belong to another user" };
             say!("cannot kill the command, which {why}: waiting for process {process} of {:?}", self.key);
         }
-        for processes in self.abandoned.take().iter().flat_map(|abandoned| at_least_one_line(abandoned)) {
+        for processes in self.abandoned.take().iter().flat_map(|abandoned| process_lists_or_placeholder(abandoned)) {
             let cause = "only root can kill another user's processes";
             say!("leaving {processes} of {:?} running without the lock, because {cause}", self.key);
         }
     }
 }
 
-/// Some systems cannot list the processes of another user.
-pub(super) fn at_least_one_line(processes: &[Process]) -> impl Iterator<Item = String> {
-    lines(processes).chain(processes.is_empty().then(|| "processes".to_owned()))
+/// As [`process_lists`], but yields the word `processes` for an empty slice, because some systems cannot list the
+/// processes of another user.
+pub(super) fn process_lists_or_placeholder(processes: &[Process]) -> impl Iterator<Item = String> {
+    process_lists(processes).chain(processes.is_empty().then(|| "processes".to_owned()))
 }
 
 /// Returns texts such as `processes 17 (sh), 18 (sleep)`.
-pub(super) fn lines(processes: &[Process]) -> impl Iterator<Item = String> {
-    processes.chunks(IN_A_LINE).map(|processes| {
+pub(super) fn process_lists(processes: &[Process]) -> impl Iterator<Item = String> {
+    processes.chunks(PROCESSES_PER_LINE).map(|processes| {
         let noun = if processes.len() == 1 { "process" } else { "processes" };
         format!("{noun} {}", processes.iter().map(Process::to_string).collect::<Vec<_>>().join(", "))
     })

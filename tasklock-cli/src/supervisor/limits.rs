@@ -12,13 +12,13 @@ use super::protocol::{Recipients, Times};
 use crate::args::{Guarded, OnLost};
 
 /// The ttl of a lock, unless the command line or the address has another one.
-const TTL: Duration = Duration::from_secs(30);
-/// The command must have ended before the store grants the lock again.
+const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// How long before the deadline KILL is sent, so that the command has exited before the store grants the lock again.
 const MARGIN: Duration = Duration::from_millis(200);
-/// How often a state is checked that changes soon.
+/// The interval for polling a state that is expected to change soon.
 pub(super) const POLL: Duration = Duration::from_millis(20);
 /// The shortest time between two starts under one lease, so that a command which kills its watcher does not spin.
-const RESTART: Duration = Duration::from_secs(1);
+const MIN_RESTART_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
@@ -26,7 +26,8 @@ pub(crate) struct Limits {
     pub(super) on_lost: OnLost,
     /// The time from TERM to KILL while the lock is renewed.
     pub(super) grace: Duration,
-    /// That time if the lock is lost. It is at most half of the ttl, because the rest is for the renewals.
+    /// The time from TERM to KILL if the lock is lost. It is at most half of the ttl, because the renewals need the
+    /// rest.
     grace_after_loss: Duration,
     pub(super) max_hold: Option<Duration>,
     pub(super) recipients: Recipients,
@@ -35,8 +36,8 @@ pub(crate) struct Limits {
 
 impl Limits {
     pub(crate) fn of(guarded: &Guarded) -> Self {
-        let ttl = guarded.ttl.unwrap_or(Ttl::For(TTL));
-        let usual = ttl.duration().unwrap_or(TTL).min(TTL);
+        let ttl = guarded.ttl.unwrap_or(Ttl::For(DEFAULT_TTL));
+        let usual = ttl.duration().unwrap_or(DEFAULT_TTL).min(DEFAULT_TTL);
         let grace = guarded.grace.unwrap_or(usual / 3);
         Limits {
             ttl,
@@ -52,13 +53,13 @@ impl Limits {
     /// The ttl with which a command outlasts this outage, if it has the default `--grace`. The outage may begin just before a renewal,
     /// when two thirds of the ttl are left, and the command is ended one grace period before the deadline.
     pub(crate) fn ttl_to_outlast(outage: Duration) -> Duration {
-        let longest_grace = TTL / 3;
+        let longest_grace = DEFAULT_TTL / 3;
         (outage + outage.min(longest_grace)) * 3 / 2
     }
 
     /// Waits until a lease that was nearly lost is renewed or lost. Returns whether it was renewed.
     pub(crate) async fn recovers(&self, lease: &Lease) -> bool {
-        _ = timeout(RESTART, lease.lost()).await;
+        _ = timeout(MIN_RESTART_INTERVAL, lease.lost()).await;
         while lease.is_held() && !self.has_time(lease) {
             sleep(POLL).await;
         }
@@ -70,9 +71,9 @@ impl Limits {
         lease.remaining() > grace.max(self.margin)
     }
 
-    /// The times that count if the lease is not renewed.
-    pub(super) fn of_lease(&self, lease: &Lease, clock: Clock) -> Times {
-        // With the clock first, a pause of this process makes the times earlier, never later.
+    /// Returns when to send TERM and KILL if the lease is not renewed.
+    pub(super) fn times_for_lease(&self, lease: &Lease, clock: Clock) -> Times {
+        // Read the clock before the lease, so that a pause of this process makes the times earlier, never later.
         let deadline = clock.now().after(lease.remaining());
         let kill = deadline.before(self.margin);
         match self.on_lost {
@@ -84,7 +85,7 @@ impl Limits {
 
     pub(super) fn after_loss(&self, reason: Option<LossReason>, now: Mono) -> Times {
         match (self.on_lost, reason) {
-            // The next command may have begun. Even so, every program should end cleanly.
+            // The next holder may already be running. Still send TERM first, so that the program can exit cleanly.
             (OnLost::Term, Some(LossReason::Revoked)) => Times { term: now, kill: now.after(self.grace_after_loss) },
             _ => Times { kill: now, ..Times::NEVER },
         }

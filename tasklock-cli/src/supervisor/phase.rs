@@ -16,7 +16,7 @@ use nix::sys::signal::Signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
     Connecting,
-    /// For the lock, or for a tick.
+    /// Waiting for the lock, or for a tick.
     Waiting,
     Running,
     /// The command runs, and a TERM is held back.
@@ -74,15 +74,15 @@ pub(super) enum Action {
     End(Limit),
     /// Ends the processes that the command has left behind.
     EndChildren,
-    /// Lets these processes continue.
+    /// Lets the processes that the command has left behind keep running.
     LeaveChildren,
     /// Tells the caller how the command has ended.
     Report,
 }
 
-/// What reactions depend on, besides the phase.
+/// The inputs of [`react`] other than the phase and the event.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Facts {
+pub(super) struct Context {
     /// `once` or `schedule`.
     pub(super) is_job: bool,
     /// `--drain`.
@@ -98,26 +98,26 @@ pub(super) struct Step {
     pub(super) stop: Option<Signal>,
 }
 
-pub(super) fn react(phase: Phase, event: Event, facts: Facts) -> Step {
+pub(super) fn react(phase: Phase, event: Event, context: Context) -> Step {
     use Phase::{Connecting, Draining, Ending, Recording, Running, Waiting};
     let step = |action, next| Step { action, next, stop: None };
     let stop = |signal, action, next| Step { action, next, stop: Some(signal) };
     // Many programs continue after INT or QUIT, and a leader then stays a candidate.
-    let stop_job = |signal, action, next| Step { action, next, stop: facts.is_job.then_some(signal) };
+    let stop_job = |signal, action, next| Step { action, next, stop: context.is_job.then_some(signal) };
     match (phase, event) {
         (Connecting | Waiting | Recording, Event::Signal(signal @ (SIGTERM | SIGINT | SIGQUIT | SIGHUP))) => {
-            let may_write = phase == Recording || phase == Waiting && facts.is_job;
+            let may_write = phase == Recording || phase == Waiting && context.is_job;
             stop(signal, if may_write { Action::Nothing } else { Action::Exit }, phase)
         }
         (Waiting | Recording, Event::TimeIsOver) => step(Action::Exit, phase),
-        (Waiting | Recording, Event::Granted) => match facts.stopped_by {
+        (Waiting | Recording, Event::Granted) => match context.stopped_by {
             None => step(Action::Start, Running),
             // With `--at-most-once`, the tick is recorded already.
-            Some(SIGTERM) if facts.drains => step(Action::Start, Draining),
+            Some(SIGTERM) if context.drains => step(Action::Start, Draining),
             Some(_) => step(Action::Refuse, Recording),
         },
 
-        (Running, Event::Signal(SIGTERM)) if facts.drains => stop(SIGTERM, Action::Nothing, Draining),
+        (Running, Event::Signal(SIGTERM)) if context.drains => stop(SIGTERM, Action::Nothing, Draining),
         (Running | Draining | Ending, Event::Signal(signal)) => match signal {
             SIGTERM => stop(signal, Action::SignalAll(signal), Ending),
             SIGINT | SIGQUIT => stop_job(signal, Action::SignalAll(signal), Ending),
@@ -141,11 +141,11 @@ pub(super) fn react(phase: Phase, event: Event, facts: Facts) -> Step {
 mod tests {
     use super::{Phase::*, *};
 
-    const JOB: Facts = Facts { is_job: true, drains: false, stopped_by: None };
+    const JOB: Context = Context { is_job: true, drains: false, stopped_by: None };
 
     /// A cell of the table in the header.
-    fn cell(phase: Phase, event: Event, facts: Facts) -> &'static str {
-        match react(phase, event, facts) {
+    fn cell(phase: Phase, event: Event, context: Context) -> &'static str {
+        match react(phase, event, context) {
             Step { action: Action::Exit, .. } => "exit",
             Step { action: Action::Nothing, next: Draining, stop: Some(_) } => "drain",
             Step { action: Action::Nothing, stop: Some(_), .. } => "record",
@@ -164,7 +164,7 @@ mod tests {
         let signals = |signals: &[Signal]| signals.iter().copied().map(Event::Signal).collect::<Vec<_>>();
         let rows = [
             ("TERM, INT or QUIT", signals(&[SIGTERM, SIGINT, SIGQUIT]), JOB),
-            ("TERM, with `--drain`", signals(&[SIGTERM]), Facts { drains: true, ..JOB }),
+            ("TERM, with `--drain`", signals(&[SIGTERM]), Context { drains: true, ..JOB }),
             ("HUP", signals(&[SIGHUP]), JOB),
             ("another signal", signals(&[Signal::SIGUSR1, Signal::SIGWINCH, Signal::SIGCONT]), JOB),
             ("the time of `--drain`, or the 5 s to record, are over", vec![Event::TimeIsOver], JOB),
@@ -174,10 +174,10 @@ mod tests {
         ];
         let header: Vec<_> = include_str!("phase.rs").lines().filter_map(|line| line.strip_prefix("//! ")).collect();
         assert!(header.contains(&"| event | connecting | waiting | running | draining | ending | recording |"));
-        for (name, events, facts) in rows {
+        for (name, events, context) in rows {
             for event in events {
                 let cells =
-                    [Connecting, Waiting, Running, Draining, Ending, Recording].map(|it| cell(it, event, facts));
+                    [Connecting, Waiting, Running, Draining, Ending, Recording].map(|it| cell(it, event, context));
                 let row = format!("| {name} | {} |", cells.join(" | "));
                 assert!(header.contains(&row.as_str()), "the header lacks this row for {event:?}:\n{row}");
             }
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn only_a_job_that_drains_starts_after_a_signal() {
         let action =
-            |drains, signal| react(Waiting, Event::Granted, Facts { drains, stopped_by: signal, ..JOB }).action;
+            |drains, signal| react(Waiting, Event::Granted, Context { drains, stopped_by: signal, ..JOB }).action;
         assert_eq!([action(false, None), action(true, Some(SIGTERM))], [Action::Start; 2]);
         assert_eq!([action(false, Some(SIGTERM)), action(true, Some(SIGINT))], [Action::Refuse; 2]);
     }

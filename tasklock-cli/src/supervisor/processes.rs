@@ -9,7 +9,8 @@ use std::{
 
 use nix::{errno::Errno, sys::signal::kill, unistd::Pid};
 
-/// The variable with a random mark for each command that has started a process, separated by spaces.
+/// The variable that identifies a command's descendants. It lists a random mark for each outer `tasklock`, separated by
+/// spaces.
 pub(super) const MARKS: &str = "TASKLOCK_MARKS";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,12 +43,12 @@ impl fmt::Display for Process {
 
 impl Tree {
     pub(super) fn without_scan() -> Option<Self> {
-        (has_our_ids() && Path::new("/proc/thread-self/children").exists()).then_some(Tree::Files)
+        (proc_matches_pid_namespace() && Path::new("/proc/thread-self/children").exists()).then_some(Tree::Files)
     }
 
     pub(super) fn scan() -> Self {
         let mut children = HashMap::<_, Vec<_>>::new();
-        for (id, parent) in living() {
+        for (id, parent) in living_processes() {
             children.entry(parent).or_default().push(id);
         }
         Tree::Scanned(children)
@@ -84,8 +85,9 @@ impl Tree {
 }
 
 /// Returns the ID and the parent of every living process of the machine.
-pub(super) fn living() -> impl Iterator<Item = (Pid, Pid)> {
-    let entries = has_our_ids().then(|| fs::read_dir("/proc").ok()).flatten().into_iter().flatten().flatten();
+pub(super) fn living_processes() -> impl Iterator<Item = (Pid, Pid)> {
+    let entries =
+        proc_matches_pid_namespace().then(|| fs::read_dir("/proc").ok()).flatten().into_iter().flatten().flatten();
     let ids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw);
     ids.filter_map(|id| Some((id, parent_of_living(id)?)))
 }
@@ -102,8 +104,9 @@ pub(super) fn has_mark(id: Pid, mark: &str) -> bool {
     marks.is_some_and(|marks| marks.split(' ').any(|one| one == mark))
 }
 
-/// After `unshare --pid` without a new mount, `/proc` has the IDs of another namespace. Signals for them would hit other processes.
-fn has_our_ids() -> bool {
+/// Whether `/proc` shows the PID namespace of this process. After `unshare --pid` without a new mount, it has the IDs
+/// of another namespace, and signals to those IDs would hit the wrong processes.
+fn proc_matches_pid_namespace() -> bool {
     fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&process::id().to_string()))
 }
 

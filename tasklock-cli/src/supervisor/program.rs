@@ -38,12 +38,13 @@ use super::{
 };
 use crate::{
     args::{Guarded, OnLost},
-    nesting::{TOKENS, with_word},
+    nesting::{TOKENS, env_with_appended},
     tick::utc,
 };
 
-/// The keyboard may have sent its signal before the command existed.
-const STARTS: Duration = Duration::from_millis(100);
+/// For this long after the command starts, keyboard signals are still forwarded to it, because the terminal may have
+/// sent them before the command existed.
+const STARTUP_WINDOW: Duration = Duration::from_millis(100);
 /// The watcher learns of a renewal within this time, and sooner if the deadline is near.
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
@@ -62,7 +63,7 @@ pub(crate) enum Outcome {
 pub(super) struct Program {
     watcher: Watcher,
     /// Ends the processes if the watcher has died.
-    substitute: Option<JoinHandle<()>>,
+    fallback_killer: Option<JoinHandle<()>>,
     lease: Lease,
     limits: Limits,
     is_shard: bool,
@@ -82,7 +83,7 @@ pub(super) struct Program {
     /// The limit that has ended the command.
     cause: Option<Limit>,
     /// The latest signal for the command that may end it, and when it came.
-    heard: Option<(Signal, Mono)>,
+    last_stop_signal: Option<(Signal, Mono)>,
     /// The signals that `tasklock` or its watcher may have sent to the command.
     sent: SigSet,
     status: Option<ExitStatus>,
@@ -94,13 +95,13 @@ impl Program {
         let limits = Limits::of(guarded);
         let clock = Clock::current();
         let terminal = Terminal::open();
-        let mut deadline = limits.of_lease(&lease, clock);
+        let mut deadline = limits.times_for_lease(&lease, clock);
         if !limits.has_time(&lease) {
             deadline.term = Mono::NEVER; // after a slow grant, a renewal is on its way
         }
         let launch = Launch {
             key: lease.key().name().to_owned(),
-            command: words(guarded),
+            command: command_line(guarded),
             group: if terminal.is_some() { Group::Shared } else { Group::Own },
             descriptors: guarded.descriptors,
             deadline,
@@ -109,7 +110,7 @@ impl Program {
         };
         Ok(Program {
             watcher: Watcher::start(&launch, variables(guarded, &lease, tick))?,
-            substitute: None,
+            fallback_killer: None,
             lease,
             limits,
             is_shard: guarded.shard.is_some(),
@@ -122,7 +123,7 @@ impl Program {
             has_given_up: false,
             reached: Vec::new(),
             cause: None,
-            heard: None,
+            last_stop_signal: None,
             sent: SigSet::empty(),
             status: None,
         })
@@ -139,7 +140,7 @@ impl Program {
             while let Some(report) = self.watcher.receive() {
                 match report {
                     Report::Started(id) => self.command = Some((Pid::from_raw(id), self.clock.now())),
-                    Report::Overdue => self.blame(Limit::Lease),
+                    Report::Overdue => self.record_cause(Limit::Lease),
                     Report::Exited(status) => return self.exited(ExitStatus::from_raw(status)),
                     Report::Awaits(processes) => self.announce_wait(&processes),
                     Report::Signal(number) => {
@@ -170,12 +171,14 @@ impl Program {
     }
 
     /// Returns the event for a signal that `tasklock` has received.
-    pub(super) fn hear(&mut self, signal: Signal) -> Event {
+    pub(super) fn on_signal(&mut self, signal: Signal) -> Event {
         let now = self.clock.now();
-        let has_existed = self.command.is_some_and(|(_, since)| now.since(since) >= STARTS);
+        let has_existed = self.command.is_some_and(|(_, since)| now.since(since) >= STARTUP_WINDOW);
         let is_of_terminal = has_existed && self.terminal.as_ref().is_some_and(|it| it.reaches(self.running()));
-        if matches!(signal, SIGHUP | SIGINT | SIGQUIT) && self.heard.is_none_or(|(earlier, _)| earlier != SIGTERM) {
-            self.heard = Some((signal, now));
+        if matches!(signal, SIGHUP | SIGINT | SIGQUIT)
+            && self.last_stop_signal.is_none_or(|(earlier, _)| earlier != SIGTERM)
+        {
+            self.last_stop_signal = Some((signal, now));
         }
         if matches!(signal, SIGTERM | SIGINT) && now >= self.grace_ends {
             self.give_up();
@@ -188,7 +191,7 @@ impl Program {
 
     pub(super) fn signal_all(&mut self, signal: Signal) {
         if signal == SIGTERM {
-            self.heard = Some((SIGTERM, self.clock.now()));
+            self.last_stop_signal = Some((SIGTERM, self.clock.now()));
         }
         self.sent.add(signal);
         self.watcher.send(Order::SignalAll(signal as i32));
@@ -205,7 +208,7 @@ impl Program {
 
     pub(super) fn end(&mut self, limit: Limit) {
         if self.status.is_none() {
-            self.blame(limit);
+            self.record_cause(limit);
         }
         match limit {
             Limit::MaxHold | Limit::Moved => self.end_at(self.limits.with_grace(self.clock.now())),
@@ -216,14 +219,16 @@ impl Program {
         }
     }
 
-    /// Gives the processes that the command has left behind the grace period. Many programs take a second signal as an order to
-    /// stop cleaning up. But the background jobs of a script ignore INT and QUIT, so they need TERM at last.
+    /// Terminates the processes that the command has left behind, with the grace period.
+    ///
+    /// TERM is omitted if they have already received it, because many programs abort their clean-up on a second signal.
+    /// After INT or QUIT, TERM is only delayed, because the background jobs of a script ignore those two signals.
     pub(super) fn end_children(&mut self) {
         let times = self.limits.with_grace(self.clock.now());
         // A signal for the whole group can end the command before `tasklock` hears it.
         let fatal = self.status.and_then(|status| Signal::try_from(status.signal()?).ok());
-        let term = match (self.heard.map(|(signal, _)| signal), fatal) {
-            // They have received no signal yet.
+        let term = match (self.last_stop_signal.map(|(signal, _)| signal), fatal) {
+            // The children have received no signal yet.
             _ if self.limits.recipients == Recipients::Command => times.term,
             (Some(SIGTERM), _) => Mono::NEVER,
             (Some(SIGINT | SIGQUIT), _) | (_, Some(SIGINT | SIGQUIT | SIGTERM)) => {
@@ -282,14 +287,16 @@ impl Program {
     fn exited(&mut self, status: ExitStatus) -> Event {
         self.status = Some(status);
         self.report_crash(status);
-        let was_signalled = self.heard.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
+        let was_signalled =
+            self.last_stop_signal.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
         let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
         // The restart of a shard would run concurrently with what the failed command has left.
         let has_failed_shard = self.is_shard && !status.success();
         Event::CommandEnded(if by_signal || has_failed_shard { Leftovers::End } else { Leftovers::Stay })
     }
 
-    /// Cron sends mail only for output. As in a shell, INT and PIPE are no news.
+    /// Prints a message if an unexpected signal has killed the command, because cron sends mail only if there is
+    /// output. As in a shell, INT and PIPE are not reported.
     fn report_crash(&self, status: ExitStatus) {
         let Some(number) = status.signal() else { return };
         let is_expected = |signal| matches!(signal, SIGINT | SIGPIPE) || self.sent.contains(signal);
@@ -304,22 +311,23 @@ impl Program {
             return;
         }
         if self.command.is_none() && status.signal() != Some(SIGKILL as i32) {
-            // The watcher could not start the command, or a signal for the command came before its handlers.
+            // The watcher could not start the command, or a signal meant for the command killed the watcher before it
+            // had installed its handlers.
             self.status = Some(status);
             return;
         }
-        if self.substitute.is_none() {
+        if self.fallback_killer.is_none() {
             let key = self.lease.key().name();
             say!("the watcher of {key:?} exited ({status}); terminating the command as if the lock were lost");
             if self.status.is_none() {
                 self.cause.get_or_insert(Limit::Lease);
             }
             let group = self.command.filter(|_| self.terminal.is_none()).map(|(id, _)| id);
-            let substitute = self.watcher.substitute(key, self.running(), group, self.limits.grace);
-            self.substitute = Some(spawn_blocking(substitute));
+            let fallback_killer = self.watcher.fallback_killer(key, self.running(), group, self.limits.grace);
+            self.fallback_killer = Some(spawn_blocking(fallback_killer));
         }
-        if let Some(substitute) = &mut self.substitute {
-            _ = substitute.await;
+        if let Some(fallback_killer) = &mut self.fallback_killer {
+            _ = fallback_killer.await;
         }
     }
 
@@ -334,7 +342,7 @@ impl Program {
         if self.clock.now() >= self.max_hold() {
             self.reached.push(Limit::MaxHold);
             self.give_up();
-            // After the end of the command, its children have their times already.
+            // If the command has exited, the termination of its children is already scheduled.
             return self.status.is_none().then_some(Limit::MaxHold);
         }
         None
@@ -342,7 +350,7 @@ impl Program {
 
     /// Sends the present deadline to the watcher. Returns `false` if the lease is lost, or if the renewal has come too late.
     fn follow_lease(&mut self) -> bool {
-        let (renewed, now) = (self.limits.of_lease(&self.lease, self.clock), self.clock.now());
+        let (renewed, now) = (self.limits.times_for_lease(&self.lease, self.clock), self.clock.now());
         if let Err(error) = self.lease.check() {
             let reason = if let LockError::Lost { reason, .. } = error { Some(reason) } else { None };
             if self.limits.on_lost != OnLost::Keep {
@@ -360,7 +368,7 @@ impl Program {
         true
     }
 
-    fn blame(&mut self, limit: Limit) {
+    fn record_cause(&mut self, limit: Limit) {
         let key = self.lease.key().name();
         match (self.cause, limit) {
             (None, Limit::Lease) => {
@@ -387,7 +395,7 @@ impl Program {
 }
 
 /// Returns the user's command and its arguments.
-fn words(guarded: &Guarded) -> Vec<OsString> {
+fn command_line(guarded: &Guarded) -> Vec<OsString> {
     let Some(script) = &guarded.script else { return guarded.command.clone() };
     let shell = env::var_os("SHELL").filter(|shell| !shell.is_empty());
     vec![shell.unwrap_or_else(|| "/bin/sh".into()), "-c".into(), script.clone()]
@@ -398,7 +406,7 @@ fn variables(guarded: &Guarded, lease: &Lease, tick: Option<SystemTime>) -> Vec<
     let mut variables = vec![
         ("TASKLOCK_KEY", lease.key().name().to_owned()),
         ("TASKLOCK_FULL_KEY", lease.key().as_str().to_owned()),
-        (TOKENS, with_word(TOKENS, &token)),
+        (TOKENS, env_with_appended(TOKENS, &token)),
         ("TASKLOCK_TOKEN", token),
     ];
     variables.extend(tick.map(|tick| ("TASKLOCK_TICK", utc(tick))));

@@ -32,14 +32,16 @@ pub(super) enum Recipients {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Group {
     Own,
-    /// That of `tasklock`, on a terminal. Then the keyboard, pipelines and scripts work as they do without `tasklock`.
+    /// The group of `tasklock`, used on a terminal. The keyboard, pipelines and scripts then work as they do without
+    /// `tasklock`.
     Shared,
 }
 
 /// A later message to a watcher. Signals are given by their numbers.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Order {
-    /// The times that follow from the lease. They count unless a later order replaces them in time.
+    /// When to send TERM and KILL because the lease expires. These times apply unless a later order replaces them in
+    /// time.
     Deadline(Times),
     /// Ends all processes at these times, or at the deadline if that comes first.
     End(Times),
@@ -67,7 +69,7 @@ pub(super) enum Report {
     Awaits(Vec<String>),
 }
 
-/// When the processes of a command receive TERM and KILL. All processes of a machine have this clock.
+/// When the processes of a command receive TERM and KILL, on a monotonic clock that all processes of a machine share.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(from = "[u64; 2]", into = "[u64; 2]")]
 pub(super) struct Times {

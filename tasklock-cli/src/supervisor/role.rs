@@ -17,7 +17,7 @@ use nix::{
 use super::start_error::cannot_run;
 use crate::exit::{LOST, USAGE};
 
-/// Becomes a command. The arguments are the ID of the watcher, and the command.
+/// Replaces itself with the command by `exec`. The arguments are the watcher's process ID and the command.
 pub(super) const EXECUTE: &str = "__execute";
 /// Starts and watches a command.
 pub(super) const WATCH: &str = "__watch";
@@ -32,15 +32,16 @@ const SURVIVED: u8 = 1;
 pub(super) const WATCHER: &str = "lock-watcher";
 pub(super) const KEEPER: &str = "lock-spared";
 
-/// After Ctrl-C, a shell ends its script only if the signal has ended this process, too. The process has a handler for the signal,
-/// which only a new program can remove.
+/// Terminates this process by SIGINT, because after Ctrl-C a shell aborts its script only if its child died of the
+/// signal. This process has a handler for SIGINT, so it executes itself again to remove the handler.
 pub(super) fn end_by_interrupt() {
-    _ = this_program().map(|this| Command::new(this).arg(INTERRUPTED).exec());
+    _ = current_executable().map(|this| Command::new(this).arg(INTERRUPTED).exec());
 }
 
-/// Whether this process ignores a signal for which it has no handler. A child inherits that, and can try it.
+/// Returns whether this process ignores `signal`, for which it must have no handler. A child inherits the setting, so a
+/// child tests it by raising the signal.
 pub(super) fn is_ignored(signal: Signal) -> bool {
-    let child = this_program().and_then(|this| Command::new(this).args([INTERRUPTED, signal.as_str()]).status());
+    let child = current_executable().and_then(|this| Command::new(this).args([INTERRUPTED, signal.as_str()]).status());
     child.is_ok_and(|status| status.code() == Some(SURVIVED.into()))
 }
 
@@ -51,13 +52,13 @@ pub(super) fn interrupt(arguments: &[OsString]) -> u8 {
     SURVIVED
 }
 
-/// An update may have replaced the file of this program.
-pub(super) fn this_program() -> io::Result<PathBuf> {
+/// Returns a path that executes this program. Prefers `/proc/self/exe`, because an update may have replaced the file.
+pub(super) fn current_executable() -> io::Result<PathBuf> {
     let this = Path::new("/proc/self/exe");
     if this.exists() { Ok(this.to_owned()) } else { env::current_exe() }
 }
 
-/// A child has no ID after its end.
+/// Converts a child's ID to a [`Pid`]. Fails for a child that has exited, and so has no ID.
 pub(super) fn id_of(child: Option<u32>) -> io::Result<Pid> {
     let id = child.and_then(|id| i32::try_from(id).ok());
     id.map(Pid::from_raw).ok_or_else(|| io::Error::other("the process has no ID"))

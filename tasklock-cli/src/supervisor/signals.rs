@@ -23,7 +23,7 @@ use tokio::{
 use super::role;
 
 /// The signals that would end this process, and those about the terminal.
-pub(super) const HEARD: &[Signal] = &[
+pub(super) const HANDLED: &[Signal] = &[
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -40,9 +40,9 @@ pub(super) const HEARD: &[Signal] = &[
     Signal::SIGCONT,
 ];
 
-/// A service manager may send its signal to every process of the service, so also to each watcher, which forwards it. Within this
-/// time, equal signals that come by different routes are one signal.
-const COPIES: Duration = Duration::from_secs(1);
+/// Within this time, equal signals that arrive by different routes count as one. A service manager may signal every
+/// process of the service, including each watcher, which then forwards a duplicate.
+const DUPLICATE_WINDOW: Duration = Duration::from_secs(1);
 
 static FORWARDED: LazyLock<broadcast::Sender<(Signal, Route)>> = LazyLock::new(|| broadcast::Sender::new(64));
 
@@ -53,29 +53,29 @@ enum Route {
     Watcher(Option<Pid>),
 }
 
-/// Lets this process hear a signal that the watcher of `command` has received.
+/// Delivers a signal that the watcher of `command` has received to the listener of this process.
 pub(super) fn forward(signal: Signal, command: Option<Pid>) {
     _ = FORWARDED.send((signal, Route::Watcher(command)));
 }
 
-/// While this exists, signals wait for their handler. The system discards a signal without a handler if it is for the first process of a
-/// container.
-pub(crate) struct Deferred(Option<SigSet>);
+/// A guard that blocks the handled signals, so that they stay pending until their handlers are installed. The kernel
+/// discards a signal without a handler if it is for the first process of a container.
+pub(crate) struct BlockedSignals(Option<SigSet>);
 
-impl Deferred {
+impl BlockedSignals {
     pub(crate) fn from_now() -> Self {
-        Deferred(HEARD.iter().copied().collect::<SigSet>().thread_swap_mask(SigmaskHow::SIG_BLOCK).ok())
+        BlockedSignals(HANDLED.iter().copied().collect::<SigSet>().thread_swap_mask(SigmaskHow::SIG_BLOCK).ok())
     }
 }
 
-impl Drop for Deferred {
+impl Drop for BlockedSignals {
     fn drop(&mut self) {
         _ = self.0.map(|before| before.thread_set_mask());
     }
 }
 
 pub(crate) enum Signals {
-    Heard(Listener),
+    Listening(Listener),
     /// Another part of this process hears the signals, and passes them to several supervisors.
     Passed(broadcast::Receiver<Signal>),
 }
@@ -88,15 +88,16 @@ pub(crate) struct Listener {
 }
 
 impl Signals {
-    /// Listens for signals, also for the deferred ones. Signals that were ignored at the start, as by `nohup`, stay ignored.
-    pub(crate) fn listen(_deferred: Deferred) -> io::Result<Self> {
+    /// Listens for signals, also for the blocked ones. Signals that were ignored at the start, as by `nohup`, stay
+    /// ignored.
+    pub(crate) fn listen(_blocked: BlockedSignals) -> io::Result<Self> {
         // If the parent of this process ignores SIGCHLD, the system would forget each exit status.
         _ = unix::signal(SignalKind::child())?;
         let ignored = ignored();
-        let heard = HEARD.iter().copied().filter(|signal| !ignored.contains(*signal));
+        let handled = HANDLED.iter().copied().filter(|signal| !ignored.contains(*signal));
         let listen = |signal: Signal| Ok((signal, unix::signal(SignalKind::from_raw(signal as i32))?));
-        let streams = heard.map(listen).collect::<io::Result<_>>()?;
-        Ok(Signals::Heard(Listener { streams, forwarded: FORWARDED.subscribe(), last: HashMap::new() }))
+        let streams = handled.map(listen).collect::<io::Result<_>>()?;
+        Ok(Signals::Listening(Listener { streams, forwarded: FORWARDED.subscribe(), last: HashMap::new() }))
     }
 
     /// Returns the next signal.
@@ -106,7 +107,7 @@ impl Signals {
     /// No signal is lost if this future is dropped.
     pub(crate) async fn next(&mut self) -> Signal {
         match self {
-            Signals::Heard(listener) => listener.next().await,
+            Signals::Listening(listener) => listener.next().await,
             Signals::Passed(passed) => next_of(passed).await,
         }
     }
@@ -124,7 +125,8 @@ impl Listener {
                 Poll::Pending
             });
             let (signal, route) = select! { biased; it = direct => it, it = next_of(&mut self.forwarded) => it };
-            let is_copy = self.last.get(&signal).is_some_and(|(first, at)| *first != route && at.elapsed() < COPIES);
+            let is_copy =
+                self.last.get(&signal).is_some_and(|(first, at)| *first != route && at.elapsed() < DUPLICATE_WINDOW);
             if !is_copy {
                 self.last.insert(signal, (route, Instant::now()));
                 return signal;
@@ -143,13 +145,13 @@ async fn next_of<T: Clone>(receiver: &mut broadcast::Receiver<T>) -> T {
     }
 }
 
-/// Only Linux says which signals are ignored. Elsewhere, each answer costs a process, so only two signals are tried: that of `nohup`,
-/// and the one that the background jobs of a script ignore.
+/// Returns the signals that this process ignores. Only Linux lists them. Elsewhere, each test starts a process, so only
+/// two are tested: HUP, which `nohup` ignores, and INT, which the background jobs of a script ignore.
 fn ignored() -> SigSet {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     match mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()) {
-        Some(mask) => HEARD.iter().copied().filter(|signal| mask >> (*signal as u32 - 1) & 1 == 1).collect(),
+        Some(mask) => HANDLED.iter().copied().filter(|signal| mask >> (*signal as u32 - 1) & 1 == 1).collect(),
         None => [Signal::SIGHUP, Signal::SIGINT].into_iter().filter(|signal| role::is_ignored(*signal)).collect(),
     }
 }

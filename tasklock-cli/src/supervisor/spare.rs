@@ -30,7 +30,7 @@ pub(crate) fn spare(command: &[OsString]) -> io::Result<u8> {
     // With an inherited SIGCHLD that is ignored, the system would forget the exit status. A handler is not inherited.
     _ = signal(SignalKind::child())?;
     let (mut socket, other_end) = UnixStream::pair()?;
-    let mut keeper = Command::new(role::this_program()?);
+    let mut keeper = Command::new(role::current_executable()?);
     keeper.arg0(KEEPER).arg(role::KEEP).args(command).stdin(OwnedFd::from(other_end));
     // The daemon does not run under the locks of the outer commands.
     keeper.env_remove(MARKS).env_remove(TOKENS).spawn()?;
@@ -56,7 +56,7 @@ pub(super) fn keep(command: &[OsString]) -> u8 {
             return status;
         }
     };
-    release_inheritance();
+    close_inherited_resources();
     while let Ok(Some((id, status))) = wait(WaitOptions::empty()) {
         if id == command {
             let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
@@ -66,8 +66,9 @@ pub(super) fn keep(command: &[OsString]) -> u8 {
     0
 }
 
-/// A daemon closes its descriptors and leaves its directory. The keeper must not hold them, or `$(tasklock spare …)` would never end.
-fn release_inheritance() {
+/// Closes the inherited descriptors and leaves the working directory, as a daemon does. If the keeper held the
+/// descriptors open, `$(tasklock spare …)` would never return.
+fn close_inherited_resources() {
     let entries = fs::read_dir("/dev/fd").into_iter().flatten().flatten();
     let descriptors: Vec<RawFd> = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect();
     // No part of this process uses a descriptor above 0 from here on.

@@ -14,7 +14,7 @@ use nix::{
 };
 use rustix::fs::{FileType, fstat};
 
-use super::processes::living;
+use super::processes::living_processes;
 
 /// The terminal, and its settings before the command began.
 pub(super) struct Terminal {
@@ -39,19 +39,20 @@ impl Terminal {
         }
     }
 
-    /// Whether the keyboard sends its signals to this process, and to another one. `timeout`, for example, leaves the process group.
+    /// Whether keyboard signals reach both this process and `other`. They may not: `timeout`, for example, leaves the
+    /// process group.
     pub(super) fn reaches(&self, other: Option<Pid>) -> bool {
         tcgetpgrp(&self.file) == Ok(getpgrp()) && getpgid(other).map_or(true, |group| group == getpgrp())
     }
 
-    /// In the background, the settings belong to the shell. In a pipeline, they may belong to a pager. `$(…)` has a pipe, too, but no
-    /// other process.
+    /// Whether this process controls the terminal's settings. In the background, the shell controls them, and in a
+    /// pipeline a pager may. `$(…)` has a pipe, too, but no other process.
     fn is_ours(&self) -> bool {
         self.reaches(None) && !(has_pipe() && may_have_siblings())
     }
 }
 
-/// `ksh` builds its pipelines of sockets.
+/// Whether a standard stream is a pipe. Sockets count, too, because `ksh` builds its pipelines from sockets.
 fn has_pipe() -> bool {
     let kind = |descriptor: BorrowedFd<'_>| fstat(descriptor).map(|status| FileType::from_raw_mode(status.st_mode));
     let kinds = [kind(stdin().as_fd()), kind(stdout().as_fd()), kind(stderr().as_fd())];
@@ -60,7 +61,7 @@ fn has_pipe() -> bool {
 
 /// Whether the process group has others than this process and its ancestors, or cannot be listed.
 fn may_have_siblings() -> bool {
-    let parents: HashMap<Pid, Pid> = living().collect();
+    let parents: HashMap<Pid, Pid> = living_processes().collect();
     let ancestors = successors(Some(getpid()), |id| parents.get(id).copied());
     let own: HashSet<_> = ancestors.take(parents.len()).collect();
     parents.is_empty() || parents.keys().any(|id| !own.contains(id) && getpgid(Some(*id)) == Ok(getpgrp()))

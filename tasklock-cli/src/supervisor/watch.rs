@@ -1,7 +1,7 @@
 //! The code of the watcher: the parent of a command, which sends all signals to its processes.
 //!
-//! The watcher needs no store and no terminal. So it keeps its times while `tasklock` is stopped or blocked. If its socket closes,
-//! `tasklock` has died, and the watcher kills all processes.
+//! The watcher needs no store and no terminal, so it sends TERM and KILL on time even while `tasklock` is stopped or
+//! blocked. If its socket closes, `tasklock` has died, and the watcher kills all processes.
 //!
 //! The lock is held until the watcher exits, so the watcher also waits for processes of another user, which refuse its signals. It
 //! leaves them running only after [`Order::GiveUp`] or the death of `tasklock`. It always waits for the command itself.
@@ -22,15 +22,16 @@ use tokio::{
 use super::{
     channel::Channel,
     descendants::{Descendants, Signalled},
-    kills::{Kills, at_least_one_line, lines},
+    kills::{Kills, process_lists, process_lists_or_placeholder},
     limits::POLL,
     processes::Process,
     protocol::{Group, Launch, Order, Recipients, Report, Times},
     role::{self, WATCHER},
-    signals::{Deferred, HEARD, Signals},
+    signals::{BlockedSignals, HANDLED, Signals},
 };
 
-/// A timer does not count the time in which the machine sleeps, but a lease does.
+/// The longest sleep before the clock is read again. A timer pauses while the machine is suspended, but a lease does
+/// not.
 const LONGEST_SLEEP: Duration = Duration::from_millis(250);
 
 struct Watch {
@@ -66,7 +67,7 @@ enum State {
 
 pub(super) async fn watch() -> io::Result<()> {
     role::set_name(WATCHER);
-    let mut signals = Signals::listen(Deferred::from_now())?;
+    let mut signals = Signals::listen(BlockedSignals::from_now())?;
     let mut exits = unix::signal(SignalKind::child())?;
     let clock = Clock::current();
     let Some(mut watch) = Watch::start(clock).await? else { return Ok(()) };
@@ -103,9 +104,9 @@ impl Watch {
         channel.send(&Report::Started(command.as_raw()));
 
         // Both steps follow the start of the command, which would inherit their effects.
-        let mut unheard = SigSet::all();
-        HEARD.iter().chain([&Signal::SIGCHLD]).for_each(|signal| unheard.remove(*signal));
-        _ = unheard.thread_block();
+        let mut unhandled = SigSet::all();
+        HANDLED.iter().chain([&Signal::SIGCHLD]).for_each(|signal| unhandled.remove(*signal));
+        _ = unhandled.thread_block();
         if launch.group == Group::Shared {
             // Ctrl-Z must not stop the watcher. A group of its own would not do: with a parent in the same session, the command's
             // group would count as having a shell to continue it. Under `ssh -t` it has none, and Ctrl-Z would stop it for good.
@@ -137,10 +138,10 @@ impl Watch {
 
     /// Does all that is due. Returns the longest pause until the next step, or `None` if the watcher is done.
     fn step(&mut self, clock: Clock) -> Option<Duration> {
-        // With the clock first, every renewal before this moment is among the orders.
+        // Read the clock before the orders, so that every renewal sent before `now` is taken into account.
         let now = clock.now();
         while let Some(order) = self.channel.receive() {
-            self.obey(order);
+            self.handle_order(order);
         }
         if self.state == State::Dismissed {
             return None;
@@ -150,8 +151,8 @@ impl Watch {
             self.earliest_exit = now.after(self.grace);
         }
         if self.channel.is_closed() {
-            self.obey(Order::End(Times { kill: now, ..Times::NEVER }));
-            self.obey(Order::GiveUp);
+            self.handle_order(Order::End(Times { kill: now, ..Times::NEVER }));
+            self.handle_order(Order::GiveUp);
         }
         if now >= self.deadline.first() && self.state != State::Overdue {
             self.state = if self.descendants.has_command() { State::Overdue } else { State::Ending };
@@ -165,12 +166,12 @@ impl Watch {
         if self.descendants.have_ended() { None } else { self.end_processes(now) }
     }
 
-    fn obey(&mut self, order: Order) {
+    fn handle_order(&mut self, order: Order) {
         match (self.state, order) {
             (State::Dismissed, _) => {}
             (_, Order::SignalAll(number)) => {
                 let Ok(signal) = Signal::try_from(number) else { return };
-                let signalled = match self.present_recipients() {
+                let signalled = match self.current_recipients() {
                     Recipients::All => self.descendants.pass_on(signal),
                     Recipients::Command => self.descendants.stop_command(signal),
                 };
@@ -204,7 +205,7 @@ impl Watch {
             }
             return Some(self.kills.end_round(self.cause()));
         }
-        let recipients = self.present_recipients();
+        let recipients = self.current_recipients();
         let has_sent_term = self.terminated == Some(recipients);
         if now >= times.term && !has_sent_term {
             self.terminated = Some(recipients);
@@ -219,15 +220,17 @@ impl Watch {
         Some(next.since(now).min(if self.descendants.is_subreaper() { LONGEST_SLEEP } else { POLL }))
     }
 
-    /// Only `tasklock` knows whether it still has the lock.
+    /// Reports once that the watcher waits for these processes. `tasklock` prints the message, because only it knows
+    /// whether it still holds the lock.
     fn report_wait(&mut self, processes: &[Process]) {
         if !replace(&mut self.has_reported_wait, true) {
-            self.channel.send(&Report::Awaits(at_least_one_line(processes).collect()));
+            self.channel.send(&Report::Awaits(process_lists_or_placeholder(processes).collect()));
         }
     }
 
-    /// A command that has ended no longer stops its children.
-    fn present_recipients(&self) -> Recipients {
+    /// Returns the processes to signal now. After the command has exited, that is all of them, because the command can
+    /// no longer stop its own children.
+    fn current_recipients(&self) -> Recipients {
         if self.descendants.has_command() { self.recipients } else { Recipients::All }
     }
 
@@ -246,7 +249,7 @@ impl Watch {
         for process in &signalled.refused {
             say!("cannot send {name} to process {process} of {key:?}, which belongs to another user");
         }
-        for processes in lines(&signalled.in_background) {
+        for processes in process_lists(&signalled.in_background) {
             say!(
                 "sent {name} to the background {processes} of {key:?}; to keep a daemon running, start it with `tasklock spare`"
             );

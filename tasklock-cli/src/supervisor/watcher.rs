@@ -21,11 +21,11 @@ use tokio::{
 use super::{
     channel::Channel,
     kills::Kills,
-    processes::{MARKS, Process, Tree, has_mark, living, refuses_signals},
+    processes::{MARKS, Process, Tree, has_mark, living_processes, refuses_signals},
     protocol::{Group, Launch, Order, Report},
     role::{self, KEEPER, WATCHER},
 };
-use crate::nesting::with_word;
+use crate::nesting::env_with_appended;
 
 /// If this is dropped before the watcher has ended, the watcher kills the processes of the command.
 pub(super) struct Watcher {
@@ -42,10 +42,15 @@ impl Watcher {
         let (mut channel, socket) = Channel::to_watcher()?;
         channel.send(launch);
         let mark = LeaseId::fresh().as_u128().to_string();
-        let mut command = Command::new(role::this_program()?);
+        let mut command = Command::new(role::current_executable()?);
         // With another name and process group, it survives `pkill tasklock`, and a KILL for the group.
-        command.arg0(WATCHER).arg(role::WATCH).stdin(socket).envs(variables).env(MARKS, with_word(MARKS, &mark));
-        // Otherwise, the watcher leaves the group itself, after the command has inherited it.
+        command
+            .arg0(WATCHER)
+            .arg(role::WATCH)
+            .stdin(socket)
+            .envs(variables)
+            .env(MARKS, env_with_appended(MARKS, &mark));
+        // With a shared group, the watcher leaves the group later, after the command has inherited it.
         if launch.group == Group::Own {
             command.process_group(0);
         }
@@ -80,9 +85,10 @@ impl Watcher {
         }
     }
 
-    /// Returns what does the work of a watcher that has died. It blocks until all processes that it can find have ended, or have
-    /// refused its signals for the time `grace` after the end of the command.
-    pub(super) fn substitute(
+    /// Returns a closure that kills the command's processes in place of a watcher that has died. The closure blocks
+    /// until all processes that it can find have exited, or have refused its signals for `grace` after the command
+    /// exited.
+    pub(super) fn fallback_killer(
         &self,
         key: &str,
         command: Option<Pid>,
@@ -101,7 +107,7 @@ impl Watcher {
             command.into_iter().for_each(|command| kills.kill(Process::of(command)));
             let mut command_seen = Instant::now();
             loop {
-                let roots: Vec<_> = living().map(|(id, _)| id).filter(belongs).collect();
+                let roots: Vec<_> = living_processes().map(|(id, _)| id).filter(belongs).collect();
                 let found = with_descendants(&roots);
                 _ = group.map(|group| killpg(group, Signal::SIGKILL));
                 if found.is_empty() {
