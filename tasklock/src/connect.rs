@@ -20,7 +20,7 @@ use tasklock_core::{
 };
 
 pub use self::schemes::is_built;
-use self::schemes::{Connecting, Start};
+use self::schemes::{Connecting, StartOptions};
 
 /// Connects to the store with this address. All instances of a service must share one store.
 ///
@@ -98,7 +98,7 @@ use self::schemes::{Connecting, Start};
 /// # Ok(()) }
 /// ```
 pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
-    connect_over(url.as_ref(), Caller::Connect, |builder| builder).await?.build()
+    connect_with_defaults(url.as_ref(), Caller::Connect, |builder| builder).await?.build()
 }
 
 /// Connects as [`connect`] does, and returns the builder. Use it for options that an address cannot set, such as an observer.
@@ -111,7 +111,7 @@ pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
 ///
 /// As [`connect`].
 pub async fn connector(url: impl AsRef<str>) -> Result<LockerBuilder, LockError> {
-    connect_over(url.as_ref(), Caller::Connector, |builder| builder).await
+    connect_with_defaults(url.as_ref(), Caller::Connector, |builder| builder).await
 }
 
 /// The prefix of a locker that sets none.
@@ -121,19 +121,19 @@ const DEFAULT_PREFIX: &str = "tasklock";
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Caller {
     Connect,
-    /// It may still set a prefix.
+    /// A function that returns the builder, so its caller may still set a prefix.
     Connector,
-    /// It ignores `start_offline`, because its flags say how long it waits for a store.
+    /// The CLI, which ignores `start_offline`, because its flags say how long it waits for a store.
     Cli,
 }
 
 /// [`connect`] for the CLI.
 pub async fn connect_cli(url: &str) -> Result<Locker, LockError> {
-    connect_over(url, Caller::Cli, |builder| builder).await?.build()
+    connect_with_defaults(url, Caller::Cli, |builder| builder).await?.build()
 }
 
-/// The address overrides these defaults.
-pub(crate) async fn connect_over(
+/// Connects, and returns the builder. Applies `defaults` first, so that the parameters of the address override them.
+pub(crate) async fn connect_with_defaults(
     url: &str,
     caller: Caller,
     defaults: impl FnOnce(LockerBuilder) -> LockerBuilder,
@@ -143,23 +143,24 @@ pub(crate) async fn connect_over(
 }
 
 /// Reads the whole address, so that a mistake in it is reported before the first connection.
-fn prepare(url: &str, caller: Caller) -> Result<(Connecting, Common), LockError> {
+fn prepare(url: &str, caller: Caller) -> Result<(Connecting, CommonOptions), LockError> {
     let mut address = Address::parse(url)?;
-    let mut common = Common::take(&mut address)?;
+    let mut common = CommonOptions::take(&mut address)?;
     let make = registered().get(address.url().scheme()).cloned();
     let builder = match (make, address.scheme()) {
         (Some(make), _) => {
-            // A backend that was written for a release may have parameters of these names.
+            // The backend takes its parameters first: one written for an older version of tasklock may already use the
+            // names `max_in_flight` and `on_deadlock`.
             let builder = make(&mut address);
-            common.take_newer(&mut address)?;
+            common.take_overridable(&mut address)?;
             builder
         }
         (None, Some(scheme)) => {
-            common.take_newer(&mut address)?;
+            common.take_overridable(&mut address)?;
             let offline = take_start_offline(&mut address)? && caller != Caller::Cli;
             let prefix =
                 common.prefix.as_deref().or((caller != Caller::Connector).then_some(DEFAULT_PREFIX)).map(str::to_owned);
-            schemes::own(scheme, &mut address, Start { prefix, offline })?
+            schemes::prepare_builtin(scheme, &mut address, StartOptions { prefix, offline })?
         }
         (None, None) => return Err(address.unknown_scheme(&registered().keys().cloned().collect::<Vec<_>>()).into()),
     };
@@ -173,10 +174,10 @@ fn take_start_offline(address: &mut Address) -> Result<bool, InvalidUrl> {
 }
 
 /// Makes a backend from an address, and takes the parameters it knows out of the address.
-type Make = Arc<dyn Fn(&mut Address) -> Connecting + Send + Sync>;
+type BackendFactory = Arc<dyn Fn(&mut Address) -> Connecting + Send + Sync>;
 
-fn registered() -> MutexGuard<'static, HashMap<String, Make>> {
-    static SCHEMES: LazyLock<Mutex<HashMap<String, Make>>> = LazyLock::new(Mutex::default);
+fn registered() -> MutexGuard<'static, HashMap<String, BackendFactory>> {
+    static SCHEMES: LazyLock<Mutex<HashMap<String, BackendFactory>>> = LazyLock::new(Mutex::default);
     lock(&SCHEMES)
 }
 
@@ -231,7 +232,7 @@ where
 }
 
 /// The parameters that every address accepts.
-struct Common {
+struct CommonOptions {
     prefix: Option<String>,
     ttl: Option<Ttl>,
     wait: Option<Wait>,
@@ -240,7 +241,7 @@ struct Common {
     shutdown_timeout: Option<Duration>,
 }
 
-impl Common {
+impl CommonOptions {
     fn take(address: &mut Address) -> Result<Self, InvalidUrl> {
         let prefix = address.take("prefix");
         let ttl = match address.take("ttl").as_deref() {
@@ -254,11 +255,11 @@ impl Common {
             Some(text) => Some(address.shown().duration("wait", text)?.into()),
         };
         let shutdown_timeout = address.take_duration("shutdown_timeout")?;
-        Ok(Common { prefix, ttl, wait, max_in_flight: None, on_deadlock: None, shutdown_timeout })
+        Ok(CommonOptions { prefix, ttl, wait, max_in_flight: None, on_deadlock: None, shutdown_timeout })
     }
 
-    /// Takes the parameters that no release has.
-    fn take_newer(&mut self, address: &mut Address) -> Result<(), InvalidUrl> {
+    /// Takes `max_in_flight` and `on_deadlock`, which older versions lack, so a registered backend may take them first.
+    fn take_overridable(&mut self, address: &mut Address) -> Result<(), InvalidUrl> {
         let number = address.take("max_in_flight").map(|text| text.parse()).transpose();
         self.max_in_flight = number.map_err(|_| address.wrong("`max_in_flight`: write a whole number, at least 1"))?;
         self.on_deadlock = match address.take("on_deadlock").as_deref() {

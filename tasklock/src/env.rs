@@ -14,7 +14,7 @@ use tasklock_core::{
 
 pub use self::store::{MACHINE_FILE, Origin};
 use self::variables::Variables;
-use crate::connect::{Caller, connect_over};
+use crate::connect::{Caller, connect_with_defaults};
 
 /// Connects to the store that the environment variable `TASKLOCK_URL` names.
 ///
@@ -61,8 +61,8 @@ pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
     connect_as_in_environment(Caller::Connector, None).await
 }
 
-/// As [`from_env`], for the CLI, which knows better why files are the wrong store. If no variable names a store, its warning replaces
-/// the usual ones.
+/// As [`from_env`], for the CLI. If no variable names a store, the warning `of_files` replaces the usual ones, because
+/// the CLI knows better why local files are the wrong store.
 pub async fn from_env_with_warning(of_files: Option<&str>) -> Result<Locker, LockError> {
     connect_as_in_environment(Caller::Cli, of_files).await?.build()
 }
@@ -71,9 +71,9 @@ async fn connect_as_in_environment(caller: Caller, of_files: Option<&str>) -> Re
     let variables = Variables::of(env::vars_os());
     let (url, origin) = store::address(&variables)?;
     let settings = Settings::read(&variables)?;
-    warnings::of_machine_file(origin).into_iter().for_each(warn);
-    warnings::of(&variables, origin, of_files).into_iter().for_each(warn);
-    let connected = connect_over(&url, caller, |builder| settings.apply(builder)).await;
+    warnings::machine_file_warning(origin).into_iter().for_each(warn);
+    warnings::collect(&variables, origin, of_files).into_iter().for_each(warn);
+    let connected = connect_with_defaults(&url, caller, |builder| settings.apply(builder)).await;
     connected.map_err(|error| warnings::explain(error, &variables, &url, origin))
 }
 
@@ -89,7 +89,7 @@ pub fn has_only_service_link() -> bool {
 
 /// Returns a warning with this advice, if other processes of this user may have another default directory.
 pub fn warning_of_directory(advice: &str) -> Option<String> {
-    warnings::of_directory(&Variables::of(env::vars_os()), advice)
+    warnings::directory_warning(&Variables::of(env::vars_os()), advice)
 }
 
 /// Returns the longest wait and the ttl that [`from_env`] uses, unless the address has them.
@@ -110,10 +110,10 @@ struct Settings {
 
 impl Settings {
     fn read(variables: &Variables) -> Result<Self, LockError> {
-        let wait = variables.given(WAIT)?.map(|value| seconds(WAIT, &value, 0.0, 2_592_000.0)).transpose()?;
-        let ttl = variables.given(TTL)?.map(|value| seconds(TTL, &value, 0.05, 86_400.0)).transpose()?;
-        // Other programs use this name, too, and a log is no reason to stop.
-        let debug = variables.given(DEBUG).ok().flatten().is_some_and(|value| {
+        let wait = variables.non_empty(WAIT)?.map(|value| seconds(WAIT, &value, 0.0, 2_592_000.0)).transpose()?;
+        let ttl = variables.non_empty(TTL)?.map(|value| seconds(TTL, &value, 0.05, 86_400.0)).transpose()?;
+        // An invalid value only warns, because other programs use this variable, too, and it only affects logging.
+        let debug = variables.non_empty(DEBUG).ok().flatten().is_some_and(|value| {
             flag(DEBUG, &value)
                 .inspect_err(|error| warn(format!("{error}; tasklock ignores this variable")))
                 .is_ok_and(|on| on)

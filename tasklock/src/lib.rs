@@ -124,7 +124,7 @@ mod connect;
 mod deprecated;
 mod env;
 
-// The names at the root stand in the order in which people meet them.
+// The exports at the root are listed in the order in which a new user needs them.
 
 // Start: a locker, and functions that run under a lock.
 pub use crate::connect::{connect, connector};
@@ -134,7 +134,7 @@ pub use tasklock_core::{LockKey, Locker, LockerBuilder, current, default_locker,
 #[cfg(feature = "macros")]
 pub use tasklock_macros::{LockKey, synchronized};
 
-// What a lock gives, and what can go wrong.
+// The types that an acquisition returns, and its errors.
 #[doc(inline)]
 pub use tasklock_core::{Fence, FencingToken, Guard, Lease, LockError, LossReason, Ticket};
 

@@ -9,19 +9,23 @@ use tasklock_core::{
 
 pub(super) type Connecting = BoxFuture<'static, Result<LockerBuilder, LockError>>;
 
-/// What a backend needs of the parameters that every address accepts.
+/// The parameters common to all addresses that a backend needs in order to connect.
 #[allow(dead_code)] // without the features of servers
-pub(super) struct Start {
+pub(super) struct StartOptions {
     /// The prefix of the locker, if known.
     pub(super) prefix: Option<String>,
     pub(super) offline: bool,
 }
 
 /// Takes the parameters of a store out of an address.
-type Prepare = fn(&mut Address, Start) -> Result<Connecting, LockError>;
+type Prepare = fn(&mut Address, StartOptions) -> Result<Connecting, LockError>;
 
-/// Returns the connection to make.
-pub(super) fn own(scheme: Scheme, address: &mut Address, start: Start) -> Result<Connecting, LockError> {
+/// Takes the parameters of a built-in backend out of the address, and returns the future that connects to it.
+pub(super) fn prepare_builtin(
+    scheme: Scheme,
+    address: &mut Address,
+    start: StartOptions,
+) -> Result<Connecting, LockError> {
     let Some(prepare) = backend(scheme.store) else {
         let feature = scheme.feature();
         let reason = format!("needs the feature `{feature}`: run `cargo add tasklock --features {feature}`");
@@ -43,7 +47,7 @@ macro_rules! server {
         server!($config, |config: $config, _| builder(config.connect()))
     };
     ($config:ty, $connect:expr) => {
-        |address, Start { prefix, offline }| {
+        |address, StartOptions { prefix, offline }| {
             let config = <$config>::from_address(address)?;
             let connect: fn($config, Option<String>) -> Connecting = $connect;
             if !offline {

@@ -52,19 +52,19 @@ pub(super) fn address(variables: &Variables) -> Result<(String, Origin), LockErr
 
 /// Returns whether only `REDIS_HOST` names a port other than the default.
 pub(super) fn has_port_only_in_host(variables: &Variables) -> bool {
-    let port = variables.given(HOST).ok().flatten().and_then(|text| host(&text).ok()?.port);
+    let port = variables.non_empty(HOST).ok().flatten().and_then(|text| host(&text).ok()?.port);
     !variables.has(PORT) && port.is_some_and(|port| port != 6379)
 }
 
 pub(super) fn has_only_service_link(variables: &Variables) -> bool {
-    let is_link = variables.given(PORT).ok().flatten().is_some_and(|port| port.starts_with("tcp://"));
+    let is_link = variables.non_empty(PORT).ok().flatten().is_some_and(|port| port.starts_with("tcp://"));
     let names_store = variables.text(URL) != Ok(None) || variables.has(HOST);
     is_link && !names_store
 }
 
 fn redis(variables: &Variables) -> Result<String, LockError> {
-    let mut host = host(variables.given(HOST)?.as_deref().unwrap_or("localhost"))?;
-    if let Some(text) = variables.given(PORT)? {
+    let mut host = host(variables.non_empty(HOST)?.as_deref().unwrap_or("localhost"))?;
+    if let Some(text) = variables.non_empty(PORT)? {
         let wrong = |limit: &str| InvalidOption::new(PORT, without_secret(&text), limit);
         let port =
             text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(|| wrong("must be a port from 1 to 65535"))?;
@@ -73,13 +73,13 @@ fn redis(variables: &Variables) -> Result<String, LockError> {
         }
     }
     let mut database = String::new();
-    if let Some(text) = variables.given(DB)? {
+    if let Some(text) = variables.non_empty(DB)? {
         let wrong = |_| InvalidOption::new(DB, without_secret(&text), "must be a database number: 0 or more");
         database = format!("/{}", text.parse::<u32>().map_err(wrong)?);
     }
     let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
-    let user = encode(&variables.given(USERNAME)?.unwrap_or_default());
-    let login = variables.given(PASSWORD)?.map(|password| format!("{user}:{}@", encode(&password)));
+    let user = encode(&variables.non_empty(USERNAME)?.unwrap_or_default());
+    let login = variables.non_empty(PASSWORD)?.map(|password| format!("{user}:{}@", encode(&password)));
     Ok(format!("redis://{}{host}{database}", login.unwrap_or_default()))
 }
 
@@ -93,7 +93,7 @@ fn host(text: &str) -> Result<Host, InvalidOption> {
     host.ok_or_else(|| InvalidOption::new(HOST, without_secret(text), limit))
 }
 
-/// Users put whole addresses into these variables.
+/// Redacts a value that may contain a password, because users put whole addresses into these variables.
 fn without_secret(text: &str) -> &str {
     if text.contains([':', '@', '=']) { "…" } else { text }
 }

@@ -21,13 +21,13 @@ impl Variables {
     }
 
     /// Returns the value, unless it is empty.
-    pub(super) fn given(&self, name: &str) -> Result<Option<String>, InvalidUrl> {
+    pub(super) fn non_empty(&self, name: &str) -> Result<Option<String>, InvalidUrl> {
         Ok(self.text(name)?.filter(|value| !value.is_empty()))
     }
 
     /// Returns whether the variable is set, and not empty.
     pub(super) fn has(&self, name: &str) -> bool {
-        self.given(name) != Ok(None)
+        self.non_empty(name) != Ok(None)
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {

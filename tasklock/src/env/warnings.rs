@@ -28,7 +28,7 @@ const ADDRESSES: [&str; 11] = [
     "CELERY_BROKER_URL",
 ];
 /// Variables that suggest a server, or a platform with several instances, but are no address.
-const SIGNS: [&str; 10] = [
+const SHARED_STORE_HINTS: [&str; 10] = [
     USERNAME,
     "REDISHOST",
     "PGHOST",
@@ -44,12 +44,12 @@ const SIGNS: [&str; 10] = [
 const MISSPELT: [&str; 5] = ["TASKLOCKURL", "TASKLOCKURI", "TASKLOCKDSN", "TASKLOCKADDRESS", "TASKLOCKHOST"];
 
 /// Returns the warnings. They name variables, and never their values.
-pub(super) fn of(variables: &Variables, origin: Origin, of_files: Option<&str>) -> Vec<String> {
+pub(super) fn collect(variables: &Variables, origin: Origin, of_files: Option<&str>) -> Vec<String> {
     let mut warnings = Vec::new();
     match origin {
         Origin::Url => {}
         Origin::Redis => {
-            if let Some((name, advice)) = shared_store(variables, false).filter(|_| !variables.has("REDIS_HOST")) {
+            if let Some((name, advice)) = shared_store_hint(variables, false).filter(|_| !variables.has("REDIS_HOST")) {
                 warnings.push(format!("the locks are in Redis on localhost, although {name} is set: {advice}"));
             }
             if store::has_port_only_in_host(variables) {
@@ -63,13 +63,13 @@ pub(super) fn of(variables: &Variables, origin: Origin, of_files: Option<&str>) 
                 warnings.push(format!("{USERNAME} is not used without {PASSWORD}"));
             }
         }
-        Origin::Default => warnings.extend(of_default(variables, of_files)),
+        Origin::Default => warnings.extend(default_store_warning(variables, of_files)),
     }
     warnings
 }
 
 /// Returns a warning if the CLI on this machine has another store than the default files.
-pub(super) fn of_machine_file(origin: Origin) -> Option<String> {
+pub(super) fn machine_file_warning(origin: Origin) -> Option<String> {
     let is_ignored = origin == Origin::Default && cfg!(unix) && Path::new(MACHINE_FILE).exists();
     is_ignored.then(|| {
         format!(
@@ -80,8 +80,8 @@ pub(super) fn of_machine_file(origin: Origin) -> Option<String> {
 }
 
 /// Returns the most important reason why the default files may be the wrong store.
-fn of_default(variables: &Variables, of_caller: Option<&str>) -> Option<String> {
-    let shared = shared_store(variables, true);
+fn default_store_warning(variables: &Variables, of_caller: Option<&str>) -> Option<String> {
+    let shared = shared_store_hint(variables, true);
     if let Some(warning) = of_caller {
         let hint = shared.map(|(name, advice)| format!(". {name} is set, but not used: {advice}"));
         return Some(format!("{warning}{}", hint.unwrap_or_default()));
@@ -92,10 +92,10 @@ fn of_default(variables: &Variables, of_caller: Option<&str>) -> Option<String> 
              {URL}=file:///directory to keep files"
         ));
     }
-    of_directory(variables, &format!("give all of them {URL}=file:///directory"))
+    directory_warning(variables, &format!("give all of them {URL}=file:///directory"))
 }
 
-pub(super) fn of_directory(variables: &Variables, advice: &str) -> Option<String> {
+pub(super) fn directory_warning(variables: &Variables, advice: &str) -> Option<String> {
     let name = directory_variable(variables)?;
     Some(format!(
         "the directory of the locks depends on {name}, so cron, services and terminals may not exclude each \
@@ -104,21 +104,23 @@ pub(super) fn of_directory(variables: &Variables, advice: &str) -> Option<String
 }
 
 /// Returns a variable that suggests a shared store, and what to set.
-fn shared_store(variables: &Variables, with_signs: bool) -> Option<(&str, String)> {
+fn shared_store_hint(variables: &Variables, with_signs: bool) -> Option<(&str, String)> {
     let is_misspelt = |name: &&str| MISSPELT.contains(&name.replace(['_', '-'], "").to_ascii_uppercase().as_str());
     if let Some(name) = variables.names().find(is_misspelt) {
         return Some((name, format!("rename it to {URL}")));
     }
     let general = || format!("set {URL} to a store that all instances share");
     let address = ADDRESSES.into_iter().find_map(|name| {
-        let value = variables.given(name).ok()??;
+        let value = variables.non_empty(name).ok()??;
         let scheme = value.trim().split(':').next()?;
         if Scheme::named(scheme).is_some_and(Scheme::has_host) {
             return Some((name, format!("set {URL}=\"${name}\"")));
         }
         (!scheme.starts_with("sqlite") && scheme != "file").then(|| (name, general()))
     });
-    address.or_else(|| SIGNS.into_iter().find(|name| with_signs && variables.has(name)).map(|name| (name, general())))
+    address.or_else(|| {
+        SHARED_STORE_HINTS.into_iter().find(|name| with_signs && variables.has(name)).map(|name| (name, general()))
+    })
 }
 
 /// Returns the variable that gives other processes of this user another default directory.
@@ -126,14 +128,15 @@ fn directory_variable(variables: &Variables) -> Option<&'static str> {
     if !cfg!(unix) {
         return None;
     }
-    let path = |name| variables.given(name).ok().flatten();
+    let path = |name| variables.non_empty(name).ok().flatten();
     if path("XDG_RUNTIME_DIR").is_some_and(|path| Path::new(&path).is_absolute()) || sessions_have_locks() {
         return Some("XDG_RUNTIME_DIR");
     }
     path("TMPDIR").filter(|path| !is_usual_temporary(Path::new(path))).map(|_| "TMPDIR")
 }
 
-/// Returns whether a process without `TMPDIR` has this temporary directory, too. On a Mac, Rust then asks the system for the user's own.
+/// Returns whether `path` is the temporary directory that a process without `TMPDIR` would also use. On macOS, Rust
+/// then asks the system for the user's own temporary directory.
 fn is_usual_temporary(path: &Path) -> bool {
     path == Path::new("/tmp") || cfg!(target_os = "macos") && is_temporary_of_mac_user(path)
 }
@@ -174,7 +177,7 @@ mod tests {
     use super::*;
 
     fn warnings(variables: &[(&str, &str)], origin: Origin) -> String {
-        of(&Variables::of(variables.iter().copied()), origin, None).join("\n")
+        collect(&Variables::of(variables.iter().copied()), origin, None).join("\n")
     }
 
     #[test]
