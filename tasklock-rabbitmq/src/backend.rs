@@ -57,7 +57,7 @@ pub struct RabbitLock {
     config: RabbitConfig,
     dialer: Dialer,
     clock: Clock,
-    link: AsyncMutex<Link>,
+    connection: AsyncMutex<ConnectionState>,
     entries: Mutex<HashMap<LeaseId, Arc<Entry>>>,
     withdrawn: Withdrawn,
     event_sender: UnboundedSender<Event>,
@@ -65,7 +65,7 @@ pub struct RabbitLock {
 }
 
 /// The connection to the broker.
-enum Link {
+enum ConnectionState {
     Open(Arc<Session>),
     /// The last attempt to connect again has failed with this error, at this time.
     Failed(BackendError, Mono),
@@ -76,9 +76,10 @@ enum Link {
 struct Entry {
     key: Key,
     owner: Owner,
-    /// Each acquisition and each release locks this until it is done, so they run one after the other.
+    /// The current subscription. Acquisitions and releases hold this mutex until they finish, so they run one at a
+    /// time.
     subscription: AsyncMutex<Option<Arc<Subscription>>>,
-    /// A copy for calls that only read, and must not wait.
+    /// A copy of `subscription`, for calls that only read it and must not wait for the mutex.
     subscription_copy: Mutex<Option<Arc<Subscription>>>,
 }
 
@@ -100,7 +101,7 @@ impl RabbitConfig {
         RabbitLock::open(self).await
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -142,7 +143,7 @@ impl RabbitLock {
             config,
             dialer,
             clock,
-            link: AsyncMutex::new(Link::Open(session)),
+            connection: AsyncMutex::new(ConnectionState::Open(session)),
             entries: Mutex::default(),
             withdrawn: Withdrawn::default(),
             event_sender,
@@ -153,18 +154,20 @@ impl RabbitLock {
     /// Returns the session, and connects again if it has ended. Calls that arrive during this attempt share its result.
     async fn session(&self) -> StepResult<Arc<Session>> {
         let called_at = self.clock.now();
-        let mut link = self.link.lock().await;
-        match &*link {
-            Link::Open(session) if session.is_alive() => return Ok(session.clone()),
-            Link::Closed => return Err(BackendError::fatal("rabbitmq: the connection was closed by this process")),
-            Link::Failed(error, failed_at) if *failed_at >= called_at => return Err(error.clone()),
-            Link::Failed(..) => {}
-            Link::Open(ended) => ended.end(),
+        let mut connection = self.connection.lock().await;
+        match &*connection {
+            ConnectionState::Open(session) if session.is_alive() => return Ok(session.clone()),
+            ConnectionState::Closed => {
+                return Err(BackendError::fatal("rabbitmq: the connection was closed by this process"));
+            }
+            ConnectionState::Failed(error, failed_at) if *failed_at >= called_at => return Err(error.clone()),
+            ConnectionState::Failed(..) => {}
+            ConnectionState::Open(ended) => ended.end(),
         }
         let opened = open_session(&self.config, &self.dialer, self.clock).await;
-        *link = match &opened {
-            Ok(session) => Link::Open(session.clone()),
-            Err(error) => Link::Failed(error.clone(), self.clock.now()),
+        *connection = match &opened {
+            Ok(session) => ConnectionState::Open(session.clone()),
+            Err(error) => ConnectionState::Failed(error.clone(), self.clock.now()),
         };
         opened
     }
@@ -226,9 +229,8 @@ impl RabbitLock {
         }
     }
 
-    /// Returns the lock if the subscription has it by now. The lock message may still be on its way from the broker. This
-    /// process may also have been paused, and have lost the lock. So it relies on the lock only after the broker has
-    /// answered.
+    /// Returns a grant if the subscription has received the lock by now. It first waits for a reply from the broker,
+    /// because the lock message may still be in flight, or this process may have been paused and have lost the lock.
     async fn poll(&self, subscription: &Subscription, request: &Request) -> StepResult<AcquireReply> {
         subscription.wait_for_deliveries().await?;
         Ok(match timeout(self.config.try_grace(), subscription.wait_for_lock()).await {
@@ -366,7 +368,9 @@ impl AsyncLock for RabbitLock {
     }
 
     async fn close(&self) {
-        if let Link::Open(session) = std::mem::replace(&mut *self.link.lock().await, Link::Closed) {
+        if let ConnectionState::Open(session) =
+            std::mem::replace(&mut *self.connection.lock().await, ConnectionState::Closed)
+        {
             session.close().await;
         }
     }
@@ -380,7 +384,7 @@ impl Checkup for RabbitLock {
 
 impl Drop for RabbitLock {
     fn drop(&mut self) {
-        if let Link::Open(session) = self.link.get_mut() {
+        if let ConnectionState::Open(session) = self.connection.get_mut() {
             session.end();
         }
     }

@@ -85,7 +85,7 @@ const PARAMETERS: [&str; 22] = [
 /// ```
 #[derive(Clone)]
 pub struct RabbitConfig {
-    /// At least one.
+    /// The hosts of the address. Never empty.
     pub(crate) hosts: Vec<Host>,
     pub(crate) vhost: String,
     pub(crate) login: Login,
@@ -105,7 +105,7 @@ pub struct RabbitConfig {
 /// The name that the client sends in TLS, and expects in the broker's certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) enum ServerName {
-    OfHost,
+    FromHost,
     Other(String),
     Disabled,
 }
@@ -145,7 +145,7 @@ impl RabbitConfig {
             login: Login::of(address)?,
             mechanism: SASLMechanism::Plain,
             tls: scheme.tls.then(Tls::default),
-            server_name: ServerName::OfHost,
+            server_name: ServerName::FromHost,
             shown: address.shown().clone(),
             channel_max: None,
             connect_timeout: None,

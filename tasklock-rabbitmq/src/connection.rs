@@ -38,7 +38,7 @@ use self::dial::Dialed;
 pub(crate) use self::dial::Dialer;
 use crate::{
     config::RabbitConfig,
-    error::{ChannelsInUse, PERMISSIONS, no_reply, request_failed},
+    error::{ChannelsInUse, PERMISSIONS_HINT, no_reply, request_failed},
     layout,
 };
 
@@ -46,7 +46,7 @@ use crate::{
 const MAX_IDLE_CHANNELS: usize = 64;
 /// Channels that no lock can use: the control channel, the spare ones, and channels that the driver is closing.
 const RESERVED_CHANNELS: usize = 8;
-/// Channels for publications beside the channels of locks.
+/// The number of channels that are reserved for publishing, in addition to the channels of locks.
 const SPARE_CHANNELS: usize = 2;
 
 /// A channel for a later lock or check.
@@ -58,11 +58,12 @@ enum IdleChannel {
 
 /// What becomes of a [`LockChannel`] when it is dropped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Afterwards {
+pub(crate) enum DropAction {
     /// A request may still be in flight.
     Close,
-    /// The channel has had a consumer. After a failover, the queue may list that consumer twice, which the client cannot see. The
-    /// second entry would keep the lock until the channel is closed.
+    /// Close the channel and open a new one, because the channel has had a consumer. After a failover, the queue may
+    /// list that consumer twice, which the client cannot detect. The second entry would keep the lock until the channel
+    /// is closed.
     Replace,
     /// The channel has never had a consumer.
     Reuse,
@@ -71,7 +72,8 @@ pub(crate) enum Afterwards {
 /// A connection to the broker. If it ends, all its locks are lost.
 pub(crate) struct Session {
     connection: Connection,
-    /// Only for requests that check the connection. The broker never refuses them. A refusal would close the channel.
+    /// The channel for health checks of the connection. It carries no other requests, because a rejected request would
+    /// close it. The broker never rejects a health check.
     control: Channel,
     idle: Mutex<VecDeque<IdleChannel>>,
     permits: Arc<Semaphore>,
@@ -82,7 +84,7 @@ pub(crate) struct Session {
     clock: Clock,
     timeout: Duration,
     heartbeat: Duration,
-    /// When the last request with a reply was sent, in nanoseconds.
+    /// The send time of the latest request that has succeeded, in nanoseconds.
     last_answered: AtomicU64,
     ended: CancellationToken,
     /// Runs the tasks that close channels. A channel may be dropped on a thread without a runtime.
@@ -136,8 +138,8 @@ impl Session {
         self.timeout
     }
 
-    /// The broker keeps the locks of this client until this moment or longer. It waits for two heartbeats after it has
-    /// received the last request.
+    /// Returns the time until which the broker is certain to keep this client's locks. The broker waits for two
+    /// heartbeats after the last request that it has received.
     pub(crate) fn safe_until(&self) -> Mono {
         Mono::from_nanos(self.last_answered.load(Ordering::Acquire)).after(self.heartbeat * 2)
     }
@@ -175,13 +177,13 @@ impl Session {
     }
 
     /// Publishes on a spare channel. A refusal closes that channel, and so ends no lock.
-    pub(crate) async fn publish_apart(
+    pub(crate) async fn publish_on_spare_channel(
         self: &Arc<Self>,
         queue: &ShortString,
         message: (BasicProperties, &[u8]),
     ) -> StepResult<()> {
         let channel = self.spare_channel().await?;
-        let published = channel.publish(queue, message).await.inspect(|()| channel.set_done(Afterwards::Reuse));
+        let published = channel.publish(queue, message).await.inspect(|()| channel.set_done(DropAction::Reuse));
         self.may_publish.store(!published.as_ref().is_err_and(|error| !error.is_retryable()), Ordering::Relaxed);
         published
     }
@@ -190,14 +192,17 @@ impl Session {
         self.may_publish.load(Ordering::Relaxed)
     }
 
-    /// Checks the right to publish. Only a key that is new or much used needs that right, so its lack shows late.
+    /// Checks that the user may publish. Only a new or heavily used key needs this permission, so a missing permission
+    /// would otherwise be noticed late.
     pub(crate) async fn advice(self: &Arc<Self>) -> StepResult<Vec<Advice>> {
         let channel = self.spare_channel().await?;
         match channel.send(&layout::NO_QUEUE.into(), layout::question()).await {
             Err(error) if error.is_retryable() => Err(error),
             Err(_) => Ok(vec![Advice::new(
                 "the user may not write to the exchange `amq.default`",
-                format!("{PERMISSIONS}: otherwise new keys fail, and the broker's disk grows with each use of a lock"),
+                format!(
+                    "{PERMISSIONS_HINT}: otherwise new keys fail, and the broker's disk grows with each use of a lock"
+                ),
             )]),
             Ok(_) => Ok(Vec::new()),
         }
@@ -217,7 +222,7 @@ impl Session {
         Ok(LockChannel {
             channel,
             session: self.clone(),
-            afterwards: Mutex::new(Afterwards::Close),
+            drop_action: Mutex::new(DropAction::Close),
             permit: Some(permit),
         })
     }
@@ -231,7 +236,8 @@ impl Session {
         channel.status().connected().then_some(channel)
     }
 
-    /// If the future is dropped, the driver closes the channel.
+    /// Opens a channel with a prefetch count of 1 and publisher confirms. If the future is dropped, the driver closes
+    /// the channel.
     async fn open_channel(&self) -> StepResult<Channel> {
         let opening = async {
             let channel = self.connection.create_channel().await?;
@@ -284,7 +290,7 @@ impl fmt::Debug for Session {
 pub(crate) struct LockChannel {
     channel: Channel,
     session: Arc<Session>,
-    afterwards: Mutex<Afterwards>,
+    drop_action: Mutex<DropAction>,
     /// `None` only while this value is dropped.
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -294,9 +300,10 @@ impl LockChannel {
         &self.session
     }
 
-    /// The broker has answered all requests. So the next lock may wait for this channel, or for its replacement.
-    pub(crate) fn set_done(&self, afterwards: Afterwards) {
-        *lock(&self.afterwards) = afterwards;
+    /// Records that the broker has answered all requests, and sets what happens to the channel on drop. The next lock
+    /// can then safely wait for this channel or its replacement.
+    pub(crate) fn set_done(&self, drop_action: DropAction) {
+        *lock(&self.drop_action) = drop_action;
     }
 
     /// Publishes a message, and returns when the broker has stored it on disk. A refusal closes only this channel.
@@ -336,12 +343,12 @@ impl Drop for LockChannel {
         if !session.is_alive() || !channel.status().connected() {
             return;
         }
-        let afterwards = *lock(&self.afterwards);
+        let drop_action = *lock(&self.drop_action);
         let mut idle = session.idle();
         let has_room = idle.len() < MAX_IDLE_CHANNELS;
-        match afterwards {
-            Afterwards::Reuse if has_room => return idle.push_back(IdleChannel::Open(channel)),
-            Afterwards::Replace if has_room => {
+        match drop_action {
+            DropAction::Reuse if has_room => return idle.push_back(IdleChannel::Open(channel)),
+            DropAction::Replace if has_room => {
                 let replacing = session.runtime.spawn(session.clone().replace_channel(channel));
                 return idle.push_back(IdleChannel::Replacing(replacing));
             }
@@ -368,13 +375,13 @@ async fn monitor(session: Weak<Session>) {
         if session.ended.is_cancelled() {
             return;
         }
-        // One percent earlier, because the clock of the broker may run faster.
+        // The deadline is 1 % of the two heartbeats early, because the broker's clock may run faster.
         let deadline = || session.safe_until().before(session.heartbeat / 50);
         let mut pauses = Pauses::new(Duration::from_millis(20), Duration::from_millis(50));
         loop {
             let is_answered = tokio::select! {
                 reply = session.check() => reply.is_ok(),
-                // The timeout may be longer than this, but a later reply is of no use.
+                // The reply timeout may end after the deadline, but a reply after the deadline is useless.
                 () = session.clock.sleep_until(deadline()) => false,
             };
             if is_answered {
@@ -390,8 +397,8 @@ async fn monitor(session: Weak<Session>) {
     }
 }
 
-/// Sends each new password to the broker, which ends the connection of an expired token. A broker with plain passwords confirms the
-/// request, and changes nothing.
+/// Sends each new password to the broker, because the broker closes a connection whose token has expired. A broker that
+/// uses plain passwords confirms the request and changes nothing.
 async fn renew_login(session: Weak<Session>, login: Login, mut present: Credentials) {
     let user = present.user().map(str::to_owned);
     loop {

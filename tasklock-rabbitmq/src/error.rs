@@ -18,10 +18,11 @@ use tasklock_core::{
 };
 
 /// How to give a user the permissions that locks need.
-pub(crate) const PERMISSIONS: &str = r"add these patterns to the user's permissions, in the management UI or with `rabbitmqctl set_permissions -p VHOST USER '^tasklock\.1' '^tasklock\.1|^amq\.default$' '^tasklock\.1'`";
+pub(crate) const PERMISSIONS_HINT: &str = r"add these patterns to the user's permissions, in the management UI or with `rabbitmqctl set_permissions -p VHOST USER '^tasklock\.1' '^tasklock\.1|^amq\.default$' '^tasklock\.1'`";
 
 /// What to do if the broker refuses a channel or a connection because of a limit.
-const LIMITS: &str = "raise `max-channels` or `max-connections` of the user, or the limit of the virtual host or node";
+const LIMITS_HINT: &str =
+    "raise `max-channels` or `max-connections` of the user, or the limit of the virtual host or node";
 
 /// An acquisition failed because all channels of the connection are in use.
 ///
@@ -52,7 +53,7 @@ impl ChannelsInUse {
 pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError {
     let text = format!("rabbitmq: {action}: {error}");
     let backend = match error.kind() {
-        _ if is_over_a_limit(&error) => BackendError::transient(format!("{text} ({LIMITS})")),
+        _ if is_over_a_limit(&error) => BackendError::transient(format!("{text} ({LIMITS_HINT})")),
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::PRECONDITIONFAILED) if !is_consumer_timeout(&error) => {
                 BackendError::fatal(format!(
@@ -60,7 +61,9 @@ pub(crate) fn request_failed(action: &str, error: lapin::Error) -> BackendError 
                  delete it while no client uses the lock)"
                 ))
             }
-            AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => BackendError::fatal(format!("{text} ({PERMISSIONS})")),
+            AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => {
+                BackendError::fatal(format!("{text} ({PERMISSIONS_HINT})"))
+            }
             AMQPErrorKind::Soft(AMQPSoftError::RESOURCELOCKED)
             | AMQPErrorKind::Hard(AMQPHardError::NOTALLOWED | AMQPHardError::NOTIMPLEMENTED) => {
                 BackendError::fatal(text)
@@ -79,7 +82,7 @@ pub(crate) fn unreachable(address: &Shown, has_tls: bool, error: lapin::Error) -
     let message = address.quote(&error);
     let backend = match error.kind() {
         _ if is_over_a_limit(&error) => {
-            BackendError::transient(format!("rabbitmq at {address} is at a limit: {message} ({LIMITS})"))
+            BackendError::transient(format!("rabbitmq at {address} is at a limit: {message} ({LIMITS_HINT})"))
         }
         ErrorKind::ProtocolError(reply) => match reply.kind() {
             AMQPErrorKind::Soft(AMQPSoftError::ACCESSREFUSED) => {
@@ -100,26 +103,26 @@ pub(crate) fn unreachable(address: &Shown, has_tls: bool, error: lapin::Error) -
             }
             None if is_hang_up(&error) => BackendError::transient(format!(
                 "rabbitmq at {address} cannot be reached: {message} ({})",
-                other_scheme(has_tls)
+                scheme_hint(has_tls)
             )),
             None => BackendError::transient(format!("rabbitmq at {address} cannot be reached: {message}")),
         },
         ErrorKind::InvalidProtocolVersion(_) | ErrorKind::ParsingError(_) => BackendError::fatal(format!(
             "rabbitmq at {address} does not speak AMQP 0-9-1: {message} ({})",
-            other_scheme(has_tls)
+            scheme_hint(has_tls)
         )),
         _ => BackendError::transient(format!("rabbitmq at {address} cannot be reached: {message}")),
     };
     if address.is_hidden() { backend } else { backend.with_source(error) }
 }
 
-/// A host has not completed a connection in time.
-pub(crate) fn silent(address: &Shown, has_tls: bool, timeout: Duration) -> BackendError {
-    let why = address.quote(format_args!("no answer within {:?} ({})", rounded(timeout), other_scheme(has_tls)));
+/// Returns the error for a connection attempt that has timed out.
+pub(crate) fn connect_timed_out(address: &Shown, has_tls: bool, timeout: Duration) -> BackendError {
+    let why = address.quote(format_args!("no answer within {:?} ({})", rounded(timeout), scheme_hint(has_tls)));
     BackendError::transient(format!("rabbitmq at {address} cannot be reached: {why}"))
 }
 
-fn other_scheme(has_tls: bool) -> &'static str {
+fn scheme_hint(has_tls: bool) -> &'static str {
     if has_tls { "if the port has no TLS, write `amqp://`" } else { "if the port needs TLS, write `amqps://`" }
 }
 

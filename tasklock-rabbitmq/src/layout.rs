@@ -10,15 +10,16 @@ use sha2::{Digest, Sha256};
 use tasklock_core::{FencingToken, keys::Key};
 
 /// The first part of every queue name.
-const NAME_START: &str = "tasklock.1";
-/// The queue that only a later format creates. Its name matches the same permissions as the queues of locks, and is none of them.
-pub(crate) const MARKER: &str = "tasklock.1.later-format";
-/// A queue that never exists. A message for it only checks the right to publish.
+const QUEUE_NAME_PREFIX: &str = "tasklock.1";
+/// The marker queue that only a later format creates. Its name matches the same permission patterns as the lock queues,
+/// but no lock has this name.
+pub(crate) const LATER_FORMAT_QUEUE: &str = "tasklock.1.later-format";
+/// The name of a queue that never exists. The client publishes to it only to check that the user may publish.
 pub(crate) const NO_QUEUE: &str = "tasklock.1.none";
 /// The longest name of a queue, in bytes.
 const MAX_NAME_LENGTH: usize = 255;
-/// The broker removes a queue that has had no consumer for this time, in milliseconds. With a round number, a job that
-/// runs every ten minutes could use its queue while the broker removes it.
+/// How long a queue may have no consumer before the broker removes it, in milliseconds. The value is not a round
+/// number, because a job that runs every ten minutes could then use its queue just as the broker removes it.
 const MAX_IDLE_TIME: i32 = 613_000;
 /// How often clients may return one message to the queue. By default, RabbitMQ 4 drops a message after 20 returns. The
 /// value -1 is no alternative: with it, RabbitMQ 3 drops the message at the first return.
@@ -33,7 +34,8 @@ const QUESTION_TEXT: &[u8] = b"A waiter of tasklock asks whether this queue stil
 /// A message from the queue of a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Message {
-    /// The lock message. Its receiver holds the lock with this fencing token. `deliveries` counts the earlier ones.
+    /// The lock message. Its receiver holds the lock with this fencing token. `deliveries` is the number of earlier
+    /// deliveries of the message.
     Lock { token: FencingToken, deliveries: u64 },
     /// A waiter has published this message to check that the queue has a lock message. Its receiver holds nothing.
     Question,
@@ -44,15 +46,15 @@ pub(crate) enum Message {
 /// Returns the name of the queue of a lock.
 pub(crate) fn queue_name(key: &Key) -> ShortString {
     let key = key.as_str();
-    if NAME_START.len() + 1 + key.len() <= MAX_NAME_LENGTH {
-        return format!("{NAME_START}:{key}").into();
+    if QUEUE_NAME_PREFIX.len() + 1 + key.len() <= MAX_NAME_LENGTH {
+        return format!("{QUEUE_NAME_PREFIX}:{key}").into();
     }
     let hash: String = Sha256::digest(key).iter().take(16).map(|byte| format!("{byte:02x}")).collect();
-    let mut end = MAX_NAME_LENGTH - NAME_START.len() - hash.len() - 2;
+    let mut end = MAX_NAME_LENGTH - QUEUE_NAME_PREFIX.len() - hash.len() - 2;
     while !key.is_char_boundary(end) {
         end -= 1;
     }
-    format!("{NAME_START}~{hash}:{}", &key[..end]).into()
+    format!("{QUEUE_NAME_PREFIX}~{hash}:{}", &key[..end]).into()
 }
 
 /// Returns the arguments of every queue. The broker refuses a client that declares a queue with other arguments.
@@ -71,7 +73,7 @@ pub(crate) fn lock_message(base: u64) -> (BasicProperties, &'static [u8]) {
     (properties("token", Some(base)), LOCK_TEXT)
 }
 
-/// Returns the question whether the queue has a lock message.
+/// Returns a question: the message that a waiter publishes to check that the queue has a lock message.
 pub(crate) fn question() -> (BasicProperties, &'static [u8]) {
     (properties("question", None), QUESTION_TEXT)
 }
@@ -177,7 +179,10 @@ mod tests {
         ]
         .map(|key| name(&key))
         .into();
-        assert!(names.iter().all(|name| name.len() <= MAX_NAME_LENGTH && name.starts_with(NAME_START)), "{names:?}");
+        assert!(
+            names.iter().all(|name| name.len() <= MAX_NAME_LENGTH && name.starts_with(QUEUE_NAME_PREFIX)),
+            "{names:?}"
+        );
         names.sort();
         names.dedup();
         assert_eq!(names.len(), 8);

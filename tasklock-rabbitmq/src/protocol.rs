@@ -25,14 +25,14 @@ use tokio::{
 };
 
 use crate::{
-    connection::{Afterwards, LockChannel, Session},
+    connection::{DropAction, LockChannel, Session},
     layout,
 };
 
 use self::queue::declare;
 pub(crate) use self::queue::{is_held, refuse_later_format};
 
-/// The longest time of a release. Until it is complete, the lock still looks held.
+/// The longest time that a release takes. The lock still looks held until the release is complete.
 pub(crate) const RELEASE_TIME: Duration = Duration::from_millis(250);
 
 /// The consumer of one lease ID in the queue of a lock. It waits for the lock, and then holds it.
@@ -53,7 +53,7 @@ pub(crate) struct Subscription {
     events: UnboundedSender<Event>,
 }
 
-/// A subscription moves down this list, and never up. It may skip phases.
+/// The state of a subscription. It only advances in the order of the variants, and may skip some of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
     Waiting,
@@ -64,7 +64,7 @@ enum Phase {
     Ended,
 }
 
-/// The grant that the first delivery of a lock message is.
+/// A granted lock: the fencing token and arrival time of the first delivery that was offered to this subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ReceivedLock {
     pub(crate) token: FencingToken,
@@ -182,7 +182,7 @@ impl Subscription {
             // The channel is closed after the reader has ended.
             (Ok(()), Some(reader)) => {
                 if matches!(tokio::time::timeout(self.session().timeout(), reader).await, Ok(Ok(()))) {
-                    self.channel.set_done(Afterwards::Replace);
+                    self.channel.set_done(DropAction::Replace);
                 }
             }
             (Ok(()), None) => {}
@@ -194,7 +194,8 @@ impl Subscription {
     /// message to the same consumer again. The broker does not confirm a returned message, but only the request after
     /// it.
     async fn unsubscribe(&self) -> lapin::Result<()> {
-        // During a replacement, the next consumer could receive the new message while the old one still exists.
+        // Wait until a replacement of the lock message has finished. Otherwise the next consumer could receive the new
+        // message while the old one still exists.
         drop(self.replacing.lock().await);
         let confirming = self.channel.basic_qos(1, BasicQosOptions::default());
         let (cancelled, returned, confirmed) = join3(self.cancel(), self.return_message(), confirming).await;

@@ -35,7 +35,7 @@ impl RabbitConfig {
                 self.connect_timeout = Some(check_range("connection_timeout", timeout, CONNECT_TIMEOUT_RANGE)?);
             }
             "channel_max" => self.channel_max = Some(value.parse().map_err(|_| wrong("write a number up to 65535"))?),
-            // The messages of locks fit into the smallest frame.
+            // Validated, but ignored: lock messages fit into the smallest frame.
             "frame_max" => _ = self.number::<u32>(name, value)?,
             "auth_mechanism" => {
                 let known = value.parse().ok().filter(|mechanism| *mechanism != SASLMechanism::RabbitCrDemo);
@@ -80,7 +80,8 @@ impl RabbitConfig {
                     other => ServerName::Other(other.to_owned()),
                 };
             }
-            // Addresses for RabbitMQ's own client often have these. Without them, tasklock checks no less.
+            // Accepted, but ignored. Addresses for RabbitMQ's own client often have these parameters, and ignoring them
+            // does not weaken tasklock's checks.
             "fail_if_no_peer_cert" | "depth" => _ = self.tls(name)?,
             _ => return Err(shown.unknown_parameter(name, &PARAMETERS).into()),
         }

@@ -25,14 +25,14 @@ use tokio::time::timeout;
 
 use crate::{
     config::{RabbitConfig, ServerName},
-    error::{is_hang_up, silent, unreachable},
+    error::{connect_timed_out, is_hang_up, unreachable},
 };
 
 /// How long a client waits for the reason why a broker has hung up.
-const ALERT_TIME: Duration = Duration::from_secs(2);
+const TLS_ALERT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of TLS, and the name that the broker's certificate must have.
-type Encryption = (RustlsConnector, String);
+type TlsSettings = (RustlsConnector, String);
 
 /// Opens the connections of one client.
 #[derive(Default)]
@@ -47,13 +47,14 @@ pub(super) struct Dialed {
     pub(super) connection: Connection,
     pub(super) channel: Channel,
     pub(super) credentials: Credentials,
-    /// A moment before the broker received the first request.
+    /// The start of the connection attempt, which is before the broker received the first request.
     pub(super) sent: Mono,
 }
 
 impl Dialer {
-    /// Tries each host once. A refusal is permanent only before the first connection. Later, the broker may have new passwords or
-    /// certificates sooner than this client.
+    /// Connects to the first host that works, and tries each host once. A rejection is a permanent error only before
+    /// the first successful connection. After that, the broker may just have received new passwords or certificates
+    /// before this client.
     pub(super) async fn dial(&self, config: &RabbitConfig, clock: Clock) -> StepResult<Dialed> {
         let credentials = config.login.credentials().await?;
         let (first, count) = (self.next.load(Ordering::Relaxed), config.hosts.len());
@@ -84,18 +85,20 @@ async fn open(config: &RabbitConfig, host: &Host, credentials: &Credentials) -> 
     let (shown, limit) = (config.show(host), config.connect_timeout());
     let (uri, tls) = (uri(config, host, credentials)?, tls(config, host)?);
     let opened = timeout(limit, log_in(uri.clone(), tls.clone(), limit * 2)).await;
-    let mut error = match opened.map_err(|_| silent(&shown, tls.is_some(), limit))? {
+    let mut error = match opened.map_err(|_| connect_timed_out(&shown, tls.is_some(), limit))? {
         Ok(opened) => return Ok(opened),
         Err(error) => error,
     };
     if tls.is_some() && is_hang_up(&error) {
-        error = timeout(limit.min(ALERT_TIME), read_alert(uri, tls.as_ref())).await.ok().flatten().unwrap_or(error);
+        error =
+            timeout(limit.min(TLS_ALERT_TIMEOUT), read_alert(uri, tls.as_ref())).await.ok().flatten().unwrap_or(error);
     }
     Err(unreachable(&shown, tls.is_some(), error))
 }
 
-/// The driver reaches the broker on a thread of its own, which outlives this future for at most `limit`.
-async fn log_in(uri: AMQPUri, tls: Option<Encryption>, limit: Duration) -> lapin::Result<(Connection, Channel)> {
+/// Opens a connection and its first channel. The driver connects on its own thread, which outlives this future by at
+/// most `limit`.
+async fn log_in(uri: AMQPUri, tls: Option<TlsSettings>, limit: Duration) -> lapin::Result<(Connection, Channel)> {
     let reach = async move |uri: AMQPUri, runtime| {
         let stream = async { encrypt(uri.connect_async(&runtime).await?, tls.as_ref()).await };
         Ok(timeout(limit, stream).await.map_err(io::Error::from)??)
@@ -109,13 +112,13 @@ async fn log_in(uri: AMQPUri, tls: Option<Encryption>, limit: Duration) -> lapin
 
 /// With TLS 1.3, the broker refuses the client's certificate after the handshake. The client's first write then resets the
 /// connection, and the reason is lost. So this function connects again, and only reads.
-async fn read_alert(uri: AMQPUri, tls: Option<&Encryption>) -> Option<lapin::Error> {
+async fn read_alert(uri: AMQPUri, tls: Option<&TlsSettings>) -> Option<lapin::Error> {
     let stream = uri.connect_async(&default_runtime().ok()?).await.ok()?;
     let mut stream = pin!(encrypt(stream, tls).await.ok()?);
     poll_fn(|cx| stream.as_mut().poll_read(cx, &mut [0])).await.err().map(Into::into)
 }
 
-async fn encrypt<S>(stream: AsyncTcpStream<S>, tls: Option<&Encryption>) -> io::Result<AsyncTcpStream<S>>
+async fn encrypt<S>(stream: AsyncTcpStream<S>, tls: Option<&TlsSettings>) -> io::Result<AsyncTcpStream<S>>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
@@ -144,8 +147,8 @@ fn uri(config: &RabbitConfig, host: &Host, credentials: &Credentials) -> StepRes
     Ok(AMQPUri { scheme: AMQPScheme::AMQP, authority, vhost: config.vhost.clone(), query })
 }
 
-/// Reads the present certificates.
-fn tls(config: &RabbitConfig, host: &Host) -> StepResult<Option<Encryption>> {
+/// Builds the TLS settings for a host from the current certificate files. Returns `None` if TLS is off.
+fn tls(config: &RabbitConfig, host: &Host) -> StepResult<Option<TlsSettings>> {
     let Some(tls) = &config.tls else { return Ok(None) };
     let mut client = tls.client_config().map_err(|why| BackendError::fatal(config.shown.wrong(why).to_string()))?;
     client.enable_sni = config.server_name != ServerName::Disabled;

@@ -24,17 +24,17 @@ use crate::{
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A lock message younger than this may have a duplicate, because two clients used the key for the first time at once.
-const FIRST_USE_TIME: Duration = Duration::from_secs(60);
+const FIRST_USE_WINDOW: Duration = Duration::from_secs(60);
 
-/// A holder keeps one delivery for `recheck`, and at most for this time. RabbitMQ supports consumer timeouts from twice this
-/// time on.
-const LONGEST_DELIVERY: Duration = Duration::from_secs(30);
+/// The longest time for which a holder keeps one delivery. A shorter `recheck` takes precedence. The shortest consumer
+/// timeout that RabbitMQ supports is twice this time.
+const MAX_UNACKED_TIME: Duration = Duration::from_secs(30);
 
 /// After this many deliveries, the lock message is replaced. The broker keeps the log of a queue from its oldest message on.
-const MOST_DELIVERIES: u64 = 128;
+const REPLACE_AFTER_DELIVERIES: u64 = 128;
 
 /// What the task remembers between deliveries.
-struct Seen {
+struct DeliveryHistory {
     may_have_second_message: bool,
     /// The highest fencing token of a delivery.
     token: u64,
@@ -42,9 +42,10 @@ struct Seen {
     delivered_at: Instant,
 }
 
-impl Seen {
-    /// Returns the base of a lock message that follows messages whose tokens are not all known.
-    fn base_above_all(&self) -> u64 {
+impl DeliveryHistory {
+    /// Returns the base for a new lock message when the tokens of earlier messages are not all known. The base is the
+    /// current time, or the highest token seen plus one if that is higher.
+    fn next_base_from_clock(&self) -> u64 {
         wall_micros().max(self.token.saturating_add(1))
     }
 }
@@ -52,54 +53,55 @@ impl Seen {
 impl Subscription {
     /// Handles deliveries until the consumer or the session ends.
     pub(super) async fn handle_deliveries(self: Arc<Self>, consumer: Consumer, may_have_second_message: bool) {
-        let seen = Seen { may_have_second_message, token: 0, delivered_at: Instant::now() };
+        let history = DeliveryHistory { may_have_second_message, token: 0, delivered_at: Instant::now() };
         let end = tokio::select! {
-            end = self.read(consumer, seen) => end,
+            end = self.delivery_loop(consumer, history) => end,
             () = self.session().wait_for_end() => Ok(()),
         };
         self.handle_end(end.err());
     }
 
-    async fn read(&self, mut consumer: Consumer, mut seen: Seen) -> lapin::Result<()> {
+    async fn delivery_loop(&self, mut consumer: Consumer, mut history: DeliveryHistory) -> lapin::Result<()> {
         let mut timeout = self.recheck;
         loop {
             timeout = tokio::select! {
                 delivery = consumer.next() => match delivery {
-                    Some(delivery) => self.handle_delivery(&delivery?, &mut seen).await?,
+                    Some(delivery) => self.handle_delivery(&delivery?, &mut history).await?,
                     None => return Ok(()),
                 },
                 () = sleep(timeout) => match self.held_lock() {
-                    Some(_) => self.refresh_delivery(&seen).await?,
-                    None => self.handle_timeout(&seen).await,
+                    Some(_) => self.refresh_delivery(&history).await?,
+                    None => self.handle_timeout(&history).await,
                 },
             };
         }
     }
 
     /// Handles one message. Returns how long to wait for the next one.
-    async fn handle_delivery(&self, delivery: &Delivery, seen: &mut Seen) -> lapin::Result<Duration> {
+    async fn handle_delivery(&self, delivery: &Delivery, history: &mut DeliveryHistory) -> lapin::Result<Duration> {
         let message = layout::parse(delivery);
         let Message::Lock { token, deliveries } = message else {
-            return self.remove_other_message(delivery, message, seen).await;
+            return self.remove_other_message(delivery, message, history).await;
         };
         let (delivery_tag, is_held) = (delivery.delivery_tag, self.held_lock().is_some());
-        let has_fallen = token.get() <= seen.token && token.get() > 0;
-        (seen.token, seen.delivered_at) = (seen.token.max(token.get()), Instant::now());
+        let has_fallen = token.get() <= history.token && token.get() > 0;
+        (history.token, history.delivered_at) = (history.token.max(token.get()), Instant::now());
         // Another client may have published its first lock message after this client had checked the queue.
-        let is_young = Duration::from_micros(wall_micros().saturating_sub(token.get())) < FIRST_USE_TIME;
-        let is_suspect = !is_held && (take(&mut seen.may_have_second_message) || is_young);
+        let is_young = Duration::from_micros(wall_micros().saturating_sub(token.get())) < FIRST_USE_WINDOW;
+        let is_suspect = !is_held && (take(&mut history.may_have_second_message) || is_young);
         if has_fallen || is_suspect && !self.is_only_message().await? {
             tracing::debug!(
                 target: "tasklock", backend = "rabbitmq", queue = %self.queue,
                 "the queue of a lock has several messages: replacing them with one"
             );
-            if self.replace_all_messages(delivery_tag, seen.base_above_all()).await? {
+            if self.replace_all_messages(delivery_tag, history.next_base_from_clock()).await? {
                 return Ok(self.recheck);
             }
-        } else if deliveries >= MOST_DELIVERIES
+        } else if deliveries >= REPLACE_AFTER_DELIVERIES
             && self.session().may_publish()
-            // The new message continues the count, so no clock matters, and it does not look young.
-            && self.replace_all_messages(delivery_tag, seen.token.saturating_add(1)).await?
+            // The new message continues the token sequence. So it does not depend on a clock, and `is_young` does not
+            // mistake it for a first use.
+            && self.replace_all_messages(delivery_tag, history.token.saturating_add(1)).await?
         {
             return Ok(self.recheck);
         }
@@ -111,14 +113,15 @@ impl Subscription {
         if !self.is_open() {
             self.return_message().await?;
         }
-        Ok(self.recheck.min(LONGEST_DELIVERY))
+        Ok(self.recheck.min(MAX_UNACKED_TIME))
     }
 
-    /// Returns the lock message before the broker's consumer timeout takes it. This consumer stays the only active one. So the
-    /// broker delivers the message to it again, and the timeout begins anew. Returns how long to wait for the next delivery.
-    async fn refresh_delivery(&self, seen: &Seen) -> lapin::Result<Duration> {
-        let longest = self.recheck.min(LONGEST_DELIVERY);
-        match longest.saturating_sub(seen.delivered_at.elapsed()) {
+    /// Returns the lock message to the queue before the broker's consumer timeout expires. This consumer remains the
+    /// only active one, so the broker redelivers the message to it, which restarts the timeout. The result is how long
+    /// to wait for the next delivery.
+    async fn refresh_delivery(&self, history: &DeliveryHistory) -> lapin::Result<Duration> {
+        let longest = self.recheck.min(MAX_UNACKED_TIME);
+        match longest.saturating_sub(history.delivered_at.elapsed()) {
             Duration::ZERO => self.return_message().await.map(|()| longest),
             left => Ok(left),
         }
@@ -164,7 +167,7 @@ impl Subscription {
         &self,
         delivery: &Delivery,
         message: Message,
-        seen: &mut Seen,
+        history: &mut DeliveryHistory,
     ) -> lapin::Result<Duration> {
         if message == Message::Foreign {
             tracing::warn!(
@@ -178,24 +181,24 @@ impl Subscription {
                 target: "tasklock", backend = "rabbitmq", queue = %self.queue,
                 "the lock message is missing: publishing a new one"
             );
-            seen.may_have_second_message = self.publish_lock(seen.base_above_all()).await;
+            history.may_have_second_message = self.publish_lock(history.next_base_from_clock()).await;
         }
         Ok(self.recheck)
     }
 
     /// Publishes a lock message. Returns whether the broker has stored it.
     async fn publish_lock(&self, base: u64) -> bool {
-        let published = self.session().publish_apart(&self.queue, layout::lock_message(base)).await;
+        let published = self.session().publish_on_spare_channel(&self.queue, layout::lock_message(base)).await;
         if let Err(error) = &published {
             tracing::warn!(target: "tasklock", backend = "rabbitmq", queue = %self.queue, "cannot publish a new lock message: {error}");
         }
         published.is_ok()
     }
 
-    /// Handles a time without deliveries. Returns a lock that no task has accepted, or checks that the queue still has
-    /// a lock message. Returns how long to wait for the next delivery.
-    async fn handle_timeout(&self, seen: &Seen) -> Duration {
-        let to_accept = ACCEPT_TIMEOUT.saturating_sub(seen.delivered_at.elapsed());
+    /// Handles a timeout while waiting for a delivery. Releases a lock that no task has accepted, or checks that the
+    /// queue still has a lock message. Returns how long to wait for the next delivery.
+    async fn handle_timeout(&self, history: &DeliveryHistory) -> Duration {
+        let to_accept = ACCEPT_TIMEOUT.saturating_sub(history.delivered_at.elapsed());
         if !to_accept.is_zero() && matches!(*self.phase.borrow(), Phase::Offered(_)) {
             return to_accept.min(self.recheck);
         }

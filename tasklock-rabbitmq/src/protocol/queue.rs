@@ -1,4 +1,4 @@
-//! The queue of a lock, as the broker describes it.
+//! Declares queues, and reads their state from the broker.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use lapin::{Channel, options::QueueDeclareOptions, types::ShortString};
 use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::{
-    connection::{Afterwards, LockChannel, Session},
+    connection::{DropAction, LockChannel, Session},
     error::is_not_found,
-    layout::{self, MARKER},
+    layout::{self, LATER_FORMAT_QUEUE},
 };
 
 /// The state of a queue a moment ago.
@@ -37,18 +37,19 @@ pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepR
     });
     let is_held = request.await?;
     if is_held.is_some() {
-        channel.set_done(Afterwards::Reuse);
+        channel.set_done(DropAction::Reuse);
     }
     Ok(is_held)
 }
 
-/// Fails if the virtual host has a later format. That format has other queues, so both would grant the same lock.
+/// Fails if the virtual host has the marker of a later format. That format uses other queues, so clients of the two
+/// formats could hold the same lock.
 pub(crate) async fn refuse_later_format(session: &Arc<Session>) -> StepResult<()> {
-    let marker = async { is_held(&session.channel().await?, &MARKER.into()).await };
+    let marker = async { is_held(&session.channel().await?, &LATER_FORMAT_QUEUE.into()).await };
     match marker.await {
         Ok(None) => Ok(()),
         Ok(Some(_)) => Err(BackendError::later_format(format!(
-            "rabbitmq: the queue `{MARKER}` marks a newer format, and this program supports only format 1: upgrade tasklock in this \
+            "rabbitmq: the queue `{LATER_FORMAT_QUEUE}` marks a newer format, and this program supports only format 1: upgrade tasklock in this \
              program, and do not remove the marker"
         ))),
         // No request for a lock was sent, so the outcome of the caller's step is known.
