@@ -18,11 +18,11 @@ use crate::{
     config::{S3Config, keys::KeySource},
     connection::{Connection, keys::profile},
     error::{Action, is_denied},
-    layout::MISSING,
+    layout::MISSING_KEY,
 };
 
-/// The longest time for the first reply, with the keys of a role.
-const FIRST_REPLY: Duration = Duration::from_secs(15);
+/// The time limit for the first reply, including the time to load a role's credentials.
+const FIRST_REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Locks in a bucket. [`S3Config::connect`] returns this backend.
 pub type S3Lock = RecordLock<S3Store>;
@@ -48,21 +48,23 @@ impl S3Config {
         let has_profile = matches!(keys, KeySource::Profile(_));
         let settings = self.settings(keys, region, &variables)?;
         let (may_be_own_host, connection) = (settings.may_be_own_host, Connection::new(settings)?);
-        // A profile's program may wait for a person, which is no silence of the server.
+        // Load the credentials before the timeout starts. A profile's credential process may wait for user input, which
+        // must not count as an unresponsive server.
         if has_profile {
             connection.load_keys().await?;
         }
         let first_replies = async {
-            if may_be_own_host { connection.check_host().await } else { connection.read(MISSING).await.map(drop) }
+            if may_be_own_host { connection.check_host().await } else { connection.read(MISSING_KEY).await.map(drop) }
         };
-        let silent = |_| BackendError::transient(format!("S3 at {} does not answer", connection.subject.host));
-        timeout(FIRST_REPLY, first_replies).await.map_err(silent)??;
+        let silent = |_| BackendError::transient(format!("S3 at {} does not answer", connection.error_context.host));
+        timeout(FIRST_REPLY_TIMEOUT, first_replies).await.map_err(silent)??;
         connection.check_server()?;
 
         let lock = RecordLock::new(S3Store(Arc::new(connection)), self.options);
         match lock.check_conditions().await {
             Ok(()) => {}
-            // A client that may write but not read could lock on a server that it has not checked.
+            // Tolerate only a denied write. A client that may write but not read could acquire locks on a server that
+            // it has not checked.
             Err(error) if is_denied(Action::Write, &error) => {
                 warn(format_args!("this client cannot acquire locks, and has not checked the server: {error}"));
             }
@@ -76,7 +78,7 @@ impl S3Config {
         Ok(lock)
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -121,6 +123,6 @@ impl RecordStore for S3Store {
 
 impl fmt::Debug for S3Store {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "S3Store({} at {})", self.0.subject.place, self.0.subject.host)
+        write!(f, "S3Store({} at {})", self.0.error_context.folder_uri, self.0.error_context.host)
     }
 }

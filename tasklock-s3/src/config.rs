@@ -87,7 +87,7 @@ pub(crate) struct Settings {
     pub(crate) encryption: Vec<(&'static str, String)>,
     pub(crate) tls: Tls,
     pub(crate) keys: KeySource,
-    /// For the service that issues keys. `ca=` names only the authority of the store.
+    /// The TLS settings for the service that issues credentials. `ca=` applies only to the store.
     pub(crate) tls_for_keys: Tls,
 }
 
@@ -198,11 +198,12 @@ impl S3Config {
         KeySource::choose(&self.login, self.profile.as_deref(), variables)
     }
 
-    /// `of_profile` is the region of the profile that gives the keys.
+    /// Completes the settings from the environment, and validates them. `profile_region` is the region of the profile
+    /// that supplies the credentials.
     pub(crate) fn settings(
         &self,
         keys: KeySource,
-        of_profile: Option<String>,
+        profile_region: Option<String>,
         variables: Variables<'_>,
     ) -> Result<Settings, LockError> {
         let first = |option, given: &Option<String>, names: [&'static str; 2]| {
@@ -211,39 +212,40 @@ impl S3Config {
         };
         let endpoint = first("endpoint", &self.endpoint, ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
         let region = first("region", &self.region, ["AWS_REGION", "AWS_DEFAULT_REGION"]);
-        let region = match region.or(of_profile.map(|region| ("region", region))) {
+        let region = match region.or(profile_region.map(|region| ("region", region))) {
             Some((name, region)) => check_region(name, &region)?,
             None if endpoint.is_some() => "us-east-1".to_owned(),
             None => return Err(invalid("region", "no region is configured: add `region=…`, or set AWS_REGION")),
         };
-        let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", hosts::of_amazon("s3", &region)));
+        let (name, endpoint) = endpoint.unwrap_or_else(|| ("region", hosts::aws_endpoint("s3", &region)));
         let endpoint = check_endpoint(name, &endpoint)?;
         let bundle = variables("AWS_CA_BUNDLE").map(PathBuf::from);
         Ok(Settings {
             bucket: self.bucket.clone(),
             folder: self.folder.clone(),
-            bucket_url: hosts::of_bucket(&self.bucket, (name, &endpoint), self.style)?,
-            may_be_own_host: hosts::may_be_of_bucket(&endpoint, &self.bucket),
+            bucket_url: hosts::bucket_url(&self.bucket, (name, &endpoint), self.style)?,
+            may_be_own_host: hosts::may_be_bucket_host(&endpoint, &self.bucket),
             expects_throttling: self.options == self.options.clone().queue(false),
             encryption: self.encryption.settings()?,
             keys,
             region,
             endpoint,
-            tls: trusting(self.authorities.clone().or_else(|| bundle.clone())),
-            tls_for_keys: trusting(bundle),
+            tls: tls_with_authorities(self.authorities.clone().or_else(|| bundle.clone())),
+            tls_for_keys: tls_with_authorities(bundle),
         })
     }
 }
 
-/// Without the endpoint, which is not checked yet and may contain a password.
+/// Omits the endpoint, which has not been validated yet and may contain a password.
 impl fmt::Debug for S3Config {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("S3Config").field("bucket", &self.bucket).field("folder", &self.folder).finish_non_exhaustive()
     }
 }
 
-/// As in the AWS CLI, a file replaces the system's authorities.
-fn trusting(authorities: Option<PathBuf>) -> Tls {
+/// Returns TLS settings that trust the CAs in this file, or the system's CAs if there is no file. As in the AWS CLI, a
+/// file replaces the system's CAs.
+fn tls_with_authorities(authorities: Option<PathBuf>) -> Tls {
     let mut tls = Tls::default();
     (tls.system_roots, tls.authorities) = (authorities.is_none(), authorities);
     tls

@@ -18,34 +18,34 @@ use url::Position;
 use self::{keys::Keys, signer::Signer, transport::Transport};
 use crate::{
     config::{Settings, keys::KeySource},
-    error::{Failure, Subject},
+    error::{ErrorContext, Failure},
     layout::Folder,
 };
 
 /// A client of one folder in one bucket.
 pub(crate) struct Connection {
     pub(crate) objects: AmazonS3,
-    /// The objects of the endpoint, if it is the host of one bucket.
-    pub(crate) objects_of_host: AmazonS3,
+    /// A client that treats the endpoint itself as the bucket. It is used if the endpoint is the bucket's own host.
+    pub(crate) endpoint_objects: AmazonS3,
     pub(crate) bucket: String,
     pub(crate) folder: Folder,
-    pub(crate) subject: Subject,
+    pub(crate) error_context: ErrorContext,
     /// Whether a condition needs the `ETag` in another form than the server sends it.
     pub(crate) flips_quotes: AtomicBool,
-    /// The address has `queue=off`, as for a service that limits the writes to one object.
+    /// Whether the address has `queue=off`, which suggests a service that limits the write rate of each object.
     pub(crate) expects_throttling: bool,
     signer: Signer,
     bucket_url: String,
 }
 
 impl Connection {
-    /// Sends no request yet.
+    /// Builds the client, without sending a request.
     pub(crate) fn new(settings: Settings) -> StepResult<Self> {
         let Settings { bucket, folder, region, endpoint, bucket_url, encryption, tls, keys, tls_for_keys, .. } =
             settings;
         let expects_throttling = settings.expects_throttling;
-        let subject = Subject {
-            place: format!("s3://{bucket}/{}", folder.start_of("")),
+        let error_context = ErrorContext {
+            folder_uri: format!("s3://{bucket}/{}", folder.object_prefix("")),
             host: endpoint[Position::BeforeHost..Position::AfterPort].to_owned(),
             keys: keys.name(),
             renews_keys: !matches!(keys, KeySource::Login(_) | KeySource::Environment(_)),
@@ -57,7 +57,7 @@ impl Connection {
         let keys = Keys::new(keys, builder.clone().with_http_connector(for_keys.clone()), for_keys, &region)?;
         let signer = Signer { transport, keys: Arc::new(keys), region };
         let mut builder = builder
-            // The client then takes its endpoint as the address of the bucket.
+            // This makes `object_store` use the endpoint as the bucket's URL.
             .with_virtual_hosted_style_request(true)
             .with_skip_signature(true)
             // Without a provider, the builder would select one from the environment.
@@ -69,14 +69,14 @@ impl Connection {
             builder = builder.with_config(name.parse().map_err(invalid)?, value);
         }
         let at = |url: &str| builder.clone().with_endpoint(url.trim_end_matches('/')).build().map_err(invalid);
-        let (objects, objects_of_host, flips_quotes) =
+        let (objects, endpoint_objects, flips_quotes) =
             (at(&bucket_url)?, at(endpoint.as_str())?, AtomicBool::new(false));
         Ok(Connection {
             objects,
-            objects_of_host,
+            endpoint_objects,
             bucket,
             folder,
-            subject,
+            error_context,
             flips_quotes,
             expects_throttling,
             signer,
@@ -85,7 +85,7 @@ impl Connection {
     }
 
     pub(crate) async fn load_keys(&self) -> StepResult<()> {
-        self.signer.keys.present().await.map(drop)
+        self.signer.keys.current().await.map(drop)
     }
 
     /// Returns a setting of the bucket as XML, such as `lifecycle`. `object_store` has no such requests.

@@ -8,7 +8,8 @@ use tasklock_aws::is_refusal;
 use tasklock_core::backend::BackendError;
 use tasklock_record::StoreTime;
 
-/// S3 has one code for a missing right and for a policy that demands encryption.
+/// The hint in errors about a denied write. It also mentions encryption, because S3 uses the same error code for a
+/// missing permission and for a policy that demands encryption.
 pub(crate) const WRITE_RIGHTS: &str = "s3:PutObject and s3:GetObject on its objects. If a policy demands encryption, add \
     `sse=AES256`, `sse=aws:kms` or `kms_key=…` to the address";
 
@@ -59,11 +60,11 @@ struct Denied {
     reason: String,
 }
 
-/// What messages say about a client.
+/// The details of a client that error messages mention.
 #[derive(Debug)]
-pub(crate) struct Subject {
+pub(crate) struct ErrorContext {
     /// `s3://bucket/folder`
-    pub(crate) place: String,
+    pub(crate) folder_uri: String,
     pub(crate) host: String,
     /// Where the keys come from.
     pub(crate) keys: &'static str,
@@ -72,10 +73,10 @@ pub(crate) struct Subject {
 
 impl Failure {
     pub(crate) fn of(error: &(dyn Error + 'static)) -> Self {
-        Self::among(error).unwrap_or_else(|| Failure::Broken(printable(&error.to_string())))
+        Self::find_in_sources(error).unwrap_or_else(|| Failure::Broken(printable(&error.to_string())))
     }
 
-    pub(crate) fn among(error: &(dyn Error + 'static)) -> Option<Self> {
+    pub(crate) fn find_in_sources(error: &(dyn Error + 'static)) -> Option<Self> {
         causes(error).find_map(|cause| cause.downcast_ref()).cloned()
     }
 
@@ -110,7 +111,7 @@ impl From<Failure> for object_store::Error {
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, body: &[u8], region: Option<&str>, time: Option<StoreTime>) -> Self {
-        /// Other elements may repeat the access key or the session token.
+        /// S3's error document. Other elements are not parsed, because they may echo the access key or session token.
         #[derive(Deserialize, Default)]
         #[serde(rename_all = "PascalCase", default)]
         struct Document {
@@ -142,9 +143,9 @@ impl Refusal {
     }
 }
 
-impl Subject {
+impl ErrorContext {
     pub(crate) fn explain(&self, action: Action, failure: Failure) -> BackendError {
-        let Subject { place, host, .. } = self;
+        let ErrorContext { folder_uri, host, .. } = self;
         let outage = if action == Action::Write { BackendError::unknown } else { BackendError::transient };
         match &failure {
             Failure::Explained(error) => error.clone(),
@@ -156,7 +157,7 @@ impl Subject {
             Failure::Refused(refusal) if failure.is_outage() => {
                 let is_unprocessed = refusal.status.as_u16() < 499;
                 let error = if is_unprocessed { BackendError::transient } else { outage };
-                error(format!("S3 at {host} cannot serve {place} now: {}", failure.to_string().trim_end()))
+                error(format!("S3 at {host} cannot serve {folder_uri} now: {}", failure.to_string().trim_end()))
                     .throttled_if(refusal.is_throttling())
             }
             Failure::Refused(refusal) => self.refused(action, refusal),
@@ -164,10 +165,10 @@ impl Subject {
     }
 
     fn refused(&self, action: Action, refusal: &Refusal) -> BackendError {
-        let (Subject { place, host, keys, .. }, Refusal { code, message, .. }) = (self, refusal);
+        let (ErrorContext { folder_uri, host, keys, .. }, Refusal { code, message, .. }) = (self, refusal);
         let status = refusal.status.as_u16();
         BackendError::fatal(match (code.as_str(), &refusal.region) {
-            _ if is_about_style(code, message) => {
+            _ if requires_virtual_hosting(code, message) => {
                 format!(
                     "S3 at {host} expects the bucket in the host name ({code}: {message}): add `addressing_style=virtual`"
                 )
@@ -179,7 +180,7 @@ impl Subject {
                     Action::List => ("list", "s3:ListBucket on the bucket"),
                 };
                 let text = format!(
-                    "not allowed to {verb} {place} with the credentials from {keys} ({message}): allow {rights}"
+                    "not allowed to {verb} {folder_uri} with the credentials from {keys} ({message}): allow {rights}"
                 );
                 return BackendError::fatal(text).with_source(Denied { action, reason: message.clone() });
             }
@@ -195,7 +196,7 @@ impl Subject {
                 "S3 at {host} rejected the credentials from {keys} ({code}): check the access key, its secret and its session token"
             ),
             ("NoSuchBucket", _) => format!(
-                "the bucket of {place} does not exist at {host}: create it with `aws s3 mb`, or correct the address"
+                "the bucket of {folder_uri} does not exist at {host}: create it with `aws s3 mb`, or correct the address"
             ),
             _ if refusal.is_clock_error() => {
                 format!("the clock skew between this machine and S3 at {host} is too large: correct the clock")
@@ -204,7 +205,7 @@ impl Subject {
                 "PermanentRedirect" | "AuthorizationHeaderMalformed" | "IllegalLocationConstraintException",
                 Some(region),
             ) => {
-                format!("the bucket of {place} is in another region: write `region={region}`")
+                format!("the bucket of {folder_uri} is in another region: write `region={region}`")
             }
             ("NotImplemented", _) if action == Action::Write => {
                 format!(
@@ -212,20 +213,21 @@ impl Subject {
                 )
             }
             ("NoSuchKey", _) if action == Action::List => {
-                format!("{host} is the host of one bucket, and so cannot list {place}: run `tasklock doctor`")
+                format!("{host} is the host of one bucket, and so cannot list {folder_uri}: run `tasklock doctor`")
             }
             ("", _) => {
                 format!(
                     "{host} answers with status {status}, and does not look like S3: check the scheme and port of `endpoint`"
                 )
             }
-            _ => format!("S3 at {host} rejected a request for {place}: status {status} {code} ({message})"),
+            _ => format!("S3 at {host} rejected a request for {folder_uri}: status {status} {code} ({message})"),
         })
     }
 }
 
-/// The servers that accept only the bucket's host have no common code for that.
-fn is_about_style(code: &str, message: &str) -> bool {
+/// Returns whether an error means that the server accepts only virtual-hosted-style requests. Matches the text, because
+/// such servers share no error code.
+fn requires_virtual_hosting(code: &str, message: &str) -> bool {
     let text = format!("{code} {message}").to_ascii_lowercase().replace(['-', ' '], "");
     ["virtualhost", "pathstyle", "secondleveldomain"].iter().any(|words| text.contains(words))
 }
@@ -247,7 +249,7 @@ pub(crate) fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item
     iter::successors(Some(error), |error| (*error).source())
 }
 
-/// Texts of a server reach terminals and logs.
+/// Truncates text from a server and replaces its control characters, because the text reaches terminals and logs.
 pub(crate) fn printable(text: &str) -> String {
     text.chars().take(400).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }

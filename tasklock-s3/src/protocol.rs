@@ -24,16 +24,16 @@ use tokio::time::{sleep, timeout};
 use crate::{
     connection::Connection,
     error::{Action, Failure},
-    layout::{LARGEST, may_be_record},
+    layout::{MAX_RECORD_SIZE, may_be_record},
 };
 
-/// The objects on a page of a list. Their reads must fit into the time limit of one request.
-const PAGE: usize = 100;
-const READS_AT_ONCE: usize = 16;
-/// A first attempt that takes longer may be on a dead connection.
-const FIRST_ATTEMPT: Duration = Duration::from_secs(3);
-/// Some services accept one write a second for each object.
-const THROTTLED: Duration = Duration::from_millis(1050);
+/// The number of objects per page of a listing. Reading all of them must fit into the time limit of one request.
+const PAGE_SIZE: usize = 100;
+const MAX_CONCURRENT_READS: usize = 16;
+/// How long the first attempt of a request may take before the client suspects a dead connection.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause before retrying a throttled write. Some services accept only one write per second for each object.
+const THROTTLE_PAUSE: Duration = Duration::from_millis(1050);
 
 type PutReply = Result<Reply<Write<String>>, Failure>;
 
@@ -45,10 +45,11 @@ struct Object {
 impl Connection {
     pub(crate) async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<String>>>> {
         let path = self.folder.object(key);
-        let found = self.find(&path).await.map_err(|failure| self.subject.explain(Action::Read, failure))?;
+        let found = self.find(&path).await.map_err(|failure| self.error_context.explain(Action::Read, failure))?;
         let Some(Object { content, etag }) = found.value else { return Ok(Reply::new(None, found.time)) };
-        let invalid =
-            |why: String| BackendError::fatal(format!("the object `{path}` of {}: {why}", self.subject.place));
+        let invalid = |why: String| {
+            BackendError::fatal(format!("the object `{path}` of {}: {why}", self.error_context.folder_uri))
+        };
         let record = Record::decode(&content).map_err(|error| invalid(error.to_string()))?;
         if record.key() != key {
             return Err(invalid("it has the record of another key: delete it while no process uses this lock".into()));
@@ -65,7 +66,7 @@ impl Connection {
         if !is_first_attempt || !self.was_idle() {
             return self.outcome(first.await);
         }
-        if let Ok(reply) = timeout(FIRST_ATTEMPT, &mut first).await {
+        if let Ok(reply) = timeout(FIRST_ATTEMPT_TIMEOUT, &mut first).await {
             return self.outcome(reply);
         }
         self.close();
@@ -76,22 +77,24 @@ impl Connection {
     fn outcome(&self, reply: PutReply) -> StepResult<Reply<Write<String>>> {
         reply.or_else(|failure| match failure.refusal() {
             Some(refusal) if refusal.is_conflict() => Ok(Reply::new(Write::Conflict(None), refusal.time)),
-            _ => Err(self.subject.explain(Action::Write, failure)),
+            _ => Err(self.error_context.explain(Action::Write, failure)),
         })
     }
 
-    /// The status 409 is no conflict here. The overlapping write may be our own, which can still take effect.
+    /// Like `outcome`, for a hedged write. Status 409 is a transient error here, not a conflict, because the
+    /// overlapping write may be this client's own and can still take effect.
     fn outcome_of_hedged(&self, reply: PutReply) -> StepResult<Reply<Write<String>>> {
         match reply {
             Err(failure) if failure.refusal().is_some_and(|refusal| refusal.status == 409) => {
-                Err(BackendError::transient(format!("S3 at {} rejected an overlapping write", self.subject.host)))
+                Err(BackendError::transient(format!("S3 at {} rejected an overlapping write", self.error_context.host)))
             }
             reply => self.outcome(reply),
         }
     }
 
     async fn put(&self, record: &Record, etag: Option<&str>) -> PutReply {
-        let update = |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(self.condition(etag)), version: None });
+        let update =
+            |etag: &str| PutMode::Update(UpdateVersion { e_tag: Some(self.if_match_value(etag)), version: None });
         let attributes = Attributes::from_iter([
             (Attribute::ContentType, "application/json"),
             (Attribute::CacheControl, "no-store"),
@@ -103,10 +106,11 @@ impl Connection {
             put.map_err(|error| Failure::of(&error))
         };
         let mut outcome = put().await;
-        // Such a write had no effect. A try would otherwise fail at the write after its own create.
+        // Retry a throttled write once, which is safe because it had no effect. Otherwise a try would fail at the write
+        // that follows its own create.
         let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
         if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
-            sleep(THROTTLED).await;
+            sleep(THROTTLE_PAUSE).await;
             outcome = put().await;
         }
         let put = outcome?;
@@ -114,8 +118,9 @@ impl Connection {
         Ok(Reply::new(Write::Written(etag), put.extensions.get().copied()))
     }
 
-    /// Returns the text for `If-Match`. A weak `ETag` would never match: a proxy that compresses makes one from the real one.
-    fn condition(&self, etag: &str) -> String {
+    /// Returns the value for `If-Match`. Removes the `W/` that a compressing proxy adds to the real `ETag`, because a
+    /// weak `ETag` would never match.
+    fn if_match_value(&self, etag: &str) -> String {
         let etag = etag.strip_prefix("W/").unwrap_or(etag);
         match (self.flips_quotes.load(Relaxed), etag.starts_with('"')) {
             (false, _) => etag.to_owned(),
@@ -125,34 +130,36 @@ impl Connection {
     }
 
     pub(crate) async fn list(&self, prefix: &str, from: Option<&str>) -> StepResult<Page> {
-        let names = self.names(&self.folder.start_of(prefix), from, PAGE).await;
-        let names = names.map_err(|failure| self.subject.explain(Action::List, failure))?;
+        let names = self.list_objects(&self.folder.object_prefix(prefix), from, PAGE_SIZE).await;
+        let names = names.map_err(|failure| self.error_context.explain(Action::List, failure))?;
         let objects = names.result.objects.into_iter();
-        let objects = objects.filter(|object| may_be_record(&object.location) && object.size <= LARGEST as u64);
-        let reads = stream::iter(objects).map(|object| self.listed(object.location)).buffered(READS_AT_ONCE);
+        let objects = objects.filter(|object| may_be_record(&object.location) && object.size <= MAX_RECORD_SIZE as u64);
+        let reads =
+            stream::iter(objects).map(|object| self.read_listed_record(object.location)).buffered(MAX_CONCURRENT_READS);
         let records: Vec<_> = reads.try_collect().await?;
         Ok(Page::new(records.into_iter().flatten().collect(), names.page_token.filter(|token| !token.is_empty())))
     }
 
-    async fn listed(&self, path: Path) -> StepResult<Option<Record>> {
-        let found = self.find(&path).await.map_err(|failure| self.subject.explain(Action::Read, failure))?;
+    async fn read_listed_record(&self, path: Path) -> StepResult<Option<Record>> {
+        let found = self.find(&path).await.map_err(|failure| self.error_context.explain(Action::Read, failure))?;
         let record = found.value.and_then(|object| Record::decode(&object.content).ok());
         Ok(record.filter(|record| self.folder.object(record.key()) == path))
     }
 
-    /// S3 hides a missing object behind `AccessDenied`, unless the client may list the whole bucket. A guess could call a held
-    /// lock free, so a list must confirm that the object is missing.
+    /// Reads an object, or returns `None` if it does not exist. S3 reports a missing object as `AccessDenied` unless
+    /// the client may list the whole bucket. Guessing could report a held lock as free, so a listing must confirm that
+    /// the object is missing.
     async fn find(&self, path: &Path) -> Result<Reply<Option<Object>>, Failure> {
-        let denial = match repeated(|| self.get(path)).await {
+        let denial = match with_retries(|| self.get(path)).await {
             Err(failure) if failure.has_code("AccessDenied") => failure,
             found => return found,
         };
-        match self.names(path.as_ref(), None, 1).await {
+        match self.list_objects(path.as_ref(), None, 1).await {
             Ok(names) if names.result.objects.iter().all(|object| object.location != *path) => {
                 Ok(Reply::new(None, names.result.extensions.get().copied()))
             }
             // Another client may have created the object between the two requests.
-            Ok(_) => repeated(|| self.get(path)).await,
+            Ok(_) => with_retries(|| self.get(path)).await,
             Err(failure) if failure.has_code("AccessDenied") => Err(denial),
             Err(failure) => Err(failure),
         }
@@ -172,8 +179,8 @@ impl Connection {
     }
 
     /// Lists the objects whose names begin with `start`, without those in deeper folders.
-    async fn names(&self, start: &str, from: Option<&str>, most: usize) -> Result<PaginatedListResult, Failure> {
-        repeated(|| async {
+    async fn list_objects(&self, start: &str, from: Option<&str>, most: usize) -> Result<PaginatedListResult, Failure> {
+        with_retries(|| async {
             let (delimiter, max_keys, page_token) = (Some("/".into()), Some(most), from.map(str::to_owned));
             let options = PaginatedListOptions { delimiter, max_keys, page_token, ..PaginatedListOptions::default() };
             self.objects.list_paginated(Some(start), options).await.map_err(|error| Failure::of(&error))
@@ -187,9 +194,9 @@ fn no_etag() -> Failure {
 }
 
 /// Makes up to three attempts at a request that changes nothing.
-async fn repeated<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
+async fn with_retries<T, F: Future<Output = Result<T, Failure>>>(attempt: impl Fn() -> F) -> Result<T, Failure> {
     let mut pauses = Pauses::new(Duration::from_millis(50), Duration::from_secs(1));
-    for limit in [FIRST_ATTEMPT, Duration::MAX] {
+    for limit in [FIRST_ATTEMPT_TIMEOUT, Duration::MAX] {
         match timeout(limit, attempt()).await {
             Ok(result) if !result.as_ref().is_err_and(Failure::is_outage) => return result,
             _ => {}

@@ -6,7 +6,7 @@ use super::values::invalid;
 
 const KINDS: [&str; 3] = ["AES256", "aws:kms", "aws:kms:dsse"];
 
-/// Without a kind, the bucket's default applies.
+/// The server-side encryption to request. If neither field is set, the bucket's default applies.
 #[derive(Clone, Default)]
 pub(crate) struct Encryption {
     pub(super) kind: Option<String>,

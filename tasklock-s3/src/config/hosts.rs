@@ -16,7 +16,7 @@ pub enum AddressingStyle {
     Virtual,
 }
 
-/// The beginnings of regions outside `amazonaws.com`, as in `partitions.json` of the AWS SDKs.
+/// The region prefix and the domain of each partition outside `amazonaws.com`, as in `partitions.json` of the AWS SDKs.
 const PARTITIONS: [(&str, &str); 6] = [
     ("cn-", "amazonaws.com.cn"),
     ("eusc-", "amazonaws.eu"),
@@ -27,13 +27,13 @@ const PARTITIONS: [(&str, &str); 6] = [
 ];
 
 /// Returns the endpoint of one of Amazon's services.
-pub(super) fn of_amazon(service: &str, region: &str) -> String {
+pub(super) fn aws_endpoint(service: &str, region: &str) -> String {
     let partition = PARTITIONS.iter().find(|(start, _)| region.starts_with(start));
     format!("https://{service}.{region}.{}", partition.map_or("amazonaws.com", |(_, domain)| domain))
 }
 
 /// Returns the address of the bucket. `name` is the source of the endpoint.
-pub(super) fn of_bucket(
+pub(super) fn bucket_url(
     bucket: &str,
     (name, endpoint): (&'static str, &Url),
     style: AddressingStyle,
@@ -51,7 +51,7 @@ pub(super) fn of_bucket(
         return Ok(format!("{}/{bucket}", url.as_str().trim_end_matches('/')));
     }
     let host = endpoint.domain().map(|server| format!("{bucket}.{server}"));
-    // A host has no capitals, so it would name another bucket.
+    // Host names are lower-cased, so a bucket name with capitals would address another bucket.
     if host.is_none() || url.set_host(host.as_deref()).is_err() || url.domain() != host.as_deref() {
         let limit = "`virtual` needs an endpoint with a host name, and a lower-case bucket name: write `path`";
         return Err(invalid("addressing_style", limit));
@@ -60,6 +60,6 @@ pub(super) fn of_bucket(
 }
 
 /// Returns whether the endpoint may be the bucket's own host. The server `minio.example.com` may also have a bucket `minio`.
-pub(super) fn may_be_of_bucket(endpoint: &Url, bucket: &str) -> bool {
+pub(super) fn may_be_bucket_host(endpoint: &Url, bucket: &str) -> bool {
     endpoint.domain().is_some_and(|host| format!("{host}.").starts_with(&format!("{}.", bucket.to_ascii_lowercase())))
 }

@@ -17,8 +17,9 @@ use super::{
     values::{Variables, check_endpoint},
 };
 
-/// The way out for users without a source of keys.
-pub(crate) const SET_KEYS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile in AWS_PROFILE";
+/// The hint in errors for users who have no source of credentials.
+pub(crate) const CREDENTIALS_HINT: &str =
+    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile in AWS_PROFILE";
 pub(crate) const INSTANCE: &str = "the instance's role";
 pub(crate) const CONTAINER: &str = "the container's role";
 pub(crate) const PROFILE: &str = "the profile";
@@ -27,12 +28,14 @@ const WEB_IDENTITY: &str = "the web identity's role";
 pub(crate) enum KeySource {
     Login(Login),
     Environment(AwsCredential),
-    /// A service issues temporary keys. The settings are complete: otherwise `object_store` would use the instance's role.
+    /// A role whose temporary credentials `object_store` loads from a service. `settings` must be complete, because
+    /// `object_store` would otherwise use the instance's role.
     Role {
         name: &'static str,
         settings: Vec<(Key, String)>,
     },
-    /// The service of a container. `object_store` takes the token only from a file, and sends a BOM or a line break with it.
+    /// The credential service of a container. This crate calls it directly, because `object_store` reads the token only
+    /// from a file, and would send the file's BOM or line break as part of the token.
     Container {
         url: String,
         token: Option<Token>,
@@ -58,14 +61,15 @@ pub(crate) struct WebIdentity {
 
 impl WebIdentity {
     pub(crate) fn sts(&self, region: &str) -> String {
-        self.sts.clone().unwrap_or_else(|| hosts::of_amazon("sts", region))
+        self.sts.clone().unwrap_or_else(|| hosts::aws_endpoint("sts", region))
     }
 }
 
 impl KeySource {
-    /// `named` is the profile of the address.
+    /// Selects the source of credentials, and warns about a profile that is not used. `named` is the profile that the
+    /// address names.
     pub(super) fn choose(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
-        let source = Self::first(login, named, variables)?;
+        let source = Self::first_configured(login, named, variables)?;
         let first = source.name();
         match (&source, named, profile_of_environment(variables)) {
             (KeySource::Profile(_), ..) => {}
@@ -88,7 +92,7 @@ impl KeySource {
         Ok(source)
     }
 
-    fn first(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
+    fn first_configured(login: &Login, named: Option<&str>, variables: Variables<'_>) -> Result<Self, LockError> {
         if login.has_password() {
             return Ok(KeySource::Login(login.clone()));
         }
@@ -133,13 +137,13 @@ impl KeySource {
             let token = file.or_else(|| variables("AWS_CONTAINER_AUTHORIZATION_TOKEN").map(Token::Fixed));
             return Ok(KeySource::Container { url: full, token });
         }
-        // The instance's role would be another identity than the user has chosen.
+        // Prefer the profile to the instance's role, which would not be the identity that the user has chosen.
         if let Some((_, name)) = profile_of_environment(variables) {
             return Ok(KeySource::Profile(name));
         }
         if variables("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true")) {
             return Err(refuse(format!(
-                "no credentials for S3, and AWS_EC2_METADATA_DISABLED excludes {INSTANCE}: {SET_KEYS}"
+                "no credentials for S3, and AWS_EC2_METADATA_DISABLED excludes {INSTANCE}: {CREDENTIALS_HINT}"
             )));
         }
         let service = url("AWS_EC2_METADATA_SERVICE_ENDPOINT")?.map(|url| url.trim_end_matches('/').to_owned());

@@ -6,7 +6,7 @@ use url::Url;
 /// Returns the value of an environment variable, unless it is empty.
 pub(crate) type Variables<'a> = &'a (dyn Fn(&str) -> Option<String> + Sync);
 
-/// Old buckets have capitals and underscores.
+/// Returns whether `name` is a valid bucket name. Capitals and underscores are allowed, because old buckets have them.
 pub(super) fn is_bucket(name: &str) -> bool {
     (3..=255).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
 }
@@ -28,7 +28,7 @@ pub(super) fn check_endpoint(name: &'static str, endpoint: &str) -> Result<Url, 
     Url::parse(endpoint).ok().filter(is_plain).ok_or_else(|| invalid(name, limit))
 }
 
-/// Any part of a wrong value may be a secret, so the error shows none.
+/// Returns the error for an invalid option. It omits the value, because any part of an invalid value may be a secret.
 pub(super) fn invalid(name: &'static str, limit: &str) -> LockError {
     InvalidOption::new(name, format_args!("…"), limit).into()
 }

@@ -45,7 +45,8 @@ impl Dialer {
     }
 }
 
-/// Each name below `localhost` is this machine (RFC 6761), but few systems know that. Such a name can be a bucket's host.
+/// A DNS resolver that resolves every subdomain of `localhost` to this machine. RFC 6761 specifies this, but few
+/// systems implement it. A bucket's host can have such a name.
 #[derive(Clone)]
 struct Resolver;
 

@@ -23,14 +23,16 @@ use tokio::time::timeout;
 use self::issuers::{Cached, Issuer};
 use super::transport::Transport;
 use crate::{
-    config::keys::{INSTANCE, KeySource, PROFILE, SET_KEYS},
+    config::keys::{CREDENTIALS_HINT, INSTANCE, KeySource, PROFILE},
     error::{Failure, printable},
 };
 
-/// `object_store` returns keys from its cache only while they are valid for five more minutes.
-const USABLE: Duration = Duration::from_secs(240);
+/// How long loaded credentials stay usable. This is safe because `object_store` returns cached credentials only while
+/// they are valid for five more minutes.
+const USABLE_FOR: Duration = Duration::from_secs(240);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// A profile may run a program that waits for a person.
+/// The time limit for loading a profile's credentials. It is long, because a profile may run a program that waits for
+/// user input.
 const PROFILE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) enum Keys {
@@ -62,10 +64,10 @@ impl Keys {
                 client.map_err(|error| BackendError::fatal(error.to_string()))?.credentials().clone()
             }
         };
-        Ok(Keys::Role(Loader::new(name, USABLE, move || load(name, source.clone()))))
+        Ok(Keys::Role(Loader::new(name, USABLE_FOR, move || load(name, source.clone()))))
     }
 
-    pub(super) async fn present(&self) -> StepResult<Arc<AwsCredential>> {
+    pub(super) async fn current(&self) -> StepResult<Arc<AwsCredential>> {
         let keys = match self {
             Keys::Fixed(keys) => keys.clone(),
             Keys::Role(role) => role.credentials().await?,
@@ -85,14 +87,15 @@ async fn load(name: &'static str, source: AwsCredentialProvider) -> StepResult<A
     let limit = if name == PROFILE { PROFILE_TIMEOUT } else { LOAD_TIMEOUT };
     let failure = match timeout(limit, source.get_credential()).await {
         Ok(Ok(keys)) => return Ok(keys),
-        // Without a failed request, a file is missing or the reply has no keys.
-        Ok(Err(error)) => Failure::among(&error)
+        // If no request has failed, the cause is a missing file or a reply without credentials.
+        Ok(Err(error)) => Failure::find_in_sources(&error)
             .unwrap_or_else(|| Failure::Explained(BackendError::fatal(printable(&error.to_string())))),
         Err(_) => Failure::Unreachable(format!("no answer within {limit:?}")),
     };
     let problem = format!("no credentials for S3 from {name} ({})", failure.to_string().trim_end());
     let may_pass = match failure {
-        // Most machines have no metadata service, and nobody has said that this one has.
+        // An unreachable instance metadata service is a permanent error: most machines have none, and the user has not
+        // said that this machine has one.
         Failure::Unreachable(_) => name != INSTANCE,
         _ => failure.is_outage(),
     };
@@ -101,7 +104,7 @@ async fn load(name: &'static str, source: AwsCredentialProvider) -> StepResult<A
     } else if name == PROFILE {
         BackendError::fatal(format!("{problem}: check the profile with `aws sts get-caller-identity`"))
     } else {
-        BackendError::fatal(format!("{problem}: fix the role, or {SET_KEYS}"))
+        BackendError::fatal(format!("{problem}: fix the role, or {CREDENTIALS_HINT}"))
     })
 }
 
@@ -110,7 +113,7 @@ impl CredentialProvider for Keys {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        Ok(self.present().await.map_err(Failure::Explained)?)
+        Ok(self.current().await.map_err(Failure::Explained)?)
     }
 }
 

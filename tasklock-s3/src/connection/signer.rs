@@ -30,7 +30,7 @@ pub(super) struct Signer {
 
 impl Signer {
     async fn sign(&self, request: &mut HttpRequest) -> Result<(), Failure> {
-        let keys = self.keys.present().await.map_err(Failure::Explained)?;
+        let keys = self.keys.current().await.map_err(Failure::Explained)?;
         if request.method() == Method::PUT {
             add_checksum(request).await?;
         }
@@ -58,7 +58,8 @@ impl HttpConnector for Signer {
     }
 }
 
-/// A bucket with Object Lock demands a checksum. Every server knows this one, and many reject the newer kinds.
+/// Adds the `Content-MD5` header, because a bucket with Object Lock demands a checksum. Every server supports MD5,
+/// while many reject the newer algorithms.
 async fn add_checksum(request: &mut HttpRequest) -> Result<(), Failure> {
     let content = request.body().clone().collect().await.map_err(|error| Failure::of(&error))?.to_bytes();
     let checksum = HeaderValue::try_from(BASE64_STANDARD.encode(Md5::digest(&content)));

@@ -35,15 +35,17 @@ use tokio::time::Instant;
 use super::dial::Dialer;
 use crate::{
     error::{Failure, Refusal, causes},
-    layout::LARGEST,
+    layout::MAX_RECORD_SIZE,
 };
 
-/// Servers close idle connections. A write that meets such a close has an unknown outcome, so the client closes first.
-const IDLE: Duration = Duration::from_secs(15);
-/// A request that is dropped or overdue after this time casts doubt on all open connections.
-const SILENCE: Duration = Duration::from_secs(1);
-/// A request that follows a reply within this time probably gets the connection of that reply, which is alive.
-const JUST_USED: Duration = Duration::from_millis(100);
+/// How long the pool keeps an idle connection. The client must close it before the server does, because a write that
+/// races with the server's close has an unknown outcome.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// If a request is dropped or becomes overdue after waiting this long, all open connections may be dead.
+const DEAD_CONNECTION_THRESHOLD: Duration = Duration::from_secs(1);
+/// How long after a reply its connection is assumed to be alive. A request within this time probably reuses that
+/// connection.
+const RECENT_USE_WINDOW: Duration = Duration::from_millis(100);
 
 type Pool = Client<Dialer, HttpRequestBody>;
 
@@ -64,8 +66,10 @@ struct Shared {
     last_reply: Option<Instant>,
 }
 
-/// A request without a reply yet. If the network has forgotten its connection, the idle connections are dead, too.
-struct Unanswered<'a> {
+/// A guard for a request that has no reply yet. Dropping it after `DEAD_CONNECTION_THRESHOLD` closes the idle
+/// connections, unless an overdue request got its reply meanwhile. If the network has dropped the request's connection,
+/// the idle connections are dead, too.
+struct PendingRequest<'a> {
     transport: &'a Transport,
     since: Instant,
 }
@@ -85,7 +89,7 @@ impl Transport {
 
     /// Whether the next request may get a connection that has been idle.
     pub(super) fn was_idle(&self) -> bool {
-        self.shared().last_reply.is_some_and(|reply| (JUST_USED..=IDLE).contains(&reply.elapsed()))
+        self.shared().last_reply.is_some_and(|reply| (RECENT_USE_WINDOW..=IDLE_TIMEOUT).contains(&reply.elapsed()))
     }
 
     fn shared(&self) -> MutexGuard<'_, Shared> {
@@ -95,22 +99,24 @@ impl Transport {
     fn pool(&self) -> Pool {
         let new = || {
             let mut pool = Client::builder(TokioExecutor::new());
-            pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE).build(self.dialer.clone())
+            pool.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIMEOUT).build(self.dialer.clone())
         };
         self.shared().pool.get_or_insert_with(new).clone()
     }
 
     pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
         let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
-        let mut unanswered = Some(Unanswered { transport: self, since: Instant::now() });
+        let mut unanswered = Some(PendingRequest { transport: self, since: Instant::now() });
         let pool = self.pool();
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;
-        // A network that has forgotten all connections may end each one only at its next use.
+        // If an open connection has failed, close the idle ones. The network may have dropped all of them, and each
+        // would fail only at its next use.
         if reply.as_ref().is_err_and(|error| !error.is_connect()) {
             self.close_idle();
         }
-        let (mut head, body) = reply.map_err(|error| unsent_or_lost(&error))?.into_parts();
-        // The server is only slow, and a new connection would be slow to open.
+        let (mut head, body) = reply.map_err(|error| classify_client_error(&error))?.into_parts();
+        // An overdue request got its reply, so the server is only slow. Restore the old pool, because a new connection
+        // would be slow to open.
         if unanswered.is_none() {
             let mut shared = self.shared();
             shared.pool = Some(pool);
@@ -122,11 +128,13 @@ impl Transport {
         if is_write && !head.status.is_success() {
             connection.connection_metadata().iter().for_each(|connection| connection.poison());
         }
-        let body = match Limited::new(body, LARGEST).collect().await {
+        let body = match Limited::new(body, MAX_RECORD_SIZE).collect().await {
             Ok(body) => body.to_bytes(),
             Err(error) if error.is::<LengthLimitError>() && !is_write => {
-                let problem =
-                    format!("a reply from S3 exceeds {} MiB: move other files out of the locks' folder", LARGEST >> 20);
+                let problem = format!(
+                    "a reply from S3 exceeds {} MiB: move other files out of the locks' folder",
+                    MAX_RECORD_SIZE >> 20
+                );
                 return Err(Failure::Explained(BackendError::fatal(problem)));
             }
             Err(error) => return Err(Failure::Broken(error.to_string())),
@@ -149,9 +157,10 @@ impl Transport {
     }
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.since.elapsed() >= SILENCE && self.transport.shared().answered_late < Some(self.since) {
+        if self.since.elapsed() >= DEAD_CONNECTION_THRESHOLD && self.transport.shared().answered_late < Some(self.since)
+        {
             self.transport.close_idle();
         }
     }
@@ -176,8 +185,8 @@ impl fmt::Debug for Transport {
     }
 }
 
-fn unsent_or_lost(error: &legacy::Error) -> Failure {
-    if let Some(own) = Failure::among(error) {
+fn classify_client_error(error: &legacy::Error) -> Failure {
+    if let Some(own) = Failure::find_in_sources(error) {
         return own;
     }
     let why = causes(error).last().map(ToString::to_string).unwrap_or_default();

@@ -6,37 +6,38 @@ use tasklock_record::Record;
 use crate::{
     connection::Connection,
     error::{Action, WRITE_RIGHTS, is_denied, reason_of_denial},
-    layout::{MISSING, PROBE},
+    layout::{MISSING_KEY, PROBE_KEY},
 };
 
 impl Connection {
     pub(crate) async fn findings(&self) -> StepResult<Findings> {
-        let (place, mut findings) = (&self.subject.place, Findings::default());
-        if self.read(MISSING).await?.time.is_none() {
+        let (folder_uri, mut findings) = (&self.error_context.folder_uri, Findings::default());
+        if self.read(MISSING_KEY).await?.time.is_none() {
             let change =
                 "let each proxy pass the header: without it, a process must observe a dead holder for a whole ttl";
             findings.advise("the replies of the server have no header Date", change);
         }
-        match self.write(&Record::new(PROBE), None).await {
+        match self.write(&Record::new(PROBE_KEY), None).await {
             Err(error) if is_denied(Action::Write, &error) => {
                 let reason = reason_of_denial(&error);
-                findings.advise(format!("no right to write {place}"), format!("allow {WRITE_RIGHTS} ({reason})"));
+                findings.advise(format!("no right to write {folder_uri}"), format!("allow {WRITE_RIGHTS} ({reason})"));
                 findings.skip("the conditional writes of the server", "the right s3:PutObject");
             }
-            // A server that throttles has just taken the writes of `connect`.
+            // Ignore transient errors: a server may throttle this write because it has just accepted those of
+            // `connect`.
             Err(error) if !error.is_retryable() => return Err(error),
             _ => {}
         }
-        if self.check_places(&mut findings).await? {
+        if self.report_own_host_clients(&mut findings).await? {
             findings.skip("the lifecycle rules and the versioning of the bucket", "the endpoint of the server");
             return Ok(findings);
         }
-        let listed = self.names(&self.folder.start_of(""), None, 1).await;
-        match listed.map_err(|failure| self.subject.explain(Action::List, failure)) {
+        let listed = self.list_objects(&self.folder.object_prefix(""), None, 1).await;
+        match listed.map_err(|failure| self.error_context.explain(Action::List, failure)) {
             Err(error) if is_denied(Action::List, &error) => {
                 let change = "allow s3:ListBucket on the bucket: without it, locks and jobs cannot be listed";
                 let reason = reason_of_denial(&error);
-                findings.advise(format!("no right to list {place}"), format!("{change} ({reason})"));
+                findings.advise(format!("no right to list {folder_uri}"), format!("{change} ({reason})"));
             }
             listed => drop(listed?),
         }

@@ -1,7 +1,8 @@
-//! Sends copies of a write that gets no reply.
+//! Hedges a write: sends copies of it while it gets no reply.
 //!
-//! A dead connection would use up the whole time of a try. But it looks like a slow server, so the first request continues. All requests have
-//! the same condition, so at most one takes effect. After a conflict, the backend reads the record and recognizes its own write.
+//! A dead connection would use up the whole time limit of a try. But a dead connection looks like a slow server, so the
+//! first request is not cancelled. All copies have the same condition, so at most one takes effect. After a conflict,
+//! the backend reads the record and recognizes its own write.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use tasklock_core::backend::{Applied, BackendError, StepResult};
 use tokio::time::timeout;
 
 /// The pause after a failed copy. Some services accept one write a second for each object.
-const PAUSE: Duration = super::THROTTLED;
+const PAUSE: Duration = super::THROTTLE_PAUSE;
 
 /// Returns the first reply to `first` or to a copy. Sends one copy at a time, while `first` is unanswered and no copy has failed
 /// permanently.

@@ -3,14 +3,14 @@
 use serde::{Deserialize, de::DeserializeOwned, de::IgnoredAny};
 use tasklock_core::backend::{Findings, StepResult};
 
-use super::repeated;
+use super::with_retries;
 use crate::{
     connection::Connection,
     error::{Action, printable},
 };
 
-/// With names of usual length, no record has more bytes.
-const LARGEST_USUAL: u64 = 256 << 10;
+/// The maximum size of a record whose names have a typical length, in bytes.
+const MAX_TYPICAL_RECORD_SIZE: u64 = 256 << 10;
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "PascalCase", default)]
@@ -30,7 +30,7 @@ struct Rule {
     #[serde(rename = "ID")]
     id: String,
     status: String,
-    /// The old place of the filter's prefix.
+    /// The legacy location of `filter.prefix`.
     prefix: String,
     filter: Filter<Filter<IgnoredAny>>,
     expiration: Expiration,
@@ -63,15 +63,18 @@ struct Transition {
 
 impl Connection {
     pub(super) async fn check_lifecycle(&self, findings: &mut Findings) -> StepResult<()> {
-        let (place, folder) = (&self.subject.place, self.folder.start_of(""));
-        let versioning = self.readable::<Versioning>("versioning", "s3:GetBucketVersioning").await?;
+        let (folder_uri, folder) = (&self.error_context.folder_uri, self.folder.object_prefix(""));
+        let versioning = self.read_setting::<Versioning>("versioning", "s3:GetBucketVersioning").await?;
         let mut prunes_versions = None;
-        match self.readable("lifecycle", "s3:GetLifecycleConfiguration").await? {
+        match self.read_setting("lifecycle", "s3:GetLifecycleConfiguration").await? {
             Ok(Lifecycle { rule: mut rules }) => {
                 rules.retain(|rule| rule.applies_in(&folder));
                 for rule in rules.iter().filter(|rule| rule.removes_objects()) {
                     findings.advise(
-                        format!("the lifecycle rule `{}` deletes or archives objects in {place}", printable(&rule.id)),
+                        format!(
+                            "the lifecycle rule `{}` deletes or archives objects in {folder_uri}",
+                            printable(&rule.id)
+                        ),
                         "limit the rule to other folders: it ends locks without expiry, and lets a job run twice",
                     );
                 }
@@ -83,7 +86,7 @@ impl Connection {
             (Ok(found), Some(false)) if found.status == "Enabled" => findings.advise(
                 "the bucket keeps old versions for ever",
                 format!(
-                    "add a lifecycle rule with NoncurrentVersionExpiration for {place}: each renewal adds a version"
+                    "add a lifecycle rule with NoncurrentVersionExpiration for {folder_uri}: each renewal adds a version"
                 ),
             ),
             (Err(needs), None | Some(false)) => findings.skip("the versioning of the bucket", needs),
@@ -93,16 +96,16 @@ impl Connection {
     }
 
     /// Returns the setting, or what the client needs to read it.
-    async fn readable<T: DeserializeOwned + Default>(
+    async fn read_setting<T: DeserializeOwned + Default>(
         &self,
         setting: &str,
         right: &str,
     ) -> StepResult<Result<T, String>> {
         let other_server = || "a server that shows this setting".to_owned();
-        match repeated(|| self.setting(setting)).await {
+        match with_retries(|| self.setting(setting)).await {
             Ok(xml) => Ok(quick_xml::de::from_reader(xml.as_slice()).map_err(|_| other_server())),
             Err(failure) if failure.has_code("NoSuchLifecycleConfiguration") => Ok(Ok(T::default())),
-            Err(failure) if failure.is_outage() => Err(self.subject.explain(Action::Read, failure)),
+            Err(failure) if failure.is_outage() => Err(self.error_context.explain(Action::Read, failure)),
             Err(failure) if failure.has_code("AccessDenied") => Ok(Err(format!("the right {right}"))),
             Err(_) => Ok(Err(other_server())),
         }
@@ -130,13 +133,14 @@ impl<And: Default> Filter<And> {
         let prefix = if prefix_of_rule.is_empty() { &self.prefix } else { prefix_of_rule };
         // Records have no tags, and are in no deeper folder.
         let names_records = prefix.strip_prefix(folder).is_some_and(|name| !name.contains('/'));
-        let fits = self.tag.is_empty() && self.object_size_greater_than < LARGEST_USUAL;
+        let fits = self.tag.is_empty() && self.object_size_greater_than < MAX_TYPICAL_RECORD_SIZE;
         fits && (folder.starts_with(prefix) || names_records)
     }
 }
 
 impl Transition {
-    /// An object in another class, such as `STANDARD_IA` or `GLACIER_IR`, can still be read.
+    /// Returns whether the transition archives objects. Objects in other storage classes, such as `STANDARD_IA` or
+    /// `GLACIER_IR`, can still be read.
     fn archives(&self) -> bool {
         let class = self.storage_class.to_ascii_uppercase();
         class == "GLACIER" || class.contains("ARCHIVE")

@@ -1,7 +1,8 @@
-//! Finds an endpoint that is the bucket's own host.
+//! Detects an endpoint that is the bucket's own host.
 //!
-//! Requests then name the bucket twice, and `s3://acme/locks` has its objects in `acme/locks/` of the bucket `acme`. A whole fleet
-//! may have such an address, so the client keeps those objects. But clients with the usual address do not see its locks.
+//! Requests then name the bucket twice, so `s3://acme/locks` stores its objects under `acme/locks/` in the bucket
+//! `acme`. All clients of a deployment may use such an address, so the client keeps using those objects. But clients
+//! with the correct endpoint do not see these locks.
 
 use object_store::{ObjectStoreExt as _, aws::AmazonS3, path::Path};
 use tasklock_core::{
@@ -9,18 +10,20 @@ use tasklock_core::{
     backend::{Advice, BackendError, Findings, StepResult},
 };
 
-use super::repeated;
+use super::with_retries;
 use crate::{
     connection::Connection,
     error::{Action, Failure},
-    layout::{MISSING, PROBE},
+    layout::{MISSING_KEY, PROBE_KEY},
 };
 
 impl Connection {
-    /// Refuses the bucket's own host if other clients use the usual place, and warns otherwise.
+    /// Checks whether the endpoint is the bucket's own host. If so, fails if other clients lock in the correct folder,
+    /// and warns otherwise.
     pub(crate) async fn check_host(&self) -> StepResult<()> {
-        // With the right endpoint, a narrow policy would allow this read.
-        self.read(MISSING).await.map_err(|error| match error.is_retryable() {
+        // If the bucket is named twice, a narrow policy denies this read, although it allows it with the correct
+        // endpoint.
+        self.read(MISSING_KEY).await.map_err(|error| match error.is_retryable() {
             true => error,
             false => BackendError::fatal(format!(
                 "{error}. The host of `endpoint` begins with the bucket's name: if it is the bucket's own host, remove that name"
@@ -30,26 +33,27 @@ impl Connection {
             return Ok(());
         }
         let Advice { found, change, .. } = self.advice_on_own_host();
-        if self.has(&self.objects_of_host, &self.folder.object(PROBE)).await? == Some(true) {
+        if self.probe_exists(&self.endpoint_objects, &self.folder.object(PROBE_KEY)).await? == Some(true) {
             return Err(BackendError::fatal(format!(
                 "{found}, and other clients lock in {}, so two processes could hold one lock: write the endpoint without \
                  the bucket's name, and add `addressing_style=virtual` if the server needs it",
-                self.subject.place
+                self.error_context.folder_uri
             )));
         }
         warn(format_args!("{found}: {change}"));
         Ok(())
     }
 
-    /// Returns whether this client has the bucket's own host.
-    pub(super) async fn check_places(&self, findings: &mut Findings) -> StepResult<bool> {
+    /// Reports any client, including this one, whose endpoint is the bucket's own host. Returns whether this client is
+    /// one of them.
+    pub(super) async fn report_own_host_clients(&self, findings: &mut Findings) -> StepResult<bool> {
         if self.is_own_host().await? {
             findings.advice.push(self.advice_on_own_host());
             return Ok(true);
         }
-        let (probe, doubled) = (self.folder.object(PROBE), self.doubled_place());
+        let (probe, doubled) = (self.folder.object(PROBE_KEY), self.doubled_folder_uri());
         let probe = Path::from(self.bucket.as_str()).parts().chain(probe.parts()).collect();
-        match self.has(&self.objects, &probe).await? {
+        match self.probe_exists(&self.objects, &probe).await? {
             Some(true) => findings.advise(
                 format!("a client with the bucket's own host as its endpoint has locked in {doubled}"),
                 "correct the endpoint of that client, and then remove those objects: two processes can hold one lock",
@@ -63,33 +67,36 @@ impl Connection {
         Ok(false)
     }
 
-    /// The host of a bucket takes the path of a list for the name of an object.
+    /// Returns whether the endpoint is the bucket's own host. Such a host treats the path of a list request as an
+    /// object name, and replies `NoSuchKey`.
     async fn is_own_host(&self) -> StepResult<bool> {
-        match self.names(&self.folder.start_of(""), None, 1).await {
-            Err(failure) if failure.is_outage() => Err(self.subject.explain(Action::List, failure)),
+        match self.list_objects(&self.folder.object_prefix(""), None, 1).await {
+            Err(failure) if failure.is_outage() => Err(self.error_context.explain(Action::List, failure)),
             listed => Ok(listed.is_err_and(|failure| failure.has_code("NoSuchKey"))),
         }
     }
 
-    /// Each client that can lock has left a probe. Returns `None` if the server refuses to tell.
-    async fn has(&self, objects: &AmazonS3, probe: &Path) -> StepResult<Option<bool>> {
-        match repeated(|| async { objects.get(probe).await.map_err(|error| Failure::of(&error)) }).await {
+    /// Returns whether a probe object exists, or `None` if the server rejects the read. Every client that can acquire
+    /// locks has written a probe.
+    async fn probe_exists(&self, objects: &AmazonS3, probe: &Path) -> StepResult<Option<bool>> {
+        match with_retries(|| async { objects.get(probe).await.map_err(|error| Failure::of(&error)) }).await {
             Ok(_) => Ok(Some(true)),
-            Err(failure) if failure.is_outage() => Err(self.subject.explain(Action::Read, failure)),
+            Err(failure) if failure.is_outage() => Err(self.error_context.explain(Action::Read, failure)),
             Err(failure) => Ok(failure.has_code("NoSuchKey").then_some(false)),
         }
     }
 
-    fn doubled_place(&self) -> String {
-        format!("s3://{0}/{0}/{1}", self.bucket, self.folder.start_of(""))
+    fn doubled_folder_uri(&self) -> String {
+        format!("s3://{0}/{0}/{1}", self.bucket, self.folder.object_prefix(""))
     }
 
     fn advice_on_own_host(&self) -> Advice {
-        let (host, place, doubled) = (&self.subject.host, &self.subject.place, self.doubled_place());
+        let (host, folder_uri, doubled) =
+            (&self.error_context.host, &self.error_context.folder_uri, self.doubled_folder_uri());
         Advice::new(
             format!("the endpoint {host} is the bucket's own host, so this client locks in {doubled}"),
             format!(
-                "clients with the server's endpoint would not see these locks. Stop all clients, move the objects to {place}, \
+                "clients with the server's endpoint would not see these locks. Stop all clients, move the objects to {folder_uri}, \
                  and write the endpoint without the bucket's name"
             ),
         )

@@ -1,33 +1,35 @@
-//! Rejects SeaweedFS from before the repair of its conditional writes.
+//! Rejects versions of SeaweedFS whose conditional writes are not atomic.
 //!
-//! The check at `connect` sends one request at a time, so it cannot find a server that fails only when writes overlap. A race would
-//! make each short command slow and dear, while the header `Server` costs nothing.
+//! The check at `connect` sends one request at a time, so it cannot detect a server that fails only when writes
+//! overlap. Testing with concurrent writes would make every short command slow and expensive, while reading the
+//! `Server` header costs nothing.
 
 use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::connection::Connection;
 
 /// The first version with commit 0adb78bc6 of SeaweedFS, which makes the condition and the write one step.
-const REPAIRED: (u32, u32) = (4, 18);
+const FIRST_SAFE_VERSION: (u32, u32) = (4, 18);
 
 impl Connection {
     /// Call this after the first reply.
     pub(crate) fn check_server(&self) -> StepResult<()> {
         let Some(version) = self.server().and_then(unsafe_version) else { return Ok(()) };
-        let (major, minor) = REPAIRED;
+        let (major, minor) = FIRST_SAFE_VERSION;
         Err(BackendError::fatal(format!(
             "S3 at {} is SeaweedFS {version}, which accepts two concurrent writes with one condition, so two processes could hold \
              one lock: upgrade the server to {major}.{minor} or later, or choose another store",
-            self.subject.host
+            self.error_context.host
         )))
     }
 }
 
-/// The header has words such as `SeaweedFS 30GB 4.09`. From 2021 to 2024, it was only `SeaweedFS S3`.
+/// Returns the version for the error message if the `Server` header names an unsafe SeaweedFS. The header looks like
+/// `SeaweedFS 30GB 4.09`. From 2021 to 2024, it was only `SeaweedFS S3`.
 fn unsafe_version(header: &str) -> Option<String> {
     let rest = header.strip_prefix("SeaweedFS")?;
     match rest.split([' ', '/', '-']).find_map(version) {
-        Some((major, minor)) => ((major, minor) < REPAIRED).then(|| format!("{major}.{minor:02}")),
+        Some((major, minor)) => ((major, minor) < FIRST_SAFE_VERSION).then(|| format!("{major}.{minor:02}")),
         None => (rest == " S3").then(|| "of 2024 or earlier".to_owned()),
     }
 }

@@ -28,8 +28,9 @@ use crate::{
     error::Failure,
 };
 
-/// Keys stay in the cache while they are valid for this time, as in `object_store`. Keys without an expiry stay for this time.
-const MARGIN: Duration = Duration::from_secs(300);
+/// Cached credentials are reloaded this long before they expire, as in `object_store`. Credentials without an expiry
+/// are cached for this long.
+const REFRESH_MARGIN: Duration = Duration::from_secs(300);
 
 pub(super) enum Issuer {
     Container { transport: Transport, url: String, token: Option<Token> },
@@ -53,7 +54,7 @@ struct Document {
 
 pub(super) struct Cached {
     issuer: Issuer,
-    /// With the time of the next load.
+    /// The cached credentials, and when to reload them.
     last: Mutex<Option<(Arc<AwsCredential>, SystemTime)>>,
 }
 
@@ -73,18 +74,27 @@ impl CredentialProvider for Cached {
             return Ok(keys.clone());
         }
         let issued = match &self.issuer {
-            Issuer::Container { transport, url, token } => of_container(transport, url, token.as_ref()).await,
-            Issuer::WebIdentity { transport, sts, identity } => of_web_identity(transport, sts, identity).await,
+            Issuer::Container { transport, url, token } => {
+                fetch_container_credentials(transport, url, token.as_ref()).await
+            }
+            Issuer::WebIdentity { transport, sts, identity } => {
+                assume_role_with_web_identity(transport, sts, identity).await
+            }
             Issuer::Profile { name, region } => profile::keys(name, region).await,
         };
         let (keys, expires) = issued?;
-        let (keys, until) = (Arc::new(keys), expires.map_or(Some(now + MARGIN), |expires| expires.checked_sub(MARGIN)));
+        let (keys, until) =
+            (Arc::new(keys), expires.map_or(Some(now + REFRESH_MARGIN), |expires| expires.checked_sub(REFRESH_MARGIN)));
         *lock(&self.last) = until.map(|until| (keys.clone(), until));
         Ok(keys)
     }
 }
 
-async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -> Result<Issued, Failure> {
+async fn fetch_container_credentials(
+    transport: &Transport,
+    url: &str,
+    token: Option<&Token>,
+) -> Result<Issued, Failure> {
     let mut request = http::Request::get(url).body(HttpRequestBody::empty()).map_err(|error| Failure::of(&error))?;
     if let Some(token) = token {
         let token = match token {
@@ -100,7 +110,11 @@ async fn of_container(transport: &Transport, url: &str, token: Option<&Token>) -
     Ok(found.into_keys())
 }
 
-async fn of_web_identity(transport: &Transport, sts: &str, identity: &WebIdentity) -> Result<Issued, Failure> {
+async fn assume_role_with_web_identity(
+    transport: &Transport,
+    sts: &str,
+    identity: &WebIdentity,
+) -> Result<Issued, Failure> {
     #[derive(Deserialize)]
     #[serde(rename_all = "PascalCase")]
     struct Reply {
@@ -136,7 +150,7 @@ fn invalid(problem: impl Into<String>) -> Failure {
     Failure::Explained(BackendError::fatal(problem.into()))
 }
 
-/// The parser's message may quote a secret.
+/// Returns the error for a reply without valid credentials. It omits the parser's message, which may quote a secret.
 fn no_keys() -> Failure {
     Failure::Broken("the reply has no credentials".to_owned())
 }

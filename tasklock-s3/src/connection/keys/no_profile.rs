@@ -1,4 +1,4 @@
-//! Stands for the reader of profiles in a build without it.
+//! A stub that replaces `profile.rs` in builds without the `profiles` feature.
 
 use std::time::SystemTime;
 

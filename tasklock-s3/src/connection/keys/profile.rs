@@ -15,7 +15,8 @@ use tasklock_core::backend::{BackendError, StepResult};
 use crate::error::{Failure, printable};
 
 pub(crate) async fn region(name: &str) -> StepResult<Option<String>> {
-    let files = checked(name).map_err(|problem| BackendError::fatal(format!("no credentials for S3: {problem}")))?;
+    let files =
+        read_checked_files(name).map_err(|problem| BackendError::fatal(format!("no credentials for S3: {problem}")))?;
     let provider =
         ProfileFileRegionProvider::builder().profile_files(sdk::files(files.clean())).profile_name(name).build();
     Ok(provider.region().await.map(|region| region.to_string()))
@@ -24,7 +25,7 @@ pub(crate) async fn region(name: &str) -> StepResult<Option<String>> {
 /// Returns the keys and their expiry. Reads the files anew, because other programs renew the keys in them.
 pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Option<SystemTime>), Failure> {
     let permanent = |problem| Failure::Explained(BackendError::fatal(problem));
-    let files = checked(name).map_err(permanent)?;
+    let files = read_checked_files(name).map_err(permanent)?;
     if let Some(token) = files.token_of_profile() {
         token.check().map_err(permanent)?;
     }
@@ -43,8 +44,9 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
     Ok((AwsCredential { key_id, secret_key, token: keys.session_token().map(str::to_owned) }, keys.expiry()))
 }
 
-/// The settings of a profile select no other bucket, so all of them count once the identity is checked.
-fn checked(name: &str) -> Result<Files, String> {
+/// Reads the AWS files, and checks the identity that they give the profile. After this check, all settings of the
+/// profile apply, because none of them selects another bucket.
+fn read_checked_files(name: &str) -> Result<Files, String> {
     let files = Files::read(name);
     files.check().map(|()| files)
 }

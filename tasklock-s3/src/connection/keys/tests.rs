@@ -64,7 +64,7 @@ fn refused(status: StatusCode) -> Failure {
 #[tokio::test(start_paused = true)]
 async fn a_slow_source_delays_only_the_first_request() {
     let keys = Issuer::default().keys(INSTANCE);
-    let within = |millis| timeout(Duration::from_millis(millis), keys.present());
+    let within = |millis| timeout(Duration::from_millis(millis), keys.current());
     assert!(within(1500).await.is_err());
     assert_eq!(within(1500).await.unwrap().unwrap().key_id, "key-0");
     sleep(FRESH).await;
@@ -76,27 +76,27 @@ async fn a_slow_source_delays_only_the_first_request() {
 #[tokio::test(start_paused = true)]
 async fn keys_that_were_loaded_before_a_long_pause_are_not_used() {
     let keys = Issuer::default().keys(INSTANCE);
-    keys.present().await.unwrap();
+    keys.current().await.unwrap();
     sleep(FRESH).await;
-    keys.present().await.unwrap();
-    sleep(2 * USABLE).await;
-    assert_eq!(keys.present().await.unwrap().key_id, "key-2");
+    keys.current().await.unwrap();
+    sleep(2 * USABLE_FOR).await;
+    assert_eq!(keys.current().await.unwrap().key_id, "key-2");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_failed_renewal_is_bridged_and_then_an_outage() {
     let issuer = Issuer::default();
     let keys = issuer.keys(INSTANCE);
-    keys.present().await.unwrap();
+    keys.current().await.unwrap();
     issuer.fail(Some(refused(StatusCode::FORBIDDEN)));
     for _ in 0..4 {
         sleep(FRESH).await;
-        assert_eq!(keys.present().await.unwrap().key_id, "key-0");
+        assert_eq!(keys.current().await.unwrap().key_id, "key-0");
     }
-    sleep(USABLE).await;
-    assert!(keys.present().await.unwrap_err().is_retryable());
+    sleep(USABLE_FOR).await;
+    assert!(keys.current().await.unwrap_err().is_retryable());
     issuer.fail(None);
-    assert_eq!(keys.present().await.unwrap().key_id, "key-1");
+    assert_eq!(keys.current().await.unwrap().key_id, "key-1");
 }
 
 #[tokio::test(start_paused = true)]
@@ -110,8 +110,8 @@ async fn a_source_that_has_never_delivered_gets_advice_unless_it_is_overloaded()
     ] {
         let issuer = Issuer::default();
         issuer.fail(Some(failure));
-        let error = issuer.keys(name).present().await.unwrap_err();
+        let error = issuer.keys(name).current().await.unwrap_err();
         assert!(error.is_retryable() == is_retryable && error.to_string().contains(name), "{error}");
-        assert_eq!(error.to_string().contains(SET_KEYS), !is_retryable, "{error}");
+        assert_eq!(error.to_string().contains(CREDENTIALS_HINT), !is_retryable, "{error}");
     }
 }
