@@ -25,8 +25,9 @@ use crate::{
     protocol::{self, EtcdVersion},
 };
 
-/// A port that ignores HTTP/1 must leave an acquisition enough of its time.
-const PAGE_LIMIT: Duration = Duration::from_millis(2_500);
+/// The time limit for `GET /version`. It is short, so that an acquisition has enough time left if the port ignores
+/// HTTP/1.
+const HTTP_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 /// The backend for etcd. Create it with [`EtcdConfig::connect`].
 pub type EtcdLock = RecordLock<EtcdStore>;
@@ -58,7 +59,7 @@ impl EtcdConfig {
         Ok(RecordLock::new(store, options))
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -77,7 +78,7 @@ impl EtcdStore {
         let revision = reply.header.revision;
         let outcome = match reply.responses.into_iter().find_map(|reply| reply.range) {
             _ if reply.succeeded => Write::Written(EtcdVersion::written(revision, value)),
-            Some(present) => Write::Conflict(protocol::found(folder, present, revision)?),
+            Some(present) => Write::Conflict(protocol::parse_read(folder, present, revision)?),
             None => Write::Conflict(None),
         };
         Ok(Reply::new(outcome, None))
@@ -94,7 +95,7 @@ impl RecordStore for EtcdStore {
     async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<EtcdVersion>>>> {
         let reply = self.cluster.call(&protocol::read(self.folder().key(key))).await?;
         let revision = reply.header.revision;
-        Ok(Reply::new(protocol::found(self.folder(), reply, revision)?, None))
+        Ok(Reply::new(protocol::parse_read(self.folder(), reply, revision)?, None))
     }
 
     async fn create(&self, record: &Record) -> StepResult<Reply<Write<EtcdVersion>>> {
@@ -107,7 +108,7 @@ impl RecordStore for EtcdStore {
 
     async fn list(&self, prefix: &str, from: Option<&str>) -> StepResult<Page> {
         let reply = self.cluster.call(&protocol::page(self.folder(), prefix, from)).await?;
-        Ok(protocol::listed(self.folder(), reply))
+        Ok(protocol::parse_page(self.folder(), reply))
     }
 
     async fn delete(&self, key: &str, version: &EtcdVersion) -> StepResult<bool> {
@@ -144,14 +145,14 @@ impl RecordStore for EtcdStore {
             }
             let Some(last) = reply.events.pop() else { continue };
             let revision = last.kv.mod_revision;
-            changed(protocol::stored(self.folder(), last.kv, revision)?);
+            changed(protocol::parse_record(self.folder(), last.kv, revision)?);
         }
         Ok(())
     }
 
     async fn time(&self) -> StepResult<Option<StoreTime>> {
         let config = &self.cluster.config;
-        let limit = PAGE_LIMIT.min(config.timeout / 2);
+        let limit = HTTP_TIMEOUT.min(config.timeout / 2);
         let get = |link: Arc<Link>| async move {
             let member = link.member();
             let page = tokio::select! {
@@ -159,7 +160,8 @@ impl RecordStore for EtcdStore {
                 () = link.retired() => return Err(Failure::new(Kind::Closed, &member.shown, "the connection has ended")),
             };
             match page.ok().flatten().and_then(|page| page.date?.duration_since(UNIX_EPOCH).ok()) {
-                // Only a member that works has no time. Otherwise another member may have it.
+                // Report that there is no time only if the member is healthy. If it has failed, another member may
+                // supply the time.
                 None => link.test().await.map(|()| None),
                 date => Ok(date),
             }

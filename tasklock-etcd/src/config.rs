@@ -1,4 +1,4 @@
-//! [`EtcdConfig`]: what the user sets, and the address that fills it.
+//! [`EtcdConfig`]: the settings of the client, and how they are parsed from an address.
 
 use std::{fmt, sync::OnceLock, time::Duration};
 
@@ -14,10 +14,10 @@ use tasklock_record::RecordOptions;
 use crate::layout::Folder;
 
 const PORT: u16 = 2_379;
-/// That of `etcdctl`.
-const TIMEOUT: Duration = Duration::from_secs(5);
-/// The backend drops a request after 10 s.
-const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
+/// The default timeout, which is the same as in `etcdctl`.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The minimum and maximum timeout. The maximum is 10 s, because the backend drops a request after that time.
+const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(10));
 
 /// Address and connection settings of an etcd cluster.
 ///
@@ -91,8 +91,8 @@ impl EtcdConfig {
             return Err(address.wrong(reason).into());
         }
         let members = members(address)?;
-        let timeout = address.take_duration("timeout")?.unwrap_or(TIMEOUT);
-        if timeout < TIMEOUTS.0 || timeout > TIMEOUTS.1 {
+        let timeout = address.take_duration("timeout")?.unwrap_or(DEFAULT_TIMEOUT);
+        if timeout < TIMEOUT_RANGE.0 || timeout > TIMEOUT_RANGE.1 {
             return Err(InvalidOption::new("timeout", timeout, "must be 10 ms to 10 s").into());
         }
         let mut login = Login::of(address)?;
@@ -143,7 +143,8 @@ impl EtcdConfig {
         self
     }
 
-    /// Reads the certificates at the start, because a wrong file is then a mistake in the address.
+    /// Validates the certificate files before connecting, so that an invalid file is reported as a mistake in the
+    /// address.
     pub(crate) fn check_certificates(&self) -> Result<(), InvalidUrl> {
         let Some(tls) = &self.tls else { return Ok(()) };
         tls.client_config().map_err(|reason| self.shown.wrong(reason))?;
@@ -151,8 +152,8 @@ impl EtcdConfig {
         Ok(())
     }
 
-    /// Returns how to give the user its right.
-    pub(crate) fn grant(&self) -> String {
+    /// Returns a hint on how to grant the user access to the folder.
+    pub(crate) fn permission_hint(&self) -> String {
         let folder = if self.shown.is_hidden() { "FOLDER" } else { self.folder.as_str() }.escape_debug();
         format!("for a role of this user, run `etcdctl role grant-permission ROLE --prefix readwrite {folder}`")
     }
@@ -172,7 +173,8 @@ fn members(address: &mut Address) -> Result<Vec<Member>, InvalidUrl> {
     hosts.into_iter().map(member).collect()
 }
 
-/// etcd logs the ID with up to 16 hexadecimal digits, and `etcdctl` prints it as a longer decimal number.
+/// Parses `cluster_id=` as a hexadecimal or decimal number. etcd logs the ID with up to 16 hexadecimal digits, and
+/// `etcdctl` prints it as a longer decimal number.
 fn cluster_id(address: &mut Address) -> Result<Option<u64>, InvalidUrl> {
     let Some(text) = address.take("cluster_id") else { return Ok(None) };
     let (digits, base) =
@@ -214,7 +216,7 @@ fn tls(address: &mut Address, has_tls: bool) -> Result<Option<Tls>, InvalidUrl> 
     Ok(Some(tls))
 }
 
-/// Without user, password and files.
+/// Omits the user, the password and the file paths.
 impl fmt::Debug for EtcdConfig {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut config = f.debug_struct("EtcdConfig");

@@ -16,8 +16,8 @@ use tokio::{
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{
-    link::{Link, within},
-    search::{Found, keep, search},
+    link::{Link, with_timeout},
+    search::{SearchResult, maintain_link, search},
 };
 use crate::{
     config::EtcdConfig,
@@ -26,34 +26,34 @@ use crate::{
 };
 
 /// After this time without a reply, the client tests the member.
-const SLOW: Duration = Duration::from_millis(500);
+const SLOW_REPLY_THRESHOLD: Duration = Duration::from_millis(500);
 /// The most connections that one request tries.
-const ATTEMPTS: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 
 pub(crate) struct Cluster {
     pub(crate) config: Arc<EtcdConfig>,
     /// The result of the last search.
-    found: watch::Receiver<Found>,
-    /// Starts a search.
-    doubt: Arc<Notify>,
-    _keeping: AbortOnDropHandle<()>,
+    search_result: watch::Receiver<SearchResult>,
+    /// Notified to make the background task test the current member, and search for another if necessary.
+    search_trigger: Arc<Notify>,
+    _search_task: AbortOnDropHandle<()>,
 }
 
 impl Cluster {
     pub(crate) async fn connect(config: EtcdConfig) -> Result<Self, Failure> {
-        let (config, doubt) = (Arc::new(config), Arc::new(Notify::new()));
+        let (config, search_trigger) = (Arc::new(config), Arc::new(Notify::new()));
         let mut link = search(&config, None).await?;
         let decided = if config.cluster.get().is_none() { vote::decide(&config, &link).await? } else { None };
         if let Some(cluster) = decided {
             config.cluster.get_or_init(|| cluster);
             if let Some(first) = link.identity().filter(|first| first.cluster != cluster) {
-                warn(Failure::of_cluster(&link.member().shown, first.cluster, cluster).text());
+                warn(Failure::wrong_cluster(&link.member().shown, first.cluster, cluster).text());
                 link = search(&config, None).await?;
             }
         }
-        let (sender, found) = watch::channel(Ok(link.clone()));
-        let keeping = tokio::spawn(keep(config.clone(), link, doubt.clone(), sender));
-        Ok(Cluster { config, found, doubt, _keeping: AbortOnDropHandle::new(keeping) })
+        let (sender, search_result) = watch::channel(Ok(link.clone()));
+        let search_task = tokio::spawn(maintain_link(config.clone(), link, search_trigger.clone(), sender));
+        Ok(Cluster { config, search_result, search_trigger, _search_task: AbortOnDropHandle::new(search_task) })
     }
 
     /// Sends a request with one reply.
@@ -69,16 +69,18 @@ impl Cluster {
         let mut attempts = 1;
         loop {
             let link = self.link().await?;
-            let failure = match within(&self.config, link.member(), self.observe(request(link.clone()))).await {
+            let failure = match with_timeout(&self.config, link.member(), self.observe(request(link.clone()))).await {
                 Ok(reply) => return Ok(reply),
-                Err(failure) if failure.kind == Kind::Denied => return Err(failure.advise(self.config.grant())),
+                Err(failure) if failure.kind == Kind::Denied => {
+                    return Err(failure.advise(self.config.permission_hint()));
+                }
                 Err(failure) => failure,
             };
             if failure.ends_connection() {
                 link.retire();
             }
             let is_in_doubt = writes && failure.may_have_effect();
-            if is_in_doubt || !failure.ends_connection() || attempts == ATTEMPTS {
+            if is_in_doubt || !failure.ends_connection() || attempts == MAX_ATTEMPTS {
                 let is_harmless = failure.may_have_effect() && !writes;
                 return Err(if is_harmless { failure.into_kind(Kind::Refused) } else { failure });
             }
@@ -88,17 +90,17 @@ impl Cluster {
 
     /// Closes the connection. A later request opens a new one.
     pub(crate) fn close(&self) {
-        if let Ok(link) = &*self.found.borrow() {
+        if let Ok(link) = &*self.search_result.borrow() {
             link.retire();
         }
     }
 
-    async fn link(&self) -> Found {
-        let mut found = self.found.clone();
-        if let Some(link) = found.borrow_and_update().as_ref().ok().filter(|link| !link.is_retired()) {
+    async fn link(&self) -> SearchResult {
+        let mut search_result = self.search_result.clone();
+        if let Some(link) = search_result.borrow_and_update().as_ref().ok().filter(|link| !link.is_retired()) {
             return Ok(link.clone());
         }
-        self.doubt.notify_one();
+        self.search_trigger.notify_one();
         let ended = |_| {
             Failure::new(
                 Kind::Invalid,
@@ -106,30 +108,30 @@ impl Cluster {
                 "the runtime that called `connect` has shut down: connect again",
             )
         };
-        found.changed().await.map_err(ended)?;
-        found.borrow().clone()
+        search_result.changed().await.map_err(ended)?;
+        search_result.borrow().clone()
     }
 
     /// Starts a search if the request is slow, or is dropped without a reply.
     async fn observe<T>(&self, request: impl Future<Output = T>) -> T {
-        let (mut request, mut doubt) = (pin!(request), Doubt(Some(&self.doubt)));
+        let (mut request, mut guard) = (pin!(request), SearchOnDrop(Some(&self.search_trigger)));
         let reply = loop {
-            match timeout(SLOW, &mut request).await {
+            match timeout(SLOW_REPLY_THRESHOLD, &mut request).await {
                 Ok(reply) => break reply,
-                Err(_) => self.doubt.notify_one(),
+                Err(_) => self.search_trigger.notify_one(),
             }
         };
-        doubt.0 = None;
+        guard.0 = None;
         reply
     }
 }
 
-struct Doubt<'a>(Option<&'a Notify>);
+struct SearchOnDrop<'a>(Option<&'a Notify>);
 
-impl Drop for Doubt<'_> {
+impl Drop for SearchOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(doubt) = self.0 {
-            doubt.notify_one();
+        if let Some(search_trigger) = self.0 {
+            search_trigger.notify_one();
         }
     }
 }

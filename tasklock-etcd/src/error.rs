@@ -8,11 +8,11 @@ use tasklock_core::{
 };
 
 /// The codes of gRPC for a request that no member will accept: `INVALID_ARGUMENT`, `RESOURCE_EXHAUSTED` and `UNIMPLEMENTED`.
-const INVALID: [&str; 3] = ["3", "8", "12"];
+const PERMANENT_CODES: [&str; 3] = ["3", "8", "12"];
 
-pub(crate) const COMPACT: &str =
+pub(crate) const COMPACT_HINT: &str =
     "run `etcdctl compact REVISION`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`";
-pub(crate) const REPLACE_MEMBER: &str = "replace the member that `etcdctl alarm list` names";
+pub(crate) const REPLACE_MEMBER_HINT: &str = "replace the member that `etcdctl alarm list` names";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Kind {
@@ -27,13 +27,13 @@ pub(crate) enum Kind {
     /// No effect. The user lacks a right.
     Denied,
     /// No effect. The server does not check users.
-    NoUsers,
+    AuthDisabled,
     /// No effect. The requested revision is gone.
     Compacted,
     /// No effect, and a retry does not help.
     Invalid,
     /// Unknown outcome. The connection has ended after the request.
-    Cut,
+    ConnectionLost,
     /// Unknown outcome. The member has failed, and a new connection may succeed.
     Broken,
     /// Unknown outcome, and no reason to repeat the request at once.
@@ -43,7 +43,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: Kind,
-    /// Contains nothing of a hidden address.
+    /// The message. If the address is hidden, the message contains no part of it.
     text: String,
 }
 
@@ -67,7 +67,7 @@ impl Failure {
             text if text.contains("authentication failed") => {
                 (Kind::Invalid, "the server rejected the user or password: check both")
             }
-            "authentication is not enabled" => (Kind::NoUsers, "authentication is not enabled"),
+            "authentication is not enabled" => (Kind::AuthDisabled, "authentication is not enabled"),
             "permission denied" => (Kind::Denied, "permission denied"),
             "too many requests" => (Kind::Busy, "the cluster has too many requests"),
             "mvcc: required revision has been compacted" => (Kind::Compacted, "the revision has been compacted"),
@@ -76,13 +76,13 @@ impl Failure {
             }
             // etcd applies a write that exceeds the quota, and then reports this error.
             "mvcc: database space exceeded" => {
-                return Self::new(Kind::InDoubt, member, format!("the database is full: {COMPACT}"));
+                return Self::new(Kind::InDoubt, member, format!("the database is full: {COMPACT_HINT}"));
             }
             "corrupt cluster" => {
-                return Self::new(Kind::InDoubt, member, format!("the data is corrupt: {REPLACE_MEMBER}"));
+                return Self::new(Kind::InDoubt, member, format!("the data is corrupt: {REPLACE_MEMBER_HINT}"));
             }
             _ => {
-                let kind = if INVALID.contains(&code) { Kind::Invalid } else { Kind::Broken };
+                let kind = if PERMANENT_CODES.contains(&code) { Kind::Invalid } else { Kind::Broken };
                 return Self::new(kind, member, member.quote(format_args!("{message} (gRPC status {code})")));
             }
         };
@@ -103,8 +103,9 @@ impl Failure {
         }
     }
 
-    /// A member that has lost its data may have started a cluster of its own, which would grant each lock again.
-    pub(crate) fn of_cluster(member: &Shown, found: u64, own: u64) -> Self {
+    /// Returns the failure for a member of another cluster. A member that has lost its data may have started its own
+    /// cluster, which would grant every lock a second time.
+    pub(crate) fn wrong_cluster(member: &Shown, found: u64, own: u64) -> Self {
         let text = format!(
             "the member belongs to the cluster {found:x}, and this client uses the cluster {own:x}: add the member to that \
              cluster again; if the whole cluster is new, correct `cluster_id=` or restart this process"
@@ -119,10 +120,14 @@ impl Failure {
 
     /// Converts an error of HTTP/2 after a request was sent.
     pub(crate) fn of_stream(member: &Shown, error: &h2::Error) -> Self {
-        Self::new(Kind::Cut, member, format!("the connection has ended without a reply ({})", member.quote(error)))
+        Self::new(
+            Kind::ConnectionLost,
+            member,
+            format!("the connection has ended without a reply ({})", member.quote(error)),
+        )
     }
 
-    /// Adds the way out.
+    /// Appends a hint on how to fix the failure.
     pub(crate) fn advise(self, repair: impl Display) -> Self {
         Failure { text: format!("{}: {repair}", self.text), ..self }
     }
@@ -138,11 +143,11 @@ impl Failure {
 
     /// Returns whether the client needs a new connection.
     pub(crate) fn ends_connection(&self) -> bool {
-        matches!(self.kind, Kind::Refused | Kind::Closed | Kind::LoggedOut | Kind::Cut | Kind::Broken)
+        matches!(self.kind, Kind::Refused | Kind::Closed | Kind::LoggedOut | Kind::ConnectionLost | Kind::Broken)
     }
 
     pub(crate) fn may_have_effect(&self) -> bool {
-        matches!(self.kind, Kind::Cut | Kind::Broken | Kind::InDoubt)
+        matches!(self.kind, Kind::ConnectionLost | Kind::Broken | Kind::InDoubt)
     }
 
     pub(crate) fn text(&self) -> &str {
@@ -160,8 +165,8 @@ impl From<Failure> for BackendError {
             Kind::Refused | Kind::Closed | Kind::LoggedOut | Kind::Busy | Kind::Compacted => {
                 BackendError::transient(failure.text).throttled_if(failure.kind == Kind::Busy)
             }
-            Kind::Denied | Kind::NoUsers | Kind::Invalid => BackendError::fatal(failure.text),
-            Kind::Cut | Kind::Broken | Kind::InDoubt => BackendError::unknown(failure.text),
+            Kind::Denied | Kind::AuthDisabled | Kind::Invalid => BackendError::fatal(failure.text),
+            Kind::ConnectionLost | Kind::Broken | Kind::InDoubt => BackendError::unknown(failure.text),
         }
     }
 }

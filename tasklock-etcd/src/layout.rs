@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-const DEFAULT: &str = "tasklock";
+const DEFAULT_FOLDER: &str = "tasklock";
 
 /// The text with which all keys begin. It has a slash at both ends.
 #[derive(Clone, Debug)]
@@ -12,7 +12,7 @@ impl Folder {
     /// Takes the path of an address, without its first slash.
     pub(crate) fn new(path: &str) -> Self {
         let path = path.strip_suffix('/').unwrap_or(path);
-        Folder(format!("/{}/", if path.is_empty() { DEFAULT } else { path }))
+        Folder(format!("/{}/", if path.is_empty() { DEFAULT_FOLDER } else { path }))
     }
 
     pub(crate) fn as_str(&self) -> &str {
@@ -25,7 +25,7 @@ impl Folder {
     }
 
     /// Returns the first key of etcd after all keys with this prefix.
-    pub(crate) fn end(&self, prefix: &str) -> Bytes {
+    pub(crate) fn range_end(&self, prefix: &str) -> Bytes {
         let mut end = Vec::from(self.key(prefix));
         if let Some(last) = end.last_mut() {
             *last += 1; // UTF-8 has no byte 255
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn a_range_ends_after_its_prefix() {
-        assert_eq!(Folder::new("").end(""), "/tasklock0");
-        assert_eq!(Folder::new("").end("ÿ"), b"/tasklock/\xc3\xc0"[..]);
+        assert_eq!(Folder::new("").range_end(""), "/tasklock0");
+        assert_eq!(Folder::new("").range_end("ÿ"), b"/tasklock/\xc3\xc0"[..]);
     }
 }

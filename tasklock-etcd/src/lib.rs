@@ -20,8 +20,8 @@
 //! 5. *Choice of a member.* If a request fails, is dropped or has no reply for 500 ms, a background task tests the member with a
 //!    linearizable read. Every 250 ms it also connects to one more address. The first member that completes the read is used.
 //!    While a watch is open, the task also tests the member every 5 s.
-//! 6. *Login.* Each connection logs in once, after its test. So a slow member keeps its connection, and its rivals cost no login.
-//!    If etcd refuses the token later, the client opens a new connection.
+//! 6. *Login.* Each connection logs in once, after its test. So a slow member keeps its connection, and the concurrent
+//!    attempts at other members cost no login. If etcd rejects the token later, the client opens a new connection.
 //! 7. *Choice of a cluster.* `connect` requests the cluster ID from all addresses of all hosts. It decides when most of them agree,
 //!    or after 500 ms if all answers agree. From then on, a reply with another ID is a failure of its member.
 //!
@@ -41,7 +41,7 @@
 //!
 //! The manual's page "etcd" has the main ones.
 //!
-//! - *A member is down, silent or without a majority*: a write in flight has an unknown outcome.
+//! - *A member is down, unresponsive or without a majority*: a write in flight has an unknown outcome.
 //! - *The database is full*: etcd may apply the write that exceeds the quota, and still report an error. Locks can still be inspected.
 //! - *A proxy or the server limits the streams of a connection*: waiters beyond half of that limit poll.
 //!

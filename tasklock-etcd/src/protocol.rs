@@ -9,8 +9,8 @@ use tasklock_record::{Page, Record, Stored};
 use self::messages::{Compare, CreateWatch, Delete, KeyValue, Operation, Put, Range, RangeReply, Txn, Watch};
 use crate::layout::Folder;
 
-/// The most records in one reply.
-const PAGE: i64 = 200;
+/// The maximum number of records in one page of a listing.
+const PAGE_SIZE: i64 = 200;
 
 /// One state of a key in etcd: the condition for the next write.
 #[derive(Clone, Debug)]
@@ -33,15 +33,20 @@ pub(crate) fn read(key: Bytes) -> Range {
 
 /// Reads the records with this prefix, after the page that has returned `from`.
 pub(crate) fn page(folder: &Folder, prefix: &str, from: Option<&str>) -> Range {
-    // Each character stands for one byte: see `listed`.
+    // Each character of the page token encodes one byte of the last key: see `parse_page`.
     let after = from.map(|last| last.chars().map(|byte| byte as u8).chain([0]).collect());
-    Range { key: after.unwrap_or_else(|| folder.key(prefix)), range_end: folder.end(prefix), limit: PAGE, revision: 0 }
+    Range {
+        key: after.unwrap_or_else(|| folder.key(prefix)),
+        range_end: folder.range_end(prefix),
+        limit: PAGE_SIZE,
+        revision: 0,
+    }
 }
 
-pub(crate) fn listed(folder: &Folder, reply: RangeReply) -> Page {
+pub(crate) fn parse_page(folder: &Folder, reply: RangeReply) -> Page {
     // The key of another program need not be UTF-8.
     let next = reply.kvs.last().filter(|_| reply.more).map(|last| last.key.iter().copied().map(char::from).collect());
-    let records = reply.kvs.into_iter().filter_map(|pair| stored(folder, pair, 0).ok());
+    let records = reply.kvs.into_iter().filter_map(|pair| parse_record(folder, pair, 0).ok());
     Page::new(records.map(|stored| stored.record).collect(), next)
 }
 
@@ -78,11 +83,11 @@ pub(crate) fn watch(key: Bytes, since: &EtcdVersion) -> Watch {
 }
 
 /// Returns the record that a read of one key has found. `seen` is the revision of the cluster in that reply.
-pub(crate) fn found(folder: &Folder, reply: RangeReply, seen: i64) -> StepResult<Option<Stored<EtcdVersion>>> {
-    reply.kvs.into_iter().next().map(|pair| stored(folder, pair, seen)).transpose()
+pub(crate) fn parse_read(folder: &Folder, reply: RangeReply, seen: i64) -> StepResult<Option<Stored<EtcdVersion>>> {
+    reply.kvs.into_iter().next().map(|pair| parse_record(folder, pair, seen)).transpose()
 }
 
-pub(crate) fn stored(folder: &Folder, pair: KeyValue, seen: i64) -> StepResult<Stored<EtcdVersion>> {
+pub(crate) fn parse_record(folder: &Folder, pair: KeyValue, seen: i64) -> StepResult<Stored<EtcdVersion>> {
     let record = Record::decode(&pair.value)?;
     if folder.key(record.key()) != pair.key {
         return Err(BackendError::fatal(

@@ -10,24 +10,25 @@ use crate::{
     config::EtcdConfig,
     connection::{
         Cluster,
-        link::{Link, within},
+        link::{Link, with_timeout},
         socket::{self, Endpoint},
     },
-    error::{COMPACT, Failure, Kind, REPLACE_MEMBER},
+    error::{COMPACT_HINT, Failure, Kind, REPLACE_MEMBER_HINT},
     protocol::{
         self,
         messages::{Range, Status},
     },
 };
 
-/// A younger cluster may still be waiting for its first compaction.
+/// The number of revisions from which `doctor` reports a missing compaction. A cluster with fewer revisions may still
+/// be waiting for its first compaction.
 const MANY_REVISIONS: i64 = 5_000;
 
-/// What one member shows. Newer versions show their status only to root.
-struct State {
+/// The status that one member reports. Newer versions of etcd show their status only to root.
+struct MemberStatus {
     /// The bytes of the database, and its quota.
     size: Option<(u64, u64)>,
-    /// Those of all members.
+    /// The alarms of all members, or `None` if the user may not read the status.
     alarms: Option<String>,
 }
 
@@ -37,7 +38,7 @@ pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
     for (member, state) in
         config.members.iter().zip(hosts).flat_map(|(it, all)| all.into_iter().map(move |one| (it, one)))
     {
-        let State { size, alarms: shown } = match state {
+        let MemberStatus { size, alarms: shown } = match state {
             Ok(state) => state,
             Err(failure) => {
                 findings.advise(failure.text(), "repair this member, or remove it from the address");
@@ -57,7 +58,7 @@ pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
             ),
         }
     }
-    for (alarm, repair) in [("NOSPACE", COMPACT), ("CORRUPT", REPLACE_MEMBER)] {
+    for (alarm, repair) in [("NOSPACE", COMPACT_HINT), ("CORRUPT", REPLACE_MEMBER_HINT)] {
         if alarms.as_ref().is_some_and(|alarms| alarms.contains(alarm)) {
             findings.advise(format!("alarm {alarm}"), format!("{repair}; until then, etcd refuses all writes"));
         }
@@ -73,7 +74,10 @@ pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
     // An alarm also refuses this write.
     match cluster.call(&protocol::trial_write(&config.folder)).await {
         Err(failure) if failure.kind == Kind::Denied => {
-            findings.advise("the user may not write", format!("{}; without it, no lock is granted", config.grant()));
+            findings.advise(
+                "the user may not write",
+                format!("{}; without it, no lock is granted", config.permission_hint()),
+            );
             if alarms.is_none() {
                 findings.skip("the alarms of the cluster", "the right to write, or the role root");
             }
@@ -84,10 +88,10 @@ pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
     Ok(findings)
 }
 
-/// Returns the states at all addresses of a host. Where one address works, a closed one is no fault: many hosts listen on only one
-/// version of IP.
-async fn states(config: &Arc<EtcdConfig>, index: usize) -> Vec<Result<State, Failure>> {
-    let endpoints = match within(config, &config.members[index], socket::resolve(config, index)).await {
+/// Returns the status at each IP address of a host. If an address works, only addresses of the same IP version are
+/// reported, because many hosts listen on only IPv4 or only IPv6.
+async fn states(config: &Arc<EtcdConfig>, index: usize) -> Vec<Result<MemberStatus, Failure>> {
+    let endpoints = match with_timeout(config, &config.members[index], socket::resolve(config, index)).await {
         Ok(endpoints) => endpoints,
         Err(failure) => return vec![Err(failure)],
     };
@@ -98,9 +102,9 @@ async fn states(config: &Arc<EtcdConfig>, index: usize) -> Vec<Result<State, Fai
     of_version.map(|(_, state)| state).collect()
 }
 
-async fn state(config: &Arc<EtcdConfig>, endpoint: Endpoint) -> Result<State, Failure> {
+async fn state(config: &Arc<EtcdConfig>, endpoint: Endpoint) -> Result<MemberStatus, Failure> {
     let link = Link::open(config.clone(), endpoint, &Mutex::new(())).await?;
-    let status = match within(config, link.member(), link.call(&Status {})).await {
+    let status = match with_timeout(config, link.member(), link.call(&Status {})).await {
         Err(failure) if failure.kind == Kind::Denied => None,
         status => Some(status?),
     };
@@ -108,15 +112,17 @@ async fn state(config: &Arc<EtcdConfig>, endpoint: Endpoint) -> Result<State, Fa
     let quota = status.as_ref().and_then(|status| u64::try_from(status.db_size_quota).ok()).filter(|quota| *quota > 0);
     let mut size = used.zip(quota);
     if size.is_none() {
-        let page = within(config, link.member(), async { Ok(socket::get(config, endpoint, "/metrics").await) }).await;
+        let page =
+            with_timeout(config, link.member(), async { Ok(socket::get(config, endpoint, "/metrics").await) }).await;
         let text = page.ok().flatten().map(|page| page.text).unwrap_or_default();
         let used = used.or_else(|| metric(&text, "etcd_mvcc_db_total_size_in_bytes "));
         size = used.zip(metric(&text, "etcd_server_quota_backend_bytes "));
     }
-    Ok(State { size, alarms: status.map(|status| status.errors.concat()) })
+    Ok(MemberStatus { size, alarms: status.map(|status| status.errors.concat()) })
 }
 
-/// A negative quota means no limit.
+/// Returns the value of a metric in bytes. A negative quota means no limit, so a value that is not positive becomes
+/// `u64::MAX`.
 fn metric(metrics: &str, name: &str) -> Option<u64> {
     let bytes = metrics.lines().find_map(|line| line.strip_prefix(name))?.parse::<f64>().ok()?;
     Some(if bytes > 0.0 { bytes as u64 } else { u64::MAX })

@@ -13,10 +13,10 @@ use crate::{
     protocol::messages::Method,
 };
 
-/// Each message follows a flag for compression, and its length in four bytes.
-const HEAD: usize = 5;
+/// The length of the prefix of each message: one byte for the compression flag, and four for the message's length.
+const PREFIX_LENGTH: usize = 5;
 
-/// Dropping it cancels the request.
+/// A gRPC call in flight. Dropping the value cancels the call.
 pub(crate) struct Call<M> {
     member: Shown,
     replies: RecvStream,
@@ -40,7 +40,7 @@ impl<M: Method> Call<M> {
             .header("content-type", "application/grpc")
             .header("te", "trailers");
         if M::NEEDS_LEADER {
-            // Without it, a member that is cut off keeps requests and watches waiting.
+            // Without this header, a partitioned member keeps requests and watches waiting.
             request = request.header("hasleader", "true");
         }
         if let Some(token) = token {
@@ -49,7 +49,7 @@ impl<M: Method> Call<M> {
         let request = request.body(()).map_err(|_| Failure::new(Kind::Invalid, member, "the host is invalid"))?;
         let (reply, mut requests) =
             sender.ready().await.and_then(|mut sender| sender.send_request(request, false)).map_err(not_sent)?;
-        // A failure also ends the reply, which has the better error.
+        // Ignore a send error: the reply then fails too, with a more useful error.
         let _ = requests.send_data(frame(&message.encode_to_vec()), !M::STREAMS);
         let (head, replies) = reply.await.map_err(|error| Failure::of_stream(member, &error))?.into_parts();
         check_status(member, &head.headers)?;
@@ -76,7 +76,7 @@ impl<M: Method> Call<M> {
     }
 
     /// Returns the only reply.
-    pub(super) async fn only(mut self) -> Result<M::Reply, Failure> {
+    pub(super) async fn single_reply(mut self) -> Result<M::Reply, Failure> {
         let reply = self.next().await?;
         // Dropping the stream before its end would send a reset for each request, which proxies take for an attack.
         while let Some(Ok(_)) = self.replies.data().await {}
@@ -98,11 +98,11 @@ fn frame(message: &[u8]) -> Bytes {
 }
 
 fn take_message(buffer: &mut BytesMut) -> Option<Bytes> {
-    let length = buffer.get(1..HEAD)?.get_u32() as usize;
-    if buffer.len() - HEAD < length {
+    let length = buffer.get(1..PREFIX_LENGTH)?.get_u32() as usize;
+    if buffer.len() - PREFIX_LENGTH < length {
         return None;
     }
-    buffer.advance(HEAD);
+    buffer.advance(PREFIX_LENGTH);
     // A copy, because a cached version would otherwise keep the whole buffer alive.
     let message = Bytes::copy_from_slice(&buffer[..length]);
     buffer.advance(length);
@@ -127,7 +127,7 @@ pub fn fuzz(stream: &[u8]) {
         buffer.extend_from_slice(piece);
         while let Some(message) = take_message(&mut buffer) {
             _ = read::<RangeReply>(&message)
-                .map(|reply| crate::protocol::listed(&crate::layout::Folder::new(""), reply));
+                .map(|reply| crate::protocol::parse_page(&crate::layout::Folder::new(""), reply));
             _ = (read::<TxnReply>(&message), read::<WatchReply>(&message));
             _ = (read::<StatusReply>(&message), read::<AuthenticateReply>(&message));
         }

@@ -30,11 +30,11 @@ use crate::{
 };
 
 /// How long a retired connection stays open for the replies in flight.
-const GRACE: Duration = Duration::from_millis(500);
-/// The usual time of etcd for the check of a password, with a margin.
-const LOGIN: Duration = Duration::from_millis(250);
-/// The bytes that the server may send ahead, on one stream and on all.
-const WINDOWS: (u32, u32) = (1 << 20, 4 << 20);
+const DRAIN_TIME: Duration = Duration::from_millis(500);
+/// How long etcd usually takes to check a password, plus a margin.
+const EXPECTED_LOGIN_TIME: Duration = Duration::from_millis(250);
+/// The HTTP/2 flow-control windows in bytes: per stream, and per connection.
+const WINDOW_SIZES: (u32, u32) = (1 << 20, 4 << 20);
 
 pub(crate) struct Link {
     config: Arc<EtcdConfig>,
@@ -59,8 +59,8 @@ pub(super) struct Identity {
 impl Link {
     /// Connects, tests the member, and logs in.
     ///
-    /// A login costs the cluster much time. So the rivals of one search log in only after their test, and in turns: the first
-    /// one ends the search.
+    /// A login is expensive for the cluster. So the concurrent attempts of one search log in only after their test, and
+    /// take turns: the first successful login ends the search.
     pub(crate) async fn open(config: Arc<EtcdConfig>, endpoint: Endpoint, turns: &Mutex<()>) -> Result<Self, Failure> {
         let member = &config.members[endpoint.index];
         let login = credentials(&config).await.map_err(|error| {
@@ -71,7 +71,7 @@ impl Link {
             match (link.test().await, login) {
                 (Err(failure), login) if failure.kind != Kind::LoggedOut || login.is_none() => return Err(failure),
                 (_, Some(login)) => {
-                    let _turn = timeout(2 * start.elapsed() + LOGIN, turns.lock()).await;
+                    let _turn = timeout(2 * start.elapsed() + EXPECTED_LOGIN_TIME, turns.lock()).await;
                     link.log_in(&login).await?;
                 }
                 (_, None) => {}
@@ -80,12 +80,14 @@ impl Link {
             link.watches.add_permits((link.sender.current_max_send_streams() / 2).min(Semaphore::MAX_PERMITS));
             Ok(link)
         };
-        within(&config, member, opening).await.map_err(|failure| match failure.kind {
+        with_timeout(&config, member, opening).await.map_err(|failure| match failure.kind {
             // With TLS 1.3, a server refuses the client's certificate only after the handshake.
-            Kind::Closed | Kind::Cut if config.tls.is_some() => {
+            Kind::Closed | Kind::ConnectionLost if config.tls.is_some() => {
                 failure.advise("check the port, and whether the server accepts this client's `cert=` and `key=`")
             }
-            Kind::Closed | Kind::Cut => failure.advise("check the port, and whether the server requires `etcds://`"),
+            Kind::Closed | Kind::ConnectionLost => {
+                failure.advise("check the port, and whether the server requires `etcds://`")
+            }
             Kind::LoggedOut if !config.login.has_password() => failure.into_kind(Kind::Invalid),
             _ => failure,
         })
@@ -97,7 +99,7 @@ impl Link {
         let socket = socket::open(&config, endpoint, "h2").await;
         let socket = socket.map_err(|error| Failure::of_connecting(&member.shown, &error))?;
         let mut builder = Builder::new();
-        builder.enable_push(false).initial_window_size(WINDOWS.0).initial_connection_window_size(WINDOWS.1);
+        builder.enable_push(false).initial_window_size(WINDOW_SIZES.0).initial_connection_window_size(WINDOW_SIZES.1);
         // Each dropped watch may still receive events, which count as errors of the peer.
         builder.max_local_error_reset_streams(None);
         let opened = builder.handshake(socket).await;
@@ -108,7 +110,7 @@ impl Link {
             let _ended = ending.clone().drop_guard();
             tokio::select! {
                 _ = connection => {}
-                () = async { ending.cancelled().await; sleep(GRACE).await } => {}
+                () = async { ending.cancelled().await; sleep(DRAIN_TIME).await } => {}
             }
         });
         let server = format!("{}://{}", if config.tls.is_some() { "https" } else { "http" }, member.authority);
@@ -118,8 +120,9 @@ impl Link {
 
     async fn log_in(&mut self, login: &Authenticate) -> Result<(), Failure> {
         let reply = match self.call(login).await {
-            // As `etcdctl` does, so that clients can get their passwords before the cluster demands them.
-            Err(failure) if failure.kind == Kind::NoUsers => return Ok(()),
+            // Continue without a login, as `etcdctl` does. Clients can then be given their passwords before the cluster
+            // enables authentication.
+            Err(failure) if failure.kind == Kind::AuthDisabled => return Ok(()),
             reply => reply?,
         };
         let invalid =
@@ -141,13 +144,13 @@ impl Link {
     /// Sends a request with one reply, once and without a time limit. Each reply must come from the client's cluster, because a
     /// proxy may lead each request to another member.
     pub(crate) async fn call<M: Method>(&self, message: &M) -> Result<M::Reply, Failure> {
-        let reply = self.start(message).await?.only().await?;
+        let reply = self.start(message).await?.single_reply().await?;
         // Imitations of etcd, such as kine, send no ID.
         let Some(sender) = M::sender(&reply).filter(|sender| sender.cluster_id != 0) else { return Ok(reply) };
         self.identity.get_or_init(|| Identity { cluster: sender.cluster_id, member: sender.member_id });
         match self.config.cluster.get() {
             Some(own) if *own != sender.cluster_id => {
-                Err(Failure::of_cluster(&self.member().shown, sender.cluster_id, *own))
+                Err(Failure::wrong_cluster(&self.member().shown, sender.cluster_id, *own))
             }
             _ => Ok(reply),
         }
@@ -195,7 +198,7 @@ impl Drop for Link {
 }
 
 /// Limits a request to the timeout, unless the core knows that the store is slow.
-pub(crate) async fn within<T>(
+pub(crate) async fn with_timeout<T>(
     config: &EtcdConfig,
     member: &Member,
     request: impl Future<Output = Result<T, Failure>>,

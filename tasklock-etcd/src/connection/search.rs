@@ -10,7 +10,7 @@ use tokio::{
 };
 
 use super::{
-    link::{Link, within},
+    link::{Link, with_timeout},
     socket::resolve,
 };
 use crate::{
@@ -18,26 +18,26 @@ use crate::{
     error::{Failure, Kind},
 };
 
-/// The head start of each member before the next one.
+/// How long a search waits for a connection attempt before it starts the next one concurrently.
 const HEAD_START: Duration = Duration::from_millis(250);
 /// A watch on a silent member looks like a key that does not change. So the member is tested at this interval.
-const WATCH_CHECK: Duration = Duration::from_secs(5);
+const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The first and the longest pause after a search without success.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
-pub(super) type Found = Result<Arc<Link>, Failure>;
+pub(super) type SearchResult = Result<Arc<Link>, Failure>;
 
-/// Searches whenever `doubt` is notified. It runs in a task of its own, because the requests that notice a silent member are
-/// often dropped before any timeout.
-pub(super) async fn keep(
+/// Searches for a working member whenever `search_trigger` is notified. This runs in its own task, because the requests
+/// that notice an unresponsive member are often dropped before any timeout.
+pub(super) async fn maintain_link(
     config: Arc<EtcdConfig>,
     mut link: Arc<Link>,
-    doubt: Arc<Notify>,
-    found: watch::Sender<Found>,
+    search_trigger: Arc<Notify>,
+    search_result: watch::Sender<SearchResult>,
 ) {
     let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
     loop {
-        while timeout(WATCH_CHECK, doubt.notified()).await.is_err() && !link.is_watched() {}
+        while timeout(WATCH_CHECK_INTERVAL, search_trigger.notified()).await.is_err() && !link.is_watched() {}
         let result = search(&config, Some(&link)).await;
         if !result.as_ref().is_ok_and(|next| Arc::ptr_eq(next, &link)) {
             link.retire();
@@ -45,12 +45,12 @@ pub(super) async fn keep(
         match result {
             Ok(next) => {
                 link = next;
-                let _ = found.send_replace(Ok(link.clone()));
+                let _ = search_result.send_replace(Ok(link.clone()));
                 pauses.reset();
             }
             Err(failure) => {
                 // The address has worked before. The server may have changed a password or a certificate before this client.
-                let _ = found.send_replace(Err(failure.into_kind(Kind::Refused)));
+                let _ = search_result.send_replace(Err(failure.into_kind(Kind::Refused)));
                 pauses.wait().await;
             }
         }
@@ -58,9 +58,9 @@ pub(super) async fn keep(
 }
 
 /// Returns the first connection that passes its test. A slow member is not given up before another one has answered.
-pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -> Found {
+pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -> SearchResult {
     let open = last.filter(|link| !link.is_retired());
-    // After a doubt, a second connection to the same member comes last.
+    // If the last connection is still open, it is tested first, and a new connection to the same member is tried last.
     let first = last.map_or(0, |link| link.endpoint.index) + usize::from(open.is_some());
     let count = config.members.len();
     let new = (first..first + count).map(|index| (index % count, None));
@@ -72,15 +72,16 @@ pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -
             if let Some(pause) = pause {
                 sleep(pause).await;
             }
-            (number, test(config, index, open, logins).await)
+            (number, try_candidate(config, index, open, logins).await)
         }
     };
     let (mut attempts, mut failures, mut waiting) = (FuturesUnordered::new(), BTreeMap::new(), 0..candidates.len());
     while failures.len() < candidates.len() {
         attempts.extend(waiting.next().map(|number| attempt(number, None)));
-        let Ok(Some((number, found))) = timeout(HEAD_START, attempts.next()).await else { continue };
-        let Err(failure) = found else { return found };
-        // While a silent leader keeps the search open, the other members elect a new one.
+        let Ok(Some((number, search_result))) = timeout(HEAD_START, attempts.next()).await else { continue };
+        let Err(failure) = search_result else { return search_result };
+        // Retry a new connection unless its error is permanent. While the search is waiting for an unresponsive leader,
+        // the other members elect a new leader.
         if failure.kind != Kind::Invalid && candidates[number].1.is_none() {
             attempts.push(attempt(number, Some(HEAD_START)));
         }
@@ -89,16 +90,21 @@ pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -
     Err(Failure::of_all(failures.values()))
 }
 
-async fn test(config: &Arc<EtcdConfig>, index: usize, open: Option<&Arc<Link>>, logins: &Mutex<()>) -> Found {
+async fn try_candidate(
+    config: &Arc<EtcdConfig>,
+    index: usize,
+    open: Option<&Arc<Link>>,
+    logins: &Mutex<()>,
+) -> SearchResult {
     match open {
-        Some(link) => within(config, link.member(), link.test()).await.map(|()| link.clone()),
+        Some(link) => with_timeout(config, link.member(), link.test()).await.map(|()| link.clone()),
         None => open_host(config, index, logins).await,
     }
 }
 
 /// Returns the first connection to one of the host's addresses.
-async fn open_host(config: &Arc<EtcdConfig>, index: usize, logins: &Mutex<()>) -> Found {
-    let mut waiting = within(config, &config.members[index], resolve(config, index)).await?.into_iter();
+async fn open_host(config: &Arc<EtcdConfig>, index: usize, logins: &Mutex<()>) -> SearchResult {
+    let mut waiting = with_timeout(config, &config.members[index], resolve(config, index)).await?.into_iter();
     let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
     loop {
         attempts.extend(waiting.next().map(|endpoint| Link::open(config.clone(), endpoint, logins)));

@@ -12,7 +12,7 @@ use tokio_util::either::Either;
 use crate::{config::EtcdConfig, error::Failure};
 
 /// The longest page, in bytes. The metrics of etcd have about 200 kB.
-const LONGEST: u64 = 4 << 20;
+const MAX_RESPONSE_SIZE: u64 = 4 << 20;
 
 pub(super) type Socket = Either<TcpStream, TlsStream<TcpStream>>;
 
@@ -32,7 +32,7 @@ pub(crate) async fn resolve(config: &EtcdConfig, index: usize) -> Result<Vec<End
     Ok(found.map(|address| Endpoint { index, address }).collect())
 }
 
-/// `protocol` is the name that TLS negotiates.
+/// Opens a TCP connection, with TLS if it is configured. `protocol` is the name to negotiate with ALPN.
 pub(super) async fn open(config: &EtcdConfig, endpoint: Endpoint, protocol: &str) -> io::Result<Socket> {
     let (member, socket) = (&config.members[endpoint.index], TcpStream::connect(endpoint.address).await?);
     socket.set_nodelay(true)?;
@@ -48,8 +48,10 @@ pub(crate) struct WebPage {
     pub(crate) text: String,
 }
 
-/// Returns `None` unless the member itself has sent the page. Without TLS, etcd takes all HTTP/2 for gRPC. With HTTP/1.0, the body
-/// has no chunks, and ends with the connection.
+/// Fetches a page over HTTP/1.0. Returns `None` unless the page comes from the member itself.
+///
+/// HTTP/2 is not an option, because without TLS, etcd treats all HTTP/2 traffic as gRPC. With HTTP/1.0, the body is not
+/// chunked, and ends when the connection closes.
 pub(crate) async fn get(config: &EtcdConfig, mut endpoint: Endpoint, path: &str) -> Option<WebPage> {
     endpoint.address.set_port(config.http_port.unwrap_or(endpoint.address.port()));
     let (member, mut socket) = (&config.members[endpoint.index], open(config, endpoint, "http/1.1").await.ok()?);
@@ -58,7 +60,7 @@ pub(crate) async fn get(config: &EtcdConfig, mut endpoint: Endpoint, path: &str)
     socket.flush().await.ok()?;
     let mut reply = Vec::new();
     // Some proxies close the connection without the last message of TLS.
-    let _ = socket.take(LONGEST).read_to_end(&mut reply).await;
+    let _ = socket.take(MAX_RESPONSE_SIZE).read_to_end(&mut reply).await;
     parse(&reply)
 }
 

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    link::{Identity, Link, within},
+    link::{Identity, Link, with_timeout},
     socket::{Endpoint, resolve},
 };
 use crate::{
@@ -23,8 +23,8 @@ use crate::{
     protocol::messages::Status,
 };
 
-/// While all answers agree, a silent host delays the decision by this time.
-const PATIENCE: Duration = Duration::from_millis(500);
+/// How long to wait for an unresponsive host, as long as all answers so far agree.
+const VOTE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The members that have answered, by their clusters. A member with two addresses has one vote.
 type Votes = BTreeMap<u64, BTreeSet<u64>>;
@@ -33,12 +33,12 @@ type Votes = BTreeMap<u64, BTreeSet<u64>>;
 pub(super) async fn decide(config: &Arc<EtcdConfig>, first: &Link) -> Result<Option<u64>, Failure> {
     let Some(Identity { cluster, member }) = first.identity() else { return Ok(None) };
     let (mut votes, mut is_complete) = (Votes::from([(cluster, [member].into())]), true);
-    let hosts = join_all((0..config.members.len()).map(|index| timeout(PATIENCE, resolve(config, index)))).await;
+    let hosts = join_all((0..config.members.len()).map(|index| timeout(VOTE_TIMEOUT, resolve(config, index)))).await;
     let endpoints: Vec<_> = hosts.into_iter().flatten().flatten().flatten().collect();
     let voters = endpoints.len().max(config.members.len());
     let others = endpoints.into_iter().filter(|endpoint| endpoint.address != first.endpoint.address);
     let mut answers: FuturesUnordered<_> = others.map(|endpoint| identify(config, endpoint)).collect();
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + VOTE_TIMEOUT;
     while votes.values().all(|members| 2 * members.len() <= voters) {
         let answer = if votes.len() > 1 { Ok(answers.next().await) } else { timeout_at(end, answers.next()).await };
         match answer {
@@ -69,13 +69,14 @@ pub(super) async fn decide(config: &Arc<EtcdConfig>, first: &Link) -> Result<Opt
     Err(Failure::new(if is_complete { Kind::Invalid } else { Kind::Refused }, &config.shown, text))
 }
 
-/// `Status` needs no leader, and in most versions no login.
+/// Returns the IDs of the member at this endpoint and of its cluster. Uses `Status`, which needs no leader, and in most
+/// versions no login.
 async fn identify(config: &Arc<EtcdConfig>, endpoint: Endpoint) -> Option<Identity> {
     let without_login = async {
         let link = Link::connect(config.clone(), endpoint).await?;
         link.call(&Status {}).await.map(|_| link)
     };
-    match within(config, &config.members[endpoint.index], without_login).await {
+    match with_timeout(config, &config.members[endpoint.index], without_login).await {
         Err(failure) if matches!(failure.kind, Kind::LoggedOut | Kind::Denied | Kind::Invalid) => {
             Link::open(config.clone(), endpoint, &Mutex::new(())).await.ok()?.identity()
         }

@@ -10,7 +10,7 @@ pub(crate) trait Method: Message {
     const PATH: &'static str;
     /// Whether a second request could change a record.
     const WRITES: bool = false;
-    /// Whether the method ends when the client ends its side of the stream.
+    /// Whether the client must keep its side of the stream open, because closing it would end the call.
     const STREAMS: bool = false;
     /// Whether a member without a leader must refuse the request.
     const NEEDS_LEADER: bool = true;
