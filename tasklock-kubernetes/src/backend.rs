@@ -23,11 +23,11 @@ use crate::{
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// A webhook that hangs must not stop a reader.
+/// The time limit for the dry-run write at `connect`. A webhook that hangs must not block a client that only reads.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Checks name this Lease, and never store it.
+/// The name of the Lease that checks use. This Lease is never stored.
 const PROBE: &str = "tasklock-probe";
-/// What each right is for.
+/// The permissions that `doctor` checks, each with the consequence if it is missing.
 const RIGHTS: [(Verb, &str); 5] = [
     (Verb::Create, "no new lock can be acquired"),
     (Verb::Update, "no lock can be acquired"),
@@ -76,7 +76,7 @@ impl KubernetesConfig {
         Ok(RecordLock::new(store, self.options))
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -85,7 +85,7 @@ impl KubernetesConfig {
 }
 
 impl KubernetesStore {
-    /// A Role may permit only the exact names.
+    /// Returns the name of the Lease that checks use. Prefers an exact name, because a Role may permit only those.
     fn probe(&self) -> &str {
         self.names.exact.first().map_or(PROBE, String::as_str)
     }
@@ -115,7 +115,7 @@ impl RecordStore for KubernetesStore {
 
     async fn list(&self, _prefix: &str, from: Option<&str>) -> StepResult<Page> {
         let (leases, next) = self.leases.list(from).await?;
-        Ok(Page::new(leases.iter().filter_map(Object::listed).collect(), next))
+        Ok(Page::new(leases.iter().filter_map(Object::listed_record).collect(), next))
     }
 
     async fn delete(&self, key: &str, version: &Object) -> StepResult<bool> {
@@ -142,12 +142,12 @@ impl RecordStore for KubernetesStore {
             // A list names no Lease.
             let name = if verb == Verb::List { "" } else { self.probe() };
             let right = format!("right to {} Leases", verb.name());
-            match self.leases.may(verb, name).await? {
+            match self.leases.is_allowed(verb, name).await? {
                 Some(true) => {}
                 Some(false) => {
                     findings.advise(
                         format!("no {right}"),
-                        format!("{}: otherwise {effect}", connection.place.repair(verb)),
+                        format!("{}: otherwise {effect}", connection.place.permission_hint(verb)),
                     );
                 }
                 None => findings.skip(format!("the {right}"), "the right to create `selfsubjectaccessreviews`"),

@@ -1,4 +1,4 @@
-//! [`KubernetesConfig`]: what users set, and the address that fills it.
+//! [`KubernetesConfig`]: the settings of the client, and how they are parsed from an address.
 
 use std::path::PathBuf;
 

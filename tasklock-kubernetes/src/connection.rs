@@ -37,22 +37,23 @@ use self::{
 };
 use crate::{
     config::{KubernetesConfig, check_namespace},
-    error::{Place, Verb, is_broken_connection, setup},
+    error::{Place, Verb, config_error, is_broken_connection},
     layout::since_1970,
 };
 
-/// A request that is dropped or overdue after this time may have had a dead connection.
-const SILENCE: Duration = Duration::from_secs(1);
-/// The command waits only 2 s for its last release.
+/// If a request is dropped or becomes overdue after waiting this long, its connection may be dead.
+const DEAD_CONNECTION_THRESHOLD: Duration = Duration::from_secs(1);
+/// How long a release waits before it is sent again on a new connection. The delay is short, because the CLI waits only
+/// 2 s for its last release.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
-/// The repeats of a request that the server has throttled.
-const REPEATS: u32 = 2;
+/// How often to retry a request that the server has throttled.
+const MAX_THROTTLE_RETRIES: u32 = 2;
 
 pub(crate) struct Connection {
     pub(crate) place: Place,
     /// Whether the client checks the certificate of the server.
     pub(crate) is_secure: bool,
-    is_trusted: AtomicBool,
+    settings_have_worked: AtomicBool,
     /// Whether the connection of the last request has broken.
     was_broken: AtomicBool,
     clients: Arc<Clients>,
@@ -62,7 +63,7 @@ pub(crate) struct Connection {
 }
 
 /// A whole reply.
-pub(crate) struct Answer {
+pub(crate) struct BufferedResponse {
     pub(crate) status: StatusCode,
     /// A text if the reply is no JSON.
     pub(crate) body: Value,
@@ -83,7 +84,7 @@ impl Connection {
         Ok(Connection {
             place: Place { server: format!("{}{port}", url.host().unwrap_or_default()), namespace },
             is_secure: url.scheme_str() == Some("https") && !read.accept_invalid_certs,
-            is_trusted: AtomicBool::new(false),
+            settings_have_worked: AtomicBool::new(false),
             was_broken: AtomicBool::new(false),
             clients: Clients::new(source, read).await?,
             throttle: Throttle::default(),
@@ -94,22 +95,22 @@ impl Connection {
     /// Notes that the server has accepted the settings. A later failure of login or TLS is then temporary: the files may be in
     /// the middle of a rotation, and the server refuses valid tokens while its etcd is down.
     pub(crate) fn trust_settings(&self) {
-        self.is_trusted.store(true, Relaxed);
+        self.settings_have_worked.store(true, Relaxed);
     }
 
-    pub(crate) async fn call(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Answer> {
-        self.finish(verb, self.request(verb, path, body).await?).await
+    pub(crate) async fn call(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<BufferedResponse> {
+        self.read_body(verb, self.request(verb, path, body).await?).await
     }
 
     /// Returns the body of a successful reply while it arrives, and any other reply whole.
-    pub(crate) async fn stream(&self, verb: Verb, path: &str) -> StepResult<Result<Body, Answer>> {
+    pub(crate) async fn stream(&self, verb: Verb, path: &str) -> StepResult<Result<Body, BufferedResponse>> {
         let reply = self.request(verb, path, None).await?;
-        Ok(if reply.status().is_success() { Ok(reply.into_body()) } else { Err(self.finish(verb, reply).await?) })
+        Ok(if reply.status().is_success() { Ok(reply.into_body()) } else { Err(self.read_body(verb, reply).await?) })
     }
 
     /// Sends a request a second time only after a refusal whose cause may have passed.
     async fn request(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
-        let (mut reply, mut repeats) = (self.send(verb, path, body).await?, 0..REPEATS);
+        let (mut reply, mut repeats) = (self.send(verb, path, body).await?, 0..MAX_THROTTLE_RETRIES);
         while reply.status() == StatusCode::TOO_MANY_REQUESTS && self.throttle.note(reply.headers()) {
             if repeats.next().is_none() || self.throttle.wait().await.is_err() {
                 break;
@@ -117,22 +118,23 @@ impl Connection {
             reply = self.send(verb, path, body).await?;
         }
         if reply.status() == StatusCode::FORBIDDEN {
-            self.check_readiness(verb, &self.finish(verb, reply).await?).await?;
+            self.check_readiness(verb, &self.read_body(verb, reply).await?).await?;
             reply = self.send(verb, path, body).await?;
-        } else if reply.status() == StatusCode::UNAUTHORIZED && self.is_trusted.load(Relaxed) {
+        } else if reply.status() == StatusCode::UNAUTHORIZED && self.settings_have_worked.load(Relaxed) {
             self.clients.start_login(true);
-            self.clients.logged_in().await;
+            self.clients.wait_for_login().await;
             reply = self.send(verb, path, body).await?;
         }
         match reply.status() {
-            StatusCode::UNAUTHORIZED => Err(self.stale(self.place.unauthorized())),
+            StatusCode::UNAUTHORIZED => Err(self.downgrade_auth_error(self.place.unauthorized())),
             _ => Ok(reply),
         }
     }
 
-    /// A server that has just started refuses everything, also this request, until it has read the Roles.
-    async fn check_readiness(&self, verb: Verb, refusal: &Answer) -> StepResult<()> {
-        let status = self.finish(Verb::Get, self.send(Verb::Get, "/readyz", None).await?).await?.status;
+    /// Returns a transient error if the server may still be starting. Until it has read the Roles, a server rejects
+    /// every request, including this one to `/readyz`.
+    async fn check_readiness(&self, verb: Verb, refusal: &BufferedResponse) -> StepResult<()> {
+        let status = self.read_body(Verb::Get, self.send(Verb::Get, "/readyz", None).await?).await?.status;
         if status.is_server_error() || status == StatusCode::FORBIDDEN {
             let error = self.place.refused(verb, refusal.status, &refusal.body);
             return Err(BackendError::transient(format!("{error} (the server may still be starting)")));
@@ -144,29 +146,30 @@ impl Connection {
     async fn send(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
         self.throttle.wait().await.map_err(|left| self.place.throttled(left))?;
         self.clients.until_reconnected().await;
-        let present = self.clients.get()?;
+        let current = self.clients.get()?;
         let request = build(verb, path, body)?;
-        let mut unanswered = Some(Unanswered { connection: self, since: Instant::now() });
+        let mut unanswered = Some(PendingRequest { connection: self, since: Instant::now() });
         let is_release =
             CallContext::current().priority() == Priority::Ending && matches!(verb, Verb::Get | Verb::Update);
         let reply = tokio::select! {
             biased;
-            reply = when_overdue(present.client.send(request), || drop(unanswered.take())) => reply,
+            reply = when_overdue(current.client.send(request), || drop(unanswered.take())) => reply,
             Some(reply) = Box::pin(self.send_copy(verb, path, body)), if is_release => Ok(reply),
         };
-        // The server is only slow, and a new connection would be slow to open.
+        // An overdue request has succeeded, so the server is only slow. Keep using these connections, because a new
+        // connection would be slow to open.
         if unanswered.is_none() && reply.as_ref().is_ok_and(|reply| reply.status().is_success()) {
             *lock(&self.answered_late) = Some(Instant::now());
-            self.clients.use_connections(present);
+            self.clients.use_connections(current);
         }
         mem::forget(unanswered);
-        // After two broken connections in a row, the network has probably closed all. One must not cost the others, because new
-        // connections may fail.
+        // Reconnect after two broken connections in a row, because the network has probably closed all of them. After
+        // only one, keep the other connections, because new connections may fail.
         let is_broken = reply.as_ref().is_err_and(is_broken_connection);
         if self.was_broken.swap(is_broken, Relaxed) && is_broken {
             self.clients.reconnect();
         }
-        reply.map_err(|error| self.stale(self.place.failed(verb, &error)))
+        reply.map_err(|error| self.downgrade_auth_error(self.place.failed(verb, &error)))
     }
 
     /// Sends a slow request of a release once more, on a new connection. A process that stops has no time to find out that its
@@ -184,8 +187,8 @@ impl Connection {
     }
 
     /// Treats a fatal error of login or TLS as temporary, if these settings have worked before.
-    fn stale(&self, error: BackendError) -> BackendError {
-        if error.is_retryable() || !self.is_trusted.load(Relaxed) {
+    fn downgrade_auth_error(&self, error: BackendError) -> BackendError {
+        if error.is_retryable() || !self.settings_have_worked.load(Relaxed) {
             return error;
         }
         self.clients.start_login(true);
@@ -193,14 +196,14 @@ impl Connection {
     }
 
     /// Reads the rest of a reply.
-    async fn finish(&self, verb: Verb, reply: Response<Body>) -> StepResult<Answer> {
+    async fn read_body(&self, verb: Verb, reply: Response<Body>) -> StepResult<BufferedResponse> {
         let date = reply.headers().get(header::DATE);
         let date: Option<Timestamp> = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
         let time = date.and_then(since_1970).map(|time| StoreTime::new(time, Duration::from_secs(1)));
         let status = reply.status();
         let body = reply.into_body().collect_bytes().await.map_err(|error| self.place.failed(verb, &error))?;
         let body = serde_json::from_slice(&body).unwrap_or_else(|_| String::from_utf8_lossy(&body).into());
-        Ok(Answer { status, body, time })
+        Ok(BufferedResponse { status, body, time })
     }
 
     pub(crate) fn close(&self) {
@@ -222,18 +225,21 @@ fn build(verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Request<Bod
         .header(header::CONTENT_TYPE, "application/json")
         .header(header::USER_AGENT, concat!("tasklock/", env!("CARGO_PKG_VERSION")))
         .body(body.map_or_else(Body::empty, |body| body.to_string().into_bytes().into()))
-        .map_err(|error| setup(format!("a request is invalid: {error}")))
+        .map_err(|error| config_error(format!("a request is invalid: {error}")))
 }
 
-/// If the network has forgotten one connection, each idle connection would cost a request its whole time limit.
-struct Unanswered<'a> {
+/// A guard for a request that has no reply yet. Dropping it after `DEAD_CONNECTION_THRESHOLD` replaces all connections,
+/// unless an overdue request has succeeded meanwhile. If the network has dropped one connection, each idle connection
+/// would otherwise cost a request its whole time limit.
+struct PendingRequest<'a> {
     connection: &'a Connection,
     since: Instant,
 }
 
-impl Drop for Unanswered<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        if self.since.elapsed() >= SILENCE && *lock(&self.connection.answered_late) < Some(self.since) {
+        if self.since.elapsed() >= DEAD_CONNECTION_THRESHOLD && *lock(&self.connection.answered_late) < Some(self.since)
+        {
             self.connection.clients.reconnect();
         }
     }

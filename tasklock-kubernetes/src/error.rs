@@ -49,7 +49,7 @@ pub(crate) struct Place {
 }
 
 impl Place {
-    pub(crate) fn repair(&self, verb: Verb) -> String {
+    pub(crate) fn permission_hint(&self, verb: Verb) -> String {
         let (verb, namespace) = (verb.name(), &self.namespace);
         format!(
             "give this user a Role with `{verb}` on `leases` of `coordination.k8s.io` in the namespace `{namespace}`"
@@ -71,7 +71,10 @@ impl Place {
             403 if said.contains(" cannot ") => {
                 // A PUT that creates needs `create`, too.
                 let lacking = if said.contains(" cannot create ") { Verb::Create } else { verb };
-                BackendError::fatal(format!("{text}; check that the namespace exists, and {}", self.repair(lacking)))
+                BackendError::fatal(format!(
+                    "{text}; check that the namespace exists, and {}",
+                    self.permission_hint(lacking)
+                ))
             }
             404 if body["details"]["kind"] == "namespaces" => BackendError::fatal(format!(
                 "kubernetes at {server} has no namespace `{namespace}`: run `kubectl create namespace {namespace}`"
@@ -95,7 +98,7 @@ impl Place {
         BackendError::fatal(format!("kubernetes at {} rejected the credentials: {repair}", self.server))
     }
 
-    /// A successful reply lacks what the request needs. A proxy may have cut it.
+    /// Returns the error for a successful reply that lacks the expected content. A proxy may have truncated the reply.
     pub(crate) fn invalid(&self, verb: Verb) -> BackendError {
         let (server, name) = (&self.server, verb.name());
         verb.in_doubt(format!(
@@ -130,13 +133,13 @@ pub(crate) fn is_broken_connection(error: &kube::Error) -> bool {
         .any(|error| !error.is_connect())
 }
 
-pub(crate) fn setup(problem: impl AsRef<str>) -> BackendError {
+pub(crate) fn config_error(problem: impl AsRef<str>) -> BackendError {
     BackendError::fatal(format!("kubernetes: {}", problem.as_ref().replace(char::is_control, " ")))
 }
 
-/// `file` names the kubeconfig.
+/// Converts an error in a kubeconfig. `file` names the kubeconfig in the message.
 pub(crate) fn kubeconfig(file: &str, error: &KubeconfigError) -> BackendError {
-    setup(match error {
+    config_error(match error {
         KubeconfigError::Parse(error) => {
             let line = error.location().map(|at| format!(" in line {}", at.line())).unwrap_or_default();
             format!("{file} is invalid{line}: check it with `kubectl config view`")
@@ -158,13 +161,15 @@ pub(crate) fn client(error: &kube::Error) -> BackendError {
         kube::Error::Auth(error) => login(error),
         kube::Error::InferKubeconfig(error) => kubeconfig("the kubeconfig", error),
         kube::Error::RustlsTls(kube::client::RustlsTlsError::InvalidIdentityPem(_)) => {
-            setup("`client-certificate` or `client-key` of the kubeconfig is not in PEM format")
+            config_error("`client-certificate` or `client-key` of the kubeconfig is not in PEM format")
         }
-        kube::Error::RustlsTls(error) => setup(format!("check the certificates of the kubeconfig or the pod: {error}")),
-        kube::Error::ProxyProtocolUnsupported { .. } => {
-            setup("`proxy-url` of the kubeconfig, or HTTPS_PROXY, must begin with `http://`, `https://` or `socks5://`")
+        kube::Error::RustlsTls(error) => {
+            config_error(format!("check the certificates of the kubeconfig or the pod: {error}"))
         }
-        _ => setup("the kubeconfig has invalid settings: check it with `kubectl auth whoami`"),
+        kube::Error::ProxyProtocolUnsupported { .. } => config_error(
+            "`proxy-url` of the kubeconfig, or HTTPS_PROXY, must begin with `http://`, `https://` or `socks5://`",
+        ),
+        _ => config_error("the kubeconfig has invalid settings: check it with `kubectl auth whoami`"),
     }
 }
 
@@ -177,9 +182,9 @@ fn login(error: &AuthError) -> BackendError {
             out.status
         )),
         AuthError::AuthExecStart(error) => {
-            setup(format!("the exec credential plugin cannot be started ({error}): {repair}"))
+            config_error(format!("the exec credential plugin cannot be started ({error}): {repair}"))
         }
-        _ => setup(format!("the user has no valid credentials: {repair}")),
+        _ => config_error(format!("the user has no valid credentials: {repair}")),
     }
 }
 

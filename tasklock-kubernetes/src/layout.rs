@@ -15,8 +15,8 @@ const ANNOTATION: &str = "tasklock/record";
 pub(crate) const LABEL: &str = "tasklock/name";
 const HASHED: &str = "hashed";
 const EXACT: &str = "exact";
-/// For a foreign holder that states no duration. It is the default of Kubernetes' own components.
-const USUAL_SECONDS: u64 = 15;
+/// The lease duration to assume for a foreign holder that states none. Kubernetes' own components use this default.
+const DEFAULT_DURATION_SECONDS: u64 = 15;
 
 /// Finds the Lease of a key.
 #[derive(Debug)]
@@ -43,10 +43,11 @@ impl Names {
         // The server keeps this field if a write lacks it.
         lease["metadata"]["managedFields"] = Value::Null;
         let before = before.map(|before| before.record(key)).transpose()?;
-        // client-go takes each change of the spec for a renewal, so the writes of waiters must leave it.
+        // Update the spec only if the holders have changed. client-go treats every change of the spec as a renewal, so
+        // a waiter's write must not touch the spec.
         let holders = record.holders();
         if before.as_ref().map_or(&[][..], Record::holders) != holders && !holders.iter().any(Lease::is_foreign) {
-            show_holders(&mut lease["spec"], holders, now);
+            write_holders_to_spec(&mut lease["spec"], holders, now);
         }
         Ok(lease)
     }
@@ -56,7 +57,7 @@ pub(crate) fn empty_lease(name: &str) -> Value {
     json!({ "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": { "name": name }, "spec": {} })
 }
 
-fn show_holders(spec: &mut Value, holders: &[Lease], now: Timestamp) {
+fn write_holders_to_spec(spec: &mut Value, holders: &[Lease], now: Timestamp) {
     let (identity, now) = (Value::from(identity(holders)), format!("{now:.6}"));
     if !holders.is_empty() {
         let most = u64::from(i32::MAX.unsigned_abs());
@@ -73,7 +74,8 @@ fn show_holders(spec: &mut Value, holders: &[Lease], now: Timestamp) {
     spec["holderIdentity"] = identity;
 }
 
-/// The lease ID makes sure that no other program has this identity.
+/// Returns the `holderIdentity` for the first holder, unless that holder is foreign. It includes the lease ID, so that
+/// no other program has the same identity.
 fn identity(holders: &[Lease]) -> Option<String> {
     holders.first().filter(|first| !first.is_foreign()).map(|first| format!("{}_{}", first.owner_name(), first.id()))
 }
@@ -104,7 +106,8 @@ impl Object {
         self.0["metadata"][field].as_str().unwrap_or_default()
     }
 
-    /// Another program may need a Lease with an exact name.
+    /// Returns whether tasklock may delete this Lease. A Lease with an exact name is kept, because another program may
+    /// need it.
     pub(crate) fn may_be_deleted(&self) -> bool {
         self.0["metadata"]["labels"][LABEL] == HASHED
     }
@@ -114,8 +117,8 @@ impl Object {
     }
 
     /// Returns the record of any key, if the Lease has a valid one.
-    pub(crate) fn listed(&self) -> Option<Record> {
-        Some(self.with_present_holder(self.annotation()?.ok()?))
+    pub(crate) fn listed_record(&self) -> Option<Record> {
+        Some(self.with_holder_from_spec(self.annotation()?.ok()?))
     }
 
     fn record(&self, key: &str) -> StepResult<Record> {
@@ -129,23 +132,25 @@ impl Object {
                  processes, or remove the annotation `{ANNOTATION}` while no process uses this lock"
             )));
         }
-        Ok(self.with_present_holder(record))
+        Ok(self.with_holder_from_spec(record))
     }
 
     fn annotation(&self) -> Option<StepResult<Record>> {
         self.0["metadata"]["annotations"][ANNOTATION].as_str().map(|text| Record::decode(text.as_bytes()))
     }
 
-    /// Other programs write only the spec, so the spec overrides the record.
-    fn with_present_holder(&self, mut record: Record) -> Record {
+    /// Makes the record's holders agree with the spec. Other programs write only the spec, so the spec takes
+    /// precedence.
+    fn with_holder_from_spec(&self, mut record: Record) -> Record {
         let spec = &self.0["spec"];
         match spec["holderIdentity"].as_str().filter(|name| !name.is_empty()) {
             None => record.clear_holders(),
             Some(name) if identity(record.holders()).as_deref() == Some(name) => {}
             Some(name) => {
-                let ttl = Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(USUAL_SECONDS));
+                let ttl =
+                    Duration::from_secs(spec["leaseDurationSeconds"].as_u64().unwrap_or(DEFAULT_DURATION_SECONDS));
                 let renewed = spec["renewTime"].as_str().and_then(|time| since_1970(time.parse().ok()?));
-                // Each read calculates this again, so other versions of Rust need not agree.
+                // The hash need not be stable across Rust versions, because each read computes it again.
                 let mut heartbeat = DefaultHasher::new();
                 spec.to_string().hash(&mut heartbeat);
                 record.set_foreign_holder(name, ttl, heartbeat.finish(), renewed.unwrap_or_default());

@@ -11,18 +11,19 @@ use tokio::{sync::watch, time::timeout};
 use url::form_urlencoded::byte_serialize;
 
 use crate::{
-    connection::{Answer, Connection},
+    connection::{BufferedResponse, Connection},
     error::Verb,
     layout::{LABEL, Object, empty_lease},
 };
 
-const PAGE: u32 = 200;
-/// The server ends a watch after this time. A watch that lasts longer has a dead connection.
-const WATCH: Duration = Duration::from_secs(300);
-/// A watch on a dead connection looks like a Lease that does not change. So a read checks a watch that is quiet for this time.
-const QUIET: Duration = Duration::from_secs(4);
-/// A check that takes longer may have a dead connection, too.
-const CHECK_LIMIT: Duration = Duration::from_secs(2);
+const PAGE_SIZE: u32 = 200;
+/// The timeout after which the server ends a watch. If a watch lasts longer, its connection is dead.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a watch may have no event before a read checks it. A watch on a dead connection looks like a Lease that
+/// does not change.
+const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// The time limit for the read that checks a watch. If the read takes longer, its connection may be dead, too.
+const WATCH_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct Leases {
     pub(crate) connection: Connection,
@@ -31,7 +32,7 @@ pub(crate) struct Leases {
 
 /// Why a watch has ended.
 #[derive(PartialEq, Eq)]
-enum End {
+enum WatchEnd {
     TooOld,
     Other,
 }
@@ -54,10 +55,10 @@ impl Leases {
         if answer.status == StatusCode::FORBIDDEN {
             answer = self.connection.call(Verb::Update, &self.path_of(name), Some(lease)).await?;
         }
-        self.written(Verb::Create, exists(&answer), answer)
+        self.written(Verb::Create, already_exists(&answer), answer)
     }
 
-    /// `lease` has the `uid` and the `resourceVersion` that were read.
+    /// Replaces a Lease unless it has changed. `lease` must have the `uid` and the `resourceVersion` that were read.
     pub(crate) async fn replace(&self, name: &str, lease: &Value) -> StepResult<Reply<Write<Object>>> {
         let answer = self.connection.call(Verb::Update, &self.path_of(name), Some(lease)).await?;
         self.written(Verb::Update, has_changed(&answer), answer)
@@ -72,7 +73,7 @@ impl Leases {
     /// Returns one page of the Leases with tasklock's label, and where the next page begins.
     pub(crate) async fn list(&self, from: Option<&str>) -> StepResult<(Vec<Object>, Option<String>)> {
         let (label, from) = (encoded(LABEL), encoded(from.unwrap_or_default()));
-        let path = format!("{}?labelSelector={label}&limit={PAGE}&continue={from}", self.path);
+        let path = format!("{}?labelSelector={label}&limit={PAGE_SIZE}&continue={from}", self.path);
         let mut page = self.body(Verb::List, self.connection.call(Verb::List, &path, None).await?)?;
         let next = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()).map(str::to_owned);
         let Value::Array(leases) = page["items"].take() else { return Ok((Vec::new(), next)) };
@@ -93,7 +94,7 @@ impl Leases {
         };
         let watching = async {
             // The server forgets a version after some minutes, even if it is still the present one of its Lease.
-            if self.follow(name, since.version(), &next).await? == End::TooOld
+            if self.follow(name, since.version(), &next).await? == WatchEnd::TooOld
                 && self.get(name).await?.value.is_some_and(|present| present.version() == since.version())
             {
                 self.follow(name, "", &next).await?;
@@ -101,30 +102,35 @@ impl Leases {
             Ok(())
         };
         tokio::select! {
-            ended = timeout(WATCH + Duration::from_secs(10), watching) => ended.unwrap_or(Ok(())),
-            () = self.until_missed(name, &mut events) => Ok(()),
+            ended = timeout(WATCH_TIMEOUT + Duration::from_secs(10), watching) => ended.unwrap_or(Ok(())),
+            () = self.wait_for_missed_change(name, &mut events) => Ok(()),
         }
     }
 
-    /// Returns when a watch, whose versions are `events`, may have missed a change.
-    async fn until_missed(&self, name: &str, events: &mut watch::Receiver<String>) {
+    /// Returns as soon as a watch may have missed a change. `events` carries the last version that the watch has seen.
+    async fn wait_for_missed_change(&self, name: &str, events: &mut watch::Receiver<String>) {
         loop {
-            if timeout(QUIET, events.changed()).await.is_ok() {
+            if timeout(WATCH_CHECK_INTERVAL, events.changed()).await.is_ok() {
                 continue;
             }
-            let present = timeout(CHECK_LIMIT, self.get(name)).await.ok().and_then(|read| read.ok()?.value);
+            let present = timeout(WATCH_CHECK_TIMEOUT, self.get(name)).await.ok().and_then(|read| read.ok()?.value);
             if present.is_none_or(|present| present.version() != *events.borrow()) {
                 return;
             }
         }
     }
 
-    async fn follow(&self, name: &str, version: &str, next: impl Fn(Object) -> bool + Send + Sync) -> StepResult<End> {
-        let (Leases { connection, path }, seconds, version) = (self, WATCH.as_secs(), encoded(version));
+    async fn follow(
+        &self,
+        name: &str,
+        version: &str,
+        next: impl Fn(Object) -> bool + Send + Sync,
+    ) -> StepResult<WatchEnd> {
+        let (Leases { connection, path }, seconds, version) = (self, WATCH_TIMEOUT.as_secs(), encoded(version));
         let query = format!("fieldSelector=metadata.name%3D{name}&resourceVersion={version}&timeoutSeconds={seconds}");
         let mut body = match connection.stream(Verb::Watch, &format!("{path}?watch=true&{query}")).await? {
             Ok(body) => body,
-            Err(answer) if answer.status == StatusCode::GONE => return Ok(End::TooOld),
+            Err(answer) if answer.status == StatusCode::GONE => return Ok(WatchEnd::TooOld),
             Err(answer) => return Err(connection.place.refused(Verb::Watch, answer.status, &answer.body)),
         };
         let mut received = Vec::new();
@@ -136,35 +142,37 @@ impl Leases {
                     .map_err(|_| connection.place.invalid(Verb::Watch))?;
                 let object = event.remove("object").unwrap_or_default();
                 match event.get("type").and_then(Value::as_str) {
-                    Some("ERROR") if object["code"] == 410 => return Ok(End::TooOld),
+                    Some("ERROR") if object["code"] == 410 => return Ok(WatchEnd::TooOld),
                     Some("ERROR") => {
                         return Err(connection.place.refused(Verb::Watch, StatusCode::BAD_GATEWAY, &object));
                     }
                     Some("ADDED" | "MODIFIED") => {}
-                    _ => return Ok(End::Other),
+                    _ => return Ok(WatchEnd::Other),
                 }
                 if !Object::new(object).is_some_and(&next) {
-                    return Ok(End::Other);
+                    return Ok(WatchEnd::Other);
                 }
             }
         }
-        Ok(End::Other)
+        Ok(WatchEnd::Other)
     }
 
-    /// Tests a write that stores nothing. A PUT of a missing Lease needs the namespace, `update` and `create`.
+    /// Checks write access with a dry run. A PUT of a missing Lease needs the namespace, and the `update` and `create`
+    /// permissions.
     ///
-    /// Returns the refusal, which need not concern a reader. The error is a missing namespace.
+    /// Fails only if the namespace is missing. Any other failure is returned as `Some`, because it need not affect a
+    /// client that only reads.
     pub(crate) async fn try_write(&self, name: &str) -> StepResult<Option<BackendError>> {
         let path = format!("{}?dryRun=All", self.path_of(name));
         match self.connection.call(Verb::Update, &path, Some(&empty_lease(name))).await {
-            Ok(answer) if exists(&answer) => Ok(None),
+            Ok(answer) if already_exists(&answer) => Ok(None),
             Ok(answer) if answer.status == StatusCode::NOT_FOUND => self.body(Verb::Update, answer).map(|_| None),
             answer => Ok(answer.and_then(|answer| self.body(Verb::Update, answer)).err()),
         }
     }
 
     /// Returns whether the user may do this with a Lease. `None`: the server does not say.
-    pub(crate) async fn may(&self, verb: Verb, name: &str) -> StepResult<Option<bool>> {
+    pub(crate) async fn is_allowed(&self, verb: Verb, name: &str) -> StepResult<Option<bool>> {
         let namespace = &self.connection.place.namespace;
         let review = json!({ "spec": { "resourceAttributes": {
             "group": "coordination.k8s.io", "resource": "leases", "namespace": namespace, "name": name, "verb": verb.name(),
@@ -177,7 +185,7 @@ impl Leases {
         format!("{}/{name}", self.path)
     }
 
-    fn written(&self, verb: Verb, is_conflict: bool, answer: Answer) -> StepResult<Reply<Write<Object>>> {
+    fn written(&self, verb: Verb, is_conflict: bool, answer: BufferedResponse) -> StepResult<Reply<Write<Object>>> {
         let time = answer.time;
         Ok(Reply::new(
             if is_conflict { Write::Conflict(None) } else { Write::Written(self.object(verb, answer)?) },
@@ -185,29 +193,29 @@ impl Leases {
         ))
     }
 
-    fn object(&self, verb: Verb, answer: Answer) -> StepResult<Object> {
+    fn object(&self, verb: Verb, answer: BufferedResponse) -> StepResult<Object> {
         Object::new(self.body(verb, answer)?).ok_or_else(|| self.connection.place.invalid(verb))
     }
 
-    fn body(&self, verb: Verb, Answer { status, body, .. }: Answer) -> StepResult<Value> {
+    fn body(&self, verb: Verb, BufferedResponse { status, body, .. }: BufferedResponse) -> StepResult<Value> {
         let is_valid = status.is_success() && body.is_object();
         if is_valid { Ok(body) } else { Err(self.connection.place.refused(verb, status, &body)) }
     }
 }
 
-/// The 404 of a proxy says nothing about the Lease.
-fn is_missing(answer: &Answer) -> bool {
+/// Returns whether the API server reports that the Lease does not exist. A 404 from a proxy does not count.
+fn is_missing(answer: &BufferedResponse) -> bool {
     answer.status == StatusCode::NOT_FOUND
         && answer.body["reason"] == "NotFound"
         && answer.body["details"]["name"].is_string()
 }
 
-fn has_changed(answer: &Answer) -> bool {
+fn has_changed(answer: &BufferedResponse) -> bool {
     answer.status == StatusCode::CONFLICT || is_missing(answer)
 }
 
 /// Whether a write without a version has found a Lease.
-fn exists(answer: &Answer) -> bool {
+fn already_exists(answer: &BufferedResponse) -> bool {
     answer.status == StatusCode::CONFLICT || answer.body["details"]["causes"][0]["field"] == "metadata.resourceVersion"
 }
 

@@ -1,4 +1,4 @@
-//! [`Clients`]: the present client of `kube`, and its replacement when credentials or connections have gone stale.
+//! [`Clients`]: holds the current `kube` client, and replaces it when its credentials or connections are stale.
 
 use std::{
     sync::{Arc, Mutex},
@@ -17,28 +17,28 @@ use super::{
     cluster::{self, Source},
     login::log_in,
 };
-use crate::error::setup;
+use crate::error::config_error;
 
 /// The least time between two logins, and between two new pools of connections.
-const PAUSE: Duration = Duration::from_secs(5);
+const MIN_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long requests wait for a new pool. It usually takes milliseconds, but needs one of tokio's blocking threads.
 const RECONNECTION_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Clients {
     /// `None` after `close`.
-    present: Mutex<Option<Present>>,
+    current: Mutex<Option<AuthenticatedClient>>,
     /// Locked during a login.
     settings: Arc<tokio::sync::Mutex<Settings>>,
     /// When the last replacement of the connections began, and a channel that closes at its end.
     reconnected: Mutex<Option<(Instant, watch::Receiver<()>)>>,
-    /// With the time of its creation.
-    spare: tokio::sync::Mutex<Option<(Present, Instant)>>,
+    /// A second client with new connections, for hedged releases, and the time of its creation.
+    spare: tokio::sync::Mutex<Option<(AuthenticatedClient, Instant)>>,
 }
 
 #[derive(Clone)]
-pub(super) struct Present {
+pub(super) struct AuthenticatedClient {
     pub(super) client: Client,
-    /// With the credentials of a login program in place of the program.
+    /// The client's settings, in which an exec credential plugin is replaced by the credentials that it has printed.
     config: Arc<Config>,
     renew_at: Option<Timestamp>,
 }
@@ -51,41 +51,42 @@ struct Settings {
 
 impl Clients {
     pub(super) async fn new(source: Source, config: Config) -> StepResult<Arc<Self>> {
-        let present = Mutex::new(Some(Present::new(config.clone(), true).await?));
+        let current = Mutex::new(Some(AuthenticatedClient::new(config.clone(), true).await?));
         let settings = Arc::new(Settings { source, config, last_login: None }.into());
-        Ok(Arc::new(Clients { present, settings, reconnected: Mutex::default(), spare: None.into() }))
+        Ok(Arc::new(Clients { current, settings, reconnected: Mutex::default(), spare: None.into() }))
     }
 
-    /// Starts a login if the credentials expire soon. They stay in use until that login has succeeded.
-    pub(super) fn get(self: &Arc<Self>) -> StepResult<Present> {
-        let present = lock(&self.present).clone().ok_or_else(|| setup("the client is closed"))?;
-        if present.renew_at.is_some_and(|time| time <= Timestamp::now()) {
+    /// Returns the current client, and starts a login if its credentials expire soon. The old credentials stay in use
+    /// until that login has succeeded.
+    pub(super) fn get(self: &Arc<Self>) -> StepResult<AuthenticatedClient> {
+        let current = lock(&self.current).clone().ok_or_else(|| config_error("the client is closed"))?;
+        if current.renew_at.is_some_and(|time| time <= Timestamp::now()) {
             self.start_login(false);
         }
-        Ok(present)
+        Ok(current)
     }
 
     /// Uses these connections from now on, unless their credentials are outdated.
-    pub(super) fn use_connections(&self, other: Present) {
-        let mut present = lock(&self.present);
-        if let Some(present) = present.as_mut().filter(|present| Arc::ptr_eq(&present.config, &other.config)) {
-            *present = other;
+    pub(super) fn use_connections(&self, other: AuthenticatedClient) {
+        let mut current = lock(&self.current);
+        if let Some(current) = current.as_mut().filter(|current| Arc::ptr_eq(&current.config, &other.config)) {
+            *current = other;
         }
     }
 
     /// Replaces all connections in the background.
     pub(super) fn reconnect(self: &Arc<Self>) {
-        let (Ok(runtime), Some(present)) = (Handle::try_current(), lock(&self.present).clone()) else { return };
+        let (Ok(runtime), Some(current)) = (Handle::try_current(), lock(&self.current).clone()) else { return };
         let mut last = lock(&self.reconnected);
-        if last.as_ref().is_some_and(|(began, _)| began.elapsed() < PAUSE) {
+        if last.as_ref().is_some_and(|(began, _)| began.elapsed() < MIN_REFRESH_INTERVAL) {
             return;
         }
         let (in_progress, ended) = watch::channel(());
         *last = Some((Instant::now(), ended));
         let clients = self.clone();
         runtime.spawn_blocking(move || {
-            match cluster::client(Config::clone(&present.config)) {
-                Ok(client) => clients.use_connections(Present { client, ..present }),
+            match cluster::client(Config::clone(&current.config)) {
+                Ok(client) => clients.use_connections(AuthenticatedClient { client, ..current }),
                 Err(error) => warn(format_args!("keeping the old connections: {error}")),
             }
             drop(in_progress);
@@ -99,12 +100,12 @@ impl Clients {
     }
 
     /// Returns a client whose connections are new.
-    pub(super) async fn spare(&self) -> Option<Present> {
+    pub(super) async fn spare(&self) -> Option<AuthenticatedClient> {
         let mut spare = self.spare.lock().await;
-        if spare.as_ref().is_none_or(|(_, made)| made.elapsed() >= PAUSE) {
-            let present = lock(&self.present).clone()?;
+        if spare.as_ref().is_none_or(|(_, made)| made.elapsed() >= MIN_REFRESH_INTERVAL) {
+            let current = lock(&self.current).clone()?;
             let made = blocking(move || {
-                cluster::client(Config::clone(&present.config)).map(|client| Present { client, ..present })
+                cluster::client(Config::clone(&current.config)).map(|client| AuthenticatedClient { client, ..current })
             });
             *spare = Some((made.await.ok()?.ok()?, Instant::now()));
         }
@@ -114,7 +115,7 @@ impl Clients {
     /// Reads the settings again and logs in, in the background.
     pub(super) fn start_login(self: &Arc<Self>, is_urgent: bool) {
         let Ok(mut settings) = self.settings.clone().try_lock_owned() else { return };
-        if settings.last_login.is_some_and(|last| last.elapsed() < PAUSE) {
+        if settings.last_login.is_some_and(|last| last.elapsed() < MIN_REFRESH_INTERVAL) {
             return;
         }
         let clients = self.clone();
@@ -124,8 +125,8 @@ impl Clients {
                 settings
             });
             let Ok(mut settings) = reading.await else { return };
-            match Present::new(settings.config.clone(), is_urgent).await {
-                Ok(new) => lock(&clients.present).iter_mut().for_each(|present| *present = new.clone()),
+            match AuthenticatedClient::new(settings.config.clone(), is_urgent).await {
+                Ok(new) => lock(&clients.current).iter_mut().for_each(|current| *current = new.clone()),
                 Err(error) => warn(format_args!("using the last valid credentials: {error}")),
             }
             settings.last_login = Some(Instant::now());
@@ -133,21 +134,23 @@ impl Clients {
     }
 
     /// Waits for the end of a login that is under way.
-    pub(super) async fn logged_in(&self) {
+    pub(super) async fn wait_for_login(&self) {
         drop(self.settings.lock().await);
     }
 
     pub(super) fn close(&self) {
-        lock(&self.present).take();
+        lock(&self.current).take();
         _ = self.spare.try_lock().map(|mut spare| spare.take());
     }
 }
 
-impl Present {
+impl AuthenticatedClient {
     async fn new(mut config: Config, is_urgent: bool) -> StepResult<Self> {
         let renew_at = log_in(&mut config.auth_info, is_urgent).await?;
-        blocking(move || Ok(Present { client: cluster::client(config.clone())?, config: Arc::new(config), renew_at }))
-            .await?
+        blocking(move || {
+            Ok(AuthenticatedClient { client: cluster::client(config.clone())?, config: Arc::new(config), renew_at })
+        })
+        .await?
     }
 }
 
@@ -161,9 +164,10 @@ impl Settings {
     }
 }
 
-/// `kube` reads files, and panics at some of their mistakes.
+/// Runs `work` on a blocking thread, and turns a panic into an error. `kube` reads files, and panics on some invalid
+/// content.
 pub(super) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> StepResult<T> {
     spawn_blocking(work)
         .await
-        .map_err(|_| setup("cannot create a client: check the kubeconfig with `kubectl auth whoami`"))
+        .map_err(|_| config_error("cannot create a client: check the kubeconfig with `kubectl auth whoami`"))
 }

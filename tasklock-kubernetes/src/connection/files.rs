@@ -16,7 +16,7 @@ use tasklock_core::{
     backend::StepResult,
 };
 
-use crate::error::{self, setup};
+use crate::error::{self, config_error};
 
 /// Returns the name of a kubeconfig for messages.
 pub(super) fn name(file: &Path) -> String {
@@ -24,9 +24,9 @@ pub(super) fn name(file: &Path) -> String {
 }
 
 pub(super) fn kubeconfig(file: &Path) -> StepResult<Kubeconfig> {
-    let text = read_text(file, CERTIFICATE_LIMIT).map_err(setup)?;
+    let text = read_text(file, CERTIFICATE_LIMIT).map_err(config_error)?;
     let mut kubeconfig = Kubeconfig::from_yaml(&text).map_err(|error| error::kubeconfig(&name(file), &error))?;
-    // The paths in a pipe start at the working directory.
+    // If the kubeconfig comes from a pipe, its paths stay relative to the working directory.
     if let Some(folder) = file.parent().filter(|_| file.is_file()) {
         resolve_paths(&mut kubeconfig, folder);
     }
@@ -51,11 +51,11 @@ fn resolve_paths(kubeconfig: &mut Kubeconfig, folder: &Path) {
 }
 
 /// Returns the settings of the current context, with the CAs of its cluster.
-pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
+pub(super) fn current_context_config(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
     join_wrapped_lines(&mut kubeconfig);
     let file = current_cluster(&mut kubeconfig).map(embed_authorities).transpose()?.flatten();
     let broken =
-        |file| setup(format!("`{file}` has no valid certificate in PEM format: check `certificate-authority`"));
+        |file| config_error(format!("`{file}` has no valid certificate in PEM format: check `certificate-authority`"));
     let config = Config::try_from(kubeconfig).map_err(|error| match (&error, &file) {
         (KubeconfigError::ParseCertificates(_), Some(file)) => broken(file),
         _ => error::kubeconfig("the kubeconfig", &error),
@@ -68,7 +68,8 @@ pub(super) fn config_of(mut kubeconfig: Kubeconfig) -> StepResult<Config> {
     }
 }
 
-/// The program `base64` wraps its lines. `kubectl` accepts that, but `kube` does not.
+/// Removes whitespace from the base64 fields. The `base64` program wraps its lines, which `kubectl` accepts, but `kube`
+/// does not.
 fn join_wrapped_lines(kubeconfig: &mut Kubeconfig) {
     let joined = |data: &str| data.split_ascii_whitespace().collect::<String>();
     for cluster in kubeconfig.clusters.iter_mut().filter_map(|named| named.cluster.as_mut()) {
@@ -86,12 +87,13 @@ fn current_cluster(kubeconfig: &mut Kubeconfig) -> Option<&mut Cluster> {
     kubeconfig.clusters.iter_mut().find(|named| named.name == context.cluster)?.cluster.as_mut()
 }
 
-/// Returns the file that was read, if any.
+/// Reads the cluster's CA file into `certificate_authority_data`, unless that is already set. Returns the path of the
+/// file if it was read.
 fn embed_authorities(cluster: &mut Cluster) -> StepResult<Option<String>> {
     let (None, Some(file)) = (&cluster.certificate_authority_data, &cluster.certificate_authority) else {
         return Ok(None);
     };
-    let content = read_file(file.as_ref(), CERTIFICATE_LIMIT).map_err(setup)?;
+    let content = read_file(file.as_ref(), CERTIFICATE_LIMIT).map_err(config_error)?;
     cluster.certificate_authority_data = Some(BASE64_STANDARD.encode(as_text(&content)));
     Ok(Some(file.clone()))
 }
@@ -99,40 +101,41 @@ fn embed_authorities(cluster: &mut Cluster) -> StepResult<Option<String>> {
 /// Reads the user's certificate and key. Each new client needs this, because the files may have been renewed.
 pub(super) fn embed_identity(user: &mut AuthInfo) -> StepResult<()> {
     if let (None, Some(file)) = (&user.client_certificate_data, &user.client_certificate) {
-        let pem = certificates_as_pem(file.as_ref()).map_err(setup)?;
+        let pem = certificates_as_pem(file.as_ref()).map_err(config_error)?;
         user.client_certificate_data = Some(BASE64_STANDARD.encode(pem));
     }
     // A path that does not exist may be the key itself, so no message may show it.
     let file = user.client_key.as_ref().map(Path::new).filter(|file| file.exists());
     if let (None, Some(file)) = (&user.client_key_data, file) {
-        user.client_key_data = Some(BASE64_STANDARD.encode(key_as_pem(file).map_err(setup)?).into());
+        user.client_key_data = Some(BASE64_STANDARD.encode(key_as_pem(file).map_err(config_error)?).into());
     }
     Ok(())
 }
 
 /// Trusts only the CAs in the file of a pod.
 pub(super) fn trust(config: &mut Config, file: PathBuf) -> StepResult<()> {
-    let authorities = certificates_in(&file).map_err(setup)?;
+    let authorities = certificates_in(&file).map_err(config_error)?;
     config.root_cert = Some(authorities.iter().map(|authority| authority.to_vec()).collect());
     // `kube` reads this file again each minute, which lets the CA rotate. It cannot read a BOM or UTF-16.
-    let content = read_file(&file, CERTIFICATE_LIMIT).map_err(setup)?;
+    let content = read_file(&file, CERTIFICATE_LIMIT).map_err(config_error)?;
     if decoded(&content) == content {
         (config.root_cert, config.root_cert_file) = (Some(Vec::new()), Some(file));
     }
     Ok(())
 }
 
-/// `kubectl` ignores a line break after a token, but `kube` fails or panics.
+/// Validates the user's token, and trims whitespace around it. `kubectl` ignores a line break after a token, but `kube`
+/// fails or panics.
 pub(super) fn check_token(user: &mut AuthInfo) -> StepResult<()> {
     if let Some(token) = &user.token {
         let token = token.expose_secret().trim();
         if token.contains(char::is_control) {
-            return Err(setup("the token has a line break or another control character: write it on one line"));
+            return Err(config_error("the token has a line break or another control character: write it on one line"));
         }
         user.token = Some(token.into());
     } else if let Some(file) = user.token_file.as_ref().map(Path::new) {
-        let content = read_file(file, PASSWORD_LIMIT).map_err(setup)?;
-        let token = token_in(&content, file).map_err(setup)?;
+        let content = read_file(file, PASSWORD_LIMIT).map_err(config_error)?;
+        let token = token_in(&content, file).map_err(config_error)?;
         // `kube` reads a clean file again each minute. Any other file is read again when the server rejects its token.
         if token.as_bytes() != content {
             user.token = Some(token.into());

@@ -17,15 +17,16 @@ use tasklock_core::{
 };
 use tokio::{process::Command, time::timeout};
 
-use crate::error::setup;
+use crate::error::config_error;
 
 /// After this time, a warning names the program.
-const SLOW: Duration = Duration::from_secs(3);
-/// The time limit without a terminal. An impatient caller can lower it to the first value.
-const LIMITS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(25));
+const WARN_AFTER: Duration = Duration::from_secs(3);
+/// The minimum and maximum time limit for the plugin if there is no terminal. The maximum applies unless the caller's
+/// `patience` is shorter.
+const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(25));
 /// Credentials are renewed this long before their expiry, or else after half of their time.
-const EARLY: SignedDuration = SignedDuration::from_secs(60);
-const REPAIR: &str = "check the kubeconfig's user with `kubectl auth whoami`";
+const REFRESH_MARGIN: SignedDuration = SignedDuration::from_secs(60);
+const HINT: &str = "check the kubeconfig's user with `kubectl auth whoami`";
 
 /// Replaces the user's login program by the credentials that it prints, and returns when to renew them. Only an `is_urgent` login
 /// may prompt, because the terminal may be in other use.
@@ -33,16 +34,17 @@ pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<O
     let has_password = user.username.is_some() && user.password.is_some();
     let has_other = user.auth_provider.is_some() || has_password || user.token.is_some() || user.token_file.is_some();
     let Some(program) = user.exec.take().filter(|_| !has_other) else { return Ok(None) };
-    let name = program.command.as_deref().ok_or_else(|| setup(format!("`exec` has no `command`: {REPAIR}")))?;
+    let name = program.command.as_deref().ok_or_else(|| config_error(format!("`exec` has no `command`: {HINT}")))?;
     let output = run(name, &program, is_urgent).await?;
     if !output.status.success() {
         // The program often needs the network.
         let status = output.status;
         return Err(BackendError::transient(format!(
-            "kubernetes: the exec credential plugin {name:?} failed ({status}): {REPAIR}"
+            "kubernetes: the exec credential plugin {name:?} failed ({status}): {HINT}"
         )));
     }
-    let invalid = || setup(format!("the exec credential plugin {name:?} did not print valid credentials: {REPAIR}"));
+    let invalid =
+        || config_error(format!("the exec credential plugin {name:?} did not print valid credentials: {HINT}"));
     // `kubectl` also accepts YAML. The parser's message would quote the token.
     let status = &serde_saphyr::from_slice::<Value>(&output.stdout).map_err(|_| invalid())?["status"];
     let field = |name: &str| status[name].as_str().map(str::trim).filter(|text| !text.is_empty());
@@ -56,7 +58,8 @@ pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<O
         user.client_key_data = Some(BASE64_STANDARD.encode(format!("{key}\n")).into());
     }
     let expires = field("expirationTimestamp").map(str::parse::<Timestamp>).transpose().map_err(|_| invalid())?;
-    Ok(expires.and_then(|expires| expires.checked_sub(EARLY.min(expires.duration_since(Timestamp::now()) / 2)).ok()))
+    Ok(expires
+        .and_then(|expires| expires.checked_sub(REFRESH_MARGIN.min(expires.duration_since(Timestamp::now()) / 2)).ok()))
 }
 
 async fn run(name: &str, program: &ExecConfig, is_urgent: bool) -> StepResult<Output> {
@@ -70,19 +73,19 @@ async fn run(name: &str, program: &ExecConfig, is_urgent: bool) -> StepResult<Ou
         command.process_group(0);
     }
     let failed = |error: io::Error| {
-        let hint = program.install_hint.as_deref().unwrap_or(REPAIR);
-        setup(format!("the exec credential plugin {name:?} cannot be started ({error}): {hint}"))
+        let hint = program.install_hint.as_deref().unwrap_or(HINT);
+        config_error(format!("the exec credential plugin {name:?} cannot be started ({error}): {hint}"))
     };
     let child = command.spawn().map_err(failed)?;
-    let (mut group, mut output) = (Group(child.id().filter(|_| !has_person)), pin!(child.wait_with_output()));
-    let limit = patience().unwrap_or(LIMITS.1).clamp(LIMITS.0, LIMITS.1);
-    let mut ended = timeout(SLOW, &mut output).await;
+    let (mut group, mut output) =
+        (ProcessGroupGuard(child.id().filter(|_| !has_person)), pin!(child.wait_with_output()));
+    let limit = patience().unwrap_or(TIMEOUT_RANGE.1).clamp(TIMEOUT_RANGE.0, TIMEOUT_RANGE.1);
+    let mut ended = timeout(WARN_AFTER, &mut output).await;
     if ended.is_err() {
         warn(format_args!("kubernetes: waiting for the exec credential plugin {name:?} of the kubeconfig"));
-        ended = timeout(if has_person { Duration::MAX } else { limit - SLOW }, output).await;
+        ended = timeout(if has_person { Duration::MAX } else { limit - WARN_AFTER }, output).await;
     }
-    let late =
-        |_| format!("kubernetes: the exec credential plugin {name:?} did not finish within {limit:.0?}: {REPAIR}");
+    let late = |_| format!("kubernetes: the exec credential plugin {name:?} did not finish within {limit:.0?}: {HINT}");
     let output = ended.map_err(late).map_err(BackendError::transient)?;
     // The program may have started an agent that must stay.
     group.0 = None;
@@ -102,10 +105,11 @@ fn command(name: &str, program: &ExecConfig, may_prompt: bool) -> Command {
     command
 }
 
-/// Ends the children of a program that hangs. They would keep the output of this process open.
-struct Group(Option<u32>);
+/// Kills the plugin's process group on drop. Otherwise the descendants of a plugin that hangs would keep the output of
+/// this process open.
+struct ProcessGroupGuard(Option<u32>);
 
-impl Drop for Group {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         #[cfg(unix)]
         if let Some(leader) = self.0.and_then(|id| rustix::process::Pid::from_raw(id.try_into().ok()?)) {
