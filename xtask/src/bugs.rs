@@ -1,5 +1,6 @@
 //! The seeded bugs: puts each bug of `xtask/bugs.txt` into a copy of the sources, and checks that a test finds it.
 
+mod first_failure;
 mod strays;
 
 use std::{
@@ -98,14 +99,10 @@ fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
         // Most of the time goes into compiling.
         tests.current_dir(copy).env("CARGO_TARGET_DIR", copy.join("target")).env("CARGO_INCREMENTAL", "1");
         tests.env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
-        let output = strays::output_without_strays(tests.env("RUST_BACKTRACE", "0"))?;
-        if output.status.success() {
-            continue;
+        tests.env("RUST_BACKTRACE", "0");
+        if let Some(test) = first_failure::run(&mut tests, &copy.join("cargo.log"))? {
+            return Ok(Some(test));
         }
-        let [results, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-        let failed = results.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
-        // Otherwise the bug does not compile, which proves nothing.
-        return failed.map(|test| Some(test.to_owned())).ok_or_else(|| format!("{line}\n{errors}{results}").into());
     }
     Ok(None)
 }
