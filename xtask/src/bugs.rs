@@ -6,6 +6,8 @@ mod strays;
 use std::{
     collections::HashSet,
     fs,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -14,7 +16,7 @@ use crate::{Failure, cargo, programs, releases, target, workspace};
 const LIST: &str = "xtask/bugs.txt";
 
 /// One entry of the list.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Hash)]
 struct Bug<'a> {
     name: &'a str,
     file: &'a str,
@@ -28,13 +30,24 @@ struct Bug<'a> {
 
 /// Puts bugs into a copy of the sources, and runs the tests that must find them.
 ///
-/// `selection` is a part of their names, or `--all`. If it is empty, only the bugs run that a change since the last release concerns.
+/// `selection` is a part of their names, or `--all`. If it is empty, a bug runs only if a change since the last release
+/// concerns it, and no earlier run has found it in its present state.
 pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     let list = fs::read_to_string(workspace().join(LIST))?;
     let mut bugs = parse(&list)?;
+    let copy = target()?.join("seeded-bugs");
+    // This folder has an empty file for each bug that a test has found, named after the bug's fingerprint.
+    let found = copy.join("found");
+    fs::create_dir_all(&found)?;
+    copy_workspace(&copy)?;
     match selection {
         "--all" => {}
-        "" => retain_changed(&mut bugs)?,
+        "" => {
+            retain_changed(&mut bugs)?;
+            let changed = bugs.len();
+            bugs.retain(|bug| !bug.fingerprint(&copy).is_ok_and(|name| found.join(name).exists()));
+            println!("earlier runs have found {} of them", changed - bugs.len());
+        }
         part => {
             bugs.retain(|bug| bug.name.contains(part));
             if bugs.is_empty() {
@@ -43,13 +56,15 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
         }
     }
     programs::ensure(&programs::all())?;
-    let copy = target()?.join("seeded-bugs");
-    copy_workspace(&copy)?;
     let mut checked = HashSet::new();
     let mut missed = Vec::new();
     for bug in &bugs {
         if checked.insert(&bug.tests) {
             check_without_a_bug(&copy, &bug.tests)?;
+        }
+        let receipt = found.join(bug.fingerprint(&copy)?);
+        if receipt.exists() {
+            fs::remove_file(&receipt)?;
         }
         let file = copy.join(bug.path());
         let correct = fs::read_to_string(&file)?;
@@ -61,7 +76,9 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
             Ok(None) => println!("MISSED  {}", bug.name),
             Err(failure) => println!("BROKEN  {}: {failure}", bug.name),
         }
-        if !matches!(failed, Ok(Some(_))) {
+        if matches!(failed, Ok(Some(_))) {
+            fs::write(receipt, "")?;
+        } else {
             missed.push(format!("cargo xtask stress bugs {:?}", bug.name));
         }
     }
@@ -202,6 +219,18 @@ impl Bug<'_> {
         !released.iter().any(is_this) || files.iter().any(|file| *file == self.path() || has_tests(file))
     }
 
+    /// A hash of this entry, and of its file and its tests in the workspace `root`.
+    fn fingerprint(&self, root: &Path) -> io::Result<String> {
+        let mut hasher = DefaultHasher::new();
+        self.hash(&mut hasher);
+        hash_contents(&root.join(self.path()), &mut hasher)?;
+        for module in self.test_paths.iter().map(|path| root.join(path)) {
+            hash_contents(&module.with_extension("rs"), &mut hasher)?;
+            hash_contents(&module, &mut hasher)?;
+        }
+        Ok(format!("{:016x}", hasher.finish()))
+    }
+
     fn put_into(&self, source: &str) -> Result<String, Failure> {
         let lines: Vec<_> = source.lines().collect();
         let is_here = |window: &[&str]| window.iter().zip(&self.old).all(|(line, old)| line.trim() == *old);
@@ -213,8 +242,22 @@ impl Bug<'_> {
     }
 }
 
+/// Hashes a file, or all files below a folder. The path need not exist.
+fn hash_contents(path: &Path, hasher: &mut DefaultHasher) -> io::Result<()> {
+    if path.is_file() {
+        fs::read(path)?.hash(hasher);
+    } else if path.is_dir() {
+        let mut entries = fs::read_dir(path)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
+        entries.sort();
+        entries.iter().try_for_each(|entry| hash_contents(entry, hasher))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
+    use std::{env, process};
+
     use super::*;
 
     /// A change of the code must not leave a bug behind that fits nowhere.
@@ -247,5 +290,28 @@ mod tests {
         for (now, then) in [("+ new", "+ other"), ("-p x", "-p y")] {
             assert!(bugs[0].has_changed(&parse(&list.replace(now, then)).unwrap(), &[]), "{now}");
         }
+    }
+
+    #[test]
+    fn a_found_bug_runs_again_only_after_a_change_of_it_or_its_code_or_tests() {
+        let root = env::temp_dir().join(format!("tasklock-xtask-fingerprint-{}", process::id()));
+        let list = "$ cargo test -p x\n@ tests/sweep\n\nname: tasklock-x/lib.rs\n- old\n+ new";
+        let fingerprint = |list: &str| parse(list).unwrap()[0].fingerprint(&root).unwrap();
+        let changes_it = |file: &str| {
+            let before = fingerprint(list);
+            fs::create_dir_all(root.join(file).parent().unwrap()).unwrap();
+            fs::write(root.join(file), file).unwrap();
+            fingerprint(list) != before
+        };
+        for file in ["tasklock-x/lib.rs", "tests/sweep.rs", "tests/sweep/jobs/once.rs"] {
+            assert!(changes_it(file), "{file}");
+        }
+        for file in ["tasklock-x/other.rs", "tests/sweeper.rs"] {
+            assert!(!changes_it(file), "{file}");
+        }
+        for (now, then) in [("+ new", "+ other"), ("-p x", "-p y")] {
+            assert_ne!(fingerprint(list), fingerprint(&list.replace(now, then)), "{now}");
+        }
+        fs::remove_dir_all(&root).unwrap();
     }
 }

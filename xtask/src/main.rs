@@ -44,7 +44,8 @@ usage: cargo xtask <task>
                  a further argument selects tests, bugs, steps, servers or targets by a
                  part of their names
   stress bugs    runs the seeded bugs whose code or tests have changed since the
-                 last release; --all runs all of them
+                 last release, and continues an interrupted run; --all runs all
+                 of them again
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
