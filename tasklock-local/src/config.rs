@@ -27,14 +27,14 @@ use tasklock_core::{backend::Address, errors::InvalidUrl};
 #[non_exhaustive]
 pub struct LocalConfig {
     /// The directory of the locks. `None` means `$XDG_RUNTIME_DIR/tasklock`. If that variable is not an absolute path,
-    /// it means `tasklock-` and the user's number in the temporary directory. On Windows, it means `%LOCALAPPDATA%\tasklock`.
+    /// `None` means `tasklock-<uid>` in the temporary directory. On Windows, it means `%LOCALAPPDATA%\tasklock`.
     pub directory: Option<PathBuf>,
     /// Whether the directory may be on a network file system: see [`network`](LocalConfig::network()).
     pub network: bool,
 }
 
 impl LocalConfig {
-    /// Uses the own directory of the user.
+    /// Creates a configuration that uses the current user's default directory.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

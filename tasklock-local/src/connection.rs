@@ -91,15 +91,15 @@ impl Directory {
         path
     }
 
-    /// Other users may have created the path before, because the temporary directory is open to all. So the path must
-    /// not be a link, and no other user may have any right to the directory.
+    /// Creates and checks the default directory. It may be in the shared temporary directory, where another user could
+    /// have created the path first. So the path must not be a link, and other users must have no permissions on it.
     fn create_default(&self) -> Result<(), LocalError> {
         match fs::DirBuilder::new().mode(0o700).create(&self.path) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(self.io_error("create the directory", e)),
             _ => {}
         }
         let found = fs::symlink_metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
-        self.check_rights(&found, 0o077, "must have mode 700")
+        self.check_permissions(&found, 0o077, "must have mode 700")
     }
 
     fn create_named(&self) -> Result<(), LocalError> {
@@ -108,10 +108,10 @@ impl Directory {
             _ => {}
         }
         let found = fs::metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
-        self.check_rights(&found, 0o022, "must be writable only by its owner")
+        self.check_permissions(&found, 0o022, "must be writable only by its owner")
     }
 
-    fn check_rights(&self, found: &fs::Metadata, forbidden: u32, limit: &'static str) -> Result<(), LocalError> {
+    fn check_permissions(&self, found: &fs::Metadata, forbidden: u32, limit: &'static str) -> Result<(), LocalError> {
         let path = || self.path.clone();
         if !found.is_dir() {
             let hint = if found.is_symlink() { ", but a link" } else { "" };
@@ -140,7 +140,7 @@ impl Directory {
     }
 }
 
-/// The number of the user whose rights this process has.
+/// Returns the effective user ID of this process.
 fn current_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
@@ -184,8 +184,8 @@ fn kind_of_magic_number(magic: u32) -> Option<&'static str> {
 
 #[cfg(target_vendor = "apple")]
 fn network_file_system(stats: &rustix::fs::StatFs) -> Option<String> {
-    const LOCAL: u32 = 0x1000;
-    (stats.f_flags & LOCAL == 0).then(|| "a network file system".to_owned())
+    const MNT_LOCAL: u32 = 0x1000;
+    (stats.f_flags & MNT_LOCAL == 0).then(|| "a network file system".to_owned())
 }
 
 /// These systems do not report the kind of a file system.

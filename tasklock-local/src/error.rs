@@ -23,9 +23,9 @@ pub enum LocalError {
     Owner {
         /// Path of the directory.
         path: PathBuf,
-        /// Number of the directory's owner.
+        /// User ID of the directory's owner.
         owner: u32,
-        /// Number of this process's user.
+        /// User ID of this process.
         user: u32,
     },
     /// Other users can write to the directory, and could remove any lock.
@@ -137,7 +137,7 @@ pub enum LocalError {
 }
 
 impl LocalError {
-    /// Returns whether a retry may succeed although nobody changes the settings or the directory.
+    /// Returns whether a retry may succeed without a change to the settings or the directory.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         match self {

@@ -10,8 +10,8 @@ pub(crate) mod value;
 pub(crate) use self::{
     lines::end_of_ttl,
     name::{file_name, key_of},
-    record::{Content, Record, RecordedHolder, Role, key_behind_record},
+    record::{Content, Record, RecordedHolder, Role, key_after_record},
     value::{MAX_VALUE_FILE, Value},
 };
 #[cfg(unix)]
-pub(crate) use self::{name::is_cut_name, reader::ReaderName, record::MAX_RECORD};
+pub(crate) use self::{name::is_truncated_name, reader::ReaderName, record::MAX_RECORD};

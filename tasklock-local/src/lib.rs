@@ -32,9 +32,9 @@
 //! 3. *Release.* The holder changes its `flock` to exclusive and removes the name. Then it can reuse the file.
 //! 4. *Readers.* The first reader creates the file, the others add a shared `flock`. Each of the others locks the
 //!    `.gate` file while it takes its token, so that the tokens rise. The last reader gets an exclusive `flock` and
-//!    removes the name. *Permits* are readers with a count. Under the `.gate` file, a process counts the `reader-*` names of
-//!    living processes for the lock's file, and adds its own if there is room. The first permit adds its name while it has the
-//!    exclusive `flock`.
+//!    removes the name. *Permits* are readers with a limit. While it has locked the `.gate` file, a process counts the
+//!    `reader-*` names of live processes for the lock's file, and adds its own name if the count is below the limit.
+//!    The first permit adds its name while it has the exclusive `flock`.
 //! 5. *Break.* The operator's process locks the `.gate` file, so that no second process breaks the lock of the next
 //!    holder. Then it adds a shared `flock` to the holder's file. Now the holder can neither release the lock nor use
 //!    the file again. The process removes the name and notifies all sockets in the directory. If the holder tried to

@@ -16,7 +16,7 @@ use tasklock_core::{
 use super::{
     pages,
     several::{self, MAX_KEYS},
-    store::{Store, conflict},
+    store::{Store, conflict_reply},
 };
 use crate::{
     config::LocalConfig,
@@ -25,8 +25,8 @@ use crate::{
     protocol::{CONFLICT_PAUSE, list},
 };
 
-/// About half a second.
-const MOST_CONFLICTS: usize = 250;
+/// How often an acquisition is tried while it conflicts with other processes. All tries take about half a second.
+const MAX_CONFLICTS: usize = 250;
 
 pub(crate) const CAPABILITIES: Capabilities = Capabilities::new("file")
     .fencing(Fencing::Strong)
@@ -110,14 +110,15 @@ impl AsyncLock for FileLock {
     }
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
-        // Another process has the gate. A try must not fail for that while there is room, but that process may be stopped.
-        for _ in 0..MOST_CONFLICTS {
+        // Retry while another process has the gate, because that alone must not fail an attempt on an available lock.
+        // The retries are limited, because that process may be suspended.
+        for _ in 0..MAX_CONFLICTS {
             match self.store.try_acquire(request)? {
                 Some(reply) => return Ok(reply),
                 None => tokio::time::sleep(CONFLICT_PAUSE).await,
             }
         }
-        Ok(conflict())
+        Ok(conflict_reply())
     }
 
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {

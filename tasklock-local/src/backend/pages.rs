@@ -7,7 +7,7 @@ use tasklock_core::backend::{BackendError, Keys, StepResult};
 use crate::error::LocalError;
 
 /// The number of locks on one page.
-const PAGE: usize = 1000;
+const PAGE_SIZE: usize = 1000;
 
 /// Returns one sorted page of the keys after `from` that begin with `prefix`. `list` returns all keys, in any order.
 pub(super) async fn scan<I: Iterator<Item = String>>(
@@ -23,14 +23,14 @@ pub(super) async fn scan<I: Iterator<Item = String>>(
 }
 
 fn page(keys: impl Iterator<Item = String>, prefix: &str, from: Option<&str>) -> Keys {
-    let mut first = BinaryHeap::with_capacity(PAGE + 1);
+    let mut first = BinaryHeap::with_capacity(PAGE_SIZE + 1);
     for key in keys.filter(|key| key.starts_with(prefix) && from.is_none_or(|from| key.as_str() > from)) {
         first.push(key);
-        if first.len() > PAGE {
+        if first.len() > PAGE_SIZE {
             first.pop();
         }
     }
     let keys = first.into_sorted_vec();
-    let next = keys.last().filter(|_| keys.len() == PAGE).cloned();
+    let next = keys.last().filter(|_| keys.len() == PAGE_SIZE).cloned();
     Keys { keys, next }
 }

@@ -40,7 +40,7 @@ pub(super) fn try_acquire_all(store: &dyn SingleLocks, requests: &[Request]) -> 
     Ok(AcquireAllReply::Granted(grants.into_iter().map(|(_, grant)| grant).collect()))
 }
 
-/// Releases the first locks of a step if another lock of this step is busy.
+/// Releases the locks acquired so far if a later lock of the same call is busy or fails.
 struct ReleaseOnDrop<'a> {
     store: &'a dyn SingleLocks,
     claims: Vec<Claim>,

@@ -113,7 +113,7 @@ impl Store {
             }
             leases.remove(&claim.lease_id)
         };
-        let Some(lease) = removed.filter(Lease::is_of_this_process) else { return ReleaseReply::NotHeld };
+        let Some(lease) = removed.filter(Lease::belongs_to_this_process) else { return ReleaseReply::NotHeld };
         let token = lease.record.token;
         let was_held = self.locks.release(lease);
         if let Some(notifier) = &self.notifier {
@@ -141,7 +141,7 @@ impl Store {
         step()?;
         let becomes_reader = lease.renew(claim.ttl, claim.mode == Mode::Shared)?;
         if becomes_reader {
-            self.locks.show_reader(lease);
+            self.locks.register_reader(lease);
         }
         let token = lease.record.token;
         drop(leases);
@@ -153,7 +153,7 @@ impl Store {
 
     /// Releases the file of a broken lease, because the holder does not release such a lease.
     fn release_broken(&self, lease: Option<Lease>) {
-        if let Some(lease) = lease.filter(Lease::is_of_this_process) {
+        if let Some(lease) = lease.filter(Lease::belongs_to_this_process) {
             self.locks.release(lease);
         }
     }
@@ -192,8 +192,8 @@ impl Store {
         self.renew_after(claim, || self.locks.set_value(gate, &claim.key, value, keep)).map(Some)
     }
 
-    /// Counts a call that may set a value. Returns whether a sweep is due. A sweep can remove as many values as were
-    /// set since the one before.
+    /// Counts a call that may set a value, and returns whether a sweep is due. One is due every `MAX_REMOVED` calls, so
+    /// a sweep can remove as many values as were set since the previous sweep.
     pub(crate) fn count_change(&self) -> bool {
         self.changes.fetch_add(1, Ordering::Relaxed) % MAX_REMOVED == MAX_REMOVED - 1
     }
@@ -238,7 +238,7 @@ impl SingleLocks for Store {
     }
 
     fn acquire_one(&self, request: &Request) -> StepResult<AcquireReply> {
-        Ok(self.try_acquire(request)?.unwrap_or_else(conflict))
+        Ok(self.try_acquire(request)?.unwrap_or_else(conflict_reply))
     }
 
     fn release_one(&self, claim: &Claim) {
@@ -253,7 +253,7 @@ impl Leases for Store {
 
     fn report_broken(&self) {
         let Some(notifier) = &self.notifier else { return };
-        let is_broken = |lease: &Lease| lease.is_of_this_process() && matches!(lease.is_held(), Ok(false));
+        let is_broken = |lease: &Lease| lease.belongs_to_this_process() && matches!(lease.is_held(), Ok(false));
         let mut broken: Vec<LeaseId> = Vec::new();
         for shard in &self.leases {
             let mut leases = lock(shard);
@@ -278,7 +278,7 @@ impl Leases for Store {
 impl Drop for Store {
     fn drop(&mut self) {
         for shard in &self.leases {
-            for (_, lease) in lock(shard).drain().filter(|(_, lease)| lease.is_of_this_process()) {
+            for (_, lease) in lock(shard).drain().filter(|(_, lease)| lease.belongs_to_this_process()) {
                 self.locks.release(lease);
             }
         }
@@ -305,7 +305,7 @@ impl Drop for KeepSpares<'_> {
     }
 }
 
-pub(crate) fn conflict() -> AcquireReply {
+pub(crate) fn conflict_reply() -> AcquireReply {
     AcquireReply::Busy(Busy::new(None, Some(CONFLICT_PAUSE)))
 }
 

@@ -7,7 +7,7 @@ use rustix::fs::{AtFlags, CWD, FileType};
 /// Identifies a file, and says whether it is a plain file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FileInfo {
-    /// The number of the file system, and the number of the file in it.
+    /// The device number and the inode number.
     pub(crate) id: (u64, u64),
     kind: FileType,
 }
@@ -54,8 +54,8 @@ impl From<rustix::fs::Stat> for FileInfo {
     }
 }
 
-/// Reads the information without the times of the file. After a process has read these times, Linux stores the next
-/// change with a finer time. That costs a write of the inode, which takes a third of an acquisition.
+/// Reads a [`FileInfo`] without requesting the file's timestamps. Once a process has read them, Linux gives the next
+/// change a fine-grained timestamp. That costs an inode write, which takes a third of the time to acquire a lock.
 #[cfg(any(target_os = "linux", target_os = "android"))]
 mod without_times {
     use std::{io, os::fd::AsFd};

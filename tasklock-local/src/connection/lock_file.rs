@@ -17,7 +17,7 @@ use rustix::{
 use crate::{
     connection::file_info::FileInfo,
     error::LocalError,
-    layout::{Content, MAX_RECORD, MAX_VALUE_FILE, Value, key_behind_record},
+    layout::{Content, MAX_RECORD, MAX_VALUE_FILE, Value, key_after_record},
 };
 
 /// The number of additional reads while another process may be writing the record.
@@ -101,7 +101,7 @@ impl LockFile {
 
     /// Closes the file, and removes it from the directory. A forked child does not remove a file of its parent.
     pub(crate) fn remove(self) {
-        if self.is_of_this_process() {
+        if self.belongs_to_this_process() {
             let _ = fs::remove_file(&self.path);
         }
     }
@@ -116,12 +116,12 @@ impl LockFile {
     }
 
     /// Returns whether this process opened the file. `false` means that the parent opened it before a fork.
-    pub(crate) fn is_of_this_process(&self) -> bool {
+    pub(crate) fn belongs_to_this_process(&self) -> bool {
         self.pid == process::id()
     }
 
-    /// Returns the number of the file in its file system. No other file has it while this one is open.
-    pub(crate) fn number(&self) -> u64 {
+    /// Returns the inode number. No other file in the file system has this number while the file is open.
+    pub(crate) fn inode(&self) -> u64 {
         self.id.1
     }
 
@@ -153,10 +153,10 @@ impl LockFile {
         content.checked(&self.path)
     }
 
-    /// Returns the key that the file has behind its record.
+    /// Returns the key that follows the record in this file, if there is one.
     pub(crate) fn read_key(&self) -> Result<Option<String>, LocalError> {
         let mut bytes = [0; 2 * MAX_RECORD];
-        Ok(key_behind_record(self.read_into(&mut bytes)?).map(str::to_owned))
+        Ok(key_after_record(self.read_into(&mut bytes)?).map(str::to_owned))
     }
 
     /// Returns the value in this file, or `None` if the file is incomplete. One read is enough, because a new value
@@ -187,7 +187,7 @@ impl LockFile {
 
 impl Drop for LockFile {
     fn drop(&mut self) {
-        if self.locked && self.is_of_this_process() {
+        if self.locked && self.belongs_to_this_process() {
             self.unlock();
         }
     }

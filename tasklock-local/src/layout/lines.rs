@@ -5,15 +5,15 @@ use std::{borrow::Cow, fmt::Write as _};
 use tasklock_core::{__private::ceil_micros, Ttl};
 
 /// The first line of every file. The number is the version of the format.
-pub(super) const HEAD: &str = "tasklock 1\n";
+pub(super) const HEADER: &str = "tasklock 1\n";
 
-/// Builds the text of a file. `format!` would take as long as a system call.
-pub(super) struct Text(String);
+/// Builds the text of a file. It avoids `format!`, which would take as long as a system call.
+pub(super) struct FileBuilder(String);
 
-impl Text {
+impl FileBuilder {
     pub(super) fn new() -> Self {
-        let mut text = Text(String::with_capacity(512));
-        text.add(HEAD);
+        let mut text = FileBuilder(String::with_capacity(512));
+        text.add(HEADER);
         text
     }
 
@@ -44,8 +44,8 @@ impl Text {
         self
     }
 
-    /// Adds a moment in microseconds, or `never`.
-    pub(super) fn add_moment(&mut self, moment: Option<u64>) -> &mut Self {
+    /// Adds a timestamp in microseconds, or `never`.
+    pub(super) fn add_timestamp(&mut self, moment: Option<u64>) -> &mut Self {
         match moment {
             Some(moment) => self.add_decimal(moment),
             None => self.add("never"),
@@ -73,13 +73,13 @@ pub(super) fn valid_text(bytes: &[u8]) -> &str {
 /// Returns the lines between the first one and the checksum. `None` means that the checksum is wrong or missing,
 /// because a crash of the machine may leave half a file.
 pub(super) fn checked_lines(text: &str) -> Option<&str> {
-    let mut rest = text.strip_prefix(HEAD)?;
+    let mut rest = text.strip_prefix(HEADER)?;
     while !rest.starts_with("check ") {
         rest = rest.split_once('\n')?.1;
     }
     let end = text.len() - rest.len();
     let sum = u64::from_str_radix(take_field(&mut rest, "check")?, 16).ok()?;
-    (sum == checksum(&text.as_bytes()[..end])).then(|| &text[HEAD.len()..end])
+    (sum == checksum(&text.as_bytes()[..end])).then(|| &text[HEADER.len()..end])
 }
 
 /// Removes the next line from `rest` and returns its value. `None` means that the line has another name.
@@ -90,8 +90,8 @@ pub(super) fn take_field<'a>(rest: &mut &'a str, name: &str) -> Option<&'a str> 
     Some(value)
 }
 
-/// Like [`take_field`], for a moment in microseconds. The inner `None` means `never`.
-pub(super) fn take_moment(rest: &mut &str, name: &str) -> Option<Option<u64>> {
+/// Like [`take_field`], for a timestamp in microseconds. The inner `None` means `never`.
+pub(super) fn take_timestamp(rest: &mut &str, name: &str) -> Option<Option<u64>> {
     match take_field(rest, name)? {
         "never" => Some(None),
         moment => moment.parse().ok().map(Some),

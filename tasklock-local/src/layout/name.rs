@@ -5,8 +5,8 @@ use std::fmt::Write as _;
 /// The longest file name in bytes, without its ending. Name and ending must fit into 143 bytes, the
 /// limit of some encrypting file systems.
 const MAX_LEN: usize = 120;
-/// The number of bytes that remain of a longer name, before its hash.
-const MAX_CUT_LEN: usize = 80;
+/// The maximum number of bytes kept from a name that is too long. A hash follows them.
+const MAX_PREFIX_LEN: usize = 80;
 
 /// Returns the file name of a lock, without an ending. Different keys have different names, also on file systems that
 /// ignore upper and lower case or normalize Unicode. The name contains no `/`, so the file stays in the directory.
@@ -25,7 +25,7 @@ pub(crate) fn file_name(key: &str) -> String {
                 let _ = write!(name, "%{byte:02x}");
             }
         }
-        if name.len() <= MAX_CUT_LEN {
+        if name.len() <= MAX_PREFIX_LEN {
             cut_len = name.len();
         }
     }
@@ -53,11 +53,11 @@ pub(crate) fn key_of(name: &str) -> Option<String> {
 }
 
 /// Returns whether the file name of this key is cut, so that [`key_of`] cannot read it.
-pub(crate) fn is_cut(key: &str) -> bool {
-    3 * key.len() > MAX_LEN && is_cut_name(&file_name(key))
+pub(crate) fn needs_truncation(key: &str) -> bool {
+    3 * key.len() > MAX_LEN && is_truncated_name(&file_name(key))
 }
 
-pub(crate) fn is_cut_name(name: &str) -> bool {
+pub(crate) fn is_truncated_name(name: &str) -> bool {
     name.contains("%%")
 }
 
@@ -68,13 +68,14 @@ fn hash(bytes: &[u8]) -> u128 {
     bytes.iter().fold(OFFSET, |hash, byte| (hash ^ u128::from(*byte)).wrapping_mul(PRIME))
 }
 
-/// Reads the text as the name of a file. As a key, the text is found again in the name of its file, unless that is cut.
+/// Fuzz check: parses `text` as a file name. Also checks that `text`, used as a key, can be recovered from its file
+/// name unless that name is truncated.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     key_of(text);
     let name = file_name(text);
     assert!(name.len() <= MAX_LEN && !name.contains('/'));
-    assert_eq!(key_of(&name).as_deref(), Some(text).filter(|_| !is_cut(text)));
+    assert_eq!(key_of(&name).as_deref(), Some(text).filter(|_| !needs_truncation(text)));
 }
 
 #[cfg(test)]

@@ -35,14 +35,15 @@ use tasklock_core::{
 };
 
 use super::{
-    lines::{HEAD, Text, checked_lines, escape, take_field, take_moment, unescape, valid_text},
-    name::is_cut,
+    lines::{FileBuilder, HEADER, checked_lines, escape, take_field, take_timestamp, unescape, valid_text},
+    name::needs_truncation,
 };
 use crate::error::LocalError;
 
 /// Longest record in bytes.
 pub(crate) const MAX_RECORD: usize = 4096;
-/// The number of bytes that remain of a long name. Even if all bytes are escaped, the three names fit into a record.
+/// The maximum length in bytes of the host, application and owner names. All three then fit into a record, even if
+/// every byte is escaped.
 const MAX_NAME: usize = 384;
 
 /// The beginning of the first line in every version of the format.
@@ -80,7 +81,7 @@ pub(crate) struct RecordedHolder {
     pub(crate) owner: Owner,
 }
 
-/// Readers share a lock with readers, and permits with permits.
+/// The mode in which a lock is held. Readers share a lock only with readers, and permits only with permits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Role {
     Writer,
@@ -91,14 +92,14 @@ pub(crate) enum Role {
 impl Content {
     pub(crate) fn parse(bytes: &[u8]) -> Self {
         let text = valid_text(bytes);
-        if text.starts_with(HEAD) {
+        if text.starts_with(HEADER) {
             return parse_record(text).map_or(Content::Incomplete, Content::Record);
         }
         // After a crash of the machine, a file may end too early, or with zeros. Files of other programs may also
         // contain zeros, so the part before the first zero must be the beginning of a record.
         let written = bytes.iter().position(|byte| *byte == 0).unwrap_or(bytes.len());
         let (written, rest) = bytes.split_at(written);
-        if HEAD.as_bytes().starts_with(written) && rest.iter().all(|byte| *byte == 0) && bytes.len() <= MAX_RECORD {
+        if HEADER.as_bytes().starts_with(written) && rest.iter().all(|byte| *byte == 0) && bytes.len() <= MAX_RECORD {
             return Content::Incomplete;
         }
         match text.strip_prefix(MAGIC).and_then(|rest| rest.lines().next()) {
@@ -131,7 +132,7 @@ impl Content {
         }
     }
 
-    /// An unknown holder counts as a writer.
+    /// Returns the holder's role. An unknown holder counts as a writer.
     #[cfg(unix)]
     pub(crate) fn role(&self) -> Role {
         self.holder().map_or(Role::Writer, |holder| holder.role)
@@ -152,12 +153,12 @@ impl Content {
 
 impl Record {
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let mut text = Text::new();
+        let mut text = FileBuilder::new();
         text.add("token ").add_decimal(self.token.get());
         if let Some(RecordedHolder { lease_id, role, since, until, socket, owner }) = &self.holder {
             text.add("\nnonce ").add_hex(lease_id.as_u128(), 32);
             text.add("\nmode ").add(if *role == Role::Reader { "shared" } else { "exclusive" });
-            text.add("\nsince ").add_decimal(*since).add("\nuntil ").add_moment(*until);
+            text.add("\nsince ").add_decimal(*since).add("\nuntil ").add_timestamp(*until);
             text.add("\nwaker ").add(socket.as_deref().unwrap_or("-"));
             text.add("\npid ").add_decimal(owner.pid().into());
             text.add("\nhost ").add(&escape(shorten(owner.host())));
@@ -167,10 +168,11 @@ impl Record {
         text.finish()
     }
 
-    /// Returns the record, and behind it the key if the name of the file is cut, and the line of a permit.
+    /// Serializes the record for the lock file of `key`. Appends a `key` line if the file name is truncated, and a
+    /// `permit` line if the holder is a permit.
     pub(crate) fn to_bytes_for(&self, key: &str) -> Vec<u8> {
         let mut bytes = self.to_bytes();
-        if is_cut(key) {
+        if needs_truncation(key) {
             bytes.extend(format!("key {key}\n").into_bytes());
         }
         if let Some(permit) = self.holder.as_ref().filter(|holder| holder.role == Role::Permit) {
@@ -181,11 +183,11 @@ impl Record {
 }
 
 /// Returns the key that follows a record. It has no checksum: compare it with the name of the file.
-pub(crate) fn key_behind_record(bytes: &[u8]) -> Option<&str> {
-    take_field(&mut behind_record(valid_text(bytes))?, "key")
+pub(crate) fn key_after_record(bytes: &[u8]) -> Option<&str> {
+    take_field(&mut text_after_record(valid_text(bytes))?, "key")
 }
 
-fn behind_record(text: &str) -> Option<&str> {
+fn text_after_record(text: &str) -> Option<&str> {
     Some(text.split_once("\ncheck ")?.1.split_once('\n')?.1)
 }
 
@@ -193,7 +195,7 @@ fn parse_record(text: &str) -> Option<Record> {
     let mut lines = checked_lines(text)?;
     let token = FencingToken::new(take_field(&mut lines, "token")?.parse().ok()?);
     let mut holder = parse_holder(lines)?;
-    let mut rest = behind_record(text)?;
+    let mut rest = text_after_record(text)?;
     take_field(&mut rest, "key");
     if let (Some(holder), Some(permit)) = (&mut holder, take_field(&mut rest, "permit")) {
         if permit == holder.lease_id.to_string() {
@@ -203,7 +205,7 @@ fn parse_record(text: &str) -> Option<Record> {
     Some(Record { token, holder })
 }
 
-/// The outer `None` means that a line is missing or wrong. The inner `None` means that the record names no holder.
+/// Parses the holder's lines. Returns `None` if a line is missing or invalid, and `Some(None)` if there is no holder.
 fn parse_holder(mut lines: &str) -> Option<Option<RecordedHolder>> {
     if lines.is_empty() {
         return Some(None);
@@ -216,7 +218,7 @@ fn parse_holder(mut lines: &str) -> Option<Option<RecordedHolder>> {
         _ => return None,
     };
     let since = take_field(rest, "since")?.parse().ok()?;
-    let until = take_moment(rest, "until")?;
+    let until = take_timestamp(rest, "until")?;
     let socket = match take_field(rest, "waker")? {
         "-" => None,
         name => Some(name.into()),
@@ -235,11 +237,12 @@ fn shorten(name: &str) -> &str {
     &name[..end]
 }
 
-/// Reads the bytes as a lock file, also between a valid head and checksum. A record stays the same if it is written again.
+/// Fuzz check: parses `bytes` as a lock file, both raw and wrapped in a valid header and checksum. A parsed record must
+/// survive a round trip.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(bytes: &[u8]) {
-    _ = (Content::parse(bytes), key_behind_record(bytes));
-    let mut text = Text::new();
+    _ = (Content::parse(bytes), key_after_record(bytes));
+    let mut text = FileBuilder::new();
     text.add(valid_text(bytes));
     let content = Content::parse(&text.finish());
     content.describe_holder(1_800_000_000_000_000);
@@ -299,7 +302,7 @@ mod tests {
         assert_eq!(record.to_bytes_for("short"), record.to_bytes());
         let bytes = record.to_bytes_for(&long);
         assert_eq!(bytes, [record.to_bytes(), format!("key {long}\n").into_bytes()].concat());
-        assert_eq!((Content::parse(&bytes), key_behind_record(&bytes)), (Content::Record(record), Some(&*long)));
+        assert_eq!((Content::parse(&bytes), key_after_record(&bytes)), (Content::Record(record), Some(&*long)));
     }
 
     #[test]
@@ -340,7 +343,7 @@ mod tests {
             zeroed[cut..].fill(0);
             assert_eq!(Content::parse(&zeroed), Content::Incomplete, "zeros from {cut}");
         }
-        for at in HEAD.len()..whole.len() - 1 {
+        for at in HEADER.len()..whole.len() - 1 {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             assert_eq!(Content::parse(&changed), Content::Incomplete, "a bit of byte {at}");

@@ -12,7 +12,7 @@
 use std::{path::Path, time::Duration};
 
 use super::{
-    lines::{Text, checked_lines, escape, take_field, take_moment, unescape, valid_text},
+    lines::{FileBuilder, checked_lines, escape, take_field, take_timestamp, unescape, valid_text},
     record::{Content, MAX_RECORD},
 };
 use crate::error::LocalError;
@@ -33,7 +33,7 @@ impl Value {
     /// Returns `None` if the file is incomplete. Then the machine has crashed while a process wrote the value.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         let mut lines = checked_lines(valid_text(bytes))?;
-        let until = take_moment(&mut lines, "until")?;
+        let until = take_timestamp(&mut lines, "until")?;
         Some(Value { text: unescape(take_field(&mut lines, "value")?), until })
     }
 
@@ -47,22 +47,24 @@ impl Value {
     }
 
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
-        let mut text = Text::new();
-        text.add("until ").add_moment(self.until).add("\nvalue ").add(&escape(&self.text));
+        let mut text = FileBuilder::new();
+        text.add("until ").add_timestamp(self.until).add("\nvalue ").add(&escape(&self.text));
         text.finish()
     }
 
-    /// If more time is left than any value can have, the clock was set back. Then the value has expired, too.
+    /// Returns whether the value has expired. A value with more than `MAX_TIME_LIMIT` left also counts as expired,
+    /// because the clock must have been set back.
     pub(crate) fn has_expired(&self, now: u64) -> bool {
         let left = |until: u64| Duration::from_micros(until.saturating_sub(now));
         self.until.is_some_and(|until| left(until).is_zero() || left(until) > MAX_TIME_LIMIT)
     }
 }
 
-/// Reads the text as a file, also between a valid head and checksum. As a value, the text stays the same in its file.
+/// Fuzz check: parses `text` as a value file, both raw and wrapped in a valid header and checksum. Also checks that
+/// `text`, stored as a value, survives a round trip.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
-    let mut file = Text::new();
+    let mut file = FileBuilder::new();
     file.add(text);
     for stored in [text.as_bytes(), &file.finish()].into_iter().filter_map(Value::parse) {
         stored.has_expired(1_800_000_000_000_000);

@@ -1,4 +1,5 @@
-//! The right to add a reader to a lock, to break the lock, or to change its value.
+//! [`Gate`]: a per-key mutex between processes. A process needs it to add a reader, break the lock, or change the
+//! value.
 
 use std::{
     fs,
@@ -11,11 +12,12 @@ use crate::{connection::LockFile, error::LocalError, layout::Value};
 /// The pause before a step is repeated that conflicts with another process. The other process needs only microseconds.
 pub(crate) const CONFLICT_PAUSE: Duration = Duration::from_millis(1);
 
-/// One process has the gate of a key at a time, for microseconds. If the process dies, the next one can enter.
+/// A guard for the gate of a key. One process at a time holds the gate, for microseconds. If that process dies, the
+/// gate is released.
 pub(crate) struct Gate(LockFile);
 
 impl Gate {
-    /// Returns `None` while another process has the gate.
+    /// Tries to acquire the gate. Returns `None` if another process has it.
     pub(super) fn try_enter(path: PathBuf) -> Result<Option<Self>, LocalError> {
         let mut file = LockFile::open_or_create(path)?;
         let entered = file.try_lock_exclusive()? && file.is_at(file.path())?;

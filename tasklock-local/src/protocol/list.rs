@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use crate::{
     connection::LockFile,
     error::LocalError,
-    layout::{file_name, is_cut_name, key_of},
+    layout::{file_name, is_truncated_name, key_of},
 };
 
 /// Returns the keys of all files of locks, in any order.
@@ -20,7 +20,7 @@ pub(crate) fn list(directory: &Path) -> Result<impl Iterator<Item = String> + us
 
 /// Returns the key of a lock's file. If its name is cut, the key is in the file, unless an older version holds the lock.
 fn key_in(entry: &fs::DirEntry, name: &str) -> Option<String> {
-    if !is_cut_name(name) {
+    if !is_truncated_name(name) {
         return key_of(name);
     }
     let key = LockFile::open_existing(entry.path()).ok()??.read_key().ok()??;

@@ -41,7 +41,7 @@ pub(crate) struct Locks {
 /// The outcome of an attempt to acquire a lock.
 pub(crate) enum Attempt {
     Granted(Lease),
-    /// The record in the file of the lock, and a holder.
+    /// The lock is held. Contains the content of the lock file, and one holder to report to the caller.
     Busy(Content, Holder),
     /// Other processes changed the lock during every try.
     Conflict,
@@ -57,8 +57,8 @@ pub(crate) struct Lease {
     pub(crate) record: Record,
 }
 
-/// The record of a new holder, and its name unless it is a writer.
-type Entered = (Record, Option<Reader>);
+/// The record of a new holder, and its `reader-*` link if it is a reader or a permit.
+type Registration = (Record, Option<Reader>);
 
 /// How a waiter learns that the lock is free.
 pub(crate) enum WaitMethod {
@@ -160,7 +160,7 @@ impl Locks {
         }
         match file.read()? {
             Content::Incomplete => return Ok(None),
-            // Most polls end here, and do not keep other processes from the gate.
+            // Most polls end here, so they do not contend with other processes for the gate.
             content if content.role() != role || self.is_full(request, &file)? => {
                 return Ok(Some(self.busy(&file, content)));
             }
@@ -169,7 +169,8 @@ impl Locks {
         if !(file.try_lock_shared()? && file.is_at(name)?) {
             return Ok(None);
         }
-        // From here on, the lock stays taken. Holders join one after the other, so that the tokens rise, and the count is right.
+        // The shared `flock` now keeps the lock held. The gate serializes joining holders, so that tokens rise and the
+        // permit count is correct.
         let joined = self.enter_gate(key).and_then(|gate| {
             let Some(_gate) = gate else { return Ok(None) };
             let content = file.read_checked()?;
@@ -179,14 +180,14 @@ impl Locks {
             }
             let last = content.token().map_or(0, FencingToken::get);
             let token = self.clock.next_token(&self.directory)?.get().max(last.saturating_add(1));
-            self.enter(key, &file, record(&file, FencingToken::new(token))).map(Some)
+            self.register_holder(key, &file, record(&file, FencingToken::new(token))).map(Some)
         });
-        self.conclude(key, name, file, joined)
+        self.finish_attempt(key, name, file, joined)
     }
 
     fn is_full(&self, request: &Request, file: &LockFile) -> Result<bool, LocalError> {
         let Mode::Permit { of } = request.mode else { return Ok(false) };
-        let permits = self.with_free_descriptor(|| readers::all(self.directory.path(), file.number()))?;
+        let permits = self.with_free_descriptor(|| readers::live_holders(self.directory.path(), file.inode()))?;
         Ok(permits.len() >= of.get() as usize)
     }
 
@@ -200,7 +201,7 @@ impl Locks {
         record: impl Fn(&LockFile, FencingToken) -> Record,
     ) -> Result<Option<Attempt>, LocalError> {
         let granted = self.clock.next_token(&self.directory).and_then(|token| {
-            let (record, reader) = self.enter(key, &file, record(&file, token))?;
+            let (record, reader) = self.register_holder(key, &file, record(&file, token))?;
             // The system may end the exclusive `flock` first. In between, another process can remove the name.
             match file.try_lock_shared().and_then(|is_locked| Ok(is_locked && file.is_at(name)?)) {
                 Ok(true) => Ok(Some((record, reader))),
@@ -210,29 +211,30 @@ impl Locks {
                 }
             }
         });
-        self.conclude(key, name, file, granted)
+        self.finish_attempt(key, name, file, granted)
     }
 
-    /// Writes a record, and shows its holder. No other process may join meanwhile.
-    fn enter(&self, key: &Key, file: &LockFile, record: Record) -> Result<Entered, LocalError> {
+    /// Writes the record, and creates the `reader-*` link of a reader or a permit. The caller must keep other processes
+    /// from joining meanwhile.
+    fn register_holder(&self, key: &Key, file: &LockFile, record: Record) -> Result<Registration, LocalError> {
         file.write(&record.to_bytes_for(key.as_str()))?;
-        let reader = match self.readers.add(&self.directory, &self.spares, file.number(), &record) {
-            // The reader is only missing in lists.
+        let reader = match self.readers.add(&self.directory, &self.spares, file.inode(), &record) {
+            // A reader can hold the lock without its link. It is then only missing from lists of holders.
             Err(_) if record.holder.as_ref().is_some_and(|holder| holder.role == Role::Reader) => None,
             reader => reader?,
         };
         Ok((record, reader))
     }
 
-    /// Returns the lease, or ends the part of this process in the lock.
-    fn conclude(
+    /// Builds the lease if the holder was registered. Otherwise releases this process's `flock`.
+    fn finish_attempt(
         &self,
         key: &Key,
         name: &Path,
         file: LockFile,
-        entered: Result<Option<Entered>, LocalError>,
+        registered: Result<Option<Registration>, LocalError>,
     ) -> Result<Option<Attempt>, LocalError> {
-        match entered {
+        match registered {
             Ok(Some((record, reader))) => {
                 Ok(Some(Attempt::Granted(Lease { name: name.to_owned(), key: key.clone(), file, reader, record })))
             }
@@ -244,27 +246,30 @@ impl Locks {
     }
 
     /// Lets other processes list a writer that has become a reader.
-    pub(crate) fn show_reader(&self, lease: &mut Lease) {
+    pub(crate) fn register_reader(&self, lease: &mut Lease) {
         lease.reader =
-            self.readers.add(&self.directory, &self.spares, lease.file.number(), &lease.record).unwrap_or(None);
+            self.readers.add(&self.directory, &self.spares, lease.file.inode(), &lease.record).unwrap_or(None);
     }
 
-    /// Waiters poll, so the directory is read only if the reader in the record has ended.
+    /// Builds the result for a held lock. Waiters poll, so this avoids reading the directory unless the reader named in
+    /// the record no longer holds the lock.
     fn busy(&self, file: &LockFile, content: Content) -> Attempt {
         let last_reader =
-            if let Content::Record(record) = &content { ReaderName::of(file.number(), record) } else { None };
+            if let Content::Record(record) = &content { ReaderName::of(file.inode(), record) } else { None };
         let holder = last_reader
-            .and_then(|reader| readers::one(self.directory.path(), reader).ok()?)
+            .and_then(|reader| readers::live_holder(self.directory.path(), reader).ok()?)
             .or_else(|| self.readers_of(file, &content).pop())
             .unwrap_or_else(|| content.describe_holder(wall_micros()));
         Attempt::Busy(content, holder)
     }
 
-    /// Readers of older versions are missing.
+    /// Returns the readers or permits that hold the lock, except readers that run an older version of tasklock.
     fn readers_of(&self, file: &LockFile, content: &Content) -> Vec<Holder> {
         match content.role() {
             Role::Writer => Vec::new(),
-            Role::Reader | Role::Permit => readers::all(self.directory.path(), file.number()).unwrap_or_default(),
+            Role::Reader | Role::Permit => {
+                readers::live_holders(self.directory.path(), file.inode()).unwrap_or_default()
+            }
         }
     }
 
@@ -276,8 +281,8 @@ impl Locks {
         self.release_file(&lease.name, lease.file)
     }
 
-    /// Ends the part of this process in a lock, and frees the lock unless other readers hold it. Returns whether the
-    /// name led to the file until now.
+    /// Releases this process's `flock`, and frees the lock unless other readers hold it. Returns whether `name` still
+    /// referred to the file when the call began.
     fn release_file(&self, name: &Path, mut file: LockFile) -> bool {
         // The name is checked first, because `try_lock_exclusive` ends the shared `flock`. Then another process can
         // remove the name.
@@ -367,7 +372,7 @@ impl Locks {
         self.with_free_descriptor(|| LockFile::open_existing(path.to_owned()))
     }
 
-    /// Returns `None` while another process has the gate.
+    /// Acquires the gate of `key`. Returns `None` if another process has it.
     pub(crate) fn enter_gate(&self, key: &Key) -> Result<Option<Gate>, LocalError> {
         self.with_free_descriptor(|| Gate::try_enter(self.directory.gate_path(key)))
     }
@@ -388,22 +393,22 @@ impl Lease {
     /// Returns whether this process still holds the lock.
     pub(crate) fn is_held(&self) -> Result<bool, LocalError> {
         let is_counted = match (&self.reader, &self.record.holder) {
-            (Some(reader), Some(holder)) if holder.role == Role::Permit => reader.is_shown()?,
+            (Some(reader), Some(holder)) if holder.role == Role::Permit => reader.is_linked()?,
             _ => true,
         };
-        Ok(self.is_of_this_process() && is_counted && self.file.is_at(&self.name)?)
+        Ok(self.belongs_to_this_process() && is_counted && self.file.is_at(&self.name)?)
     }
 
     /// Returns whether this process acquired the lease. `false` means that the parent acquired it before a fork.
-    pub(crate) fn is_of_this_process(&self) -> bool {
-        self.file.is_of_this_process()
+    pub(crate) fn belongs_to_this_process(&self) -> bool {
+        self.file.belongs_to_this_process()
     }
 
     /// Writes the new end of the lease into the record, for `inspect`. If `shared` is true, a writer becomes a reader.
     /// Returns whether this call turned a writer into a reader.
     pub(crate) fn renew(&mut self, ttl: Ttl, shared: bool) -> Result<bool, LocalError> {
         let mut record = self.record.clone();
-        // Readers and permits have one record together, so they do not change it.
+        // All readers or permits of a lock share one record, so their renewals do not change it.
         let Some(writer) = record.holder.as_mut().filter(|holder| holder.role == Role::Writer) else {
             return Ok(false);
         };
@@ -411,7 +416,7 @@ impl Lease {
             (end_of_ttl(ttl, wall_micros()), if shared { Role::Reader } else { Role::Writer });
         match self.file.write(&record.to_bytes_for(self.key.as_str())) {
             Ok(()) => self.record = record,
-            // An outdated end is harmless, because no lock depends on it.
+            // A stale expiry in the record is harmless, because no lock depends on it.
             Err(_) if !shared => {}
             Err(error) => return Err(error),
         }

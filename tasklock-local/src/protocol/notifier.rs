@@ -32,7 +32,7 @@ use tokio::{
 
 use crate::{connection::Directory, error::LocalError};
 
-const ENDING: &str = "sock";
+const SOCKET_EXTENSION: &str = "sock";
 /// The longest path of a socket that the system accepts, with the zero byte at its end.
 const MAX_PATH: usize = if cfg!(any(target_os = "linux", target_os = "android")) { 108 } else { 104 };
 /// The length of the queue for new connections. The system may allow fewer. Further processes get an error, and connect
@@ -79,7 +79,7 @@ impl Notifier {
     pub(crate) async fn bind(directory: &Directory) -> Result<(Self, UnixListener), LocalError> {
         // Without a runtime, tokio would panic.
         Handle::try_current().map_err(|_| LocalError::NoRuntime)?;
-        let path = directory.random_path(ENDING);
+        let path = directory.random_path(SOCKET_EXTENSION);
         let (len, max) = (path.as_os_str().as_bytes().len(), MAX_PATH - 1);
         if len > max {
             let (path, directory_len) = (directory.path().to_owned(), directory.path().as_os_str().as_bytes().len());
@@ -90,7 +90,8 @@ impl Notifier {
             let path = directory.path().to_owned();
             LocalError::Io { what: "remove old sockets in", path, source }
         })?;
-        // The socket gets its final name when it listens. So a process whose socket refuses connections is dead.
+        // Rename the socket to its final name only once it listens. A refused connection then proves that the socket's
+        // process is dead.
         let temporary = directory.random_path("bind");
         let listen = || {
             let socket = UnixSocket::new_stream()?;
@@ -125,9 +126,9 @@ impl Notifier {
         (self.pid == pid).then(|| self.name.clone())
     }
 
-    /// Returns whether this can be the file name of a socket. Then it cannot lead out of the directory.
+    /// Returns whether `name` has the form of a socket's file name. Such a name cannot point outside the directory.
     pub(crate) fn is_socket_name(name: &str) -> bool {
-        let digits = name.strip_suffix(ENDING).and_then(|name| name.strip_suffix('.'));
+        let digits = name.strip_suffix(SOCKET_EXTENSION).and_then(|name| name.strip_suffix('.'));
         digits.is_some_and(|digits| digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit()))
     }
 
@@ -299,7 +300,7 @@ fn has_never_listened(entry: &fs::DirEntry) -> bool {
         .file_name()
         .to_str()
         .and_then(|name| name.strip_suffix("bind"))
-        .is_some_and(|name| Notifier::is_socket_name(&format!("{name}{ENDING}")));
+        .is_some_and(|name| Notifier::is_socket_name(&format!("{name}{SOCKET_EXTENSION}")));
     let age = || entry.metadata().and_then(|metadata| metadata.modified()).ok()?.elapsed().ok();
     is_temporary && age().is_some_and(|age| age > Duration::from_secs(60))
 }

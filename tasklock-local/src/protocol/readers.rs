@@ -1,9 +1,11 @@
-//! The readers and the permits of a lock. The file of the lock names only the last one that has joined. The names of readers only
-//! inform people. The names of permits are counted, so each error counts.
+//! Registers the readers and permits of a lock, because the lock file records only the last one to join.
 //!
-//! A process has one locked file for each of its owners that reads. Each reader is one more name of that file, so a reader needs no
-//! descriptor of its own. The name has the number of the lock's file, the token, and the times of the grant. It ends with `.lease`, so
-//! every version removes it after the death of its process.
+//! Each of them has a `reader-*` hard link. A reader's link is only informational. The links of permits are counted to
+//! enforce the limit, so errors on them must not be ignored.
+//!
+//! A process keeps one locked file for each owner that has readers. Each reader is a hard link to that file, so it
+//! needs no descriptor of its own. The link's name contains the lock file's inode number, the token, and the times of
+//! the grant. It ends with `.lease`, so every version of tasklock removes the link after its process has died.
 
 use std::{
     fs, io,
@@ -25,18 +27,18 @@ use crate::{
     layout::{ReaderName, Record},
 };
 
-/// The files of the owners that read in this process.
+/// One locked file for each owner that has readers or permits in this process.
 #[derive(Default)]
 pub(super) struct Readers(Mutex<Vec<(Owner, Weak<LockFile>)>>);
 
-/// The name that shows one reader to other processes.
+/// The hard link that makes one reader or permit visible to other processes.
 pub(super) struct Reader {
     name: PathBuf,
     file: Arc<LockFile>,
 }
 
 impl Readers {
-    /// Shows a holder of the lock whose file has this number. Returns `None` for a writer.
+    /// Creates the link for the holder in `record`. `of` is the lock file's inode number. Returns `None` for a writer.
     pub(super) fn add(
         &self,
         directory: &Directory,
@@ -49,7 +51,8 @@ impl Readers {
         files.retain(|(_, file)| file.strong_count() > 0);
         let mut of_owner =
             files.iter().filter(|(owner, _)| *owner == holder.owner).filter_map(|(_, file)| file.upgrade());
-        let is_usable = |file: &Arc<LockFile>| file.is_of_this_process() && matches!(file.is_at(file.path()), Ok(true));
+        let is_usable =
+            |file: &Arc<LockFile>| file.belongs_to_this_process() && matches!(file.is_at(file.path()), Ok(true));
         let (file, written) = match of_owner.find(is_usable) {
             Some(file) => (file, Ok(())),
             None => {
@@ -73,8 +76,8 @@ impl Readers {
 }
 
 impl Reader {
-    /// Returns `false` if another program has removed the name.
-    pub(super) fn is_shown(&self) -> Result<bool, LocalError> {
+    /// Returns whether the link still exists. Another program may have removed it.
+    pub(super) fn is_linked(&self) -> Result<bool, LocalError> {
         self.file.is_at(&self.name)
     }
 
@@ -88,20 +91,20 @@ impl Reader {
     }
 }
 
-/// Returns the living holders of the lock whose file has this number, in the order of their tokens.
-pub(super) fn all(directory: &Path, of: u64) -> Result<Vec<Holder>, LocalError> {
+/// Returns the live readers or permits of the lock file with the inode number `of`, in the order of their tokens.
+pub(super) fn live_holders(directory: &Path, of: u64) -> Result<Vec<Holder>, LocalError> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(|source| LocalError::Io { what: "read", path: directory.to_owned(), source })?;
     let readers = entries.iter().filter_map(|entry| ReaderName::parse(entry.file_name().to_str()?));
-    let mut found: Vec<_> = readers.filter(|reader| reader.lock == of).collect();
+    let mut found: Vec<_> = readers.filter(|reader| reader.lock_inode == of).collect();
     found.sort_unstable();
-    found.into_iter().filter_map(|reader| one(directory, reader).transpose()).collect()
+    found.into_iter().filter_map(|reader| live_holder(directory, reader).transpose()).collect()
 }
 
-/// Returns this holder, unless it has ended.
-pub(super) fn one(directory: &Path, reader: ReaderName) -> Result<Option<Holder>, LocalError> {
+/// Returns the holder that `reader` names, or `None` if it has released the lock or died.
+pub(super) fn live_holder(directory: &Path, reader: ReaderName) -> Result<Option<Holder>, LocalError> {
     let Some(mut file) = LockFile::open_existing(directory.join(reader.file_name()))? else { return Ok(None) };
-    // A shared `flock`, so that two processes that look at once do not take each other for the holder.
+    // Test with a shared `flock`, so that two processes that test at once do not mistake each other for the holder.
     if file.try_lock_shared()? {
         file.remove();
         return Ok(None);

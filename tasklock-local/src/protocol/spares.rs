@@ -18,10 +18,10 @@ use crate::{
 
 /// The limit for spare files. They also use at most a sixteenth of the descriptors that this process may open.
 const MAX_FILES: usize = 64;
-/// A process that may open fewer descriptors keeps no spare files.
+/// The lowest limit on open descriptors at which a process keeps spare files.
 const MIN_DESCRIPTORS: u64 = 256;
-/// An older spare file is not used again. A forked child has the spare files of its parent open. If the parent acquires
-/// a lock with such a file and is killed, the lock stays taken until the child ends.
+/// The age at which a spare file is no longer reused. A forked child has the spare files of its parent open. If the
+/// parent acquires a lock with such a file and is killed, the lock stays held until the child exits.
 const MAX_AGE: Duration = Duration::from_secs(1);
 
 pub(crate) struct SpareFiles {
@@ -45,7 +45,7 @@ impl SpareFiles {
         loop {
             let spare = lock(&self.files).pop();
             match spare {
-                Some(file) if file.is_of_this_process() && file.age() < MAX_AGE => return Ok(file),
+                Some(file) if file.belongs_to_this_process() && file.age() < MAX_AGE => return Ok(file),
                 Some(file) => file.remove(),
                 None => break,
             }

@@ -15,13 +15,13 @@ use crate::{
 /// The limit for the files that one sweep removes. Files that remain do not count.
 pub(crate) const MAX_REMOVED: usize = 1024;
 
-/// Ignores errors. The operations that need a file report them.
+/// Removes unused files and expired values. Ignores errors, because the operations that need a file report them.
 pub(crate) fn sweep(directory: &Directory, clock: &TokenClock) {
     let Ok(entries) = fs::read_dir(directory.path()) else { return };
     let remove = |path: &PathBuf| {
-        if has_ending(path, &["lease", "lock", "gate"]) {
+        if has_extension(path, &["lease", "lock", "gate"]) {
             remove_if_unused(path)
-        } else if has_ending(path, &["value"]) {
+        } else if has_extension(path, &["value"]) {
             remove_if_expired(path, || clock.now())
         } else {
             Ok(false)
@@ -37,7 +37,7 @@ fn remove_if_unused(path: &Path) -> Result<bool, LocalError> {
         return Ok(false);
     }
     // An empty file may be the lock of another program.
-    let is_of_tasklock = file.read_checked()? != Content::Incomplete || !has_ending(file.path(), &["lock"]);
+    let is_of_tasklock = file.read_checked()? != Content::Incomplete || !has_extension(file.path(), &["lock"]);
     let is_unused = is_of_tasklock && file.is_at(file.path())?;
     if is_unused {
         file.remove();
@@ -45,6 +45,6 @@ fn remove_if_unused(path: &Path) -> Result<bool, LocalError> {
     Ok(is_unused)
 }
 
-fn has_ending(path: &Path, endings: &[&str]) -> bool {
+fn has_extension(path: &Path, endings: &[&str]) -> bool {
     path.extension().is_some_and(|ending| endings.iter().any(|expected| ending == *expected))
 }

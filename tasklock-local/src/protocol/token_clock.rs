@@ -30,7 +30,7 @@ const MAX_TRIES: usize = 1000;
 #[derive(Debug)]
 pub(crate) struct TokenClock {
     start: u64,
-    /// Has a shared `flock` as long as this process uses the directory.
+    /// The file `tokens`. This process keeps a shared `flock` on it as long as it uses the directory.
     file: Mutex<Option<LockFile>>,
     /// Whether the file remains after the last process has ended. Then tokens rise even if the wall clock is set back
     /// before the next process starts.
@@ -57,7 +57,7 @@ impl TokenClock {
         Err(LocalError::Replaced { path })
     }
 
-    /// Returns the time by which values expire.
+    /// Returns the current time of this clock. The expiry of values is measured against it.
     pub(crate) fn now(&self) -> u64 {
         self.start.saturating_add(micros_since_boot())
     }
@@ -77,7 +77,7 @@ impl TokenClock {
     pub(crate) fn close(&self) {
         let Some(mut file) = lock(&self.file).take() else { return };
         if !self.keeps_file
-            && file.is_of_this_process()
+            && file.belongs_to_this_process()
             && matches!(file.try_lock_exclusive(), Ok(true))
             && file.is_at(file.path()).unwrap_or(false)
         {

@@ -43,13 +43,14 @@ impl Locks {
 pub(super) fn remove_if_expired(path: &Path, now: impl Fn() -> u64) -> Result<bool, LocalError> {
     let has_expired = || {
         let value = LockFile::open_existing(path.to_owned())?.map(|file| file.read_value()).transpose()?.flatten();
-        // The clock is read after the file. By an earlier time, a new value could seem to exceed the longest time limit.
+        // Read the clock after the file. Against an earlier reading, a new value could seem to exceed the maximum time
+        // limit, and so count as expired.
         Ok(value.is_some_and(|value| value.has_expired(now())))
     };
     if !has_expired()? {
         return Ok(false);
     }
-    // Another process may be replacing the value, so the second check is behind the gate.
+    // Another process may be replacing the value, so check again while holding the gate.
     let Some(_gate) = Gate::try_enter(path.with_extension("gate"))? else { return Ok(false) };
     if !has_expired()? {
         return Ok(false);

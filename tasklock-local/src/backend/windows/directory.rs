@@ -13,9 +13,9 @@ use crate::{
 };
 
 /// Begins the name of each file of a key, so that no name is that of a device, such as `nul.lock`.
-const FIRST: &str = "_";
+const NAME_PREFIX: &str = "_";
 /// Stands for `:`, which would name a stream of another file. [`file_name`] never returns this character.
-const COLON: &str = "#";
+const COLON_SUBSTITUTE: &str = "#";
 
 /// The part that the names of all files of one key have in common. The format is frozen.
 #[derive(Clone, PartialEq, Debug)]
@@ -23,12 +23,12 @@ pub(super) struct Name(String);
 
 impl Name {
     pub(super) fn of(key: &str) -> Self {
-        Name(format!("{FIRST}{}", file_name(key).replace(':', COLON)))
+        Name(format!("{NAME_PREFIX}{}", file_name(key).replace(':', COLON_SUBSTITUTE)))
     }
 
-    /// Returns `None` if the name is cut.
+    /// Returns the key that this name encodes, or `None` if the name is truncated.
     pub(super) fn key(&self) -> Option<String> {
-        key_of(&self.0.strip_prefix(FIRST)?.replace(COLON, ":"))
+        key_of(&self.0.strip_prefix(NAME_PREFIX)?.replace(COLON_SUBSTITUTE, ":"))
     }
 }
 
@@ -70,12 +70,13 @@ impl Directory {
         let ending = format!(".{ending}");
         let entries = fs::read_dir(&self.path).map_err(io_error("list", &self.path))?;
         let files = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
-        let files_of_keys = files.filter(|file| file.starts_with(FIRST));
+        let files_of_keys = files.filter(|file| file.starts_with(NAME_PREFIX));
         Ok(files_of_keys.filter_map(move |file| Some(Name(file.strip_suffix(&ending)?.to_owned()))))
     }
 }
 
-/// Not in the temporary directory, because that can differ between the logins of one user.
+/// Returns `%LOCALAPPDATA%\tasklock`. The temporary directory is unsuitable, because it can differ between the logins
+/// of one user.
 fn default_path() -> Result<PathBuf, LocalError> {
     let Some(data) = env::var_os("LOCALAPPDATA").map(PathBuf::from).filter(|path| path.is_absolute()) else {
         let advice = "the variable is not an absolute path; set it, or name a directory, as in `file:///C:/locks`";

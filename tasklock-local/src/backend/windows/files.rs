@@ -55,7 +55,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Renames the file before it closes it, because a scanner would open the closed file and prevent that.
+    /// Renames the file to `path` while it is still open. Once the file is closed, a virus scanner could open it and
+    /// block the rename.
     pub(super) fn replace(self, path: &Path) -> Result<(), LocalError> {
         fs::rename(&self.path, path).map_err(io_error("replace", path))
     }

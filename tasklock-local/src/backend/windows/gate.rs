@@ -1,4 +1,4 @@
-//! The right to open, replace or remove the files of one key.
+//! [`Gate`]: a per-key mutex between processes. A process needs it to open, replace or remove the key's files.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,8 @@ use super::{
 };
 use crate::error::LocalError;
 
-/// One handle has the gate of a key at a time, for one step. If its process dies, the next one can enter.
+/// A guard for the gate of a key. One handle at a time holds the gate, for one step. If its process dies, the gate is
+/// released.
 pub(super) struct Gate<'a> {
     _file: Writer,
     directory: &'a Directory,
@@ -16,7 +17,7 @@ pub(super) struct Gate<'a> {
 }
 
 impl<'a> Gate<'a> {
-    /// Does not wait: fails while another handle has the gate.
+    /// Acquires the gate without waiting. Fails if another handle has it.
     pub(super) fn enter(directory: &'a Directory, name: Name) -> Result<Self, LocalError> {
         let file = Writer::open_temporary(directory.file(&name, "gate"))?;
         Ok(Gate { _file: file, directory, name })

@@ -15,20 +15,20 @@ use super::{
 };
 use crate::{
     error::LocalError,
-    layout::{Content, Record, RecordedHolder, Role, end_of_ttl, key_behind_record},
+    layout::{Content, Record, RecordedHolder, Role, end_of_ttl, key_after_record},
 };
 
-pub(super) const LOCK: &str = "lock";
+pub(super) const LOCK_EXTENSION: &str = "lock";
 
 /// The state of a lock. While the caller has the gate, a free lock stays free.
 pub(super) enum State {
     Held(Holder),
-    /// With the token of the last holder, if its file remains.
+    /// The lock is free. Contains the last holder's token if the lock file still exists.
     Free(Option<FencingToken>),
 }
 
 pub(super) fn state(gate: &Gate) -> Result<State, LocalError> {
-    let path = gate.file(LOCK);
+    let path = gate.file(LOCK_EXTENSION);
     // An open for writing would also fail for a scanner that reads the file, and so mistake it for a holder.
     match files::read_without_writer(&path) {
         Err(LocalError::Replaced { .. }) => {}
@@ -47,19 +47,19 @@ pub(super) fn remove_if_free(gate: &Gate) -> Result<(), LocalError> {
     if let Some(last) = last {
         tokens::raise_floor(gate.directory(), last)?;
     }
-    files::remove(&gate.file(LOCK))
+    files::remove(&gate.file(LOCK_EXTENSION))
 }
 
 /// Returns the keys of all files of locks, in any order.
 pub(super) fn list(directory: Directory) -> Result<impl Iterator<Item = String>, LocalError> {
-    let names = directory.names(LOCK)?;
+    let names = directory.names(LOCK_EXTENSION)?;
     Ok(names.filter_map(move |name| name.key().or_else(|| key_in_file(&directory, &name))))
 }
 
-/// If the name of a file is cut, the key follows its record.
+/// Reads the key from a lock file whose name is truncated. In such a file, the key follows the record.
 fn key_in_file(directory: &Directory, name: &Name) -> Option<String> {
-    let bytes = files::read(&directory.file(name, LOCK)).ok()?;
-    let key = key_behind_record(&bytes)?;
+    let bytes = files::read(&directory.file(name, LOCK_EXTENSION)).ok()?;
+    let key = key_after_record(&bytes)?;
     (Name::of(key) == *name).then(|| key.to_owned())
 }
 
@@ -76,7 +76,7 @@ impl Lease {
     /// Acquires a lock whose state is [`State::Free`] with the token `last`.
     pub(super) fn acquire(gate: &Gate, request: &Request, last: Option<FencingToken>) -> Result<Self, LocalError> {
         let token = tokens::next(gate.directory(), last)?;
-        let file = Writer::open(gate.file(LOCK))?;
+        let file = Writer::open(gate.file(LOCK_EXTENSION))?;
         let holder = RecordedHolder {
             lease_id: request.lease_id,
             role: Role::Writer,

@@ -1,7 +1,9 @@
-//! Retries a step while another handle obstructs it: that of a process at the gate, of a virus scanner or of an indexer.
+//! Retries a step while another handle blocks it. That handle may belong to a process that holds the gate, to a virus
+//! scanner or to an indexer.
 //!
-//! Windows reports such a handle as a sharing violation (error 32). If the file is also marked for deletion, or is to be replaced, it
-//! denies access (error 5). It does the same if a permission is missing, so only time tells these causes apart.
+//! Windows reports such a handle as a sharing violation (error 32). If the file is also marked for deletion, or is to
+//! be replaced, Windows denies access (error 5). A missing permission also causes error 5, and differs only in that it
+//! persists.
 
 use std::{error::Error as _, time::Duration};
 
@@ -10,10 +12,11 @@ use tasklock_core::backend::StepResult;
 use crate::error::LocalError;
 
 const ERROR_ACCESS_DENIED: i32 = 5;
-/// Each pause is 1 ms longer than the one before, so all take about a second.
+/// The maximum number of tries. Each pause is 1 ms longer than the previous one, so all take about a second.
 const TRIES: u64 = 45;
 
-/// A failed `step` must have no effect. The result is a permanent error if Windows has denied access in every try.
+/// Runs `step`, and retries it while another handle blocks it. A failed `step` must have no effect. Returns a permanent
+/// error if Windows has denied access in every try.
 pub(super) async fn with_retries<T>(step: impl Fn() -> StepResult<T>) -> StepResult<T> {
     let mut violation = None;
     let mut tries = 0;

@@ -32,10 +32,11 @@ use crate::{backend::several::SingleLocks, error::LocalError};
 
 /// The longest pause between two tries of a waiter.
 const POLL_PAUSE: Duration = Duration::from_millis(100);
-/// A sweep starts each time that this process may have left so many files.
+/// The number of possibly leftover files of this process after which a sweep starts.
 const FILES_PER_SWEEP: usize = 1024;
 
-/// No method waits for another process: each one fails instead, and can be retried.
+/// The lock directory and the leases of this process. No method waits for another process: it fails instead, and can be
+/// retried.
 #[derive(Debug)]
 pub(super) struct Store {
     directory: Directory,
@@ -63,7 +64,7 @@ impl Store {
         &self.directory
     }
 
-    /// Creates a file with a random name, which no other handle can obstruct.
+    /// Checks that the directory is writable by creating a file. The name is random, so no other handle can block it.
     pub(super) fn check_writable(&self) -> Result<(), LocalError> {
         Gate::enter(&self.directory, Name::of(&LeaseId::fresh().to_string())).map(drop)
     }
@@ -97,17 +98,17 @@ impl Store {
         }
         let Some(lease) = leases.remove(&claim.lease_id) else { return ReleaseReply::NotHeld };
         let token = lease.token;
-        self.end(lease);
+        self.release_lease(lease);
         ReleaseReply::of(claim, Some(token))
     }
 
     /// Frees the lock, and then tries once to remove its file. A remaining file blocks no process.
-    fn end(&self, lease: Lease) {
+    fn release_lease(&self, lease: Lease) {
         let key = lease.key.clone();
         drop(lease);
         let removed = self.enter_gate(&key).and_then(|gate| locks::remove_if_free(&gate));
         if removed.is_err() {
-            self.count_file();
+            self.count_leftover_file();
         }
     }
 
@@ -116,7 +117,7 @@ impl Store {
     }
 
     pub(super) fn set_value_and_renew(&self, claim: &Claim, value: &str, keep: Ttl) -> StepResult<RenewReply> {
-        self.count_file();
+        self.count_leftover_file();
         self.renew_before(claim, || values::set(&self.enter_gate(&claim.key)?, value, keep))
     }
 
@@ -142,12 +143,13 @@ impl Store {
     }
 
     pub(super) fn change_value(&self, key: &Key, change: &ValueChange) -> StepResult<bool> {
-        self.count_file();
+        self.count_leftover_file();
         Ok(values::change(&self.enter_gate(key)?, change)?)
     }
 
-    /// Counts a file that may become useless, and starts a sweep if one is due. A release may run outside a runtime.
-    fn count_file(&self) {
+    /// Counts a file that may be left over, and starts a sweep if one is due. The sweep gets its own thread, because a
+    /// release may run outside a tokio runtime.
+    fn count_leftover_file(&self) {
         let count = self.files_left.fetch_add(1, Ordering::Relaxed);
         if count % FILES_PER_SWEEP == FILES_PER_SWEEP - 1 {
             let directory = self.directory.clone();
@@ -181,7 +183,7 @@ impl SingleLocks for Store {
 impl Drop for Store {
     fn drop(&mut self) {
         for (_, lease) in lock(&self.leases).drain() {
-            self.end(lease);
+            self.release_lease(lease);
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Removes expired values, and the files that killed processes and disturbed releases have left.
+//! Removes expired values, and files left by killed processes or by releases that could not remove their file.
 
 use super::{directory::Directory, gate::Gate, locks, values};
 use crate::error::LocalError;
 
-/// Skips each file that is in use, or that another program has written.
+/// Sweeps the directory once. Skips files that are in use, or that another program has written.
 pub(super) fn sweep(directory: &Directory) {
-    sweep_files(directory, locks::LOCK, locks::remove_if_free);
-    sweep_files(directory, values::VALUE, values::remove_if_expired);
-    sweep_files(directory, values::DRAFT, values::remove_draft);
+    sweep_files(directory, locks::LOCK_EXTENSION, locks::remove_if_free);
+    sweep_files(directory, values::VALUE_EXTENSION, values::remove_if_expired);
+    sweep_files(directory, values::DRAFT_EXTENSION, values::remove_draft);
 }
 
 fn sweep_files(directory: &Directory, ending: &str, remove: fn(&Gate) -> Result<(), LocalError>) {
