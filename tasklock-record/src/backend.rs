@@ -24,11 +24,11 @@ use tasklock_core::{
     keys::Key,
 };
 
-use self::{client::limited, sweep::Turns, waiting::Waiting, writer::Writer};
+use self::{client::with_timeout, sweep::SweepSchedule, waiting::Waiting, writer::Writer};
 use crate::{options::RecordOptions, record::Record, store::RecordStore};
 
-/// The most renewals of one call that are under way at once.
-const CONCURRENT: usize = 64;
+/// The maximum number of renewals that one call has in flight.
+const MAX_CONCURRENT_RENEWALS: usize = 64;
 
 /// Locks in a [`RecordStore`]. Pass it to `Locker::new`.
 ///
@@ -42,7 +42,7 @@ struct Shared {
     capabilities: Capabilities,
     withdrawn: Withdrawn,
     waiting: Waiting,
-    sweeps: Turns,
+    sweeps: SweepSchedule,
 }
 
 impl<S: RecordStore> RecordLock<S> {
@@ -54,7 +54,7 @@ impl<S: RecordStore> RecordLock<S> {
         RecordLock { writer: Arc::new(Writer::new(store, options)), shared }
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions of this backend without a store. `start_offline=true` needs them.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(options: &RecordOptions) -> Expected {
@@ -81,8 +81,9 @@ impl<S: RecordStore> RecordLock<S> {
         &self.writer.client.store
     }
 
-    /// Checks that the store accepts a write with the current version, and refuses a second create and a write with an old
-    /// version. Leaves one small record. If the store throttles, or many clients check at once, up to 32 more.
+    /// Checks that the store accepts a write with the current version, and rejects a second create and a write with an
+    /// old version. The check leaves one small record in the store. If the store throttles, or many clients check at
+    /// once, up to 32 more records may remain.
     ///
     /// # Errors
     ///
@@ -121,11 +122,12 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
 
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         CallContext::current().set_idempotent();
-        self.shared.sweeps.take_if_due(&self.writer);
+        self.shared.sweeps.sweep_if_due(&self.writer);
         let (key, own, shared, now) =
             (request.key.as_str(), request.clone(), self.shared.clone(), self.writer.client.mono());
         let reply = self.writer.run(key, move |draft| {
-            // Checked after the base of each write was read. A later withdrawal then defeats this write, or finds its lease.
+            // This check runs after the record for each write was read. So a later withdrawal either makes this write
+            // conflict, or finds the lease that it granted.
             shared.withdrawn.check(own.lease_id, || now)?;
             draft.acquire(&own)
         });
@@ -150,7 +152,7 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
             let key = claim.key.clone();
             self.writer.run(key.as_str(), move |draft| Ok(draft.renew(&claim))).await
         };
-        stream::iter(claims.to_vec()).map(renew).buffered(CONCURRENT).collect().await
+        stream::iter(claims.to_vec()).map(renew).buffered(MAX_CONCURRENT_RENEWALS).collect().await
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
@@ -166,11 +168,11 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     }
 
     async fn ping(&self) -> StepResult<()> {
-        limited(self.store().ping()).await
+        with_timeout(self.store().ping()).await
     }
 
     async fn close(&self) {
-        self.shared.sweeps.take_at_close(&self.writer).await;
+        self.shared.sweeps.sweep_at_close(&self.writer).await;
         self.store().close().await;
     }
 
@@ -217,7 +219,7 @@ impl<S: RecordStore> ValueStore for RecordLock<S> {
 impl<S: RecordStore> LockList for RecordLock<S> {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
         Box::pin(async move {
-            let page = limited(self.store().list(prefix, from)).await?;
+            let page = with_timeout(self.store().list(prefix, from)).await?;
             let is_listed = |record: &&Record| !record.holders.is_empty() && record.key().starts_with(prefix);
             let keys = page.records.iter().filter(is_listed).map(|record| record.key().to_owned()).collect();
             Ok(Keys { keys, next: page.next })
@@ -240,7 +242,7 @@ impl<S: RecordStore> Sweep for RecordLock<S> {
         Box::pin(async {
             let deleted = self.writer.sweep().await?;
             let undated = "the store reports no time, so no record is known to be idle: run `tasklock doctor`";
-            if self.writer.client.now().is_of_store { Ok(deleted) } else { Err(BackendError::fatal(undated)) }
+            if self.writer.client.now().is_store_time { Ok(deleted) } else { Err(BackendError::fatal(undated)) }
         })
     }
 }

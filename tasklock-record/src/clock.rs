@@ -6,28 +6,29 @@ use tasklock_core::backend::{Mono, wall_micros};
 
 use crate::{record::micros, store::StoreTime};
 
-/// After this time, the backend reads the store's clock again.
-const FRESH: Duration = Duration::from_secs(60);
+/// The age at which a reading of the store's clock is stale, so that the backend reads that clock again.
+const MAX_READING_AGE: Duration = Duration::from_secs(60);
 /// The clocks of this process and of the store differ in speed by at most one part in this many.
-const DRIFT: u64 = 1000;
+const DRIFT_DIVISOR: u64 = 1000;
 
-/// One moment. The store's clock shows a time between `earliest` and `latest`.
+/// An estimate of the store's time: at the local instant `mono`, it is between `earliest` and `latest`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Now {
     pub(crate) mono: Mono,
-    /// For the decision that something has expired.
+    /// The lower bound, used to decide whether something has expired.
     pub(crate) earliest: u64,
-    /// For the start of something that expires.
+    /// The upper bound, used to calculate a new expiry.
     pub(crate) latest: u64,
-    /// Otherwise the store has never reported its time, and both times come from the wall clock of this machine.
-    pub(crate) is_of_store: bool,
+    /// Whether the bounds come from the store's clock. If the store has never reported its time, both come from the
+    /// wall clock of this machine.
+    pub(crate) is_store_time: bool,
 }
 
 impl Now {
     fn at(self, mono: Mono) -> Self {
         let passed = micros(mono.since(self.mono));
-        let earliest = self.earliest.saturating_add(passed - passed.div_ceil(DRIFT));
-        let latest = self.latest.saturating_add(passed + passed.div_ceil(DRIFT));
+        let earliest = self.earliest.saturating_add(passed - passed.div_ceil(DRIFT_DIVISOR));
+        let latest = self.latest.saturating_add(passed + passed.div_ceil(DRIFT_DIVISOR));
         Now { mono, earliest, latest, ..self }
     }
 }
@@ -38,11 +39,11 @@ pub(crate) struct StoreClock {
 }
 
 impl StoreClock {
-    /// Takes over the time of a reply. Returns by how much the store's clock is later than this process had thought possible.
+    /// Updates the estimate with the time in a reply. Returns how far that time exceeds the previous upper bound.
     pub(crate) fn note(&mut self, time: StoreTime, sent: Mono, received: Mono) -> Duration {
         let earliest = micros(time.since_1970);
         let latest = earliest.saturating_add(micros(time.resolution.saturating_add(received.since(sent))));
-        let mut reading = Now { mono: received, earliest, latest, is_of_store: true };
+        let mut reading = Now { mono: received, earliest, latest, is_store_time: true };
         let expected = self.reading.map_or(reading, |last| last.at(received));
         // Readings that agree narrow each other. If they do not, a clock has jumped, or another server has answered.
         if expected.earliest <= latest && earliest <= expected.latest {
@@ -55,7 +56,7 @@ impl StoreClock {
     pub(crate) fn now(&self, mono: Mono) -> Now {
         let of_this_machine = || {
             let wall = wall_micros();
-            Now { mono, earliest: wall, latest: wall, is_of_store: false }
+            Now { mono, earliest: wall, latest: wall, is_store_time: false }
         };
         self.reading.map_or_else(of_this_machine, |reading| reading.at(mono))
     }
@@ -65,7 +66,7 @@ impl StoreClock {
     }
 
     pub(crate) fn is_fresh(&self, mono: Mono) -> bool {
-        self.reading.is_some_and(|reading| mono.since(reading.mono) < FRESH)
+        self.reading.is_some_and(|reading| mono.since(reading.mono) < MAX_READING_AGE)
     }
 }
 

@@ -26,14 +26,15 @@
 //!    [margin](RecordOptions::clock_margin). So a new process can replace a dead holder at its first attempt.
 //! 2. *A lease also expires by observation*: this process has seen no renewal for a whole ttl. That compares no clocks.
 //! 3. *Each write has a random ID*, so that no old version is ever valid again.
-//! 4. *A withdrawal always writes.* The new version defeats an attempt that is still on its way.
+//! 4. *A withdrawal always writes.* The new version makes an attempt that is still in flight fail.
 //! 5. *A reply without a write needs a fresh read.* A cached record is only the base of a write.
 //! 6. *A token is at least the store's time*, so that tokens rise after a record was deleted.
 //! 7. *A create grants nothing.* A late create would grant an old token.
 //! 8. *A release never deletes.* A sweep deletes records after an hour without a holder, waiter or value, on condition of their
 //!    version. The value of the key `tasklock\nsweep` says that a client has swept lately.
-//! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can defeat a renewal. The first
-//!    waiter gets a provisional grant, and loses its position if it does not confirm the grant within 3 s.
+//! 9. *Waiters write rarely*: to enqueue, to acquire, to dequeue, and once a minute. Each write can conflict with a
+//!    renewal. The first waiter gets a provisional grant, and loses its position if it does not confirm the grant
+//!    within 3 s.
 //! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other steps pause.
 //!     A step fails after 8 conflicts in a row that have left the record unchanged.
 //! 11. *A conflict may be the reply to a second copy of a write.* If the record then has the ID of that write, the steps keep their
@@ -70,8 +71,9 @@
 //!   waits for that, as does a try with `take_over`.
 //! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose version is the content
 //!   or the write ID, an equally late write can then succeed, with an old token.
-//! - *A proxy repeats a write after more than 8 later writes, or after a write of a released client*: the step is applied again. A
-//!   release may then report a lost lock, and a break or a change of a value may deny its effect.
+//! - *A proxy repeats a write after more than 8 later writes, or after a write by a client of an older version*: the
+//!   step is applied again. A release may then report a lost lock. A break or a change of a value may report that it
+//!   had no effect, although it had one.
 //!
 // `tests/src/pages.rs` runs the example, because it needs the crate `tasklock`.
 #![cfg_attr(not(doctest), doc = include_str!("example.markdown"))]

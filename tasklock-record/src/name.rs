@@ -1,9 +1,9 @@
-//! Names for stores that limit their characters or their length. They are part of format 1.
+//! Record names for stores that restrict the characters or the length of a name. The mapping is part of format 1.
 
 use sha2::{Digest, Sha256};
 
 /// The most bytes of a key that a name shows.
-const READABLE: usize = 60;
+const MAX_READABLE_LEN: usize = 60;
 
 /// Returns the name for a key: a readable part, `-`, and 128 bits of the key's SHA-256. A name has at most 93 characters of
 /// `a-z0-9-`, and no `-` at either end.
@@ -29,7 +29,7 @@ pub fn name_prefix(prefix: &str) -> String {
         _ if at == 0 => 'x',
         _ => '-',
     };
-    prefix.bytes().take(READABLE).enumerate().map(readable).collect()
+    prefix.bytes().take(MAX_READABLE_LEN).enumerate().map(readable).collect()
 }
 
 #[cfg(test)]

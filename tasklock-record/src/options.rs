@@ -45,7 +45,8 @@ impl RecordOptions {
         Ok(RecordOptions { clock_margin, queue })
     }
 
-    /// Sets how long after its expiry, by the store's clock, a lease may be replaced at first sight.
+    /// Sets how long after a lease's expiry, by the store's clock, a process may replace the lease without first
+    /// observing its holder.
     ///
     /// The margin must exceed the difference between the clocks of the store's servers and proxies, and any jump of these clocks.
     /// Otherwise two processes can hold a lock. A process that has observed the holder for a whole ttl needs no margin.

@@ -8,5 +8,5 @@ mod queue;
 mod values;
 
 #[cfg(any(test, feature = "testing"))]
-pub(crate) use self::queue::{MOST_HOLDERS, MOST_WAITERS};
+pub(crate) use self::queue::{MAX_HOLDERS, MAX_WAITERS};
 pub(crate) use self::{draft::Draft, observations::Observations};

@@ -9,12 +9,12 @@ use tasklock_core::{
 };
 
 const FORMAT: u32 = 1;
-/// Other processes may write between the two copies of a repeated write.
+/// How many earlier write IDs a record keeps. Other processes may write between the two copies of a duplicated write.
 const EARLIER_WRITES: usize = 8;
 /// The key of the record that checks a store. No user can write a key with a line break.
-pub(crate) const PROBE: &str = "tasklock\nprobe";
+pub(crate) const PROBE_KEY: &str = "tasklock\nprobe";
 /// The key whose value says that a client has swept the store lately.
-pub(crate) const SWEPT: &str = "tasklock\nsweep";
+pub(crate) const SWEEP_MARKER_KEY: &str = "tasklock\nsweep";
 
 /// The holders, the wait queue, the last fencing token and the value of one key. An adapter stores [`encode`](Record::encode).
 ///
@@ -23,9 +23,10 @@ pub(crate) const SWEPT: &str = "tasklock\nsweep";
 pub struct Record {
     format: u32,
     key: String,
-    /// Random, and new with each write.
+    /// The random ID of the last write.
     pub(crate) write: Id,
-    /// The writes before it, latest first. Released clients ignore them, and drop them with their next write.
+    /// The IDs of earlier writes, latest first. Clients of older versions ignore this field, and drop it when they
+    /// write.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<Id>,
     /// The time of the last write. Like all times here, it counts microseconds since 1970.
@@ -61,7 +62,7 @@ pub struct Lease {
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Kind {
     Confirmed,
-    /// The turn of a waiter. No task relies on it, so it may be removed at any time.
+    /// A grant that a waiter has not confirmed yet. No task relies on it, so it may be removed at any time.
     Provisional,
     /// The holder is no client of tasklock.
     Foreign,
@@ -80,7 +81,7 @@ pub(crate) struct Waiter {
     pub(crate) id: Id,
     pub(crate) owner: Process,
     pub(crate) mode: Sharing,
-    /// The waiter's last write.
+    /// The time of the waiter's last write.
     pub(crate) seen: u64,
 }
 
@@ -177,10 +178,12 @@ impl Record {
         self.holders.clear();
     }
 
-    /// Replaces all holders by a program that is no client of tasklock. `heartbeat` must change with each of its renewals.
+    /// Replaces all holders with a program that is not a tasklock client. `heartbeat` must change with each of that
+    /// program's renewals.
     ///
-    /// The backend removes this holder after it has observed one heartbeat for the whole `ttl`. `renewed` is the time since 1970
-    /// of the last renewal, by the holder's clock. It only says whether an observation is worth its time.
+    /// The backend removes this holder after it has seen the same heartbeat for the whole `ttl`. `renewed` is the time
+    /// since 1970 of the last renewal, by the holder's clock. It is only a hint for whether waiting that long is
+    /// worthwhile.
     pub fn set_foreign_holder(&mut self, name: &str, ttl: Duration, heartbeat: u64, renewed: Duration) {
         self.holders = vec![Lease {
             id: Id(LeaseId::from_u128(0)),
@@ -196,7 +199,7 @@ impl Record {
         }];
     }
 
-    /// Moves the ID of the last write to the earlier ones, before the record gets a new one.
+    /// Adds the ID of the last write to `earlier`. Call this before assigning a new write ID.
     pub(crate) fn remember_write(&mut self) {
         self.earlier.insert(0, self.write);
         self.earlier.truncate(EARLIER_WRITES);
@@ -239,11 +242,11 @@ impl Lease {
 }
 
 impl Process {
-    /// Longer texts are cut, so that a record has a limited size.
-    const LONGEST: usize = 200;
+    /// The maximum number of characters in each text field. Longer texts are truncated to limit a record's size.
+    const MAX_TEXT_CHARS: usize = 200;
 
     pub(crate) fn of(owner: &Owner) -> Self {
-        let cut = |text: &str| text.chars().take(Self::LONGEST).collect();
+        let cut = |text: &str| text.chars().take(Self::MAX_TEXT_CHARS).collect();
         let (name, host, application) = (cut(owner.name()), cut(owner.host()), cut(owner.application()));
         Process { name, host, pid: owner.pid(), application }
     }

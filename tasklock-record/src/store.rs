@@ -35,7 +35,7 @@ pub trait RecordStore: Send + Sync + 'static {
     /// Whether the store has [`delete`](RecordStore::delete), and reports its time. Otherwise each record stays for ever.
     const DELETES: bool = false;
 
-    /// Returns how many acquisitions a process may have under way: see
+    /// Returns how many acquisitions a process may have in flight: see
     /// [`AsyncLock::max_in_flight`](tasklock_core::backend::AsyncLock::max_in_flight).
     fn max_in_flight(&self) -> usize {
         32
@@ -56,10 +56,10 @@ pub trait RecordStore: Send + Sync + 'static {
 
     /// Returns one page of the records whose keys begin with `prefix`. The page may have other records, too, or none.
     ///
-    /// `from` is `None` for the first page, and then [`Page::next`] of the page before. Leave out what is no valid record.
+    /// `from` is `None` for the first page, and then [`Page::next`] of the previous page. Skip invalid records.
     fn list(&self, prefix: &str, from: Option<&str>) -> impl Future<Output = StepResult<Page>> + Send;
 
-    /// Deletes the record if it has this version, and returns whether it had. After that, a `replace` must fail.
+    /// Deletes the record if it has this version, and returns whether it was deleted. A later `replace` must fail.
     fn delete(&self, key: &str, version: &Self::Version) -> impl Future<Output = StepResult<bool>> + Send {
         let _ = (key, version);
         ready(Err(BackendError::fatal("this store does not delete records")))
@@ -91,14 +91,14 @@ pub trait RecordStore: Send + Sync + 'static {
         ready(Ok(Vec::new()))
     }
 
-    /// Returns the advice, and the checks that the store has refused. The default knows of no such check.
+    /// Returns the advice, and the checks that the store has rejected. The default reports no rejected checks.
     fn findings(&self) -> impl Future<Output = StepResult<Findings>> + Send {
         async { self.advice().await.map(Findings::from) }
     }
 
     /// Checks that the store answers. The default reads a record.
     fn ping(&self) -> impl Future<Output = StepResult<()>> + Send {
-        async { self.read(crate::record::PROBE).await.map(drop) }
+        async { self.read(crate::record::PROBE_KEY).await.map(drop) }
     }
 
     /// Closes the connections. It may be called more than once.
@@ -132,7 +132,8 @@ pub struct StoreTime {
 }
 
 impl StoreTime {
-    /// The clock showed `since_1970`, or up to `resolution` more. For the HTTP header `Date`, the resolution is 1 s.
+    /// Creates a reading: the store's time was between `since_1970` and `since_1970 + resolution`. For the HTTP header
+    /// `Date`, the resolution is 1 s.
     #[must_use]
     pub fn new(since_1970: Duration, resolution: Duration) -> Self {
         StoreTime { since_1970, resolution }
@@ -161,7 +162,7 @@ impl<V> Stored<V> {
 pub enum Write<V> {
     /// The record is stored, with this version.
     Written(V),
-    /// The condition has failed. The present record, if the reply has it, saves a read.
+    /// The condition has failed. Include the current record if the reply has it, so the backend need not read it.
     Conflict(Option<Stored<V>>),
 }
 

@@ -15,7 +15,7 @@ use tasklock_core::backend::LeaseId;
 use crate::store::RecordStore;
 
 /// The time limit of one case.
-const CASE: Duration = Duration::from_secs(120);
+const CASE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs all cases. Each call of `make` must return a new client of one common store. The cases use keys of their own.
 ///
@@ -27,8 +27,8 @@ pub async fn run_all<S: RecordStore>(make: impl AsyncFn() -> S) {
     macro_rules! run {
         ($($module:ident::$case:ident)*) => {$(
             let key = format!("{}@{run}", stringify!($case));
-            let case = tokio::time::timeout(CASE, Box::pin($module::$case(&make, &key))).await;
-            assert!(case.is_ok(), "{} is not done after {CASE:?}", stringify!($case));
+            let case = tokio::time::timeout(CASE_TIMEOUT, Box::pin($module::$case(&make, &key))).await;
+            assert!(case.is_ok(), "{} is not done after {CASE_TIMEOUT:?}", stringify!($case));
         )*};
     }
     run! {

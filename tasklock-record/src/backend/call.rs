@@ -13,7 +13,7 @@ use crate::protocol::Draft;
 pub(super) struct Call {
     pub(super) step: Box<dyn Step>,
     pub(super) context: CallContext,
-    /// Ends when the caller has gone.
+    /// Resolves when the caller drops its future.
     pub(super) caller: oneshot::Receiver<()>,
 }
 
@@ -25,10 +25,10 @@ pub(super) trait Step: Send {
     fn reply(self: Box<Self>, outcome: StepResult<()>);
 }
 
-struct Typed<F, T> {
+struct TypedStep<F, T> {
     step: F,
-    last: Option<StepResult<T>>,
-    to: oneshot::Sender<StepResult<T>>,
+    last_result: Option<StepResult<T>>,
+    reply_sender: oneshot::Sender<StepResult<T>>,
 }
 
 impl Call {
@@ -36,25 +36,32 @@ impl Call {
     pub(super) fn new<T: Send + 'static>(
         step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
     ) -> (Self, impl Future<Output = StepResult<T>> + Send) {
-        let ((to, reply), (waiting, caller)) = (oneshot::channel(), oneshot::channel());
+        let ((reply_sender, reply), (waiting, caller)) = (oneshot::channel(), oneshot::channel());
         let reply = async move {
             let _waiting = waiting;
             reply.await.unwrap_or_else(|_| Err(BackendError::unknown("the task that called the store has ended")))
         };
-        (Call { step: Box::new(Typed { step, last: None, to }), context: CallContext::current(), caller }, reply)
+        (
+            Call {
+                step: Box::new(TypedStep { step, last_result: None, reply_sender }),
+                context: CallContext::current(),
+                caller,
+            },
+            reply,
+        )
     }
 }
 
-impl<T: Send, F: Fn(&mut Draft<'_>) -> StepResult<T> + Send> Step for Typed<F, T> {
+impl<T: Send, F: Fn(&mut Draft<'_>) -> StepResult<T> + Send> Step for TypedStep<F, T> {
     fn apply(&mut self, draft: &mut Draft<'_>) {
-        self.last = (!self.to.is_closed()).then(|| (self.step)(draft));
+        self.last_result = (!self.reply_sender.is_closed()).then(|| (self.step)(draft));
     }
 
     fn reply(self: Box<Self>, outcome: StepResult<()>) {
-        let Typed { last, to, .. } = *self;
-        if let Some(reply) = outcome.map_or_else(|error| Some(Err(error)), |()| last) {
+        let TypedStep { last_result, reply_sender, .. } = *self;
+        if let Some(reply) = outcome.map_or_else(|error| Some(Err(error)), |()| last_result) {
             // The caller may have gone.
-            let _ = to.send(reply);
+            let _ = reply_sender.send(reply);
         }
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Client<S> {
     pub(super) store: S,
     clock: OnceLock<Clock>,
     store_clock: Mutex<StoreClock>,
-    /// When the time was last requested, and whether the store has had one.
+    /// When [`RecordStore::time`] was last called, and whether it returned a time.
     time_requested: Mutex<Option<(Mono, bool)>>,
 }
 
@@ -73,24 +73,25 @@ impl<S: RecordStore> Client<S> {
         }
     }
 
-    /// Returns the reply, and by how much the store's clock was later than expected.
+    /// Sends a request with a time limit. Returns the reply, and how far the store's clock was ahead of the estimate.
     pub(super) async fn send<T>(
         &self,
         request: impl Future<Output = StepResult<Reply<T>>>,
     ) -> StepResult<(T, Duration)> {
         let sent = self.mono();
-        let Reply { value, time } = limited(request).await?;
+        let Reply { value, time } = with_timeout(request).await?;
         let jump = time.map(|time| lock(&self.store_clock).note(time, sent, self.mono()));
         Ok((value, jump.unwrap_or_default()))
     }
 }
 
-pub(super) async fn limited<T>(request: impl Future<Output = StepResult<T>>) -> StepResult<T> {
+pub(super) async fn with_timeout<T>(request: impl Future<Output = StepResult<T>>) -> StepResult<T> {
     let silent = || Err(BackendError::unknown(format!("the store has not answered within {REQUEST_LIMIT:?}")));
     reply_within(REQUEST_LIMIT, request).await.unwrap_or_else(silent)
 }
 
-/// For requests that change no lock, whether or not they arrive. Core then need not withdraw anything.
+/// Turns an unknown outcome into a transient error, so that core need not withdraw anything. Use it only for requests
+/// that change no lock, whether or not they arrive.
 pub(super) fn without_effect(error: BackendError) -> BackendError {
     match error.applied() {
         Applied::Unknown => error.to_transient(),

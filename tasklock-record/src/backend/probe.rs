@@ -5,28 +5,29 @@ use std::{mem, time::Duration};
 use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::sleep;
 
-use super::{client::Client, conflicts::groundless};
+use super::{client::Client, conflicts::spurious_conflict_error};
 use crate::{
-    record::{PROBE, Record},
+    record::{PROBE_KEY, Record},
     store::{RecordStore, Stored, Write},
 };
 
-/// Some stores accept one write a second for each record.
+/// The pause between writes when the check is retried. Some stores accept only one write per second to each record.
 const SLOW_PACE: Duration = Duration::from_millis(1100);
-/// Clients that disturb each other spread over this many further records.
-const SPARES: u32 = 32;
-/// The writes with a current version on one record, and the further records that a client tries.
+/// The number of fallback records. A retry picks one at random, so that concurrent checks rarely conflict.
+const FALLBACK_RECORDS: u32 = 32;
+/// The limit both for the tries to replace one record, and for the fallback records that a client tries.
 const TRIES: u32 = 3;
 
-/// Begins with the one record of all clients, without pauses. That is enough unless the store throttles, or many clients start.
+/// Checks that the store enforces conditional writes. The first try uses the record that all clients share, without
+/// pauses. That is enough unless the store throttles, or many clients start at once.
 pub(super) async fn check_conditions<S: RecordStore>(client: &Client<S>) -> StepResult<()> {
-    let mut checked = Probe { client, key: PROBE.to_owned(), pace: Duration::ZERO }.check().await;
+    let mut checked = Probe { client, key: PROBE_KEY.to_owned(), pace: Duration::ZERO }.check().await;
     for _ in 0..TRIES {
         if !checked.as_ref().is_err_and(BackendError::is_retryable) {
             break;
         }
         sleep(SLOW_PACE.mul_f64(fastrand::f64())).await;
-        let key = format!("{PROBE} {}", fastrand::u32(..SPARES));
+        let key = format!("{PROBE_KEY} {}", fastrand::u32(..FALLBACK_RECORDS));
         checked = Probe { client, key, pace: SLOW_PACE }.check().await;
     }
     checked
@@ -44,10 +45,14 @@ impl<S: RecordStore> Probe<'_, S> {
         let stale = self.outdate_a_version().await?;
         sleep(self.pace).await;
         if self.write(&self.record(), Some(&stale)).await? {
-            return Err(ignored("a write with an old version"));
+            return Err(ignored_condition_error("a write with an old version"));
         }
         sleep(self.pace).await;
-        if self.write(&self.record(), None).await? { Err(ignored("a second create of one record")) } else { Ok(()) }
+        if self.write(&self.record(), None).await? {
+            Err(ignored_condition_error("a second create of one record"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Replaces the record, and returns the version that it had.
@@ -75,7 +80,7 @@ impl<S: RecordStore> Probe<'_, S> {
             }
         }
         if stored.record.write == first {
-            return Err(groundless());
+            return Err(spurious_conflict_error());
         }
         Err(BackendError::transient(
             "the store answers, but each write of the startup check conflicted with another client that was connecting",
@@ -104,7 +109,7 @@ impl<S: RecordStore> Probe<'_, S> {
     }
 }
 
-fn ignored(accepted: &str) -> BackendError {
+fn ignored_condition_error(accepted: &str) -> BackendError {
     BackendError::fatal(format!(
         "the store ignores conditional writes, so two processes could hold one lock: it has accepted {accepted}. Upgrade the \
          server, remove a proxy that drops the conditions, or choose another store"

@@ -13,13 +13,13 @@ use super::call::Call;
 use crate::{protocol::Observations, store::Stored};
 
 /// The table keeps about this many slots that no call uses.
-const KEPT: usize = 2048;
-/// A large table loses the slots that were not used for this time.
-const UNUSED: Duration = Duration::from_secs(60);
+const MAX_IDLE_SLOTS: usize = 2048;
+/// When the table is cleaned up, it evicts slots that have been unused for this time, even if they have a holder.
+const EVICT_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) struct Slot<V> {
     pub(super) key: String,
-    /// Waiters subscribe to it.
+    /// The latest known state of the record. Waiters subscribe to its changes.
     pub(super) known: watch::Sender<Known<V>>,
     /// The calls for the next write.
     pub(super) pending: Mutex<Vec<Call>>,
@@ -30,7 +30,7 @@ pub(super) struct Slot<V> {
 }
 
 pub(super) struct Known<V> {
-    /// The record may have changed since. So it is only the base of a write, and never that of a reply.
+    /// The record as last seen. It may be stale, so it may serve for a conditional write, but never for a reply alone.
     pub(super) cached: Option<Stored<V>>,
     pub(super) observations: Observations,
 }
@@ -47,16 +47,17 @@ impl<V: Clone> Slot<V> {
     }
 }
 
-/// A slot that is removed costs one read, and the observation of its holders begins again.
+/// The slots of all recently used keys. Evicting a slot costs one more read, and restarts the observation of its
+/// holders.
 pub(super) struct Slots<V> {
-    /// Each with its last use.
+    /// The slot of each key, with the time of its last use.
     slots: HashMap<String, (Arc<Slot<V>>, Mono)>,
     cleanup_at: usize,
 }
 
 impl<V> Slots<V> {
     pub(super) fn new() -> Self {
-        Slots { slots: HashMap::new(), cleanup_at: KEPT }
+        Slots { slots: HashMap::new(), cleanup_at: MAX_IDLE_SLOTS }
     }
 
     pub(super) fn get(table: &Mutex<Self>, key: &str, now: Mono) -> Arc<Slot<V>> {
@@ -78,8 +79,8 @@ impl<V> Slots<V> {
         let is_held =
             |slot: &Slot<V>| slot.known.borrow().cached.as_ref().is_some_and(|it| !it.record.holders.is_empty());
         self.slots
-            .retain(|_, (slot, used)| Arc::strong_count(slot) > 1 || (now.since(*used) < UNUSED && is_held(slot)));
-        self.cleanup_at = self.slots.len() * 2 + KEPT;
+            .retain(|_, (slot, used)| Arc::strong_count(slot) > 1 || (now.since(*used) < EVICT_AFTER && is_held(slot)));
+        self.cleanup_at = self.slots.len() * 2 + MAX_IDLE_SLOTS;
         self.slots.shrink_to(self.cleanup_at);
     }
 }
@@ -92,9 +93,9 @@ mod tests {
     fn the_table_follows_the_keys_in_use() {
         let (table, now) = (Mutex::new(Slots::<()>::new()), Mono::from_nanos(0));
         let in_use = Slots::get(&table, "in use", now);
-        for number in 0..10 * KEPT {
+        for number in 0..10 * MAX_IDLE_SLOTS {
             Slots::get(&table, &number.to_string(), now);
-            assert!(lock(&table).slots.len() <= KEPT + 2);
+            assert!(lock(&table).slots.len() <= MAX_IDLE_SLOTS + 2);
         }
         assert!(Arc::ptr_eq(&in_use, &Slots::get(&table, "in use", now)));
     }

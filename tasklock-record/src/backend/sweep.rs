@@ -13,77 +13,81 @@ use tasklock_core::{
 };
 use tokio::time::timeout;
 
-use super::{client::limited, writer::Writer};
+use super::{client::with_timeout, writer::Writer};
 use crate::{
     protocol::{Draft, Observations},
-    record::{PROBE, Record, SWEPT},
+    record::{PROBE_KEY, Record, SWEEP_MARKER_KEY},
     store::RecordStore,
 };
 
-/// The time between two sweeps. A client that keeps running waits a tenth to a fifth of it at first.
-const PAUSE: Duration = Duration::from_secs(3600);
+/// The time between two sweeps. A long-running client first tries to sweep after 10 to 20 % of this time.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// After a sweep that has failed or was cut off, the next one may begin after this time.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(60);
-/// The longest delay of a shutdown.
-const AT_CLOSE: Duration = Duration::from_secs(1);
+/// The time limit for the sweep at shutdown.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The deletions that are under way at once.
-const CONCURRENT: usize = 8;
+const MAX_CONCURRENT_DELETES: usize = 8;
 
-/// When this client takes its turn.
+/// When this client next tries to sweep. `None` before its first acquisition.
 #[derive(Default)]
-pub(super) struct Turns(Mutex<Option<Turn>>);
+pub(super) struct SweepSchedule(Mutex<Option<NextSweep>>);
 
-struct Turn {
+struct NextSweep {
     due: Mono,
     is_first: bool,
 }
 
-impl Turns {
-    /// Each acquisition calls this method. So a client that only reads never sweeps.
-    pub(super) fn take_if_due<S: RecordStore>(&self, writer: &Arc<Writer<S>>) {
-        let (now, mut turn) = (writer.client.mono(), lock(&self.0));
-        let first = || Turn { due: now.after(PAUSE.mul_f64(0.1 + fastrand::f64() / 10.0)), is_first: true };
-        if S::DELETES && now >= turn.get_or_insert_with(first).due {
-            *turn = Some(Turn { due: now.after(PAUSE), is_first: false });
+impl SweepSchedule {
+    /// Spawns a sweep if one is due. Only acquisitions call this method, so a client that only reads never sweeps.
+    pub(super) fn sweep_if_due<S: RecordStore>(&self, writer: &Arc<Writer<S>>) {
+        let (now, mut next) = (writer.client.mono(), lock(&self.0));
+        let first =
+            || NextSweep { due: now.after(SWEEP_INTERVAL.mul_f64(0.1 + fastrand::f64() / 10.0)), is_first: true };
+        if S::DELETES && now >= next.get_or_insert_with(first).due {
+            *next = Some(NextSweep { due: now.after(SWEEP_INTERVAL), is_first: false });
             tokio::spawn(writer.clone().sweep_unless_swept());
         }
     }
 
-    /// A short command ends before its first turn.
-    pub(super) async fn take_at_close<S: RecordStore>(&self, writer: &Arc<Writer<S>>) {
-        if lock(&self.0).take().is_some_and(|turn| turn.is_first) {
-            _ = timeout(AT_CLOSE, writer.clone().sweep_unless_swept()).await;
+    /// Tries to sweep at shutdown if the first sweep is still pending. Short-lived processes exit before it is due.
+    pub(super) async fn sweep_at_close<S: RecordStore>(&self, writer: &Arc<Writer<S>>) {
+        if lock(&self.0).take().is_some_and(|next| next.is_first) {
+            _ = timeout(CLOSE_TIMEOUT, writer.clone().sweep_unless_swept()).await;
         }
     }
 }
 
 impl<S: RecordStore> Writer<S> {
-    /// Callers ignore an error: it only leaves idle records, and `doctor` reports a missing right.
+    /// Sweeps, unless a client has swept recently. Callers ignore an error: it only leaves idle records, and `doctor`
+    /// reports a missing permission.
     async fn sweep_unless_swept(self: Arc<Self>) -> StepResult<()> {
         let mark = |when: When, keep: Duration| {
             let change = ValueChange::new(when, Some(("swept".to_owned(), Ttl::For(keep))));
-            self.run(SWEPT, move |draft| {
-                // A clock that was ahead must not end all sweeps.
-                draft.remove_value_after(2 * PAUSE);
+            self.run(SWEEP_MARKER_KEY, move |draft| {
+                // Discard a marker written while the clock was ahead, because it would block all sweeps until it
+                // expires.
+                draft.remove_value_outlasting(2 * SWEEP_INTERVAL);
                 Ok(draft.change_value(&change))
             })
         };
-        if self.client.now().is_of_store && mark(When::Absent, PAUSE_AFTER_FAILURE).await? {
+        if self.client.now().is_store_time && mark(When::Absent, PAUSE_AFTER_FAILURE).await? {
             self.sweep().await?;
-            mark(When::Always, PAUSE).await?;
+            mark(When::Always, SWEEP_INTERVAL).await?;
         }
         Ok(())
     }
 
     pub(super) async fn sweep(&self) -> StepResult<u64> {
-        if !self.client.update_time().await? || !self.client.now().is_of_store {
-            self.client.read(PROBE).await?;
+        if !self.client.update_time().await? || !self.client.now().is_store_time {
+            self.client.read(PROBE_KEY).await?;
         }
         let (mut from, mut deleted) = (None, 0);
         loop {
-            let page = limited(self.client.store.list("", from.as_deref())).await?;
+            let page = with_timeout(self.client.store.list("", from.as_deref())).await?;
             let idle: Vec<_> = page.records.into_iter().filter(|listed| self.is_idle(listed)).collect();
-            let deletions = stream::iter(idle).map(|listed| self.delete_if_idle(listed)).buffer_unordered(CONCURRENT);
+            let deletions =
+                stream::iter(idle).map(|listed| self.delete_if_idle(listed)).buffer_unordered(MAX_CONCURRENT_DELETES);
             deleted += deletions.try_fold(0, async |count, is_deleted| Ok(count + u64::from(is_deleted))).await?;
             from = page.next;
             if from.is_none() {
@@ -94,7 +98,7 @@ impl<S: RecordStore> Writer<S> {
 
     async fn delete_if_idle(&self, listed: Record) -> StepResult<bool> {
         match self.client.read(listed.key()).await?.filter(|stored| self.is_idle(&stored.record)) {
-            Some(stored) => limited(self.client.store.delete(listed.key(), &stored.version)).await,
+            Some(stored) => with_timeout(self.client.store.delete(listed.key(), &stored.version)).await,
             None => Ok(false),
         }
     }

@@ -13,10 +13,10 @@ use crate::{protocol::Draft, store::RecordStore};
 
 /// The shortest pause between two polls, for each position in the queue.
 const POLL_STEP: Duration = Duration::from_millis(25);
-/// A waiter must poll several times within its turn.
-const LONGEST_POLL: Duration = Duration::from_secs(1);
+/// The longest pause between two polls. A waiter must poll several times before its provisional grant expires.
+const MAX_POLL_PAUSE: Duration = Duration::from_secs(1);
 /// After the store has refused a watch, waiters poll for this time.
-const NO_WATCH: Duration = Duration::from_secs(600);
+const WATCH_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 #[derive(Default)]
 pub(super) struct Waiting {
@@ -24,7 +24,7 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    /// Returns when another attempt would change the record, or when that is no longer known.
+    /// Waits until another attempt would change the record, or until the cached record may be out of date.
     pub(super) async fn wait<S: RecordStore>(&self, writer: &Writer<S>, request: &Request) {
         let slot = writer.slot(request.key.as_str());
         let watch = async {
@@ -32,7 +32,7 @@ impl Waiting {
                 self.watch(writer, &slot).await;
             }
             let pause = busy(writer, &slot, request).map(|busy| poll_pause(writer, &slot, &busy));
-            sleep(pause.unwrap_or_default().min(LONGEST_POLL)).await;
+            sleep(pause.unwrap_or_default().min(MAX_POLL_PAUSE)).await;
         };
         tokio::select! {
             biased;
@@ -42,10 +42,11 @@ impl Waiting {
     }
 
     fn may_watch(&self, now: Mono) -> bool {
-        lock(&self.watch_refused).is_none_or(|refused| now.since(refused) >= NO_WATCH)
+        lock(&self.watch_refused).is_none_or(|refused| now.since(refused) >= WATCH_RETRY_DELAY)
     }
 
-    /// One waiter watches for all. If it goes, the next one watches.
+    /// Watches the record for all waiters of this process. If the watching waiter is cancelled, the next one takes
+    /// over.
     async fn watch<S: RecordStore>(&self, writer: &Writer<S>, slot: &Slot<S::Version>) {
         let (_watcher, client) = (slot.watcher.lock().await, &writer.client);
         let since = slot.known.borrow().cached.as_ref().map(|cached| cached.version.clone());
@@ -76,7 +77,7 @@ async fn until_turn<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>,
     }
 }
 
-/// Returns the reply to another attempt, if by the cached record it would change nothing.
+/// Simulates an attempt on the cached record. Returns the reply if the lock is held and the attempt needs no write.
 fn busy<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, request: &Request) -> Option<Busy> {
     let known = slot.known.borrow();
     let mut draft =
@@ -87,9 +88,10 @@ fn busy<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, request: &R
     }
 }
 
-/// The first waiter of a busy lock polls often. The longer one holder keeps the lock, the rarer the polls become.
+/// Returns the pause before a waiter's next poll. The first waiter polls most often, and the pause grows the longer one
+/// holder keeps the lock.
 pub(super) fn poll_pause<S: RecordStore>(writer: &Writer<S>, slot: &Slot<S::Version>, busy: &Busy) -> Duration {
     let unchanged = slot.known.borrow().observations.since_last_grant(writer.client.mono());
-    let pause = busy.position.map(|position| (POLL_STEP * (position + 1)).max(unchanged / 4).min(LONGEST_POLL));
+    let pause = busy.position.map(|position| (POLL_STEP * (position + 1)).max(unchanged / 4).min(MAX_POLL_PAUSE));
     pause.into_iter().chain(busy.retry_in).min().unwrap_or(Duration::MAX)
 }

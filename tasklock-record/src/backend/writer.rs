@@ -30,8 +30,9 @@ use crate::{
     store::{RecordStore, Stored, Write},
 };
 
-/// Calls wait this long for the write before theirs. Then they go ahead, so that one hung request stops no renewal.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// How long calls wait for the previous write of their key. After that they write anyway, so that one hung request
+/// cannot block a renewal.
+const PREVIOUS_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Writer<S: RecordStore> {
     pub(super) client: Client<S>,
@@ -43,7 +44,7 @@ pub(super) struct Writer<S: RecordStore> {
 struct Change {
     record: Record,
     has_renewal: bool,
-    has_promise: bool,
+    has_new_expiry: bool,
 }
 
 impl<S: RecordStore> Writer<S> {
@@ -63,13 +64,13 @@ impl<S: RecordStore> Writer<S> {
     ) -> impl Future<Output = StepResult<T>> + Send {
         let ((call, reply), slot, writer) = (Call::new(step), self.slot(key), self.clone());
         lock(&slot.pending).push(call);
-        // In a task of its own, because the first caller may hang or go.
+        // Write in a separate task, because the first caller may stall or be cancelled.
         tokio::spawn(async move { writer.serve(&slot).await });
         reply
     }
 
     async fn serve(&self, slot: &Slot<S::Version>) {
-        let mut turn = timeout(PATIENCE, slot.writer.lock()).await.ok();
+        let mut turn = timeout(PREVIOUS_WRITE_TIMEOUT, slot.writer.lock()).await.ok();
         let calls = mem::take(&mut *lock(&slot.pending));
         // The write runs in the context of the most demanding call.
         let order = |context: &&CallContext| (context.priority(), context.is_idempotent(), !context.is_patient());
@@ -84,12 +85,14 @@ impl<S: RecordStore> Writer<S> {
         }
     }
 
-    /// Returns when the last replies of the steps are true.
+    /// Applies the steps and writes the record, retrying after conflicts. On `Ok`, the result that each step computed
+    /// last is valid and can be sent.
     async fn commit(&self, slot: &Slot<S::Version>, steps: &mut [Box<dyn Step>]) -> StepResult<()> {
         let knows_time = self.client.update_time().await?;
         let mut next = slot.known.borrow().cached.clone().filter(|_| knows_time);
         let (mut is_fresh, mut conflicts) = (false, Conflicts::new(self.client.mono()));
-        // The writes whose conflict has returned no record. A proxy may have sent them twice.
+        // The IDs of writes that got a conflict without the current record. Such a write may still have taken effect,
+        // if a proxy sent it twice.
         let mut doubtful = Vec::new();
         loop {
             let base = match next.take() {
@@ -104,7 +107,7 @@ impl<S: RecordStore> Writer<S> {
             };
             match doubtful.iter().rev().position(|write| base.as_ref().is_some_and(|it| it.record.includes(*write))) {
                 Some(0) => return Ok(()),
-                // The steps have lost their replies to that write.
+                // An earlier write took effect, but the steps were applied again since, which overwrote their results.
                 Some(_) => return Err(BackendError::unknown("the store applied a write that it had rejected")),
                 None => {}
             }
@@ -127,7 +130,7 @@ impl<S: RecordStore> Writer<S> {
             let Write::Conflict(present) = self.replace(slot, &change, &base.version).await? else { return Ok(()) };
             doubtful.extend(present.is_none().then_some(change.record.write));
             conflicts.note(Some(base.record));
-            if mem::replace(&mut is_fresh, true) && (!change.has_renewal || conflicts.are_groundless()) {
+            if mem::replace(&mut is_fresh, true) && (!change.has_renewal || conflicts.are_spurious()) {
                 // Another process writes at this moment, and may be a holder that renews.
                 sleep(conflicts.pause(self.client.mono().since(sent))).await;
             } else {
@@ -146,8 +149,8 @@ impl<S: RecordStore> Writer<S> {
         let base = base.map_or(&missing, |base| &base.record);
         let mut draft = Draft::new(base, self.client.now(), &self.options, &known.observations);
         steps.iter_mut().for_each(|step| step.apply(&mut draft));
-        let (has_renewal, has_promise) = (draft.has_renewal, draft.has_promise);
-        draft.needs_write().then(|| Change { record: draft.finish(), has_renewal, has_promise })
+        let (has_renewal, has_new_expiry) = (draft.has_renewal, draft.has_new_expiry);
+        draft.needs_write().then(|| Change { record: draft.finish(), has_renewal, has_new_expiry })
     }
 
     async fn read(&self, slot: &Slot<S::Version>) -> StepResult<Option<Stored<S::Version>>> {
@@ -156,7 +159,8 @@ impl<S: RecordStore> Writer<S> {
         Ok(stored)
     }
 
-    /// The new record is empty. A create that arrives after the sweep would otherwise grant an old token.
+    /// Creates an empty record, and returns `None` on a conflict. The record grants nothing, because a create that
+    /// arrives late, after a sweep, would grant an old token.
     async fn create(&self, slot: &Slot<S::Version>) -> StepResult<Option<Stored<S::Version>>> {
         let mut record = Record::new(&slot.key);
         record.written = self.client.now().latest;
@@ -184,7 +188,7 @@ impl<S: RecordStore> Writer<S> {
         if stored.is_some() {
             slot.note(stored.as_ref(), self.client.mono());
         }
-        if change.has_promise && jump > self.options.clock_margin && (is_written || stored.is_none()) {
+        if change.has_new_expiry && jump > self.options.clock_margin && (is_written || stored.is_none()) {
             // The stored expiry is too early. Core repeats the step, which then knows the right time.
             return Err(BackendError::unknown(format!("the store's clock has jumped ahead by {jump:.1?}")));
         }

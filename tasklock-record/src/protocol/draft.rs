@@ -24,16 +24,16 @@ pub(crate) struct Draft<'a> {
     observations: &'a Observations,
     /// Whether the record must get a new version even without a change.
     pub(super) must_write: bool,
-    /// Whether a deadline depends on the write.
+    /// Whether the draft renews or transfers a lease, so that a holder's deadline depends on the write.
     pub(crate) has_renewal: bool,
     /// Whether a holder will rely on an expiry that the draft has calculated.
-    pub(crate) has_promise: bool,
+    pub(crate) has_new_expiry: bool,
 }
 
 impl<'a> Draft<'a> {
     pub(crate) fn new(base: &'a Record, now: Now, options: &'a RecordOptions, observations: &'a Observations) -> Self {
         let record = base.clone();
-        Draft { base, record, now, options, observations, must_write: false, has_renewal: false, has_promise: false }
+        Draft { base, record, now, options, observations, must_write: false, has_renewal: false, has_new_expiry: false }
     }
 
     pub(crate) fn needs_write(&self) -> bool {
@@ -55,24 +55,25 @@ impl<'a> Draft<'a> {
         first
     }
 
-    /// Returns the store's time from which a lease may be removed at first sight.
-    pub(super) fn end_by_date(&self, lease: &Lease) -> Option<u64> {
+    /// Returns the store's time from which a lease may be removed without observing its holder first.
+    pub(super) fn removable_at(&self, lease: &Lease) -> Option<u64> {
         let margin = if lease.kind == Kind::Provisional { 0 } else { micros(self.options.clock_margin) };
-        let expires = lease.expires.filter(|_| lease.dated && self.now.is_of_store)?;
+        let expires = lease.expires.filter(|_| lease.dated && self.now.is_store_time)?;
         Some(expires.saturating_add(margin))
     }
 
     /// Returns the time until this process may remove a lease, or `None` if the lease never expires.
     pub(super) fn time_left(&self, lease: &Lease) -> Option<Duration> {
         let observed = lease.ttl()?.saturating_sub(self.observations.silence(lease, self.now.mono));
-        let dated = self.end_by_date(lease).map(|end| Duration::from_micros(end.saturating_sub(self.now.earliest)));
+        let dated = self.removable_at(lease).map(|end| Duration::from_micros(end.saturating_sub(self.now.earliest)));
         Some(dated.map_or(observed, |dated| dated.min(observed)))
     }
 
     /// Describes a holder for users.
     pub(super) fn describe(&self, lease: &Lease) -> Holder {
         let owner = lease.owner.owner();
-        let is_overdue = lease.expires.is_some_and(|expires| expires < self.now.earliest) || self.is_misdated(lease);
+        let is_overdue =
+            lease.expires.is_some_and(|expires| expires < self.now.earliest) || self.has_implausible_expiry(lease);
         let mut holder = Holder::new(owner).remaining(self.time_left(lease)).overdue(is_overdue);
         if lease.kind == Kind::Confirmed {
             let held = Duration::from_micros(self.now.earliest.saturating_sub(lease.since));
@@ -82,8 +83,9 @@ impl<'a> Draft<'a> {
         holder
     }
 
-    /// Returns whether a lease ends later than its ttl allows. Its clock was ahead, so only an observation can end it.
-    fn is_misdated(&self, lease: &Lease) -> bool {
+    /// Returns whether a lease expires later than its ttl allows. The expiry then comes from a clock that was ahead, so
+    /// the lease can only expire by observation.
+    fn has_implausible_expiry(&self, lease: &Lease) -> bool {
         let latest = self.now.latest.saturating_add(micros(self.options.clock_margin.saturating_add(ROUNDING)));
         lease.expires.zip(lease.ttl).is_some_and(|(expires, ttl)| expires > latest.saturating_add(ttl))
     }

@@ -14,9 +14,9 @@ use tasklock_core::{
 use super::{draft::Draft, queue::ATTEMPT_PAUSE};
 use crate::record::{Id, Kind, Lease, Process, Sharing, Waiter, micros};
 
-/// The sweep deletes a record after this time without use. It is longer than any request lives, and than any clocks of a store
-/// differ.
-const IDLE: Duration = Duration::from_secs(3600);
+/// How long a record must be unused before the sweep deletes it. This exceeds the lifetime of any request, and any
+/// clock skew within a store.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Draft<'_> {
     pub(crate) fn acquire(&mut self, request: &Request) -> StepResult<AcquireReply> {
@@ -40,7 +40,8 @@ impl Draft<'_> {
         Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(self.now.mono)))))
     }
 
-    /// A lease that has expired, but is still in the record, has had no successor. So it can be renewed.
+    /// Renews a lease. That also works for an expired lease that is still in the record, because it has had no
+    /// successor.
     pub(crate) fn renew(&mut self, claim: &Claim) -> RenewReply {
         let id = Id(claim.lease_id);
         let stored = self.index_of(id).map(|index| FencingToken::new(self.record.holders[index].token));
@@ -66,7 +67,7 @@ impl Draft<'_> {
 
     pub(crate) fn release(&mut self, claim: &Claim) -> ReleaseReply {
         let id = Id(claim.lease_id);
-        // The new version defeats an attempt that is still on its way.
+        // A withdrawal always writes, so that an attempt that is still in flight fails with a conflict.
         self.must_write |= claim.in_doubt;
         self.record.waiters.retain(|waiter| waiter.id != id);
         self.settle(Some(id));
@@ -75,7 +76,8 @@ impl Draft<'_> {
         ReleaseReply::of(claim, lease.map(|lease| FencingToken::new(lease.token)))
     }
 
-    /// As for a renewal, a lease that is still in the record has had no successor.
+    /// Transfers an exclusive lease to `to`. As in `renew`, the lease may have expired: while it is in the record, it
+    /// has had no successor.
     pub(crate) fn transfer(&mut self, from: &Claim, to: &Request) -> TransferReply {
         let id = Id(to.lease_id);
         let is_claimed = |lease: &Lease| {
@@ -116,21 +118,21 @@ impl Draft<'_> {
         settled.settle(None);
         settled.remove_expired_value();
         // A record without a date comes from another program, such as the tests of an adapter.
-        let is_dated = self.now.is_of_store && self.record.written > 0;
-        is_dated && settled.record.is_unused() && last_use.saturating_add(micros(IDLE)) <= self.now.earliest
+        let is_dated = self.now.is_store_time && self.record.written > 0;
+        is_dated && settled.record.is_unused() && last_use.saturating_add(micros(IDLE_TIMEOUT)) <= self.now.earliest
     }
 
     /// Confirms a lease, and lets its ttl begin now.
     fn begin_ttl(&mut self, index: usize, ttl: Option<Duration>) -> FencingToken {
         let lease = &mut self.record.holders[index];
-        (lease.kind, lease.ttl, lease.dated) = (Kind::Confirmed, ttl.map(micros), self.now.is_of_store);
+        (lease.kind, lease.ttl, lease.dated) = (Kind::Confirmed, ttl.map(micros), self.now.is_store_time);
         lease.renewals = lease.renewals.wrapping_add(1);
         lease.expires = lease.ttl.map(|ttl| self.now.latest.saturating_add(ttl));
-        self.has_promise = true;
+        self.has_new_expiry = true;
         FencingToken::new(lease.token)
     }
 
-    /// Names the holder whose lease ends first.
+    /// Builds the reply for a held lock. The reply names the holder whose lease expires first.
     fn busy(&self, position: Option<usize>) -> Busy {
         let first = self.record.holders.iter().min_by_key(|lease| self.time_left(lease).unwrap_or(Duration::MAX));
         let holder = first.map(|lease| Arc::new(self.describe(lease)));
@@ -156,7 +158,8 @@ fn sharing(mode: Mode) -> StepResult<Sharing> {
     }
 }
 
-/// Runs each step on a stored record. The record stays the same if it is written again, before and after the steps.
+/// Fuzz check: decodes `bytes` as a record and runs the steps on it. The record must survive a round trip through its
+/// encoding, before and after the steps.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(bytes: &[u8]) {
     use tasklock_core::{__private::stored_key, backend::Mono, inspect::Owner};
@@ -167,14 +170,14 @@ pub fn fuzz(bytes: &[u8]) {
     let Ok(record) = Record::decode(bytes) else { return };
     assert_eq!(Record::decode(record.encode().as_bytes()).ok().as_ref(), Some(&record));
 
-    let now = Now { mono: Mono::from_nanos(0), earliest: MICROS, latest: MICROS + 1, is_of_store: true };
+    let now = Now { mono: Mono::from_nanos(0), earliest: MICROS, latest: MICROS + 1, is_store_time: true };
     let options = RecordOptions::default();
     let observations = super::observations::Observations::default();
     let mut draft = Draft::new(&record, now, &options, &observations);
     _ = (draft.inspect(), draft.is_idle(), draft.value());
     let lease_id = LeaseId::from_u128(1);
     let owner = Owner::recorded("name", "host", 1, "application");
-    let request = Request::new(stored_key(record.key()), lease_id, IDLE.into(), Intent::Try, owner, now.mono);
+    let request = Request::new(stored_key(record.key()), lease_id, IDLE_TIMEOUT.into(), Intent::Try, owner, now.mono);
     _ = draft.acquire(&request);
     _ = draft.renew(&Claim::of(&request));
     _ = draft.release(&Claim::of(&request));

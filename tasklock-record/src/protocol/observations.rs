@@ -1,4 +1,4 @@
-//! [`Observations`]: since when each holder has not renewed its lease, by the clock of this process.
+//! [`Observations`]: how long each holder has gone without a renewal, measured by the clock of this process.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -6,7 +6,8 @@ use tasklock_core::backend::Mono;
 
 use crate::record::{Id, Lease, Record};
 
-/// Changes with each grant and each renewal. The version of the record would also change with each waiter.
+/// A lease's ID, token and renewal count, which together change with each grant and renewal. The record's version is
+/// unsuitable, because waiters change it too.
 type Heartbeat = (Id, u64, u64);
 
 /// What this process has seen of one key.

@@ -34,7 +34,7 @@ impl Draft<'_> {
     }
 
     /// Removes a value that would last longer than this.
-    pub(crate) fn remove_value_after(&mut self, longest: Duration) {
+    pub(crate) fn remove_value_outlasting(&mut self, longest: Duration) {
         let latest = self.now.latest.saturating_add(micros(longest));
         self.record.value.take_if(|value| value.expires.is_none_or(|expires| expires > latest));
     }

@@ -25,7 +25,7 @@ pub(super) async fn a_lost_reply_costs_no_lock<S: RecordStore>(make: &impl Async
     lock.store().set(State::LoseNextReply);
     assert!(lock.try_acquire(&attempt).await.is_err());
     let stored = client(make).await.inspect(&attempt.key).await.expect("an answer").holder.expect("the lost grant");
-    assert_eq!(token(&lock, &attempt).await, stored.token, "the repeated attempt has missed its own lease");
+    assert_eq!(try_acquire_token(&lock, &attempt).await, stored.token, "the repeated attempt has missed its own lease");
     lock.release(&Claim::of(&attempt)).await.expect("a release");
 }
 
@@ -48,7 +48,8 @@ pub(super) async fn a_late_create_grants_nothing<S: RecordStore>(make: &impl Asy
     assert!(lock.inspect(&attempt.key).await.expect("an answer").is_free(), "a create has granted the lock");
 }
 
-/// Each attempt comes from a new client, as from a line of cron. None of them has observed the holder.
+/// Checks that a lease expires by the store's time. Each attempt comes from a new client, as in a cron job, so no
+/// client has observed the holder.
 pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: RecordStore>(
     make: &impl AsyncFn() -> S,
     key: &str,
@@ -63,8 +64,8 @@ pub(super) async fn a_new_client_replaces_a_dead_holder_at_first_sight<S: Record
     let next = request(key);
     let lock = client(make).await;
     let watch = Stopwatch::start();
-    token(&lock, &dead).await.expect("a free key");
-    while token(&client(make).await, &next).await.is_none() {
+    try_acquire_token(&lock, &dead).await.expect("a free key");
+    while try_acquire_token(&client(make).await, &next).await.is_none() {
         sleep(PAUSE).await;
     }
     assert!(watch.elapsed() >= ttl, "by the store's time, a lease has ended early, {watch}");
@@ -76,13 +77,13 @@ pub(super) async fn tokens_rise_after_a_deletion<S: RecordStore>(make: &impl Asy
         return;
     }
     let (lock, first, second) = (client(make).await, request(key), request(key));
-    let before = token(&lock, &first).await;
+    let before = try_acquire_token(&lock, &first).await;
     lock.release(&Claim::of(&first)).await.expect("a release");
     // The sweep waits for an hour. Here, the store's clock only has to show another second.
     sleep(Duration::from_millis(1100)).await;
     let store = &lock.store().store;
     assert!(store.delete(key, &read(store, key).await.expect("a record").version).await.expect("an answer"));
-    let after = token(&client(make).await, &second).await;
+    let after = try_acquire_token(&client(make).await, &second).await;
     assert!(after > before, "the token {after:?} follows {before:?}");
     lock.release(&Claim::of(&second)).await.expect("a release");
 }
@@ -97,7 +98,7 @@ fn request(key: &str) -> Request {
 }
 
 /// Returns `None` if the lock is held.
-async fn token(lock: &impl AsyncLock, request: &Request) -> Option<FencingToken> {
+async fn try_acquire_token(lock: &impl AsyncLock, request: &Request) -> Option<FencingToken> {
     match lock.try_acquire(request).await.expect("an answer") {
         AcquireReply::Granted(grant) => grant.token,
         _ => None,

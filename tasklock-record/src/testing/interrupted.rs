@@ -19,26 +19,26 @@ pub(super) struct Interrupted<S: RecordStore> {
 }
 
 pub(super) enum State<V> {
-    Sound,
+    Healthy,
     LoseNextReply,
     DelayNextWrite,
-    /// A create has no version.
+    /// A write that awaits delivery, with its expected version. The version is `None` for a create.
     Delayed(Record, Option<V>),
 }
 
 impl<S: RecordStore> Interrupted<S> {
     pub(super) fn new(store: S) -> Self {
-        Interrupted { store, state: Mutex::new(State::Sound) }
+        Interrupted { store, state: Mutex::new(State::Healthy) }
     }
 
-    /// Returns the state before.
+    /// Sets the state, and returns the previous one.
     pub(super) fn set(&self, state: State<S::Version>) -> State<S::Version> {
         std::mem::replace(&mut lock(&self.state), state)
     }
 
     /// Lets the delayed write arrive, and returns whether it has succeeded.
     pub(super) async fn deliver(&self) -> bool {
-        let State::Delayed(record, version) = self.set(State::Sound) else { panic!("no write was delayed") };
+        let State::Delayed(record, version) = self.set(State::Healthy) else { panic!("no write was delayed") };
         written(self.send(&record, version.as_ref()).await).is_some()
     }
 
@@ -50,7 +50,7 @@ impl<S: RecordStore> Interrupted<S> {
     }
 
     async fn write(&self, record: &Record, version: Option<&S::Version>) -> StepResult<Reply<Write<S::Version>>> {
-        match self.set(State::Sound) {
+        match self.set(State::Healthy) {
             State::LoseNextReply => drop(self.send(record, version).await?),
             State::DelayNextWrite => drop(self.set(State::Delayed(record.clone(), version.cloned()))),
             other => {

@@ -10,7 +10,7 @@ use tasklock_core::{
 use tokio::sync::watch;
 
 use crate::{
-    protocol::{MOST_HOLDERS, MOST_WAITERS},
+    protocol::{MAX_HOLDERS, MAX_WAITERS},
     record::{Id, Kind, Lease, Process, Record, Sharing, Value, Waiter},
     store::{RecordStore, Reply, Stored, Write},
 };
@@ -91,8 +91,8 @@ pub(super) async fn the_largest_record_fits<S: RecordStore>(make: &impl AsyncFn(
         expires: Some(time),
         dated: true,
     };
-    record.holders = (0..MOST_HOLDERS).map(lease).collect();
-    record.waiters = (0..MOST_WAITERS).map(|_| Waiter { id: id(), owner: owner.clone(), mode, seen: time }).collect();
+    record.holders = (0..MAX_HOLDERS).map(lease).collect();
+    record.waiters = (0..MAX_WAITERS).map(|_| Waiter { id: id(), owner: owner.clone(), mode, seen: time }).collect();
     record.value = Some(Value { text: "\0'\"😀".repeat(585), expires: None });
     let version = written(store.replace(&record, &version).await).expect("an unchanged record");
     assert!(

@@ -12,7 +12,7 @@ use tasklock_core::{
 use tokio::time::{Instant, sleep};
 
 use super::store::Memory;
-use crate::{Record, RecordLock, RecordOptions, protocol::MOST_WAITERS, record::SWEPT};
+use crate::{Record, RecordLock, RecordOptions, protocol::MAX_WAITERS, record::SWEEP_MARKER_KEY};
 
 const KEY: &str = "job";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -115,8 +115,8 @@ async fn dead_waiters_do_not_pile_up_behind_a_leader() {
     let store = Memory::<false>::new();
     let (lock, dead) = (locker(&store), client(&store));
     let leader = lock.acquire(KEY).await.unwrap();
-    join_all((0..2 * MOST_WAITERS).map(async |_| is_granted(&dead, &request(Intent::Wait)).await)).await;
-    assert_eq!(store.table().records[KEY].waiters.len(), MOST_WAITERS);
+    join_all((0..2 * MAX_WAITERS).map(async |_| is_granted(&dead, &request(Intent::Wait)).await)).await;
+    assert_eq!(store.table().records[KEY].waiters.len(), MAX_WAITERS);
     sleep(seconds(200)).await;
     leader.release().await.unwrap();
     assert!(is_granted(&client(&store), &request(Intent::Try)).await);
@@ -172,7 +172,7 @@ async fn the_sweep_deletes_only_idle_records() {
     // An acquisition starts the sweep.
     lock.acquire("recent").await.unwrap().release().await.unwrap();
     sleep(seconds(1)).await;
-    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["permanent", "recent", SWEPT, "value"]);
+    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["permanent", "recent", SWEEP_MARKER_KEY, "value"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -202,7 +202,7 @@ async fn short_commands_sweep_once_an_hour_together() {
     assert_eq!(command("old").await, (1, 0), "a command pays one read if the store is swept");
     sleep(HOUR + seconds(5)).await;
     command("new").await;
-    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["new", "of a wrong clock", SWEPT]);
+    assert_eq!(store.table().records.keys().collect::<Vec<_>>(), ["new", "of a wrong clock", SWEEP_MARKER_KEY]);
 
     sleep(HOUR + seconds(5)).await;
     let reader = locker(&store);
