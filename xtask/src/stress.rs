@@ -17,6 +17,31 @@ type Part = fn(&[String]) -> Result<(), Failure>;
 
 const ONE_AT_A_TIME: (&str, &str) = ("RUST_TEST_THREADS", "1");
 
+/// The modules of one name, which `cargo xtask test` leaves out.
+struct Modules {
+    name: &'static str,
+    profile: &'static str,
+    /// The test programs that have such modules.
+    tests: &'static [&'static str],
+    /// The programs that those tests start, as arguments of cargo.
+    started: &'static str,
+}
+
+const LONG: Modules = Modules {
+    name: "long",
+    profile: "dev",
+    tests: &test::WITH_STRESS,
+    started: "--bin tasklock --bin worker --example axum --example monitoring --example tickets --example tutorial",
+};
+const LOAD: Modules = Modules {
+    name: "load",
+    profile: "stress",
+    tests: &[test::STORES, "command", "axum"],
+    started: "--bin tasklock --bin worker --example axum",
+};
+const PARTITIONS: Modules =
+    Modules { name: "partitions", profile: "dev", tests: &[test::STORES], started: "--bin worker" };
+
 const PARTS: [(&str, Part); 15] = [
     ("long", long),
     ("load", load),
@@ -62,12 +87,12 @@ fn find(name: &str) -> Result<(&'static str, Part), Failure> {
 
 /// The modules `long`: the long scenarios on every store, very many keys, the tutorial and the dashboard.
 fn long(filters: &[String]) -> Result<(), Failure> {
-    run_modules("long", "dev", filters, &[])
+    run_modules(&LONG, filters, &[])
 }
 
 /// The modules `load`: traffic spikes. Each of these tests needs the whole machine, and optimized code.
 fn load(filters: &[String]) -> Result<(), Failure> {
-    run_modules("load", "stress", filters, &[ONE_AT_A_TIME])
+    run_modules(&LOAD, filters, &[ONE_AT_A_TIME])
 }
 
 /// The modules `partitions`: real clusters in network namespaces. Each test prints how long its faults have stalled the clients.
@@ -78,17 +103,17 @@ fn partitions(filters: &[String]) -> Result<(), Failure> {
     programs::ensure(&programs::for_partitions())?;
     let seed = random::first_seed()?.to_string();
     let variables = [ONE_AT_A_TIME, ("RUST_TEST_NOCAPTURE", "1"), ("TASKLOCK_SEED", &seed)];
-    run_modules("partitions", "dev", filters, &variables)
+    run_modules(&PARTITIONS, filters, &variables)
         .map_err(|failure| format!("{failure}, with TASKLOCK_SEED={seed}").into())
 }
 
-fn run_modules(module: &str, profile: &str, filters: &[String], variables: &[(&str, &str)]) -> Result<(), Failure> {
+fn run_modules(modules: &Modules, filters: &[String], variables: &[(&str, &str)]) -> Result<(), Failure> {
+    let module = modules.name;
     programs::ensure(&programs::all())?;
     // With a test program, cargo also unites the features of dev-dependencies, so the tests build nothing twice.
     let mut build = cargo::command("build");
-    build.args(cargo::EVERYTHING).args(["--profile", profile, "--bin", "tasklock", "--bin", "worker"]);
-    build.args(["--example", "axum", "--example", "monitoring", "--example", "tickets", "--example", "tutorial"]);
-    let built = cargo::artifacts(build.args(test::WITH_STRESS.iter().flat_map(|program| ["--test", program])))?;
+    build.args(cargo::EVERYTHING).args(["--profile", modules.profile]).args(modules.started.split_whitespace());
+    let built = cargo::artifacts(build.args(modules.tests.iter().flat_map(|program| ["--test", program])))?;
     let mut jobs = Vec::new();
     for program in built.iter().filter(|program| program.is_test) {
         let mut names = test::list(program, filters)?;
@@ -150,6 +175,20 @@ mod tests {
         let (guide, workflow) = (read("tests/README.md"), read(".github/workflows/stress.yml"));
         for (name, _) in PARTS {
             assert!(guide.contains(&format!("| `{name}` |")) && workflow.contains(&format!("- {name}\n")), "{name}");
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn each_program_with_such_modules_is_built() {
+        for modules in [LONG, LOAD, PARTITIONS] {
+            let mut search = std::process::Command::new("sh");
+            let script = "grep -rlw \"mod $0\" */tests/*/ examples/*/tests/*/";
+            search.args(["-c", script, modules.name]).current_dir(workspace());
+            for file in cargo::output(&mut search).unwrap().lines() {
+                let is_in = |program: &&str| file.contains(&format!("/tests/{program}/"));
+                assert!(modules.tests.iter().any(is_in), "{file}");
+            }
         }
     }
 

@@ -54,11 +54,6 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Returns the programs of all parts. After `cargo xtask test`, this compiles nothing.
-pub(crate) fn build_all() -> Result<Vec<Artifact>, Failure> {
-    ALL.build()
-}
-
 /// Returns the full name of each test that plain `cargo test` runs.
 fn tests_of_plain_cargo() -> Result<HashSet<String>, Failure> {
     let mut tests = HashSet::new();

@@ -19,8 +19,13 @@ struct Program {
     tests: &'static [&'static str],
 }
 
-/// The only program for which optimization saves more time than it costs. The others come from the build of `cargo xtask test`.
-const SIMULATOR: &str = "tasklock-simulator";
+/// The builds of the programs, as arguments of cargo.
+const BUILDS: [&str; 2] = [
+    // These two come from the build of `cargo xtask test`.
+    "--workspace --all-features --test behaviour --test groups",
+    // Optimization saves the simulator more time than it costs, and the record backend shares that build of the core.
+    "--profile stress -p tasklock-simulator -p tasklock-record --bin tasklock-simulator --lib",
+];
 
 /// The first program runs concurrently with the others.
 const PROGRAMS: [Program; 4] = [
@@ -41,7 +46,7 @@ const PROGRAMS: [Program; 4] = [
     },
     Program { name: "groups", scale: 8, tests: &["random::", "short_processes::", "stamp_worlds::"] },
     Program { name: "tasklock_record", scale: 4, tests: &["tests::simulation::"] },
-    Program { name: SIMULATOR, scale: 100, tests: &["tests::no_world"] },
+    Program { name: "tasklock-simulator", scale: 100, tests: &["tests::no_world"] },
 ];
 
 pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
@@ -50,7 +55,10 @@ pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
     let replay = format!("TASKLOCK_SEED={seed} TASKLOCK_SCALE={factor} cargo xtask stress random");
     println!("{replay}");
 
-    let built = test::build_all()?;
+    let mut built = Vec::new();
+    for arguments in BUILDS {
+        built.extend(cargo::artifacts(cargo::command("test").arg("--no-run").args(arguments.split_whitespace()))?);
+    }
     let selection = [&test::SKIP_STRESS.map(str::to_owned), filters].concat();
     let mut jobs = Vec::new();
     for Program { name, scale, tests } in PROGRAMS {
@@ -65,10 +73,7 @@ pub(super) fn run(filters: &[String]) -> Result<(), Failure> {
         if names.is_empty() {
             continue;
         }
-        let mut command = match name {
-            SIMULATOR => cargo::from_line(&format!("cargo test --profile stress -p {SIMULATOR} --"))?,
-            _ => test::command(program),
-        };
+        let mut command = test::command(program);
         command.env("TASKLOCK_SEED", seed.to_string()).env("TASKLOCK_SCALE", (scale * factor).to_string());
         command.arg("--exact").args(&names);
         jobs.push(Job::new(format!("{name}: {} tests", names.len()), command));
