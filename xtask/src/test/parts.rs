@@ -1,10 +1,14 @@
 //! The parts of the tests. A part builds less than the whole workspace, and needs only its own servers.
+//!
+//! With fewer packages, the dependencies get other features, so cargo compiles many of them again. Therefore a part
+//! selects the whole workspace once that has been built, and names only its own programs.
 
-use std::process::Command;
+use std::{fs, path::PathBuf, process::Command};
 
 use crate::{
     Failure,
     cargo::{self, Artifact},
+    target,
 };
 
 #[derive(Debug)]
@@ -12,7 +16,7 @@ pub(crate) struct Part {
     pub(crate) name: &'static str,
     /// Packages and features, as arguments of cargo.
     selection: &'static str,
-    /// The test programs, as arguments of cargo. Empty for all of them.
+    /// The test programs, as arguments of cargo. If it is empty, the part builds all programs of its own selection.
     targets: &'static str,
     /// The top modules of the test program `stores`, or `None` for all. Their shared scenarios run the command and `quickstart`.
     pub(super) modules: Option<&'static [&'static str]>,
@@ -40,7 +44,7 @@ pub(super) const PARTS: &[Part] = &[
         )
     },
     Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros -F slow") },
-    Part::new("tower", "-p tasklock-tests-tower"),
+    Part { targets: "--test layer", ..Part::new("tower", "-p tasklock-tests-tower") },
     Part { modules: Some(&["file", "socket", "windows"]), ..Part::store("local", "-p tasklock-local", &[]) },
     Part {
         modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
@@ -59,7 +63,7 @@ pub(super) const PARTS: &[Part] = &[
         modules: Some(&["rabbitmq"]),
         ..Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"])
     },
-    Part::new("record", "-p tasklock-record --all-features"),
+    Part { targets: "--lib", ..Part::new("record", "-p tasklock-record --all-features") },
     Part {
         modules: Some(&["kubernetes"]),
         ..Part::store(
@@ -80,12 +84,14 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         programs: &["redis-server", "postgres", "kill", "systemd-analyze", "fish", "zsh", "shellcheck"],
+        targets: "--bin tasklock --test command",
         with_servers: &["command"],
         namespaces: true,
         ..Part::new("cli", "-p tasklock-cli")
     },
     Part {
         programs: &["redis-server", "postgres", "curl", "kill", "script", "prometheus", "promtool"],
+        targets: "--test suite --test recipes --test axum",
         with_servers: &["suite", "recipes", "axum"],
         examples: true,
         ..Part::new(
@@ -94,7 +100,10 @@ pub(super) const PARTS: &[Part] = &[
         )
     },
     Part { doctests: true, ..Part::new("docs", EVERYTHING) },
-    Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p tasklock-tests-repository -p xtask"),
+    Part {
+        targets: "--lib --bin tasklock-simulator --bin xtask --test checks",
+        ..Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p tasklock-tests-repository -p xtask")
+    },
 ];
 
 impl Part {
@@ -123,8 +132,20 @@ impl Part {
     /// Each task has the same selection, so that cargo compiles each dependency once.
     pub(super) fn cargo(&self, task: &str) -> Command {
         let mut command = cargo::command(task);
-        command.args(self.packages());
+        if self.reuses_full_build() {
+            command.args(cargo::EVERYTHING);
+        } else {
+            command.args(self.packages());
+        }
         command
+    }
+
+    fn reuses_full_build(&self) -> bool {
+        !self.targets.is_empty() && full_build_marker().is_ok_and(|marker| marker.exists())
+    }
+
+    fn has_package(&self, package: &str) -> bool {
+        self.selection == EVERYTHING || self.packages().any(|word| word == package)
     }
 
     /// Returns the packages and features, as arguments of cargo.
@@ -139,13 +160,25 @@ impl Part {
         if self.name == "docs" {
             return Ok(Vec::new());
         }
-        let built = cargo::artifacts(self.cargo("test").arg("--no-run").args(self.targets.split_whitespace()))?;
+        let mut built = cargo::artifacts(self.cargo("test").arg("--no-run").args(self.targets.split_whitespace()))?;
+        if self.examples && !self.targets.is_empty() {
+            built.extend(cargo::artifacts(self.cargo("build").arg("--examples"))?);
+        }
+        built.retain(|program| self.has_package(&program.package));
         if self.modules.is_some() || self.selection == EVERYTHING {
             // This also lists the sources of each program, by which the tests notice an old one.
             cargo::run(self.cargo("build").args(STARTED_BY_STORES))?;
         }
+        if self.is_all() {
+            fs::write(full_build_marker()?, "")?;
+        }
         Ok(built)
     }
+}
+
+/// The file that exists once the tests of the whole workspace have been built.
+fn full_build_marker() -> Result<PathBuf, Failure> {
+    Ok(target()?.join("debug/all-tests-built"))
 }
 
 #[cfg(test)]
@@ -166,6 +199,25 @@ mod tests {
             assert!(USAGE.contains(part.name) && guide.contains(&format!("| `{}` |", part.name)), "{part:?}");
             assert!(workflow.contains(&format!("- {}\n", part.name)), "{part:?}");
             assert!(part.programs.iter().all(|name| programs::all().contains(name)), "{part:?}");
+        }
+    }
+
+    #[test]
+    fn each_test_program_is_in_a_part() {
+        let metadata = cargo::output(cargo::command("metadata").args(["--no-deps", "--format-version=1"])).unwrap();
+        let metadata: serde_json::Value = serde_json::from_str(&metadata).unwrap();
+        for package in metadata["packages"].as_array().unwrap() {
+            for program in package["targets"].as_array().unwrap().iter().filter(|program| program["test"] == true) {
+                let argument = match program["kind"][0].as_str().unwrap() {
+                    kind @ ("bin" | "test") => format!("--{kind} {}", program["name"].as_str().unwrap()),
+                    _ => "--lib".to_owned(),
+                };
+                let runs_it = |part: &Part| {
+                    let is_named = part.targets.is_empty() || part.targets.contains(&argument);
+                    is_named && part.packages().any(|word| package["name"] == word)
+                };
+                assert!(PARTS.iter().any(runs_it), "{} {argument}", package["name"]);
+            }
         }
     }
 
