@@ -1,18 +1,18 @@
 //! The stores without a server, and the files in their directory.
 
 use std::{
-    fs,
+    fs, iter,
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use futures_util::future::LocalBoxFuture;
 use tasklock::{
-    FileLock, LocalConfig, Locker, MemoryLock, SocketLock, Ttl,
+    FileLock, LocalConfig, Locker, LockerBuilder, MemoryLock, SocketLock, Ttl,
     backend::{AsyncLock, Clock, Intent, LeaseId, Request},
     inspect::Owner,
     keys::Key,
-    testing::{Fault, Faulty, Op},
+    testing::{Fault, Faults, Faulty, Op},
 };
 
 use crate::{
@@ -69,6 +69,26 @@ impl<const SOCKETS: bool> Server for Local<SOCKETS> {
 #[must_use]
 pub fn files(folder: &Path) -> FileLock {
     FileLock::open(&LocalConfig::new().directory(folder)).expect("a directory for locks")
+}
+
+/// Creates a locker with faults on memory, and then one on files. Only files acquire several keys in one step, so only
+/// they see the faults of [`Op::TryAcquireAll`].
+///
+/// # Panics
+///
+/// If the folder cannot be used, or the options are invalid.
+pub fn faulty_memory_and_files(
+    folder: &Folder,
+    set: fn(LockerBuilder) -> LockerBuilder,
+) -> impl Iterator<Item = (Locker, Faults)> {
+    let memory = iter::once_with(move || {
+        let (lock, faults, _) = crate::faulty_with(set);
+        (lock, faults)
+    });
+    memory.chain(iter::once_with(move || {
+        let (backend, faults) = Faulty::new(files(folder.path()));
+        (set(Locker::builder(backend)).build().expect("a locker"), faults)
+    }))
 }
 
 /// Opens a `SocketLock` in this folder.

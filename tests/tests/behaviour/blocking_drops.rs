@@ -39,14 +39,27 @@ fn next_drop_waits(lock: &blocking::Locker, faults: &Faults) -> bool {
 }
 
 #[test]
+fn a_drop_waits_no_longer_than_its_release() {
+    let (lock, faults) = start(Dropping::default());
+    let start = Instant::now();
+    // A busy machine may delay some drops, but not each one.
+    let is_prompt = |_| {
+        let start = Instant::now();
+        next_drop_waits(&lock, &faults) && start.elapsed() < LONGEST_WAIT
+    };
+    assert!((0..5).any(is_prompt), "five drops took {:?}", start.elapsed());
+}
+
+#[test]
 fn an_outage_delays_one_drop() {
     let (lock, faults) = start(Dropping::default());
     let guards = lock.all((0..20).map(|number| format!("job:{number}"))).acquire().unwrap();
     faults.always(Op::Release, Fault::Refuse);
     let start = Instant::now();
     drop(guards);
+    assert!((LONGEST_WAIT..LONGEST_WAIT * 3).contains(&start.elapsed()), "{:?}", start.elapsed());
     (0..20).for_each(|number| drop(lock.acquire(format!("later:{number}")).unwrap()));
-    assert!((LONGEST_WAIT..LONGEST_WAIT * 10).contains(&start.elapsed()), "{:?}", start.elapsed());
+    assert!(start.elapsed() < LONGEST_WAIT * 10, "{:?}", start.elapsed());
 
     faults.clear();
     faults.recheck();

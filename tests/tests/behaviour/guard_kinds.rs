@@ -11,9 +11,9 @@ use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use tasklock::{
     Fairness, Lease, Locker, Ticket,
     locks::Guards,
-    testing::{Fault, Faults, Op, until_quiet},
+    testing::{Fault, Faults, Faulty, Op, until_quiet},
 };
-use tasklock_tests::{faulty, faulty_with, other, poll_once};
+use tasklock_tests::{faulty, faulty_with, local::files, other, poll_once, servers::Folder};
 use tokio::{
     task::yield_now,
     time::{Instant, advance, sleep},
@@ -98,7 +98,6 @@ async fn slow_store(fairness: Fairness, reply: Duration) -> (Locker, Faults) {
     lock.pool("a").assign(["m"]).await.unwrap();
     faults.always(Op::Release, Fault::DelayRequest(MS(50)));
     faults.always(Op::TryAcquire, Fault::DelayReply(reply));
-    faults.always(Op::TryAcquireAll, Fault::DelayReply(reply));
     (lock, faults)
 }
 
@@ -117,6 +116,21 @@ async fn a_try_after_a_drop_succeeds_but_a_ticket_stays_parked() {
         }
     }
     assert_eq!(wrong, []);
+}
+
+/// Unlike memory, files acquire several keys in one step.
+#[tokio::test(start_paused = true)]
+async fn a_try_in_one_step_after_a_drop_succeeds() {
+    for dropped in [Kind::Exclusive, Kind::All] {
+        let folder = Folder::new();
+        let (backend, faults) = Faulty::new(files(folder.path()));
+        let lock = Locker::new(backend).unwrap();
+        faults.always(Op::Release, Fault::DelayRequest(MS(50)));
+        drop(dropped.try_acquire(&lock).await.unwrap());
+        let before = faults.count(Op::TryAcquireAll);
+        assert!(Kind::All.try_acquire(&lock).await.is_some(), "{dropped:?}");
+        assert_eq!(faults.count(Op::TryAcquireAll) - before, 4, "{dropped:?}: two calls for two keys");
+    }
 }
 
 #[tokio::test(start_paused = true)]

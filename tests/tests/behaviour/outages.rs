@@ -6,7 +6,12 @@ use tasklock::{
     LockError, Locker, Ttl, Wait,
     testing::{Fault, Faulty, Op, poll_times, until_quiet},
 };
-use tasklock_tests::{Seen, faulty, faulty_with, local::files, logged, other, poll_once, servers::Folder};
+use tasklock_tests::{
+    Seen, faulty, faulty_with,
+    local::{faulty_memory_and_files, files},
+    logged, other, poll_once,
+    servers::Folder,
+};
 use tokio::{
     task::{JoinSet, yield_now},
     time::{Instant, sleep, timeout},
@@ -247,32 +252,34 @@ async fn error_after_a_second(lock: &Locker, keys: &[&str]) -> LockError {
 async fn without_a_queue_only_a_long_lag_is_overload() {
     for keys in [&["a"][..], &["a", "b"]] {
         for (lag, is_overload) in [(MS(30), false), (MS(200), true), (S(2), true)] {
-            let (lock, faults, _) = faulty();
-            // These renewals keep a timer running, and show that the store answers.
-            let _renewed = lock.key("other").renew(tasklock::Renew::Every(MS(10))).acquire().await.unwrap();
-            faults.always(Op::TryAcquire, Fault::Hang);
-            faults.always(Op::TryAcquireAll, Fault::Hang);
-            let stall = async {
-                sleep(MS(695)).await;
-                tokio::time::advance(lag).await;
-            };
-            let (error, ()) = tokio::join!(error_after_a_second(&lock, keys), stall);
-            assert_eq!(error.is_overloaded(), is_overload, "{keys:?}, {lag:?}: {error}");
-            assert!(!error.is_contended() && !error.to_string().contains("0 are waiting"), "{error}");
+            for (lock, faults) in faulty_memory_and_files(&Folder::new(), |builder| builder) {
+                // These renewals keep a timer running, and show that the store answers.
+                let _renewed = lock.key("other").renew(tasklock::Renew::Every(MS(10))).acquire().await.unwrap();
+                faults.always(Op::TryAcquire, Fault::Hang);
+                faults.always(Op::TryAcquireAll, Fault::Hang);
+                let stall = async {
+                    sleep(MS(695)).await;
+                    tokio::time::advance(lag).await;
+                };
+                let (error, ()) = tokio::join!(error_after_a_second(&lock, keys), stall);
+                assert_eq!(error.is_overloaded(), is_overload, "{keys:?}, {lag:?}: {error}");
+                assert!(!error.is_contended() && !error.to_string().contains("0 are waiting"), "{error}");
+            }
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_short_wait_names_the_last_error_of_the_store() {
-    let (lock, faults, _) = faulty();
-    faults.always(Op::TryAcquire, Fault::Refuse);
-    let LockError::Backend(cause) = lock.try_acquire("other").await.unwrap_err() else { panic!("no outage") };
-    faults.always(Op::TryAcquire, Fault::Hang);
-    faults.always(Op::TryAcquireAll, Fault::Hang);
-    for keys in [&["a", "b"][..], &["c", "d"], &["e"]] {
-        let message = error_after_a_second(&lock, keys).await.to_string();
-        assert_eq!(message.matches(&cause.to_string()).count(), 1, "{message}");
+    for (lock, faults) in faulty_memory_and_files(&Folder::new(), |builder| builder) {
+        faults.always(Op::TryAcquire, Fault::Refuse);
+        let LockError::Backend(cause) = lock.try_acquire("other").await.unwrap_err() else { panic!("no outage") };
+        faults.always(Op::TryAcquire, Fault::Hang);
+        faults.always(Op::TryAcquireAll, Fault::Hang);
+        for keys in [&["a", "b"][..], &["c", "d"], &["e"]] {
+            let message = error_after_a_second(&lock, keys).await.to_string();
+            assert_eq!(message.matches(&cause.to_string()).count(), 1, "{message}");
+        }
     }
 }
 

@@ -15,7 +15,7 @@ use tasklock::{
     locks::Once,
     testing::{Fault, Faults, Faulty, Op, seeds},
 };
-use tasklock_tests::{Random, faulty_with, logged, other};
+use tasklock_tests::{Random, faulty_with, local::faulty_memory_and_files, logged, other, servers::Folder};
 use tokio::{
     sync::Semaphore,
     task::JoinSet,
@@ -166,13 +166,14 @@ async fn a_wait_that_ends_just_after_its_admission_is_no_contention() {
 
 #[tokio::test(start_paused = true)]
 async fn several_keys_whose_wait_ends_just_after_their_admission_blame_no_store() {
-    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(1));
-    [Op::TryAcquire, Op::TryAcquireAll].into_iter().for_each(|op| faults.always(op, Fault::DelayRequest(MS(300))));
-    let _crowd = crowd(&lock, 3);
-    sleep(MS(1)).await;
-    assert!(lock.all(["a", "b"]).wait(S(1)).acquire().await.unwrap_err().is_overloaded());
-    sleep(S(60)).await;
-    assert_eq!(lock.stats(), Default::default());
+    for (lock, faults) in faulty_memory_and_files(&Folder::new(), |builder| builder.max_in_flight(1)) {
+        [Op::TryAcquire, Op::TryAcquireAll].into_iter().for_each(|op| faults.always(op, Fault::DelayRequest(MS(300))));
+        let _crowd = crowd(&lock, 3);
+        sleep(MS(1)).await;
+        assert!(lock.all(["a", "b"]).wait(S(1)).acquire().await.unwrap_err().is_overloaded());
+        sleep(S(60)).await;
+        assert_eq!(lock.stats(), Default::default());
+    }
 }
 
 /// Lets time pass without running any task, as a process does that has too much work.

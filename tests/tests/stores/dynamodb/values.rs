@@ -1,6 +1,6 @@
 //! Values that belong to locks, and the list of held locks.
 
-use std::{collections::HashSet, time::Duration};
+use std::{cell::Cell, collections::HashSet, time::Duration};
 
 use serde_json::json;
 use tasklock::{Locker, Ttl, When, dynamodb::aws_sdk_dynamodb::config::retry::RetryConfig, locks::Once};
@@ -67,15 +67,19 @@ async fn a_holder_sets_values_under_contention() {
     let emulator = Emulator::start().await;
     let (here, there) = (Locker::new(emulator.store()).unwrap(), Locker::new(emulator.store()).unwrap());
     let guard = here.acquire("job").await.unwrap();
-    let mut others = JoinSet::new();
-    others.spawn(async move {
-        loop {
+    let is_writing = Cell::new(true);
+    let contend = async {
+        while is_writing.get() {
             assert!(there.try_acquire("job").await.unwrap().is_none());
         }
-    });
-    for step in 0..50 {
-        soon("the next step", guard.set_value(step.to_string(), MINUTE)).await.unwrap();
-    }
+    };
+    let write = async {
+        for step in 0..50 {
+            soon("the next step", guard.set_value(step.to_string(), MINUTE)).await.unwrap();
+        }
+        is_writing.set(false);
+    };
+    tokio::join!(contend, write);
     assert_eq!(here.value("job").get().await.unwrap().as_deref(), Some("49"));
 }
 
