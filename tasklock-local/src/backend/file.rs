@@ -67,7 +67,7 @@ impl FileLock {
     /// # Errors
     ///
     /// [`LocalError`] if the directory cannot be created or written, is on a network file system, or is not safe. A
-    /// directory is not safe if it is behind a link, or if another user owns it or can write to it.
+    /// directory is not safe if another user owns it or can write to it. The default directory must not be a link.
     pub fn open(config: &LocalConfig) -> Result<Self, LocalError> {
         Ok(Self::from_store(Store::open(Directory::open(config)?, None)?))
     }
