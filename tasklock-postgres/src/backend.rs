@@ -1,4 +1,4 @@
-//! The public face of the crate: the backend, and the methods that change the schema.
+//! The crate's public API: the backend, and the methods that change the schema.
 
 mod batches;
 pub(crate) mod lock;

@@ -1,4 +1,4 @@
-//! What the user sets, and the address that fills it.
+//! The user's settings, and how they are read from an address.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,4 +1,4 @@
-//! The errors of PostgreSQL, each with its way out.
+//! Converts PostgreSQL's errors into backend errors that say how to fix the problem.
 
 use std::fmt::Display;
 
@@ -8,22 +8,22 @@ use tasklock_core::{__private::connect::Shown, backend::BackendError};
 use tokio_postgres::{Error, error::SqlState};
 
 /// The error of a statement that was sent.
-pub(crate) fn failed(error: Error) -> BackendError {
-    refused(error.code().map(SqlState::code), &described(&error)).with_source(error)
+pub(crate) fn statement_error(error: Error) -> BackendError {
+    classify_sqlstate(error.code().map(SqlState::code), &error_text(&error)).with_source(error)
 }
 
-/// As [`failed`]. The server's message may repeat the database, so it is left out if the address is hidden.
-pub(crate) fn failed_at(address: &Shown, error: Error) -> BackendError {
+/// As [`statement_error`]. The server's message may repeat the database, so it is left out if the address is hidden.
+pub(crate) fn statement_error_at(address: &Shown, error: Error) -> BackendError {
     match error.code().map(SqlState::code) {
         Some(code) if address.is_hidden() && !code.starts_with("TL") => {
-            refused(Some(code), &format!("error {code} at {address}: {}", address.quote("")))
+            classify_sqlstate(Some(code), &format!("error {code} at {address}: {}", address.quote("")))
         }
-        _ => failed(error),
+        _ => statement_error(error),
     }
 }
 
 /// Classifies an error by the code of the server. Without a code, the server may have carried out the statement.
-pub(crate) fn refused(sqlstate: Option<&str>, message: &str) -> BackendError {
+pub(crate) fn classify_sqlstate(sqlstate: Option<&str>, message: &str) -> BackendError {
     let text = |advice: &str| format!("postgres: {message}{advice}");
     let Some(code) = sqlstate else { return BackendError::unknown(text("")) };
     match (code, &code[..code.len().min(2)]) {
@@ -35,7 +35,8 @@ pub(crate) fn refused(sqlstate: Option<&str>, message: &str) -> BackendError {
         // The listener notices this within seconds. Its waiters then poll, and steps send no notifications.
         ("54000", _) if message.contains("NOTIFY") => BackendError::transient(text("")),
         ("55P03", _) => BackendError::transient(text("")).with_repair(TABLE_IS_LOCKED),
-        // A pooler has lost its server, or the server ends the session or itself. The commit may have come first.
+        // The outcome is unknown: a pooler has lost its server, or the server is terminating the session or shutting
+        // down. The commit may have happened before that.
         ("40003" | "53100" | "57P01" | "57P02", _) | (_, "08" | "58" | "XX") => BackendError::unknown(text("")),
         // Conflicts, resources, and interventions of an operator.
         (_, "40" | "53" | "55" | "57") => BackendError::transient(text("")),
@@ -52,7 +53,7 @@ pub(crate) const TABLE_IS_LOCKED: &str =
 const CREATE: &str = ": only a role with `CREATE` on the database can create the schema";
 
 /// Why an attempt to connect has failed.
-pub(crate) struct Refusal {
+pub(crate) struct ConnectError {
     pub(crate) text: String,
     #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     pub(crate) cause: Cause,
@@ -70,11 +71,11 @@ pub(crate) enum Cause {
     Login,
 }
 
-/// `tokio-postgres` has only texts for the kinds of its errors.
+/// The error text for a missing password. `tokio-postgres` exposes the kind of an error only as text.
 const NO_PASSWORD: &str = "invalid configuration: password missing";
 const NO_TLS: &str = "server does not support TLS";
-/// Poolers have one code for all their errors. These words show a permanent one.
-const OF_POOLERS: [&str; 9] = [
+/// Phrases that mark a pooler's error as permanent. Poolers use one SQLSTATE for all their errors.
+const PERMANENT_POOLER_ERRORS: [&str; 9] = [
     "authentication failed",
     "wrong password",
     "no such database",
@@ -86,16 +87,16 @@ const OF_POOLERS: [&str; 9] = [
     "unsupported startup parameter",
 ];
 
-impl Refusal {
+impl ConnectError {
     pub(crate) fn of(error: Error) -> Self {
-        let (mut text, kind) = (described(&error), error.to_string());
+        let (mut text, kind) = (error_text(&error), error.to_string());
         let (cause, is_permanent) = match error.code().map(SqlState::code) {
             // This code also stands for a password that PAM or LDAP has refused.
             Some("28000") if text.contains("pg_hba.conf") || text.contains("certificate") => (Cause::Rules, true),
             // Wrong password, no such database, no right to connect, or wrong `options`.
             Some("28000" | "28P01" | "3D000" | "42501" | "42704" | "42601" | "22023" | "55P02") => (Cause::Login, true),
             Some("08P01" | "XX000") => {
-                (Cause::Login, OF_POOLERS.iter().any(|words| text.to_lowercase().contains(words)))
+                (Cause::Login, PERMANENT_POOLER_ERRORS.iter().any(|words| text.to_lowercase().contains(words)))
             }
             Some(_) => (Cause::Login, false),
             None if kind == "invalid configuration" || kind == "authentication error" => (Cause::Login, true),
@@ -113,36 +114,39 @@ impl Refusal {
                 None => (Cause::Network, false),
             },
         };
-        Refusal { text, cause, is_permanent, source: Some(error) }
+        ConnectError { text, cause, is_permanent, source: Some(error) }
     }
 
     pub(crate) fn of_network(why: impl Display) -> Self {
-        Refusal { text: why.to_string(), cause: Cause::Network, is_permanent: false, source: None }
+        ConnectError { text: why.to_string(), cause: Cause::Network, is_permanent: false, source: None }
     }
 
     pub(crate) fn of_credentials(error: BackendError) -> Self {
-        Refusal { text: error.to_string(), cause: Cause::Login, is_permanent: !error.is_retryable(), source: None }
+        ConnectError { text: error.to_string(), cause: Cause::Login, is_permanent: !error.is_retryable(), source: None }
     }
 
     #[cfg(feature = "tls")]
     pub(crate) fn of_certificates(why: String) -> Self {
-        Refusal { text: format!("TLS: {why}"), cause: Cause::Tls, is_permanent: true, source: None }
+        ConnectError { text: format!("TLS: {why}"), cause: Cause::Tls, is_permanent: true, source: None }
     }
 
-    /// Joins the failures of several hosts. As in psql, one refused login decides.
-    pub(crate) fn of_all(mut refusals: Vec<Refusal>) -> Self {
+    /// Joins the failures of several hosts. As in psql, one rejected login makes the whole failure permanent.
+    pub(crate) fn of_all(mut refusals: Vec<ConnectError>) -> Self {
         refusals.sort_by_key(|refusal| !refusal.is_permanent);
         refusals.dedup_by(|one, other| one.text == other.text);
-        let join = |all: Refusal, next: Refusal| Refusal { text: format!("{}; {}", all.text, next.text), ..all };
+        let join = |all: ConnectError, next: ConnectError| ConnectError {
+            text: format!("{}; {}", all.text, next.text),
+            ..all
+        };
         refusals.into_iter().reduce(join).unwrap_or_else(|| Self::of_network("the host name does not resolve"))
     }
 
     /// Adds the failure of a second attempt at one host.
     #[cfg(feature = "tls")]
-    pub(crate) fn then(self, how: &str, second: Refusal) -> Self {
+    pub(crate) fn then(self, how: &str, second: ConnectError) -> Self {
         let text =
             if second.text == self.text { second.text } else { format!("{}; {how}: {}", self.text, second.text) };
-        Refusal { text, is_permanent: self.is_permanent && second.is_permanent, ..self }
+        ConnectError { text, is_permanent: self.is_permanent && second.is_permanent, ..self }
     }
 
     pub(crate) fn is_for_too_many_connections(&self) -> bool {
@@ -150,14 +154,14 @@ impl Refusal {
     }
 
     pub(crate) fn at(self, host: impl Display) -> Self {
-        Refusal { text: format!("{host}: {}", self.text), ..self }
+        ConnectError { text: format!("{host}: {}", self.text), ..self }
     }
 
     /// Says where a password can come from, if the server wants one. `why` is the result of the search in `.pgpass`.
     pub(crate) fn without_password(self, why: Option<String>) -> Self {
         let Some(why) = why else { return self };
         let advice = format!("password missing: add it to the address, or set `password_file` or `PGPASSWORD` ({why})");
-        Refusal { text: self.text.replace(NO_PASSWORD, &advice), ..self }
+        ConnectError { text: self.text.replace(NO_PASSWORD, &advice), ..self }
     }
 }
 
@@ -167,7 +171,7 @@ fn tls_failure(_: &Error) -> Option<String> {
 }
 
 /// Returns the message of the server. The text of any other error names only the phase, and its causes say what happened.
-pub(crate) fn described(error: &Error) -> String {
+pub(crate) fn error_text(error: &Error) -> String {
     if let Some(answer) = error.as_db_error() {
         return answer.message().to_owned();
     }

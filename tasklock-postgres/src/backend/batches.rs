@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// The most steps in one statement. Each keeps an advisory lock until the commit.
-const MOST: usize = 64;
-/// After the server has refused a batch, for example because of a missing right, all steps go alone for this time.
-const PAUSE: Duration = Duration::from_secs(60);
+const MAX_BATCH_SIZE: usize = 64;
+/// How long batching stays off after the server has rejected a batch, for example because of a missing permission.
+const BATCHING_BACKOFF: Duration = Duration::from_secs(60);
 
 pub(super) struct Batches {
     pool: Arc<Ordered>,
@@ -41,13 +41,15 @@ pub(super) struct Batches {
 
 #[derive(Default)]
 struct State {
-    /// One for each priority, so that releases need not wait for the disk with grants. A task waits for the next connection for each queue that is not empty.
-    queues: [VecDeque<Waiting>; 4],
-    refused: Option<Instant>,
+    /// The waiting steps, with one queue per priority, so that releases need not wait for the disk together with
+    /// grants. Each non-empty queue has a task that waits for the next free connection.
+    queues: [VecDeque<QueuedStep>; 4],
+    rejected_at: Option<Instant>,
 }
 
-/// A step, and the receiver of its token. `None` means that nothing has changed, and that the step must go alone.
-type Waiting = (Step, oneshot::Sender<StepResult<Option<FencingToken>>>);
+/// A queued step, and the channel for its token. `None` means that the batch has changed nothing for this step, so the
+/// caller must send the step in its own statement.
+type QueuedStep = (Step, oneshot::Sender<StepResult<Option<FencingToken>>>);
 
 pub(super) enum Outcome {
     /// A batch has carried out the step.
@@ -65,7 +67,7 @@ impl Batches {
     pub(super) async fn send(self: &Arc<Self>, step: impl FnOnce() -> Step, alone: &str) -> StepResult<Outcome> {
         let priority = CallContext::current().priority();
         if let Some(turn) = self.pool.turns.try_take(priority) {
-            return self.pool.query_in(turn, alone).await.map(Outcome::Alone);
+            return self.pool.query_with_turn(turn, alone).await.map(Outcome::Alone);
         }
         let (to, token) = oneshot::channel();
         self.enqueue(priority, (step(), to));
@@ -75,9 +77,9 @@ impl Batches {
         }
     }
 
-    fn enqueue(self: &Arc<Self>, priority: Priority, (step, to): Waiting) {
+    fn enqueue(self: &Arc<Self>, priority: Priority, (step, to): QueuedStep) {
         let mut state = self.state();
-        if state.refused.is_some_and(|at| at.elapsed() < PAUSE) {
+        if state.rejected_at.is_some_and(|at| at.elapsed() < BATCHING_BACKOFF) {
             return drop(to.send(Ok(None)));
         }
         let queue = &mut state.queues[priority as usize];
@@ -87,16 +89,17 @@ impl Batches {
         }
     }
 
-    /// In a task of its own, because a caller may hang or go.
+    /// Spawns the task that sends the next batch. No caller sends it, because a caller may hang or be cancelled.
     fn start(self: &Arc<Self>, priority: Priority) {
-        self.runtime.spawn(self.clone().carry(priority));
+        self.runtime.spawn(self.clone().send_batch(priority));
     }
 
-    async fn carry(self: Arc<Self>, priority: Priority) {
+    async fn send_batch(self: Arc<Self>, priority: Priority) {
         let turn = self.pool.turns.take(priority).await;
         let (steps, mut callers): (Vec<_>, Vec<_>) = {
             let queue = &mut self.state().queues[priority as usize];
-            let taken = iter::from_fn(|| queue.pop_front()).filter(|(_, to)| !to.is_closed()).take(MOST).unzip();
+            let taken =
+                iter::from_fn(|| queue.pop_front()).filter(|(_, to)| !to.is_closed()).take(MAX_BATCH_SIZE).unzip();
             if !queue.is_empty() {
                 self.start(priority);
             }
@@ -106,19 +109,22 @@ impl Batches {
         let answer = tokio::select! {
             biased;
             _ = join_all(callers.iter_mut().map(oneshot::Sender::closed)) => return,
-            answer = self.pool.query_in(turn, &sql) => answer,
+            answer = self.pool.query_with_turn(turn, &sql) => answer,
         };
         let tokens = match answer {
             Ok(rows) if rows.len() == steps.len() => {
                 rows.iter().map(|row| Ok(read_token(row.first().and_then(Option::as_deref)))).collect()
             }
-            Ok(_) => vec![Err(BackendError::unknown("postgres: the answer does not have one row for each step")); MOST],
-            Err(error) if error.is_retryable() => vec![Err(error); MOST],
+            Ok(_) => vec![
+                Err(BackendError::unknown("postgres: the answer does not have one row for each step"));
+                MAX_BATCH_SIZE
+            ],
+            Err(error) if error.is_retryable() => vec![Err(error); MAX_BATCH_SIZE],
             // The statement had no effect. One bad key must not fail the other steps.
             Err(error) => {
-                tracing::debug!(target: "tasklock", backend = "postgres", "batching is paused for {PAUSE:?}: {error}");
-                self.state().refused = Some(Instant::now());
-                vec![Ok(None); MOST]
+                tracing::debug!(target: "tasklock", backend = "postgres", "batching is paused for {BATCHING_BACKOFF:?}: {error}");
+                self.state().rejected_at = Some(Instant::now());
+                vec![Ok(None); MAX_BATCH_SIZE]
             }
         };
         callers.into_iter().zip(tokens).for_each(|(to, token)| drop(to.send(token)));

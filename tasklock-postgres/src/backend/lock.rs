@@ -46,21 +46,23 @@ const CAPABILITIES: Capabilities = Capabilities::new("postgres")
     .reach(Reach::Cluster);
 
 /// The most locks in one step.
-const MOST: usize = 100;
+const MAX_LOCKS_PER_STEP: usize = 100;
 /// Time between two removals of old rows.
-const SWEEP: Duration = Duration::from_secs(60);
-/// From this revision on, the listener's connection can execute steps without taking its own waiters for dead.
-const SHARES_THE_LISTENER: u32 = 3;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// The first revision in which steps can run on the listener's connection. Earlier revisions would treat that client's
+/// own waiters as dead.
+const SHARED_LISTENER_REVISION: u32 = 3;
 /// From this revision on, the schema has `tasklock.batch`.
-const HAS_BATCHES: u32 = 4;
-/// From this revision on, a refused `tasklock.acquire_all` changes nothing. Before, a late copy would end the leases of its holder.
-const ROLLS_BACK_SETS: u32 = 5;
+const BATCH_REVISION: u32 = 4;
+/// The first revision in which a rejected `tasklock.acquire_all` changes nothing. In earlier revisions, a delayed
+/// duplicate of the request would end the holder's leases.
+const ACQUIRE_ALL_REVISION: u32 = 5;
 /// The acquisitions under way for each connection, with batches and without.
 const IN_FLIGHT: (usize, usize) = (24, 4);
-/// A removal of this many rows has left some.
-const SWEPT: u64 = 500;
+/// The number of rows at which `tasklock.sweep` stops. After a full batch, more rows may remain.
+const SWEEP_BATCH_SIZE: u64 = 500;
 /// The shortest and the longest pause of a waiter behind a transaction, as in `tasklock.acquire`.
-const COMMIT_PAUSES: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const COMMIT_POLL_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 
 /// Locks in a PostgreSQL database. [`PostgresConfig`] describes addresses and settings.
 pub struct PostgresLock {
@@ -68,7 +70,7 @@ pub struct PostgresLock {
     dialer: Arc<Dialer>,
     batches: Option<Arc<Batches>>,
     functions: Functions,
-    /// Otherwise core acquires several locks one by one.
+    /// Whether to acquire several locks in one step. If not, the core acquires them one by one.
     has_acquire_all: bool,
     may_transfer: bool,
     max_in_flight: usize,
@@ -77,7 +79,7 @@ pub struct PostgresLock {
     events: AsyncMutex<UnboundedReceiver<Event>>,
     clock: Clock,
     capabilities: Capabilities,
-    /// Ends with the backend.
+    /// The sweeper and listener tasks, which are aborted when the backend is dropped.
     _background: JoinSet<()>,
 }
 
@@ -105,24 +107,24 @@ impl PostgresConfig {
         let pool = Arc::new(Ordered::new(Arc::new(ReadCommitted::new(pool, &setup.default_isolation)), connections));
         let revision = schema::installed(&*pool).await?.unwrap_or_default();
         if !self.migrate {
-            schema::warn_of(revision, None);
+            schema::log_if_outdated(revision, None);
         }
         let (clock, (to, events)) = (Clock::current(), unbounded_channel());
         let (runtime, inbox) = (dialer.runtime().clone(), Arc::new(Inbox::new(clock, to)));
-        let borrower = (self.pool.is_none() && direct.is_none() && revision >= SHARES_THE_LISTENER).then_some(own);
+        let borrower = (self.pool.is_none() && direct.is_none() && revision >= SHARED_LISTENER_REVISION).then_some(own);
         let listener =
             Arc::new(Listener::new(direct.unwrap_or_else(|| dialer.clone()), pool.clone(), borrower, inbox.clone()));
         let (mut background, listening) = (JoinSet::new(), listener.start().await?);
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
-        let batches = (revision >= HAS_BATCHES).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
+        let batches = (revision >= BATCH_REVISION).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
         Ok(PostgresLock {
             pool,
             dialer,
             max_in_flight: connections * if batches.is_some() { IN_FLIGHT.0 } else { IN_FLIGHT.1 },
             batches,
             functions: setup.functions,
-            has_acquire_all: revision >= ROLLS_BACK_SETS,
+            has_acquire_all: revision >= ACQUIRE_ALL_REVISION,
             may_transfer: setup.may_transfer,
             inbox,
             listener,
@@ -133,7 +135,7 @@ impl PostgresConfig {
         })
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -200,8 +202,8 @@ impl PostgresLock {
         let ahead = ahead.as_deref().and_then(|ahead| ahead.parse().ok()).unwrap_or_default();
         let mut busy = Busy::new(holder, retry).position(ahead);
         busy.is_extra = self.inbox.is_extra_poll(request.lease_id);
-        if let Some(regular) = retry.filter(|retry| ahead == 0 && *retry > COMMIT_PAUSES.1) {
-            if let Some(pause) = self.pause_for_a_commit(request).await {
+        if let Some(regular) = retry.filter(|retry| ahead == 0 && *retry > COMMIT_POLL_RANGE.1) {
+            if let Some(pause) = self.commit_poll_interval(request).await {
                 busy.retry_in = Some(pause);
                 self.inbox.poll_before(request.lease_id, sent.after(regular));
             }
@@ -209,12 +211,13 @@ impl PostgresLock {
         Ok(AcquireReply::Busy(busy))
     }
 
-    /// Returns a short pause if only an open transaction may keep the first waiter from a permit. No notification follows its commit.
+    /// Returns a short poll interval if an open transaction may be all that keeps the first waiter from a permit. The
+    /// waiter must poll, because the commit sends no notification.
     ///
-    /// `tasklock.acquire` notices such a transaction only in the oldest holder. That is enough for all other modes.
-    async fn pause_for_a_commit(&self, request: &Request) -> Option<Duration> {
+    /// `tasklock.acquire` detects such a transaction only for the oldest holder, which is enough for all other modes.
+    async fn commit_poll_interval(&self, request: &Request) -> Option<Duration> {
         let Mode::Permit { of } = request.mode else { return None };
-        let (shortest, longest) = COMMIT_PAUSES;
+        let (shortest, longest) = COMMIT_POLL_RANGE;
         match request.intent {
             Intent::Try => return None,
             Intent::Poll { .. } => {}
@@ -230,9 +233,9 @@ impl PostgresLock {
 /// Removes the rows of locks that nobody uses.
 async fn sweep(pool: Arc<dyn Pool>) {
     loop {
-        // The clients of one server do not sweep at one moment.
+        // Add jitter, so that the clients of one server do not all sweep at once.
         let share = (LeaseId::fresh().as_u128() % 1000) as u32;
-        sleep(SWEEP / 2 + SWEEP * share / 1000).await;
+        sleep(SWEEP_INTERVAL / 2 + SWEEP_INTERVAL * share / 1000).await;
         // The next sweep makes up for a failure.
         _ = sweep_once(&*pool).await;
     }
@@ -244,7 +247,7 @@ async fn sweep_once(pool: &dyn Pool) -> StepResult<u64> {
     loop {
         let removed = single(pool.query("SELECT tasklock.sweep()").await?)?.and_then(|count| count.parse().ok());
         rows += removed.unwrap_or(0);
-        if removed != Some(SWEPT) {
+        if removed != Some(SWEEP_BATCH_SIZE) {
             return Ok(rows);
         }
     }
@@ -273,7 +276,8 @@ impl AsyncLock for PostgresLock {
         let reply = self.attempt(request).await;
         let still_waits = match &reply {
             Ok(reply) => matches!(reply, AcquireReply::Busy(_)),
-            // Core releases the lease ID only if the outcome is unknown. Otherwise its next attempt registers it again.
+            // Stay registered only if the outcome is unknown, because only then does the core release the lease ID.
+            // After other errors, the next attempt registers the waiter again.
             Err(error) => error.is_retryable() && error.applied() == Applied::Unknown,
         };
         if !still_waits {
@@ -291,7 +295,7 @@ impl AsyncLock for PostgresLock {
         order.sort_by_key(|index| claims[*index].key.as_str());
         let sorted: Vec<_> = order.iter().map(|index| &claims[*index]).collect();
         let sent = self.clock.now();
-        // A batch has the time limit of the address, and a patient renewal has none.
+        // Do not batch a renewal that may outlast the address's `timeout`, because a batch is subject to that limit.
         let can_share = claims.len() == 1 && !CallContext::current().is_patient();
         let alone = statement::renew(&sorted, self.functions);
         let rows = match self.send(&alone, can_share, || Step::Confirm(claims[0].clone())).await {
@@ -308,7 +312,7 @@ impl AsyncLock for PostgresLock {
     }
 
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
-        // Before the request, because core abandons a release that fails for a whole ttl.
+        // Unregister the waiter first, because the core abandons a release that keeps failing for a whole ttl.
         self.inbox.forget(claim.lease_id);
         let can_share = claim.token.is_some() && !claim.in_doubt;
         let alone = statement::release(claim, self.functions);
@@ -373,7 +377,7 @@ impl Transfer for PostgresLock {
 
 impl AcquireAll for PostgresLock {
     fn most(&self) -> usize {
-        MOST
+        MAX_LOCKS_PER_STEP
     }
 
     fn try_acquire_all<'a>(&'a self, requests: &'a [Request]) -> BoxFuture<'a, StepResult<AcquireAllReply>> {
@@ -417,7 +421,8 @@ impl ValueStore for PostgresLock {
                 let expected = seen.as_ref().map(Option::as_deref);
                 let changed =
                     single(self.pool.query(&statement::set_value(key.as_str(), expected, to.as_ref())).await?)?;
-                // Otherwise another client was faster, or there is no value to delete.
+                // Return unless another client changed the value first. A missing value that is to be deleted needs no
+                // retry.
                 if changed.as_deref() == Some("t") || seen.is_none_or(|seen| seen.is_none() && to.is_none()) {
                     return Ok(changed.as_deref() == Some("t"));
                 }

@@ -27,8 +27,8 @@ pub(crate) struct Encryption {
     pub(crate) tls: Tls,
     /// Whether a failed handshake may lead to a connection without TLS.
     pub(crate) may_fall_back: bool,
-    pub(crate) sends_name: bool,
-    /// Whether the handshake begins without a request of PostgreSQL.
+    pub(crate) sends_sni: bool,
+    /// Whether the TLS handshake starts at once, without PostgreSQL's `SSLRequest` (`sslnegotiation=direct`).
     pub(crate) is_direct: bool,
 }
 
@@ -50,8 +50,8 @@ impl Encryption {
         Ok(Encryption {
             mode,
             tls: if mode == Mode::Disable { Tls::default() } else { tls(values, sslmode)? },
-            may_fall_back: !names_authority(values),
-            sends_name: values.get("sslsni").is_none_or(|value| value.starts_with('1')),
+            may_fall_back: !address_sets_ca(values),
+            sends_sni: values.get("sslsni").is_none_or(|value| value.starts_with('1')),
             is_direct,
         })
     }
@@ -63,7 +63,7 @@ fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
     let mode = written.or(old_name(values.written("requiressl"))).or(values.get("sslmode"));
     match (mode.or(old_name(values.get("requiressl"))), values.get("sslrootcert") == Some("system")) {
         (None | Some("verify-full"), true) => Ok("verify-full"),
-        // The system's authorities sign certificates for everybody.
+        // Reject weaker modes, because anybody can get a certificate from the system's CAs.
         (Some(weak), true) => {
             Err(format!("`{}=system` needs `sslmode=verify-full`, not `{weak}`", values.named("sslrootcert")))
         }
@@ -71,15 +71,16 @@ fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
     }
 }
 
-/// An authority in the address itself is always checked, because addresses written for 0.1.0 rely on that.
-fn names_authority(values: &Values<'_>) -> bool {
+/// Returns whether the address itself sets `sslrootcert`. The server is then always verified against that CA, because
+/// addresses written for 0.1.0 rely on that.
+fn address_sets_ca(values: &Values<'_>) -> bool {
     values.config.given.get("sslrootcert").is_some_and(|file| !file.is_empty())
 }
 
 fn tls(values: &Values<'_>, sslmode: &str) -> Result<Tls, String> {
     let mut tls = Tls::default();
     let must_verify = sslmode.starts_with("verify");
-    let must_exist = names_authority(values) || must_verify && values.get("sslrootcert").is_some();
+    let must_exist = address_sets_ca(values) || must_verify && values.get("sslrootcert").is_some();
     let authorities = values.file("sslrootcert", ".postgresql/root.crt");
     tls.authorities = authorities.filter(|file| file != Path::new("system") && (must_exist || file.exists()));
     tls.system_roots = values.config.system_roots;

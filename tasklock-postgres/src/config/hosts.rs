@@ -14,7 +14,7 @@ const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
 /// One host of an address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Endpoint {
-    /// A name, a number, or the folder of a unix socket.
+    /// A host name, an IP address, or the directory of a Unix socket.
     pub(crate) name: String,
     /// Replaces the lookup of the name.
     pub(crate) address: Option<IpAddr>,
@@ -59,7 +59,7 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
         let name = match address {
             Some(address) if name.is_empty() || name.starts_with('/') => address.to_string(),
             None if name.is_empty() && values.config.follows_environment => default_socket(port),
-            // Some clients of 0.1.0 never reach an empty host of a list.
+            // Skip an empty host in a list, because some clients of 0.1.0 never connect to it.
             None if name.is_empty() => (count == 1).then(|| "localhost".to_owned())?,
             _ => name,
         };
@@ -69,7 +69,8 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
     if endpoints.is_empty() { Err("names no host".to_owned()) } else { Ok(endpoints) }
 }
 
-/// In psql, `host=` replaces the hosts before the path. Older clients append it, so that order stays.
+/// Returns the host names and the ports. `host=` is appended to the hosts before the path, as older clients do. In
+/// psql, it would replace them.
 fn names_and_ports(values: &Values<'_>) -> (Vec<String>, Vec<Option<u16>>) {
     let (before_path, given) = (&values.config.hosts, |name| values.config.given.get(name).map(String::as_str));
     let ports_of = |text| list(text).map(|port| port.trim().parse().ok()).collect::<Vec<_>>();

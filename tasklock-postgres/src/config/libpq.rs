@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-/// Each parameter with its variable. Those that `target` never reads cannot change a connection of tasklock.
+/// Each parameter with its environment variable. Parameters that `target` never reads have no effect in tasklock.
 pub(super) const PARAMETERS: [(&str, Option<&str>); 53] = [
     ("application_name", Some("PGAPPNAME")),
     ("channel_binding", Some("PGCHANNELBINDING")),
@@ -55,14 +55,15 @@ pub(super) const PARAMETERS: [(&str, Option<&str>); 53] = [
     ("sslpassword", None),
     ("sslrootcert", Some("PGSSLROOTCERT")),
     ("sslsni", Some("PGSSLSNI")),
-    // Its variable may ask for a replica, for the sake of other programs.
+    // Ignore `PGTARGETSESSIONATTRS`, which may select a replica for other programs.
     ("target_session_attrs", None),
     ("tcp_user_timeout", None),
     ("user", Some("PGUSER")),
 ];
 
 /// The parameters that can select another server or database. Hosted services read the name of the server from `options`.
-pub(super) const PLACES: [&str; 7] = ["host", "hostaddr", "port", "dbname", "service", "options", "load_balance_hosts"];
+pub(super) const LOCATION_PARAMETERS: [&str; 7] =
+    ["host", "hostaddr", "port", "dbname", "service", "options", "load_balance_hosts"];
 
 pub(super) const NO_TLS: &str = "TLS needs the feature `tls` of tasklock-postgres, `postgres-tls` of tasklock";
 

@@ -21,7 +21,7 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         // Classic Mac editors end each line with a bare CR.
         let line_end = if content.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut lines = content.split(|byte| *byte == line_end).filter(|line| !line.starts_with(b"#"));
-        lines.find_map(|line| of_line(line, [hosts, &[&port], &[database], &[user]]))
+        lines.find_map(|line| password_if_matching(line, [hosts, &[&port], &[database], &[user]]))
     };
     // For psql, a BOM hides the first line. If a later line fits, that password may be the one that works.
     let as_psql = search(&content);
@@ -35,7 +35,7 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
     as_psql.or(as_meant).ok_or_else(|| format!("no line of `{}` matches", file.display()))
 }
 
-fn of_line(line: &[u8], wanted: [&[&str]; 4]) -> Option<Vec<u8>> {
+fn password_if_matching(line: &[u8], wanted: [&[&str]; 4]) -> Option<Vec<u8>> {
     let mut rest = line.strip_suffix(b"\r").unwrap_or(line);
     for names in wanted {
         let (text, after) = field(rest);
@@ -62,7 +62,7 @@ fn field(mut rest: &[u8]) -> (Vec<u8>, Option<&[u8]>) {
     }
 }
 
-/// Searches the file, and finds a password again that is written with escapes.
+/// Looks up a password in the file, and checks that it survives escaping and parsing.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(file: &Path) {
     let Ok(password) = password(file, &["localhost"], 5432, "app", "app") else { return };

@@ -10,7 +10,7 @@ use tasklock_core::__private::connect::{PASSWORD_LIMIT, as_text, read_file, warn
 use crate::config::{environment::Environment, libpq};
 
 /// Where Debian, and then Red Hat and others, keep the file of the whole machine.
-const SYSTEM: [&str; 3] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql", "/etc"];
+const SYSTEM_CONFIG_DIRS: [&str; 3] = ["/etc/postgresql-common", "/etc/sysconfig/pgsql", "/etc"];
 
 type Parameters = BTreeMap<&'static str, String>;
 
@@ -18,14 +18,15 @@ type Parameters = BTreeMap<&'static str, String>;
 pub(super) fn read(service: &str, environment: &Environment) -> Result<Parameters, String> {
     let named = environment.get("PGSERVICEFILE").map(PathBuf::from);
     let own = named.or_else(|| environment.file(".pg_service.conf").filter(|file| file.exists()));
-    let folders = environment.get("PGSYSCONFDIR").map_or(SYSTEM.to_vec(), |folder| vec![folder]);
+    let folders = environment.get("PGSYSCONFDIR").map_or(SYSTEM_CONFIG_DIRS.to_vec(), |folder| vec![folder]);
     let of_system = folders.into_iter().map(|folder| PathBuf::from(folder).join("pg_service.conf"));
-    // For psql, a BOM or UTF-16 hides a service. If a later file has the service, too, clients must stay at that file's server.
+    // psql overlooks a service because of a BOM or UTF-16. Use such a service only as a fallback: if a later file
+    // defines it, too, clients must keep using that file's server.
     let mut hidden: Option<(PathBuf, String)> = None;
     for file in own.into_iter().chain(of_system.filter(|file| file.exists())) {
         let content = read_file(&file, PASSWORD_LIMIT)?;
         let as_psql = String::from_utf8_lossy(&content);
-        if let Some(parameters) = of_file(&file, &as_psql, service)? {
+        if let Some(parameters) = parse_service(&file, &as_psql, service)? {
             if let Some((first, _)) = hidden {
                 warn(format_args!(
                     "the service `{service}` of `{}` is ignored in favor of `{}`: save the first file as UTF-8 without a BOM",
@@ -40,7 +41,7 @@ pub(super) fn read(service: &str, environment: &Environment) -> Result<Parameter
             hidden = Some((file, text));
         }
     }
-    let parameters = hidden.map(|(file, text)| of_file(&file, &text, service)).transpose()?.flatten();
+    let parameters = hidden.map(|(file, text)| parse_service(&file, &text, service)).transpose()?.flatten();
     parameters.ok_or_else(|| {
         format!("the service `{service}` is not defined: add it to `~/.pg_service.conf`, or set `PGSERVICEFILE`")
     })
@@ -50,11 +51,11 @@ fn is_header(line: &str, service: &str) -> bool {
     line.trim_start().starts_with(&format!("[{service}]"))
 }
 
-fn of_file(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
-    group(file, text, service).map_err(|why| format!("in `{}`, {why}", file.display()))
+fn parse_service(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
+    parse_section(file, text, service).map_err(|why| format!("in `{}`, {why}", file.display()))
 }
 
-fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
+fn parse_section(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
     let mut lines = text.lines().map(str::trim).zip(1..);
     let Some((header, number)) = lines.find(|(line, _)| is_header(line, service)) else {
         return Ok(None);
@@ -85,7 +86,7 @@ fn group(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, S
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(content: &[u8]) {
     let file = Path::new("pg_service.conf");
-    let Ok(Some(parameters)) = of_file(file, &as_text(content), "app") else { return };
+    let Ok(Some(parameters)) = parse_service(file, &as_text(content), "app") else { return };
     let lines: String = parameters.iter().flat_map(|(name, value)| [*name, "=", value, "\n"]).collect();
-    assert_eq!(of_file(file, &format!("[app]\n{lines}"), "app"), Ok(Some(parameters)));
+    assert_eq!(parse_service(file, &format!("[app]\n{lines}"), "app"), Ok(Some(parameters)));
 }

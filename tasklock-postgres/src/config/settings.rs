@@ -19,18 +19,23 @@ use crate::{
 };
 
 /// Parameters in which `+` is a space, unlike in psql. They select the store, or never contain a plus sign.
-const WITH_SPACES: [&str; 4] = ["host", "dbname", "options", "timeout"];
+const PLUS_MEANS_SPACE: [&str; 4] = ["host", "dbname", "options", "timeout"];
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-pub(super) const TIMEOUTS: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
+pub(super) const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 const CONNECTIONS: usize = 4;
-const MOST_CONNECTIONS: usize = 100;
-const OWN: [&str; 7] = ["connections", "direct", "environment", "migrate", "password_file", "system_roots", "timeout"];
-const ALL: [&str; OWN.len() + PARAMETERS.len()] = {
-    let mut all = [""; OWN.len() + PARAMETERS.len()];
+const MAX_CONNECTIONS: usize = 100;
+const TASKLOCK_PARAMETERS: [&str; 7] =
+    ["connections", "direct", "environment", "migrate", "password_file", "system_roots", "timeout"];
+const ALL_PARAMETERS: [&str; TASKLOCK_PARAMETERS.len() + PARAMETERS.len()] = {
+    let mut all = [""; TASKLOCK_PARAMETERS.len() + PARAMETERS.len()];
     let mut at = 0;
     while at < all.len() {
-        all[at] = if at < OWN.len() { OWN[at] } else { PARAMETERS[at - OWN.len()].0 };
+        all[at] = if at < TASKLOCK_PARAMETERS.len() {
+            TASKLOCK_PARAMETERS[at]
+        } else {
+            PARAMETERS[at - TASKLOCK_PARAMETERS.len()].0
+        };
         at += 1;
     }
     all
@@ -110,7 +115,7 @@ impl PostgresConfig {
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         address.scheme_of(&[Store::Postgres])?;
         address.refuse_fragment()?;
-        address.keep_plus_signs_except_in(&WITH_SPACES);
+        address.keep_plus_signs_except_in(&PLUS_MEANS_SPACE);
         let (login, database) = (Login::of(address)?, address.path("database")?);
         let before_query = [("user", login.user().unwrap_or_default().to_owned()), ("dbname", database)];
         let config = PostgresConfig {
@@ -128,7 +133,7 @@ impl PostgresConfig {
             migrate: false,
             pool: None,
         };
-        address.configure(config, &ALL, Self::parameter)
+        address.configure(config, &ALL_PARAMETERS, Self::parameter)
     }
 
     /// Sets a parameter of the address by its name.
@@ -159,8 +164,8 @@ impl PostgresConfig {
                 return self.timeout(time);
             }
             _ => {
-                let known = ALL.into_iter().find(|known| *known == name);
-                let name = known.ok_or_else(|| self.shown.unknown_parameter(name, &ALL))?;
+                let known = ALL_PARAMETERS.into_iter().find(|known| *known == name);
+                let name = known.ok_or_else(|| self.shown.unknown_parameter(name, &ALL_PARAMETERS))?;
                 libpq::check(name, value, name).map_err(|why| self.shown.wrong(why))?;
                 self.given.insert(name, value.to_owned());
             }
@@ -171,7 +176,7 @@ impl PostgresConfig {
     /// Returns the names that [`parameter`](PostgresConfig::parameter) accepts.
     #[must_use]
     pub fn parameters(&self) -> &'static [&'static str] {
-        &ALL
+        &ALL_PARAMETERS
     }
 
     /// Sets the highest number of connections for statements: 4 by default, and 1 to 100.
@@ -180,8 +185,8 @@ impl PostgresConfig {
     ///
     /// [`LockError::InvalidOption`] if `connections` is out of range.
     pub fn connections(mut self, connections: usize) -> Result<Self, LockError> {
-        if !(1..=MOST_CONNECTIONS).contains(&connections) {
-            let limit = format!("must be between 1 and {MOST_CONNECTIONS}");
+        if !(1..=MAX_CONNECTIONS).contains(&connections) {
+            let limit = format!("must be between 1 and {MAX_CONNECTIONS}");
             return Err(InvalidOption::new("connections", connections, limit).into());
         }
         self.connections = connections;
@@ -194,7 +199,7 @@ impl PostgresConfig {
     ///
     /// [`LockError::InvalidOption`] if `timeout` is out of range.
     pub fn timeout(mut self, timeout: Duration) -> Result<Self, LockError> {
-        let (least, most) = TIMEOUTS;
+        let (least, most) = TIMEOUT_RANGE;
         if !(least..=most).contains(&timeout) {
             return Err(
                 InvalidOption::new("timeout", timeout, format!("must be between {least:?} and {most:?}")).into()
@@ -238,7 +243,8 @@ impl PostgresConfig {
         self
     }
 
-    /// Returns the address for notifications, if it is another one. It shares a password that rotates.
+    /// Returns the config of the `direct` address, if any. It inherits a password from a file or provider, unless it
+    /// has its own password or another user.
     pub(crate) fn direct(&self) -> Option<PostgresConfig> {
         let mut direct = self.direct.as_deref()?.clone();
         let (user, own_user) = (self.given.get("user"), direct.given.get("user"));

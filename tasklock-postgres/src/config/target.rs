@@ -14,23 +14,23 @@ use tokio_postgres::{
 use crate::config::{
     encryption::Encryption,
     hosts::{Endpoint, endpoints},
-    settings::{PostgresConfig, TIMEOUTS},
+    settings::{PostgresConfig, TIMEOUT_RANGE},
     values::Values,
 };
 
 /// A dead connection is noticed after about this time, also between two statements.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// With these words in `options`, hosted services select the server.
-const ROUTES: [&str; 4] = ["endpoint=", "project=", "reference=", "cluster="];
+const ROUTING_OPTIONS: [&str; 4] = ["endpoint=", "project=", "reference=", "cluster="];
 
 pub(crate) struct Target {
     pub(crate) shown: Shown,
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) starts_anywhere: bool,
+    pub(crate) starts_at_random_host: bool,
     pub(crate) database: String,
     pub(crate) login: Login,
     /// The user before the `@`, if the address has no password. It may be a password that lacks its colon.
-    pub(crate) doubtful_user: Option<String>,
+    pub(crate) user_to_redact: Option<String>,
     pub(crate) passfile: Option<PathBuf>,
     #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     pub(crate) encryption: Encryption,
@@ -66,13 +66,13 @@ impl Target {
         let connect_timeout = values.number("connect_timeout").map(|seconds| Duration::from_secs(seconds.into()));
         Ok(Target {
             shown: config.shown.clone(),
-            starts_anywhere: values.get("load_balance_hosts") == Some("random"),
-            doubtful_user: config.login.user().filter(|_| !config.login.has_password()).map(str::to_owned),
+            starts_at_random_host: values.get("load_balance_hosts") == Some("random"),
+            user_to_redact: config.login.user().filter(|_| !config.login.has_password()).map(str::to_owned),
             login,
             passfile: values.file("passfile", ".pgpass"),
             encryption: Encryption::of(values)?,
             driver: driver(values, &database, endpoints.len()),
-            connect_timeout: connect_timeout.map_or(config.timeout, |time| time.min(TIMEOUTS.1)),
+            connect_timeout: connect_timeout.map_or(config.timeout, |time| time.min(TIMEOUT_RANGE.1)),
             timeout: config.timeout,
             ignored: ignored(values, &endpoints, &database),
             endpoints,
@@ -81,7 +81,8 @@ impl Target {
     }
 }
 
-/// Without a name, the database is that of the user. `PGUSER` must not move it, and neither must a provider of credentials.
+/// Returns the database name, which defaults to the user's name. A credentials provider must not change that default,
+/// and neither must `PGUSER` unless the address follows the environment.
 fn database(values: &Values<'_>) -> Result<String, String> {
     let user = if values.config.follows_environment { values.get("user") } else { values.written("user") };
     match values.get("dbname").or(user).filter(|name| !name.is_empty()) {
@@ -127,7 +128,7 @@ fn ignored(values: &Values<'_>, endpoints: &[Endpoint], database: &str) -> Optio
         "port" => matches!(&hosts[..], [host] if host.port.is_none()) && value.trim() != "5432",
         "dbname" => value != database,
         "user" => values.get("dbname").is_none() && values.variable("dbname").is_none() && value != database,
-        "options" => ROUTES.iter().any(|word| value.contains(word)),
+        "options" => ROUTING_OPTIONS.iter().any(|word| value.contains(word)),
         _ => true,
     };
     let variables =

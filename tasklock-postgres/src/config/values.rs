@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use crate::config::{
-    libpq::{self, PARAMETERS, PLACES},
+    libpq::{self, LOCATION_PARAMETERS, PARAMETERS},
     service,
     settings::PostgresConfig,
 };
@@ -60,8 +60,9 @@ impl<'a> Values<'a> {
         self.variable(name).map_or(name, |(variable, _)| variable)
     }
 
-    /// Some clients of 0.1.0 ignore the variables. If those moved an address, old and new instances would both hold a lock.
+    /// Returns whether the environment may supply this parameter. Some clients of 0.1.0 ignore the variables, so if a
+    /// variable selected another server or database, old and new instances would both hold a lock.
     fn may_apply(&self, name: &str) -> bool {
-        self.config.follows_environment || !PLACES.contains(&name)
+        self.config.follows_environment || !LOCATION_PARAMETERS.contains(&name)
     }
 }

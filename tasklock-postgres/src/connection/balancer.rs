@@ -9,7 +9,8 @@ use crate::{
     protocol::statement::single,
 };
 
-/// A balancer that chooses one of two servers at random escapes this many connections in 3 % of the checks.
+/// The number of connections to open to a single host. With this many, 3 % of the checks miss a balancer that chooses
+/// one of two servers at random.
 const CONNECTIONS: usize = 6;
 
 /// Returns the advice, if new connections reach different servers. It opens one at a time.

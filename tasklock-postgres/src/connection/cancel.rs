@@ -34,13 +34,13 @@ where
         };
         let tls = tls.clone().make_tls_connect(name).ok().map(LingeringTls);
         Box::pin(async move {
-            let Some((socket, tls)) = reach(&config).await.zip(tls) else { return false };
+            let Some((socket, tls)) = open_socket(&config).await.zip(tls) else { return false };
             token.cancel_query_raw(socket, tls).await.is_ok()
         })
     })
 }
 
-async fn reach(config: &Config) -> Option<Lingering> {
+async fn open_socket(config: &Config) -> Option<Lingering> {
     let port = *config.get_ports().first()?;
     Some(Lingering(match config.get_hosts().first()? {
         Host::Tcp(_) => Box::new(TcpStream::connect((*config.get_hostaddrs().first()?, port)).await.ok()?),
@@ -55,7 +55,8 @@ trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Socket for S {}
 
-/// A connection that the server closes first, as with psql. `tokio-postgres` closes at once, and pgbouncer then drops the request.
+/// A socket whose shutdown waits until the server has closed it, as in psql. `tokio-postgres` would close at once, and
+/// pgbouncer would then drop the cancel request.
 pub(super) struct Lingering(Box<dyn Socket>);
 
 impl AsyncRead for Lingering {
@@ -74,7 +75,7 @@ impl AsyncWrite for Lingering {
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The server sends nothing. With TLS, its end may look like an error.
+        // Wait for EOF, because the server sends no reply. With TLS, the close may look like an error.
         let _ = ready!(self.poll_read(cx, &mut ReadBuf::new(&mut [0])));
         Poll::Ready(Ok(()))
     }
@@ -86,7 +87,7 @@ impl TlsStream for Lingering {
     }
 }
 
-/// TLS has an end of its own, which must wait, too.
+/// A TLS connector that wraps its stream in [`Lingering`], because TLS has its own shutdown, which must wait, too.
 struct LingeringTls<C>(C);
 
 impl<C: TlsConnect<Lingering, Stream: Send + 'static, Future: Send + 'static>> TlsConnect<Lingering>

@@ -1,4 +1,5 @@
-//! The settings that would break a promise, for `doctor`. Every role may read what these checks read.
+//! Finds server settings that would break a guarantee, for `doctor`. The checks read only data that every role may
+//! read.
 
 use tasklock_core::backend::{Advice, Findings, StepResult};
 
@@ -7,12 +8,13 @@ use crate::{
     protocol::{pool::Pool, statement::single},
 };
 
-/// Physical replicas. A logical one has a database, and the two programs only copy files.
+/// The SQL fragment that selects physical replicas. It excludes logical replicas, whose sessions have a database, and
+/// `pg_basebackup` and `pg_receivewal`, which only copy files.
 const REPLICAS: &str = "pg_stat_replication r JOIN pg_stat_activity a USING (pid) \
     WHERE a.datid IS NULL AND r.application_name NOT IN ('pg_basebackup', 'pg_receivewal')";
 const IS_SYNCHRONOUS: &str = "current_setting('synchronous_standby_names') <> ''";
 /// From this revision on, a grant waits for synchronous standbys at every setting.
-const RAISES_LOCAL: u32 = 3;
+const STANDBY_WAIT_REVISION: u32 = 3;
 
 /// Checks this server. `polling` says why waiters poll.
 pub(crate) async fn findings(pool: &dyn Pool, polling: Option<Advice>) -> StepResult<Findings> {
@@ -22,8 +24,8 @@ pub(crate) async fn findings(pool: &dyn Pool, polling: Option<Advice>) -> StepRe
         let advice = run(pool, check, &mut findings).await?;
         findings.advice.extend(advice);
     }
-    // A full queue is the better explanation for waiters that poll.
-    let full_queue = run(pool, check_of_the_queue(), &mut findings).await?;
+    // If the notification queue is full, report that instead of `polling`, because it explains better why waiters poll.
+    let full_queue = run(pool, notification_queue_check(), &mut findings).await?;
     findings.advice.extend(full_queue.or(polling));
     let hidden = format!("SELECT 1 FROM {REPLICAS} AND {IS_SYNCHRONOUS} AND r.sync_state IS NULL LIMIT 1");
     if select(pool, &hidden).await.is_ok_and(|found| found.is_some()) {
@@ -99,7 +101,7 @@ fn checks(revision: u32) -> [Check; 8] {
         (
             "synchronous_commit",
             format!(
-                "SELECT quote_ident(current_user) WHERE {revision} < {RAISES_LOCAL} AND {IS_SYNCHRONOUS} \
+                "SELECT quote_ident(current_user) WHERE {revision} < {STANDBY_WAIT_REVISION} AND {IS_SYNCHRONOUS} \
                  AND current_setting('synchronous_commit') = 'local'"
             ),
             |role| {
@@ -161,7 +163,7 @@ fn checks(revision: u32) -> [Check; 8] {
     ]
 }
 
-fn check_of_the_queue() -> Check {
+fn notification_queue_check() -> Check {
     let query = "SELECT floor(100 * usage) FROM pg_notification_queue_usage() usage WHERE usage >= 0.5";
     ("the queue of notifications", query.into(), |percent| {
         Advice::new(

@@ -21,11 +21,11 @@ use tokio::{net::lookup_host, runtime::Handle, time::timeout};
 use crate::{
     config::{hosts::Endpoint, settings::PostgresConfig, target::Target},
     connection::login::{Link, log_in},
-    error::Refusal,
+    error::ConnectError,
 };
 
-/// The longest time that a silent host keeps the next one from being tried.
-const HEAD_START: Duration = Duration::from_secs(2);
+/// The longest delay before the next host is tried while an earlier one is unresponsive.
+const NEXT_HOST_DELAY: Duration = Duration::from_secs(2);
 
 /// Opens the connections to one address.
 pub(crate) struct Dialer {
@@ -44,7 +44,7 @@ impl Dialer {
             warn(format_args!("{}: {ignored}", target.shown));
         }
         let random = LeaseId::fresh().as_u128() as usize % target.endpoints.len();
-        let first = AtomicUsize::new(if target.starts_anywhere { random } else { 0 });
+        let first = AtomicUsize::new(if target.starts_at_random_host { random } else { 0 });
         Ok(Arc::new(Dialer { target, runtime, first, logins: AtomicUsize::new(0) }))
     }
 
@@ -66,8 +66,9 @@ impl Dialer {
         self.logins.load(Relaxed)
     }
 
-    /// Notes that a host has not answered a statement. A former primary accepts connections, but its commits hang.
-    pub(super) fn has_failed(&self, host: usize) {
+    /// Makes new connections start with the next host, because `host` has not answered a statement. A former primary
+    /// still accepts connections, but its commits hang.
+    pub(super) fn mark_unresponsive(&self, host: usize) {
         let _ = self.first.compare_exchange(host, (host + 1) % self.target.endpoints.len(), Relaxed, Relaxed);
     }
 
@@ -89,8 +90,8 @@ impl Dialer {
         self.target.endpoints.len()
     }
 
-    async fn any_host(&self, first: usize) -> Result<(usize, Link), Refusal> {
-        let credentials = &self.target.login.credentials().await.map_err(Refusal::of_credentials)?;
+    async fn any_host(&self, first: usize) -> Result<(usize, Link), ConnectError> {
+        let credentials = &self.target.login.credentials().await.map_err(ConnectError::of_credentials)?;
         let hosts = &self.target.endpoints;
         let attempt = |host: usize| async move {
             let link = self.at(&hosts[host], credentials).await;
@@ -100,41 +101,44 @@ impl Dialer {
         self.first_success((first..hosts.len()).chain(0..first).map(attempt).collect()).await
     }
 
-    async fn at(&self, endpoint: &Endpoint, credentials: &Credentials) -> Result<Link, Refusal> {
+    async fn at(&self, endpoint: &Endpoint, credentials: &Credentials) -> Result<Link, ConnectError> {
         let limit = self.target.connect_timeout;
         let addresses: Vec<Option<IpAddr>> = if endpoint.is_socket() || endpoint.address.is_some() {
             vec![endpoint.address]
         } else {
             let found = timeout(limit, lookup_host((endpoint.name.as_str(), endpoint.port))).await;
-            let found = found.map_err(|_| Refusal::of_network("the host name lookup timed out"))?;
-            found.map_err(Refusal::of_network)?.map(|address| Some(address.ip())).collect()
+            let found = found.map_err(|_| ConnectError::of_network("the host name lookup timed out"))?;
+            found.map_err(ConnectError::of_network)?.map(|address| Some(address.ip())).collect()
         };
         let attempt = |address| async move {
             let link = timeout(limit, log_in(&self.target, endpoint, address, credentials)).await;
-            link.unwrap_or_else(|_| Err(Refusal::of_network(format_args!("it does not answer within {limit:?}"))))
+            link.unwrap_or_else(|_| Err(ConnectError::of_network(format_args!("it does not answer within {limit:?}"))))
         };
         self.first_success(addresses.into_iter().map(attempt).collect()).await
     }
 
     /// Begins the next attempt when one fails, or after a head start. A slow attempt continues meanwhile.
-    async fn first_success<T, F: Future<Output = Result<T, Refusal>>>(&self, attempts: Vec<F>) -> Result<T, Refusal> {
-        let head_start = HEAD_START.min(self.target.connect_timeout / 2);
+    async fn first_success<T, F: Future<Output = Result<T, ConnectError>>>(
+        &self,
+        attempts: Vec<F>,
+    ) -> Result<T, ConnectError> {
+        let head_start = NEXT_HOST_DELAY.min(self.target.connect_timeout / 2);
         let (mut waiting, mut running, mut refusals) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
         loop {
             running.extend(waiting.next());
             match timeout(head_start, running.next()).await {
                 Ok(Some(Ok(success))) => return Ok(success),
                 Ok(Some(Err(refusal))) => refusals.push(refusal),
-                Ok(None) => return Err(Refusal::of_all(refusals)),
+                Ok(None) => return Err(ConnectError::of_all(refusals)),
                 Err(_) => {}
             }
         }
     }
 
-    fn error(&self, mut refusal: Refusal) -> BackendError {
-        let Target { shown, ignored, doubtful_user, .. } = &self.target;
+    fn error(&self, mut refusal: ConnectError) -> BackendError {
+        let Target { shown, ignored, user_to_redact, .. } = &self.target;
         let is_throttled = refusal.is_for_too_many_connections();
-        if let Some(user) = doubtful_user.as_ref().filter(|user| refusal.text.contains(&format!("\"{user}\""))) {
+        if let Some(user) = user_to_redact.as_ref().filter(|user| refusal.text.contains(&format!("\"{user}\""))) {
             (refusal.text, refusal.source) = (refusal.text.replace(&format!("\"{user}\""), "\"…\""), None);
         }
         let ignored = ignored.as_ref().map(|ignored| format!("; {ignored}")).unwrap_or_default();

@@ -19,10 +19,10 @@ use tokio::sync::{mpsc::UnboundedSender, watch};
 use crate::protocol::statement::lease_id_of;
 
 /// The server grants a lock to a waiter for this time. A renewal confirms the grant.
-const TO_CONFIRM: Duration = Duration::from_secs(1);
+const PROVISIONAL_GRANT_TTL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default)]
-enum News {
+enum Notification {
     #[default]
     None,
     Granted(FencingToken),
@@ -32,15 +32,15 @@ enum News {
 
 #[derive(Default)]
 struct Recipient {
-    news: watch::Sender<News>,
+    news: watch::Sender<Notification>,
     stuck_since: Option<Mono>,
     /// The time of the poll that the server has requested, if this waiter also polls earlier.
     regular_poll: Option<Mono>,
 }
 
 pub(crate) struct Inbox {
-    /// Names the channel, and the advisory lock that shows the server that this client lives. A negative number tells the server
-    /// that this client confirms each grant before it starts.
+    /// Identifies this client's notification channel, and the advisory lock that shows the server that the client is
+    /// alive. A negative number tells the server that this client confirms each grant before it starts the task.
     pub(super) number: i64,
     is_open: AtomicBool,
     clock: Clock,
@@ -65,16 +65,16 @@ impl Inbox {
         let _ = self.events.send(Event::Recheck);
     }
 
-    /// Makes all waiters poll. The server would take them for dead.
+    /// Makes all waiters poll, because the server would treat them as dead without the listener's connection.
     pub(super) fn close(&self) {
         self.is_open.store(false, Ordering::Release);
-        let retry = News::Retry(self.clock.now());
+        let retry = Notification::Retry(self.clock.now());
         self.waiters().values().for_each(|waiter| _ = waiter.news.send_replace(retry));
     }
 
     /// Call this before each attempt of a waiter, so that no notification is missed.
     pub(crate) fn expect(&self, lease_id: LeaseId) {
-        self.waiters().entry(lease_id).or_default().news.send_replace(News::None);
+        self.waiters().entry(lease_id).or_default().news.send_replace(Notification::None);
     }
 
     /// Notes that a transaction keeps this waiter from its permit, and returns the time since the first such note.
@@ -111,13 +111,13 @@ impl Inbox {
         loop {
             let latest = *news.borrow_and_update();
             let changed = match latest {
-                News::None => news.changed().await,
-                News::Granted(token) => return WaitReply::Granted(Grant::notified(Some(token), request)),
-                News::Retry(at) if at > self.clock.now() => tokio::select! {
+                Notification::None => news.changed().await,
+                Notification::Granted(token) => return WaitReply::Granted(Grant::notified(Some(token), request)),
+                Notification::Retry(at) if at > self.clock.now() => tokio::select! {
                     changed = news.changed() => changed,
                     () = self.clock.sleep_until(at) => return WaitReply::Retry,
                 },
-                News::Retry(_) => return WaitReply::Retry,
+                Notification::Retry(_) => return WaitReply::Retry,
             };
             if changed.is_err() {
                 return WaitReply::Retry;
@@ -135,13 +135,14 @@ impl Inbox {
         let Some(waiter) = waiters.get(&lease_id) else { return };
         let news = match (kind, words.next()) {
             ("granted", token) => match token.and_then(|token| token.parse().ok()) {
-                Some(token) => News::Granted(FencingToken::new(token)),
-                None => News::Retry(received),
+                Some(token) => Notification::Granted(FencingToken::new(token)),
+                None => Notification::Retry(received),
             },
-            // Only a transaction still keeps the lock. The replies of `acquire` set growing pauses until its end.
-            ("next", Some("stuck")) => News::Retry(received),
+            // Only an open transaction still blocks the grant, so poll now. The replies of `acquire` then set growing
+            // poll intervals until the transaction ends.
+            ("next", Some("stuck")) => Notification::Retry(received),
             // If the waiter before this one hangs, its grant ends after this time.
-            ("next", ..) => News::Retry(received.after(TO_CONFIRM)),
+            ("next", ..) => Notification::Retry(received.after(PROVISIONAL_GRANT_TTL)),
             _ => return,
         };
         waiter.news.send_replace(news);
@@ -172,8 +173,8 @@ mod tests {
             inbox.expect(lease_id);
             let before = inbox.clock.now();
             inbox.deliver(&format!("next 00000000-0000-0000-0000-000000000001{mark}"));
-            let News::Retry(at) = *inbox.waiters()[&lease_id].news.borrow() else { panic!("no retry") };
-            assert_eq!(at < before.after(TO_CONFIRM), is_due);
+            let Notification::Retry(at) = *inbox.waiters()[&lease_id].news.borrow() else { panic!("no retry") };
+            assert_eq!(at < before.after(PROVISIONAL_GRANT_TTL), is_due);
         }
     }
 }

@@ -23,24 +23,25 @@ use crate::{
 };
 
 /// Pauses between attempts to connect again.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 /// The pause after an attempt that has found a connection pooler, or a server that refuses to listen.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
 /// Time between two checks of the connection.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How long the reply to a heartbeat that has timed out can still save its connection.
-const LATE_HEARTBEAT: Duration = Duration::from_secs(30);
-/// A pooler discards a notification within this time.
-const DISCARDED: Duration = Duration::from_millis(250);
+const LATE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the test notification. A pooler would have discarded it within this time.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The process of the server behind a connection. It changes behind a pooler.
-const BACKEND: &str = "SELECT pg_backend_pid()";
-/// Two databases have different answers. A number, because the text of a time depends on the settings of the connection.
+const BACKEND_PID: &str = "SELECT pg_backend_pid()";
+/// Returns a text that identifies the server and the database. It has the start time as a number, because the text of a
+/// timestamp depends on the connection's settings.
 pub(super) const DATABASE: &str =
     "SELECT concat_ws(' ', (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint, current_database())";
-/// The limit is that of `tasklock.can_notify`.
-const QUEUE_IS_FULL: &str = "pg_notification_queue_usage() >= 0.9";
-const FULL_QUEUE: &str = "the server's queue of notifications is full";
+/// The SQL condition for a full notification queue, with the same threshold as `tasklock.can_notify`.
+const QUEUE_FULL_CONDITION: &str = "pg_notification_queue_usage() >= 0.9";
+const QUEUE_FULL_MESSAGE: &str = "the server's queue of notifications is full";
 const OTHER_DATABASE: &str = "postgres: two connections have reached different databases: the address leads to several servers, or \
                               `direct` leads to another database than the address";
 const POOLER: &str =
@@ -53,11 +54,11 @@ pub(crate) struct Listener {
     borrower: Option<Arc<Connections>>,
     inbox: Arc<Inbox>,
     /// Why waiters poll.
-    obstacle: Mutex<Option<Obstacle>>,
+    poll_reason: Mutex<Option<PollReason>>,
 }
 
 #[derive(Clone)]
-enum Obstacle {
+enum PollReason {
     Pooler,
     Failed(BackendError),
 }
@@ -72,7 +73,7 @@ impl Listener {
         borrower: Option<Arc<Connections>>,
         inbox: Arc<Inbox>,
     ) -> Self {
-        Listener { dialer, pool, borrower, inbox, obstacle: Mutex::default() }
+        Listener { dialer, pool, borrower, inbox, poll_reason: Mutex::default() }
     }
 
     /// Makes the first attempt to listen. Returns the task that keeps listening, or `None` behind a connection pooler.
@@ -80,13 +81,13 @@ impl Listener {
     /// Fails only for a mistake in the address, because waiters would then poll for ever.
     pub(crate) async fn start(self: &Arc<Self>) -> StepResult<Option<impl Future<Output = ()> + use<>>> {
         let first = self.listen().await?;
-        self.note(&first);
+        self.record_attempt(&first);
         match &first {
             Ok(_) => {}
-            Err(Obstacle::Failed(error)) => {
+            Err(PollReason::Failed(error)) => {
                 tracing::warn!(target: "tasklock", backend = "postgres", "waiters poll until tasklock can listen: {error}");
             }
-            Err(Obstacle::Pooler) => {
+            Err(PollReason::Pooler) => {
                 tracing::warn!(target: "tasklock", backend = "postgres", "{POOLER}");
                 return Ok(None);
             }
@@ -96,13 +97,13 @@ impl Listener {
 
     /// Says why waiters poll, if they do.
     pub(crate) fn advice(&self) -> Option<Advice> {
-        Some(match lock(&self.obstacle).as_ref()? {
-            Obstacle::Pooler => Advice::new(
+        Some(match lock(&self.poll_reason).as_ref()? {
+            PollReason::Pooler => Advice::new(
                 "a connection pooler forwards no notifications, so waiters poll",
                 "add `direct=` with the address of the server, or of a pooler in session mode: a waiter can get a free lock \
                  0.9 s late",
             ),
-            Obstacle::Failed(error) => {
+            PollReason::Failed(error) => {
                 let change = if error.is_throttled() {
                     "allow one more connection for each process"
                 } else {
@@ -116,17 +117,17 @@ impl Listener {
         })
     }
 
-    async fn run(self: Arc<Self>, mut attempt: Result<Listening, Obstacle>) {
-        let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    async fn run(self: Arc<Self>, mut attempt: Result<Listening, PollReason>) {
+        let mut pauses = Pauses::new(RECONNECT_BACKOFF.0, RECONNECT_BACKOFF.1);
         loop {
             match attempt {
                 Ok(listening) => {
                     pauses.reset();
                     let why = self.watch(listening).await;
                     tracing::warn!(target: "tasklock", backend = "postgres", "waiters poll until tasklock has connected again: {why}");
-                    self.note(&Err(Obstacle::Failed(BackendError::transient(why))));
+                    self.record_attempt(&Err(PollReason::Failed(BackendError::transient(why))));
                 }
-                Err(Obstacle::Failed(error)) if error.is_retryable() => {
+                Err(PollReason::Failed(error)) if error.is_retryable() => {
                     tracing::debug!(target: "tasklock", backend = "postgres", "not listening: {error}");
                 }
                 Err(_) => sleep(LONG_PAUSE).await,
@@ -134,14 +135,14 @@ impl Listener {
             pauses.wait().await;
             attempt = self.listen().await.unwrap_or_else(|error| {
                 // A refused login is repeated soon, because the password may be rotating.
-                Err(Obstacle::Failed(BackendError::transient(error.to_string())))
+                Err(PollReason::Failed(BackendError::transient(error.to_string())))
             });
-            self.note(&attempt);
+            self.record_attempt(&attempt);
         }
     }
 
-    fn note(&self, attempt: &Result<Listening, Obstacle>) {
-        *lock(&self.obstacle) = attempt.as_ref().err().cloned();
+    fn record_attempt(&self, attempt: &Result<Listening, PollReason>) {
+        *lock(&self.poll_reason) = attempt.as_ref().err().cloned();
         match (attempt, &self.borrower) {
             (Ok((session, _)), Some(borrower)) => borrower.borrow(session),
             (Err(_), Some(borrower)) => borrower.return_borrowed(),
@@ -154,8 +155,9 @@ impl Listener {
         }
     }
 
-    /// The outer error is a mistake in the address.
-    async fn listen(&self) -> StepResult<Result<Listening, Obstacle>> {
+    /// Opens a connection and starts listening. The outer error is a mistake in the address, and the inner one makes
+    /// waiters poll.
+    async fn listen(&self) -> StepResult<Result<Listening, PollReason>> {
         let (inbox, (notify, notified)) = (self.inbox.clone(), watch::channel(false));
         let deliver = move |text: &str| match text {
             "" => _ = notify.send(true),
@@ -163,43 +165,43 @@ impl Listener {
         };
         let session = match Session::open(&self.dialer, deliver).await {
             Ok(session) => session,
-            Err(error) if error.is_retryable() => return Ok(Err(Obstacle::Failed(error))),
+            Err(error) if error.is_retryable() => return Ok(Err(PollReason::Failed(error))),
             Err(error) => return Err(error),
         };
         match self.probe(&session, notified).await {
             Ok(Probe::Server(backend)) => Ok(Ok((Arc::new(session), backend))),
-            Ok(Probe::Pooler) => Ok(Err(Obstacle::Pooler)),
+            Ok(Probe::Pooler) => Ok(Err(PollReason::Pooler)),
             Ok(Probe::OtherDatabase) => Err(BackendError::fatal(OTHER_DATABASE)),
-            Err(error) => Ok(Err(Obstacle::Failed(error))),
+            Err(error) => Ok(Err(PollReason::Failed(error))),
         }
     }
 
     /// Finds out whether notifications arrive on this connection. A slow server causes an error, never a wrong result.
     async fn probe(&self, session: &Session, mut notified: watch::Receiver<bool>) -> StepResult<Probe> {
-        // Not through the pool: a statement that is too slow costs its connection, which a holder may need.
-        if is_true(&single(session.query(&format!("SELECT {QUEUE_IS_FULL}")).await?)?) {
-            return Err(BackendError::transient(FULL_QUEUE));
+        // Use this session instead of the pool: a slow statement there would close a connection that a holder may need.
+        if is_true(&single(session.query(&format!("SELECT {QUEUE_FULL_CONDITION}")).await?)?) {
+            return Err(BackendError::transient(QUEUE_FULL_MESSAGE));
         }
-        let (inbox, backend) = (self.inbox.number, single(session.query(BACKEND).await?)?);
-        let has_moved = async || Ok::<_, BackendError>(single(session.query(BACKEND).await?)? != backend);
-        if single(self.pool.query(BACKEND).await?)? == backend || has_moved().await? {
+        let (inbox, backend) = (self.inbox.number, single(session.query(BACKEND_PID).await?)?);
+        let has_moved = async || Ok::<_, BackendError>(single(session.query(BACKEND_PID).await?)? != backend);
+        if single(self.pool.query(BACKEND_PID).await?)? == backend || has_moved().await? {
             return Ok(Probe::Pooler);
         }
         // A busy pooler can look like a server. But it does not forward this notification.
         session.query(&format!("LISTEN \"tasklock_{inbox}\"")).await?;
         self.pool.query(&format!("SELECT pg_notify('tasklock_{inbox}', '')")).await?;
-        let is_late = timeout(DISCARDED, notified.changed()).await.is_err();
+        let is_late = timeout(PROBE_TIMEOUT, notified.changed()).await.is_err();
         // A server sends its pending notifications before it answers the next statement.
         let is_pooler = is_late && (has_moved().await? || has_moved().await?) || !*notified.borrow();
         if is_pooler {
-            // Notifications belong to a database.
+            // Rule out another database, because notifications do not cross databases.
             if single(session.query(DATABASE).await?)? != single(self.pool.query(DATABASE).await?)? {
                 return Ok(Probe::OtherDatabase);
             }
             session.query(&format!("UNLISTEN \"tasklock_{inbox}\"")).await?;
             return Ok(Probe::Pooler);
         }
-        // The server then notices within 20 s that this client has vanished, and its waiters lose their positions.
+        // With these keepalives, the server detects a dead client within 20 s, and its waiters lose their positions.
         let keepalives = "SET tcp_keepalives_idle = 10; SET tcp_keepalives_interval = 3; SET tcp_keepalives_count = 3";
         session
             .query(&format!("{keepalives}; SET tasklock.inbox = '{inbox}'; SELECT pg_advisory_lock_shared({inbox})"))
@@ -221,7 +223,7 @@ impl Listener {
                     return "another process of the server answers, as behind a connection pooler".to_owned();
                 }
                 if heartbeat.is_queue_full {
-                    return FULL_QUEUE.to_owned();
+                    return QUEUE_FULL_MESSAGE.to_owned();
                 }
                 if let Some(borrower) = self.borrower.as_ref().filter(|_| heartbeat.is_writable) {
                     borrower.borrow(session);
@@ -249,7 +251,7 @@ impl Listener {
             let session = session.clone();
             let first = first.clone();
             self.dialer.runtime().spawn(async move {
-                let Ok(Ok(heartbeat)) = timeout(LATE_HEARTBEAT, reply).await else { return };
+                let Ok(Ok(heartbeat)) = timeout(LATE_HEARTBEAT_TIMEOUT, reply).await else { return };
                 if heartbeat.backend == first && heartbeat.is_writable && dialer.logins() == logins {
                     borrower.adopt(session);
                 }
@@ -269,7 +271,8 @@ struct Heartbeat {
 
 impl Heartbeat {
     async fn send(session: Arc<Session>) -> StepResult<Self> {
-        let statement = format!("{BACKEND}, {QUEUE_IS_FULL}, current_setting('transaction_read_only')::boolean");
+        let statement =
+            format!("{BACKEND_PID}, {QUEUE_FULL_CONDITION}, current_setting('transaction_read_only')::boolean");
         let rows = session.query_without_limit(&statement).await?;
         let Some([backend, is_queue_full, is_read_only]) = rows.first().map(Vec::as_slice) else {
             return Err(BackendError::unknown("postgres: the answer has no row"));

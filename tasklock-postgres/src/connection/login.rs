@@ -13,10 +13,10 @@ use tokio_postgres::{
 use crate::{
     config::{hosts::Endpoint, passfile, target::Target},
     connection::cancel::{self, Cancel, Lingering},
-    error::Refusal,
+    error::ConnectError,
 };
 
-/// An open connection. Somebody must poll the messages, because the client works only meanwhile.
+/// An open connection. The client makes progress only while `messages` is being polled.
 pub(super) struct Link {
     pub(super) client: Client,
     pub(super) messages: Pin<Box<dyn Stream<Item = Result<AsyncMessage, Error>> + Send>>,
@@ -29,7 +29,7 @@ pub(super) async fn log_in(
     endpoint: &Endpoint,
     address: Option<IpAddr>,
     credentials: &Credentials,
-) -> Result<Link, Refusal> {
+) -> Result<Link, ConnectError> {
     let mut config = target.driver.clone();
     config.host(&endpoint.name).port(endpoint.port).ssl_mode(SslMode::Disable);
     if let Some(address) = address {
@@ -39,32 +39,32 @@ pub(super) async fn log_in(
         config.user(user);
     }
     let password =
-        credentials.password().map_or_else(|| of_passfile(target, endpoint, credentials), |it| Ok(it.to_vec()));
+        credentials.password().map_or_else(|| passfile_password(target, endpoint, credentials), |it| Ok(it.to_vec()));
     if let Ok(password) = &password {
         config.password(password);
     }
     let link = match address {
         #[cfg(feature = "tls")]
-        Some(_) => tls::as_the_mode_says(&target.encryption, &config).await,
+        Some(_) => tls::connect_with_ssl_mode(&target.encryption, &config).await,
         _ => connect(&config, NoTls).await,
     };
     link.map_err(|refusal| refusal.without_password(password.err()))
 }
 
 /// Reads the file for each connection, so that a new password needs no restart.
-fn of_passfile(target: &Target, endpoint: &Endpoint, credentials: &Credentials) -> Result<Vec<u8>, String> {
+fn passfile_password(target: &Target, endpoint: &Endpoint, credentials: &Credentials) -> Result<Vec<u8>, String> {
     let file = target.passfile.as_ref().ok_or("this user has no home directory")?;
     let user = credentials.user().map_or_else(|| whoami::username().unwrap_or_default(), str::to_owned);
     passfile::password(file, &endpoint.names(), endpoint.port, &target.database, &user)
 }
 
-async fn connect<T, C>(config: &Config, tls: T) -> Result<Link, Refusal>
+async fn connect<T, C>(config: &Config, tls: T) -> Result<Link, ConnectError>
 where
     T: MakeTlsConnect<Socket, Stream: Send + 'static, TlsConnect: TlsConnect<Socket, Future: Send> + Send>,
     T: MakeTlsConnect<Lingering, TlsConnect = C> + Clone + Send + Sync + 'static,
     C: TlsConnect<Lingering, Stream: Send + 'static, Future: Send + 'static> + Send + 'static,
 {
-    let (client, mut connection) = config.connect(tls.clone()).await.map_err(Refusal::of)?;
+    let (client, mut connection) = config.connect(tls.clone()).await.map_err(ConnectError::of)?;
     let cancel = cancel::prepare(client.cancel_token(), config.clone(), tls);
     let messages = Box::pin(stream::poll_fn(move |cx| connection.poll_message(cx)));
     Ok(Link { client, messages, cancel })
@@ -82,11 +82,11 @@ mod tls {
     use super::{Link, connect};
     use crate::{
         config::encryption::{Encryption, Mode},
-        error::{Cause, Refusal},
+        error::{Cause, ConnectError},
     };
 
     /// `allow` and `prefer` make a second attempt, as in psql. A wrong password is not sent again without TLS.
-    pub(super) async fn as_the_mode_says(encryption: &Encryption, config: &Config) -> Result<Link, Refusal> {
+    pub(super) async fn connect_with_ssl_mode(encryption: &Encryption, config: &Config) -> Result<Link, ConnectError> {
         match encryption.mode {
             Mode::Disable => connect(config, NoTls).await,
             Mode::Require => encrypted(encryption, config, SslMode::Require).await,
@@ -112,10 +112,11 @@ mod tls {
         }
     }
 
-    async fn encrypted(encryption: &Encryption, config: &Config, mode: SslMode) -> Result<Link, Refusal> {
-        let (mut config, mut tls) = (config.clone(), encryption.tls.client_config().map_err(Refusal::of_certificates)?);
+    async fn encrypted(encryption: &Encryption, config: &Config, mode: SslMode) -> Result<Link, ConnectError> {
+        let (mut config, mut tls) =
+            (config.clone(), encryption.tls.client_config().map_err(ConnectError::of_certificates)?);
         config.ssl_mode(mode);
-        tls.enable_sni = encryption.sends_name;
+        tls.enable_sni = encryption.sends_sni;
         if encryption.is_direct {
             config.ssl_negotiation(SslNegotiation::Direct);
             tls.alpn_protocols = vec![b"postgresql".to_vec()];

@@ -23,10 +23,10 @@ use crate::{
     protocol::pool::{Pool, Rows},
 };
 
-/// A statement without an answer for this long casts doubt on all connections that have been silent meanwhile.
-const SUSPICIOUS: Duration = Duration::from_millis(250);
+/// If a statement has no reply for this long, all connections without a reply in that time are presumed dead.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(250);
 /// A client whose statements have not overlapped for this long needs only the listener's connection.
-const QUIET: Duration = Duration::from_secs(30);
+const SHRINK_AFTER: Duration = Duration::from_secs(30);
 
 /// A few connections. Each opens when all others are in use.
 ///
@@ -37,9 +37,9 @@ pub(crate) struct Connections {
     dialer: Arc<Dialer>,
     limit: usize,
     members: Arc<Mutex<Members>>,
-    /// Also counts the connections that are still closing, or wait for the reply to an overdue renewal.
+    /// Limits the open sockets, including those that are still closing or await the reply to an overdue renewal.
     sockets: Arc<Semaphore>,
-    /// The last failed attempt to connect.
+    /// Serializes attempts to connect, and stores the last failure.
     opening: Arc<AsyncMutex<Option<(Instant, BackendError)>>>,
 }
 
@@ -67,10 +67,10 @@ impl Connections {
     /// Offers the listener's connection, which has just answered. A quiet client then closes its other connections.
     pub(super) fn borrow(&self, session: &Arc<Session>) {
         let mut members = lock(&self.members);
-        if members.overlapped.is_none_or(|at| at.elapsed() > QUIET) {
+        if members.overlapped.is_none_or(|at| at.elapsed() > SHRINK_AFTER) {
             members.own.retain(|member| member.statements > 0);
         }
-        // After a late reply, it may be among the own connections.
+        // After a late heartbeat reply, the pool may already have adopted this connection.
         if !members.has(session) {
             members.lent.get_or_insert_with(|| Member::new(session.clone()));
         }
@@ -95,13 +95,14 @@ impl Connections {
         if let Some(in_use) = self.take(false) {
             return Ok(in_use);
         }
-        // The callers that have waited for this attempt do not repeat it one after the other.
+        // If an attempt failed while this caller was waiting, share its error instead of connecting again.
         if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= came) {
             return self.take(true).ok_or_else(|| error.clone());
         }
         let (dialer, sockets, members) = (self.dialer.clone(), self.sockets.clone(), self.members.clone());
         let limit = self.limit;
-        // The renewal of a short lease gives up before a silent host does. The attempt continues, for the next renewal.
+        // Connect in a separate task. The renewal of a short lease times out before an unresponsive host does, and the
+        // attempt must continue for the next renewal.
         let opening = self.dialer.runtime().spawn(async move {
             let socket = sockets.acquire_owned().await;
             match Session::open(&dialer, move |_| _ = &socket).await {
@@ -113,7 +114,7 @@ impl Connections {
             }
         });
         let failure = opening.await.ok().flatten();
-        // After a failure, the server may be out of connections.
+        // Share a busy connection if necessary, because a failure may mean that the server is out of connections.
         self.take(true).ok_or_else(|| failure.unwrap_or_else(|| self.no_connection()))
     }
 
@@ -147,7 +148,7 @@ impl Connections {
             let idle = members.own.iter().chain(&members.lent).filter(|member| member.statements == 0);
             join_all(idle.map(probe))
         };
-        _ = timeout(SUSPICIOUS, probes).await;
+        _ = timeout(UNRESPONSIVE_AFTER, probes).await;
     }
 
     fn no_connection(&self) -> BackendError {
@@ -163,12 +164,12 @@ impl Pool for Connections {
         Box::pin(async move {
             let context = CallContext::current();
             if context.is_overdue() {
-                lock(&self.members).give_up_if_one_hangs();
+                lock(&self.members).evict_if_any_hangs();
             }
             let in_use = self.session().await?;
             let (session, mut in_use) = (in_use.session.clone(), Some(in_use));
             let give_up = || {
-                session.note_silence();
+                session.mark_host_unresponsive();
                 in_use = None;
             };
             let answer = when_overdue(session.query(sql), give_up).await;
@@ -180,7 +181,8 @@ impl Pool for Connections {
                 drop(in_use);
                 Box::pin(self.probe_idle()).await;
             }
-            // The server is only slow, and a new connection would be slow to open.
+            // A late reply shows that the server is only slow. Keep the connection, because a new one would be slow to
+            // open.
             if end == End::Answered && context.is_overdue() {
                 lock(&self.members).add(session, self.limit);
             }
@@ -200,14 +202,14 @@ impl Members {
         self.own.iter().chain(&self.lent).any(|member| Arc::ptr_eq(&member.session, session))
     }
 
-    fn give_up_if_one_hangs(&mut self) {
-        let is_silent = |member: &Member| member.answered.elapsed() >= SUSPICIOUS;
+    fn evict_if_any_hangs(&mut self) {
+        let is_silent = |member: &Member| member.answered.elapsed() >= UNRESPONSIVE_AFTER;
         if self.own.iter().chain(&self.lent).any(|member| member.statements > 0 && is_silent(member)) {
             self.give_up(is_silent);
         }
     }
 
-    /// The listener offers its connection again if it still answers.
+    /// Removes the connections that match `is_doubtful`. The listener offers its connection again if it still responds.
     fn give_up(&mut self, is_doubtful: impl Fn(&Member) -> bool) {
         self.own.retain(|member| !is_doubtful(member));
         self.lent.take_if(|member| is_doubtful(member));
@@ -246,8 +248,9 @@ impl Drop for InUse<'_> {
             }
             return;
         }
-        // A network forgets all connections at once. Trying them one after the other would outlast the caller's patience.
-        let is_suspicious = self.began.elapsed() >= SUSPICIOUS.min(self.pool.dialer.timeout());
+        // After a long wait, also discard the connections that have had no reply since this statement began. A network
+        // failure drops all connections at once, and trying them one by one would exceed the caller's time limit.
+        let is_suspicious = self.began.elapsed() >= UNRESPONSIVE_AFTER.min(self.pool.dialer.timeout());
         members.give_up(|member| is_this(member) || is_suspicious && member.answered < self.began);
     }
 }

@@ -21,12 +21,12 @@ use tokio_postgres::{AsyncMessage, Client};
 
 use crate::{
     connection::{dialer::Dialer, login::Link},
-    error::{described, failed_at},
+    error::{error_text, statement_error_at},
     protocol::pool::{Rows, rows_of},
 };
 
 /// The most statements of a connection that are cancelled. If commits hang, each one needs a cancellation of its own.
-const DEPTH: usize = 16;
+const MAX_CANCELLED_STATEMENTS: usize = 16;
 /// The time that the server gets to finish a statement, before the next cancellation.
 const CANCEL_PAUSE: Duration = Duration::from_millis(100);
 /// The longest time for the request that cancels a statement.
@@ -50,7 +50,7 @@ pub(crate) struct Session {
 struct Counts {
     /// Statements whose callers have not seen an answer.
     unanswered: AtomicUsize,
-    /// Commits that somebody has stopped from waiting for the standby.
+    /// The number of commits whose wait for the synchronous standby was interrupted.
     unreplicated: AtomicUsize,
 }
 
@@ -83,7 +83,7 @@ impl Session {
                             count.unreplicated.fetch_add(1, Ordering::AcqRel);
                         }
                         Some(Ok(_)) => {}
-                        Some(Err(error)) => return described(&error),
+                        Some(Err(error)) => return error_text(&error),
                         None => return "the connection has ended".to_owned(),
                     }
                 }
@@ -91,7 +91,7 @@ impl Session {
             // The server does not notice a closed connection while a statement waits. Its sessions would pile up.
             let cancel_the_rest = async {
                 let _ = unused.await;
-                for _ in 0..2 * (counts.unanswered.load(Ordering::Acquire).min(DEPTH) + 1) {
+                for _ in 0..2 * (counts.unanswered.load(Ordering::Acquire).min(MAX_CANCELLED_STATEMENTS) + 1) {
                     sleep(CANCEL_PAUSE).await;
                     // A task of its own, because pgbouncer 1.18 crashes if the request's connection closes early.
                     let request = dialer.runtime().spawn(timeout(CANCEL_LIMIT, cancel()));
@@ -123,18 +123,18 @@ impl Session {
         if self.counts.unreplicated.load(Ordering::Acquire) != unreplicated {
             return Err(BackendError::unknown("postgres: the commit may not have reached the synchronous standby"));
         }
-        answer.map_err(|error| failed_at(self.dialer.shown(), error))
+        answer.map_err(|error| statement_error_at(self.dialer.shown(), error))
     }
 
     /// Notes that a statement has timed out, and returns its error.
     pub(super) fn note_timeout(&self) -> BackendError {
-        self.note_silence();
+        self.mark_host_unresponsive();
         BackendError::unknown(format!("postgres: {} does not answer", self.dialer.shown()))
     }
 
-    /// The next connection begins with another host.
-    pub(super) fn note_silence(&self) {
-        self.dialer.has_failed(self.host);
+    /// Reports this host as unresponsive, so that the next connection starts with another one.
+    pub(super) fn mark_host_unresponsive(&self) {
+        self.dialer.mark_unresponsive(self.host);
     }
 
     pub(super) fn is_closed(&self) -> bool {

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The oldest supported server: 13.
-const OLDEST: u32 = 130_000;
+const MIN_SERVER_VERSION: u32 = 130_000;
 
 /// What the statements of a client depend on.
 pub(crate) struct Setup {
@@ -21,7 +21,7 @@ pub(crate) struct Setup {
     pub(crate) may_transfer: bool,
 }
 
-/// Finds out what a service would otherwise find at its first lock.
+/// Checks the server's version, the schema and the permissions, so that problems show up before the first lock.
 pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
     let rows = pool
         .query(
@@ -40,7 +40,7 @@ pub(crate) async fn check(pool: &dyn Pool) -> StepResult<Setup> {
         return Err(BackendError::unknown("postgres: no answer"));
     };
     let version = version.as_deref().and_then(|version| version.parse::<u32>().ok()).unwrap_or_default();
-    if version < OLDEST {
+    if version < MIN_SERVER_VERSION {
         return Err(BackendError::fatal(format!(
             "postgres: the server has version {}, but tasklock needs 13 or later",
             version / 10_000

@@ -19,8 +19,8 @@ pub const SCHEMA: &str = include_str!("../../schema.sql");
 
 /// The revision of the schema that [`SCHEMA`] installs. Locks also work on older and later revisions.
 pub const SCHEMA_REVISION: u32 = 7;
-/// Later revisions are only faster, so a database with this one gets no warning.
-const LAST_REPAIR: u32 = 5;
+/// The last revision that fixed a bug. Later revisions are only faster, so a database with this one gets no warning.
+const LAST_BUGFIX_REVISION: u32 = 5;
 
 /// Reads the revision as part 1 of `schema.sql` does.
 const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL THEN 0 \
@@ -30,14 +30,15 @@ const INSTALLED: &str = "SELECT CASE WHEN to_regnamespace('tasklock') IS NULL TH
 /// Returns the owner of the functions, if this role may not act as that owner.
 const OTHER_OWNER: &str = "SELECT (SELECT pg_get_userbyid(proowner) FROM pg_proc \
     WHERE pronamespace = to_regnamespace('tasklock') AND proname = 'version' AND NOT pg_has_role(proowner, 'MEMBER'))";
-/// Without a limit, each client that has timed out would leave a session behind that waits for a stuck migration.
-const LIMIT_WAIT: &str = "SET LOCAL lock_timeout = '2s'";
-/// A transaction has an ID only if it has changed something.
+/// Limits how long the script waits for locks. Otherwise, each client that has timed out would leave behind a session
+/// that waits for a stuck migration.
+const SET_LOCK_TIMEOUT: &str = "SET LOCAL lock_timeout = '2s'";
+/// Returns whether the transaction has changed anything. Only then does it have an ID.
 const HAS_CHANGED: &str = "SELECT txid_current_if_assigned() IS NOT NULL";
-/// The script fails if another migration or a table keeps it waiting.
+/// How often to try the script, which fails if another migration or a locked table keeps it waiting.
 const ATTEMPTS: u32 = 3;
-/// Lets the steps proceed that have waited behind a failed attempt.
-const PAUSE: Duration = Duration::from_millis(250);
+/// The delay between attempts. It lets the steps proceed that were blocked behind the failed attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the revision before the call, or 0 for none. Fails unless the schema is up to date afterwards.
 pub(crate) async fn apply(pool: &dyn Pool) -> StepResult<u32> {
@@ -57,7 +58,8 @@ pub(crate) async fn apply(pool: &dyn Pool) -> StepResult<u32> {
 pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
     let before = match installed(pool).await? {
         Some(revision) if revision < SCHEMA_REVISION => revision,
-        // For a role that may not use the schema, `setup::check` names the missing grant.
+        // The schema is up to date, or this role may not use it. In that case, `requirements::check` names the missing
+        // grant.
         _ => return Ok(false),
     };
     match run_script(pool).await {
@@ -65,7 +67,7 @@ pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
         Err(error) => match installed(pool).await? {
             None | Some(0) => Err(error),
             Some(revision) => {
-                warn_of(revision, Some(&error));
+                log_if_outdated(revision, Some(&error));
                 Ok(false)
             }
         },
@@ -73,11 +75,11 @@ pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
 }
 
 /// Logs a warning if the schema lacks a repair.
-pub(crate) fn warn_of(revision: u32, failed_upgrade: Option<&BackendError>) {
+pub(crate) fn log_if_outdated(revision: u32, failed_upgrade: Option<&BackendError>) {
     let cause = failed_upgrade.map(|error| format!(" (the upgrade failed: {error})")).unwrap_or_default();
-    if (LAST_REPAIR..SCHEMA_REVISION).contains(&revision) {
+    if (LAST_BUGFIX_REVISION..SCHEMA_REVISION).contains(&revision) {
         tracing::info!(target: "tasklock", backend = "postgres", "the schema has revision {revision}, and {SCHEMA_REVISION} is faster{cause}");
-    } else if revision < LAST_REPAIR {
+    } else if revision < LAST_BUGFIX_REVISION {
         tracing::warn!(
             target: "tasklock",
             backend = "postgres",
@@ -94,17 +96,17 @@ pub(crate) async fn installed(pool: &dyn Pool) -> StepResult<Option<u32>> {
 
 /// Returns whether the script has changed anything.
 async fn run_script(pool: &dyn Pool) -> StepResult<bool> {
-    // The server would log the whole script with its refusal, at each start of each client.
+    // Check ownership first. Otherwise, the server would reject the script and log all of it, whenever a client starts.
     if let Some(owner) = single(pool.query(OTHER_OWNER).await?)? {
         let refusal = format!("postgres: only the role {owner:?} and its members can upgrade the schema tasklock");
         return Err(BackendError::fatal(refusal));
     }
     // One query with several statements is one transaction.
-    let script = format!("{LIMIT_WAIT}; {SCHEMA} {HAS_CHANGED}");
+    let script = format!("{SET_LOCK_TIMEOUT}; {SCHEMA} {HAS_CHANGED}");
     let mut attempt = 1;
     loop {
         match pool.query(&script).await {
-            Err(error) if error.is_retryable() && attempt < ATTEMPTS => sleep(PAUSE).await,
+            Err(error) if error.is_retryable() && attempt < ATTEMPTS => sleep(RETRY_DELAY).await,
             answer => return Ok(single(answer.map_err(with_advice)?)?.as_deref() == Some("t")),
         }
         attempt += 1;
@@ -140,7 +142,8 @@ mod tests {
 
     #[test]
     fn a_lock_timeout_gets_advice_in_any_language() {
-        let error = with_advice(crate::error::refused(Some("55P03"), "storniere Anfrage wegen Zeitüberschreitung"));
+        let error =
+            with_advice(crate::error::classify_sqlstate(Some("55P03"), "storniere Anfrage wegen Zeitüberschreitung"));
         assert!(error.is_retryable() && error.to_string().contains("another migration"), "{error}");
     }
 

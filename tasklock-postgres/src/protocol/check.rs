@@ -5,7 +5,7 @@ use std::future::Future;
 use tasklock_core::{Lease, LockError};
 use tokio_postgres::Transaction;
 
-use crate::error::failed;
+use crate::error::statement_error;
 
 /// Checks a lock inside your own transaction, so that the database rejects the writes of a former holder.
 ///
@@ -52,6 +52,9 @@ pub trait CheckIn {
 impl CheckIn for Lease {
     async fn check_in(&self, transaction: &Transaction<'_>) -> Result<(), LockError> {
         let Err(error) = transaction.simple_query(&self.check_statement()).await else { return Ok(()) };
-        Err(error.code().and_then(|code| self.check_error(code.code())).unwrap_or_else(|| failed(error).into()))
+        Err(error
+            .code()
+            .and_then(|code| self.check_error(code.code()))
+            .unwrap_or_else(|| statement_error(error).into()))
     }
 }

@@ -9,11 +9,14 @@ use tasklock_core::backend::{BoxFuture, StepResult};
 
 use crate::protocol::pool::{Pool, Rows};
 
-/// Part of the refusal of `tasklock.try_step`. The error of a user's pool has no code.
-const REFUSAL: &str = "needs the isolation level READ COMMITTED";
+/// Part of the error with which `tasklock.try_step` rejects other isolation levels. The client matches the text,
+/// because errors from a user's pool carry no SQLSTATE.
+const WRONG_ISOLATION_ERROR: &str = "needs the isolation level READ COMMITTED";
 
-/// Sets the level for each transaction, because a setting of the session would reach other clients of a pooler. Most servers have
-/// the right default, and get the bare statement.
+/// A pool that runs each statement at `READ COMMITTED`.
+///
+/// It sets the level per transaction, because a session setting would leak to other clients of a pooler. Most servers
+/// have the right default, and get the bare statement.
 pub(crate) struct ReadCommitted {
     pool: Arc<dyn Pool>,
     has_other_default: AtomicBool,
@@ -31,7 +34,7 @@ impl Pool for ReadCommitted {
             if !self.has_other_default.load(Ordering::Relaxed) {
                 match self.pool.query(sql).await {
                     // The default has changed. The refused statement had no effect.
-                    Err(error) if error.to_string().contains(REFUSAL) => {
+                    Err(error) if error.to_string().contains(WRONG_ISOLATION_ERROR) => {
                         self.has_other_default.store(true, Ordering::Relaxed);
                     }
                     answer => return answer,

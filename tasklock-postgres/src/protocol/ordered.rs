@@ -9,8 +9,8 @@ use tasklock_core::{
 
 use crate::protocol::pool::{Pool, Rows};
 
-/// Passes one statement for each connection to a pool, the most urgent first. So no statement waits behind a busy connection, and
-/// no renewal waits behind new acquisitions.
+/// A pool that admits one statement per connection, highest priority first. So no statement waits behind a busy
+/// connection, and no renewal waits behind new acquisitions.
 pub(crate) struct Ordered {
     pool: Arc<dyn Pool>,
     pub(crate) turns: Turns,
@@ -21,7 +21,7 @@ impl Ordered {
         Ordered { pool, turns: Turns::new(connections) }
     }
 
-    pub(crate) async fn query_in(&self, turn: Turn, sql: &str) -> StepResult<Rows> {
+    pub(crate) async fn query_with_turn(&self, turn: Turn, sql: &str) -> StepResult<Rows> {
         let mut turn = Some(turn);
         when_overdue(self.pool.query(sql), || drop(turn.take())).await
     }
@@ -33,8 +33,9 @@ impl Pool for Ordered {
             let context = CallContext::current();
             tokio::select! {
                 biased;
-                turn = self.turns.take(context.priority()) => self.query_in(turn, sql).await,
-                // All statements may hang on dead connections, for longer than the lease lasts.
+                turn = self.turns.take(context.priority()) => self.query_with_turn(turn, sql).await,
+                // An overdue call skips the queue, because all admitted statements may hang on dead connections for
+                // longer than the lease lasts.
                 () = context.overdue() => self.pool.query(sql).await,
             }
         })

@@ -3,7 +3,7 @@
 use tasklock_core::backend::{BackendError, BoxFuture, StepResult};
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
-use crate::error::{failed, refused};
+use crate::error::{classify_sqlstate, statement_error};
 
 /// The rows of a result. Each value is text, or `None` for `NULL`.
 pub type Rows = Vec<Vec<Option<String>>>;
@@ -27,7 +27,7 @@ pub trait Pool: Send + Sync + 'static {
 ///
 /// [`BackendError`] if the server refuses the statement or does not answer.
 pub async fn simple_query(client: &Client, sql: &str) -> StepResult<Rows> {
-    rows_of(client, sql).await.map_err(failed)
+    rows_of(client, sql).await.map_err(statement_error)
 }
 
 pub(crate) async fn rows_of(client: &Client, sql: &str) -> Result<Rows, Error> {
@@ -49,5 +49,5 @@ pub fn not_sent(error: impl std::error::Error + Send + Sync + 'static) -> Backen
 
 /// The error of a [`Pool`] that has sent the statement. `sqlstate` is the error code of the server, if it has answered.
 pub fn sent(sqlstate: Option<&str>, error: impl std::error::Error + Send + Sync + 'static) -> BackendError {
-    refused(sqlstate, &error.to_string()).with_source(error)
+    classify_sqlstate(sqlstate, &error.to_string()).with_source(error)
 }

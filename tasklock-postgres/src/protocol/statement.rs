@@ -20,7 +20,7 @@ pub(crate) enum Functions {
     ByLeaseId,
 }
 
-/// No acquisition has this ID. A call with it has no lease to change, but begins the step on its key.
+/// A lease ID that no acquisition has. A call with it changes no lease, but still takes the advisory lock of its key.
 const NO_LEASE_ID: LeaseId = LeaseId::from_u128(0);
 
 /// Quotes a text, whatever the settings of the server are. PostgreSQL has no character 0.
@@ -56,10 +56,10 @@ fn mode(mode: Mode) -> StepResult<i32> {
 }
 
 fn owner(owner: &Owner) -> String {
-    format!("ARRAY[{}]", texts_of(owner))
+    format!("ARRAY[{}]", owner_fields(owner))
 }
 
-fn texts_of(owner: &Owner) -> String {
+fn owner_fields(owner: &Owner) -> String {
     let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(literal);
     format!("{name}, {host}, '{}', {application}", owner.pid())
 }
@@ -84,10 +84,11 @@ pub(crate) fn acquire(request: &Request, inbox: Option<i64>) -> StepResult<Strin
     ))
 }
 
-/// The first column has a token for each request.
+/// Builds the statement that acquires several locks. The first column has a token for each request.
 ///
-/// A refused call rolls back, and so also undoes its grants to waiters. A frozen waiter would then never use up its turn. So a release
-/// of no lease serves the queue of each busy key again. It cannot deadlock, because the call has begun the steps of all keys.
+/// A rejected call rolls back, which also undoes its grants to waiters, so a frozen waiter would never lose its
+/// position. The statement therefore releases [`NO_LEASE_ID`] on each busy key, which serves that key's queue again.
+/// This cannot deadlock, because the call has already taken the advisory locks of all keys.
 pub(crate) fn acquire_all(requests: &[Request], inbox: Option<i64>, functions: Functions) -> StepResult<String> {
     let modes = requests.iter().map(|request| mode(request.mode)).collect::<StepResult<Vec<_>>>()?;
     let (ttl, owner) = requests.first().map_or((Ttl::Never, String::new()), |first| (first.ttl, owner(&first.owner)));
@@ -122,14 +123,14 @@ pub(crate) fn batch(steps: &[Step], inbox: Option<i64>) -> String {
     format!(
         "SELECT unnest(tasklock.batch({}, {}, {}, {}))",
         array("text", parts.clone(), |(kind, ..)| kind.to_owned()),
-        arrays_of(claims),
+        claim_arrays(claims),
         optional(inbox),
-        array("text", parts, |(_, claim, owner)| owner.map_or_else(|| token_as_texts(claim), texts_of)),
+        array("text", parts, |(_, claim, owner)| owner.map_or_else(|| token_as_texts(claim), owner_fields)),
     )
 }
 
 /// The keys, lease IDs, modes and ttls of these claims.
-fn arrays_of<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> String {
+fn claim_arrays<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> String {
     format!(
         "{}, {}, {}, {}",
         array("text", claims.clone(), |claim| literal(claim.key.as_str())),
@@ -141,7 +142,7 @@ fn arrays_of<'a>(claims: impl Iterator<Item = &'a Claim> + Clone) -> String {
 
 /// The claims must be sorted by key. Each row has the token of the renewed lease, which the caller must compare.
 pub(crate) fn renew(claims: &[&Claim], functions: Functions) -> String {
-    let arrays = arrays_of(claims.iter().copied());
+    let arrays = claim_arrays(claims.iter().copied());
     match functions {
         Functions::ByGrant => {
             format!("SELECT unnest(tasklock.renew_grants({arrays}, {}))", array("bigint", claims, |claim| token(claim)))
@@ -156,7 +157,8 @@ pub(crate) fn renew_with_value(claim: &Claim, value: &str, keep: Ttl, functions:
     let arguments = format!("{lease}, {}, {}", literal(value), ms(keep));
     Ok(match functions {
         Functions::ByGrant => format!("SELECT tasklock.renew_grant_with_value({arguments}, {})", token(claim)),
-        // Only CASE fixes the order of calls. The step comes first, because each function takes it before it locks a row.
+        // Only CASE guarantees the order of calls. The first call takes the key's advisory lock, because every function
+        // takes that lock before it locks a row.
         Functions::ByLeaseId => format!(
             "SELECT CASE WHEN tasklock.renew_with_value({key}, {}, 0, NULL, NULL, NULL) IS NOT NULL THEN NULL \
              WHEN {} THEN NULL ELSE tasklock.renew_with_value({arguments}) END",
@@ -186,10 +188,10 @@ pub(crate) fn release(claim: &Claim, functions: Functions) -> String {
     }
 }
 
-/// The condition that the lease ID has another grant than the claimed one. Only a renewal reads the present token, because `inspect` has
-/// the snapshot from before the step.
+/// Builds the SQL condition that the lease ID's current token differs from the claim's. It reads the token with a
+/// renewal, because `inspect` uses a snapshot from before the advisory lock was taken.
 fn has_other_token(claim: &Claim) -> String {
-    format!("(tasklock.renew({}))[1] <> {}", arrays_of([claim].into_iter()), token(claim))
+    format!("(tasklock.renew({}))[1] <> {}", claim_arrays([claim].into_iter()), token(claim))
 }
 
 /// The result is the new token, 0 if a transaction relies on the old one, or `NULL`.
@@ -212,7 +214,8 @@ pub(crate) fn inspect(key: &str) -> String {
     format!("SELECT * FROM tasklock.inspect({})", literal(key))
 }
 
-/// Leases that were released or have expired do not count, even if a transaction keeps their rows.
+/// Builds the query for whether `key` has fewer than `than` holders. Released and expired leases do not count, even if
+/// a transaction keeps their rows.
 pub(crate) fn has_fewer_holders(key: &str, than: u32) -> String {
     format!("SELECT count(token) < {than} FROM tasklock.inspect({})", literal(key))
 }
@@ -225,7 +228,7 @@ pub(crate) fn value(key: &str) -> String {
     format!("SELECT tasklock.get_value({})", literal(key))
 }
 
-/// `seen`: change the value only if it is still this one.
+/// Builds the statement that sets or deletes a value. With `seen`, it is a compare-and-swap against that value.
 pub(crate) fn set_value(key: &str, seen: Option<Option<&str>>, to: Option<&(String, Ttl)>) -> String {
     let text = |text: Option<&str>| text.map_or_else(|| "NULL".to_owned(), literal);
     format!(
