@@ -72,7 +72,7 @@ impl MySqlConfig {
         Ok(created.map_err(|failure| failure.at(&store.shown))?)
     }
 
-    /// For `start_offline=true`.
+    /// Returns the capabilities and extensions to assume before connecting, for `start_offline=true`.
     #[doc(hidden)]
     #[must_use]
     pub fn expected(&self) -> Expected {
@@ -86,11 +86,12 @@ impl MySqlStore {
         Ok(MySqlStore { pool: Arc::new(Pool::new(config)), table: config.table.clone(), shown: config.shown.clone() })
     }
 
-    /// Finds out what a service would otherwise find at its first lock.
+    /// Checks the table and the permissions, so that problems show up before the first lock. With `migrate`, creates a
+    /// missing table.
     async fn prepare(&self, migrate: bool) -> Result<(), Failure> {
         if migrate { self.create_table().await.map(drop) } else { self.check_table().await }?;
         self.pool.query(&Request::read(&self.table, "")).await?;
-        if let Some(rights) = checkup::missing(&self.pool, &self.table, &["INSERT", "UPDATE"]).await? {
+        if let Some(rights) = checkup::missing_privileges(&self.pool, &self.table, &["INSERT", "UPDATE"]).await? {
             let shown = &self.shown;
             warn(format_args!(
                 "mysql: {shown}: the user lacks {rights}, and can only inspect locks: see `tasklock schema`"
@@ -101,7 +102,7 @@ impl MySqlStore {
 
     async fn create_table(&self) -> Result<bool, Failure> {
         match self.check_table().await {
-            Err(Failure { kind: Kind::MissingTable | Kind::MissingRight, .. }) => {
+            Err(Failure { kind: Kind::MissingTable | Kind::MissingPrivilege, .. }) => {
                 // A user with only `CREATE` cannot see the table, and `IF NOT EXISTS` would hide whether it was there.
                 match self.pool.query(&Request::plain(self.table.definition().replacen(" IF NOT EXISTS", "", 1))).await
                 {

@@ -13,9 +13,10 @@ use tasklock_record::RecordOptions;
 use crate::layout::Table;
 
 const CONNECTIONS: usize = 4;
-const MOST_CONNECTIONS: usize = 100;
-/// How other drivers and stores switch TLS on.
-const NOT_SSL_MODE: [&str; 8] = ["ssl", "tls", "use_ssl", "use_tls", "useSSL", "require_ssl", "sslmode", "sslMode"];
+const MAX_CONNECTIONS: usize = 100;
+/// The parameters with which other drivers and stores enable TLS. They get an error that points to `ssl-mode`.
+const FOREIGN_TLS_PARAMETERS: [&str; 8] =
+    ["ssl", "tls", "use_ssl", "use_tls", "useSSL", "require_ssl", "sslmode", "sslMode"];
 
 /// Address and settings of a MySQL or MariaDB server: `mysql://user:password@host:3306/database`, or `mariadb://…`.
 ///
@@ -111,11 +112,11 @@ impl MySqlConfig {
             return Err(shown.wrong(format!("names no database: write `{scheme}://user@host/database`")).into());
         }
         let table = address.take("table").map_or(Ok(Table::default()), |name| {
-            Table::named(&name).ok_or_else(|| shown.wrong(format!("`table={name}`: {}", Table::LIMIT)))
+            Table::named(&name).ok_or_else(|| shown.wrong(format!("`table={name}`: {}", Table::NAME_HINT)))
         })?;
         let connections = address.take("connections").map_or(Ok(CONNECTIONS), |text| {
-            let number = text.parse().ok().filter(|number| (1..=MOST_CONNECTIONS).contains(number));
-            number.ok_or_else(|| shown.wrong(format!("`connections={text}`: write 1 to {MOST_CONNECTIONS}")))
+            let number = text.parse().ok().filter(|number| (1..=MAX_CONNECTIONS).contains(number));
+            number.ok_or_else(|| shown.wrong(format!("`connections={text}`: write 1 to {MAX_CONNECTIONS}")))
         })?;
         let migrate = address.take("migrate").map_or(Ok(false), |text| shown.flag("migrate", &text))?;
         let (ssl, options) = (Ssl::of(address, socket.is_some())?, RecordOptions::from_address(address)?);
@@ -149,7 +150,7 @@ impl MySqlConfig {
 
 impl Ssl {
     fn of(address: &mut Address, is_socket: bool) -> Result<Self, InvalidUrl> {
-        if let Some(name) = NOT_SSL_MODE.iter().find(|name| address.peek(name).is_some()) {
+        if let Some(name) = FOREIGN_TLS_PARAMETERS.iter().find(|name| address.peek(name).is_some()) {
             let advice = "for TLS write `ssl-mode=REQUIRED` or `ssl-mode=VERIFY_IDENTITY`";
             return Err(address.wrong(format!("unknown parameter `{name}`, {advice}")));
         }
@@ -173,7 +174,7 @@ impl Ssl {
         }
         certificate_and_key(certificate.as_ref(), key.as_ref(), "`ssl-cert` and `ssl-key`")
             .map_err(|reason| address.wrong(reason))?;
-        // The system's authorities sign certificates for everybody.
+        // Require `ssl-ca`, because anybody can get a certificate from the system's CAs.
         if mode == SslMode::VerifyCa && authorities.is_none() {
             return Err(address.wrong("`VERIFY_CA` needs `ssl-ca`: add it, or write `VERIFY_IDENTITY`"));
         }

@@ -1,4 +1,5 @@
-//! The errors of the server and the driver, each with its way out. No text names the user, whose place a password may have taken.
+//! Converts server and driver errors into messages that say how to fix the problem. No message names the user, because
+//! a malformed address may have the password in that position.
 
 use mysql_async::{DriverError, Error, IoError, ServerError};
 use tasklock_core::{
@@ -10,7 +11,7 @@ const MIGRATE: &str =
     "run `tasklock schema --apply`, call `MySqlConfig::migrate()`, or add `migrate=true` to the address";
 const GRANT: &str = "a service needs `GRANT SELECT, INSERT, UPDATE, DELETE ON table TO user`, and `tasklock schema --apply` \
                      needs `CREATE`. `tasklock schema` prints the table and its GRANT";
-pub(crate) const PLUGINS: &str = "give the user a password with `caching_sha2_password` or `mysql_native_password`";
+pub(crate) const PLUGIN_HINT: &str = "give the user a password with `caching_sha2_password` or `mysql_native_password`";
 
 /// Why a statement or a login has failed.
 pub(crate) struct Failure {
@@ -22,7 +23,7 @@ pub(crate) struct Failure {
 pub(crate) enum Kind {
     /// Only a change of the set-up helps.
     Fatal,
-    MissingRight,
+    MissingPrivilege,
     MissingTable,
     TableExists,
     /// The server has no TLS.
@@ -49,7 +50,7 @@ impl Failure {
         Self::new(Kind::NotPrimary, "the server is a replica, or has `read_only` on: connect to the primary server")
     }
 
-    /// Only the server can say that a statement had no effect.
+    /// Classifies the error of a statement. Unless the server sent the error, the outcome is unknown.
     pub(crate) fn of_statement(error: Error) -> Self {
         match error {
             Error::Server(error) => Self::of_server(&error),
@@ -76,7 +77,9 @@ impl Failure {
             Error::Driver(error @ (DriverError::UnknownAuthPlugin { .. } | DriverError::MysqlOldPasswordDisabled)) => {
                 Self::new(
                     Kind::Fatal,
-                    format!("access denied: the user is unknown, or has an unsupported plugin ({error}): {PLUGINS}"),
+                    format!(
+                        "access denied: the user is unknown, or has an unsupported plugin ({error}): {PLUGIN_HINT}"
+                    ),
                 )
             }
             other => Self::of_statement(other),
@@ -101,7 +104,7 @@ impl Failure {
                     .to_owned(),
             ),
             // MySQL pretends that an unknown user has some plugin.
-            1524 => (Kind::Fatal, format!("access denied: the user is unknown, or its plugin is not loaded: {PLUGINS}")),
+            1524 => (Kind::Fatal, format!("access denied: the user is unknown, or its plugin is not loaded: {PLUGIN_HINT}")),
             1044 => (Kind::Fatal, format!("the database is missing, or the user has no privileges on it: {GRANT}")),
             1049 => (Kind::Fatal, "the database is missing: create it, or correct the address".to_owned()),
             1130 => (Kind::Fatal, format!("{quoted}: create the user for this host")),
@@ -118,7 +121,7 @@ impl Failure {
             ),
             1050 => (Kind::TableExists, quoted.to_owned()),
             3159 => (Kind::Fatal, "the server requires TLS: set `ssl-mode=REQUIRED` or `VERIFY_IDENTITY`".to_owned()),
-            1142 | 1143 => (Kind::MissingRight, format!("the table is missing, or the user lacks a privilege on it: {GRANT}")),
+            1142 | 1143 => (Kind::MissingPrivilege, format!("the table is missing, or the user lacks a privilege on it: {GRANT}")),
             1146 => (Kind::MissingTable, format!("the table is missing: {MIGRATE}")),
             1290 | 1792 | 1836 => return Self::read_only(),
             // A node of Galera has lost its cluster.
@@ -140,7 +143,8 @@ impl Failure {
         !matches!(self.kind, Kind::Transient | Kind::Throttled | Kind::Conflict | Kind::NotPrimary | Kind::Unknown)
     }
 
-    /// The error of the driver is no `source`, because it may name the user.
+    /// Converts this failure into an error that names `address`. The driver's error is not attached as `source`,
+    /// because it may name the user.
     pub(crate) fn at(&self, address: &Shown) -> BackendError {
         let text = format!("mysql: {address}: {}", address.quote(&self.text));
         match self.kind {

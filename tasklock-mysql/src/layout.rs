@@ -11,7 +11,7 @@ const COLUMNS: [[&str; 3]; 3] =
 pub(crate) struct Table(String);
 
 impl Table {
-    pub(crate) const LIMIT: &str = "write 1 to 64 letters, digits, `_` or `-`";
+    pub(crate) const NAME_HINT: &str = "write 1 to 64 letters, digits, `_` or `-`";
 
     pub(crate) fn named(name: &str) -> Option<Self> {
         let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
@@ -22,7 +22,8 @@ impl Table {
         &self.0
     }
 
-    /// Older row formats allow only 767 bytes in a key.
+    /// Returns the `CREATE TABLE` statement. It sets `ROW_FORMAT=DYNAMIC`, because older formats limit a key to 767
+    /// bytes.
     pub(crate) fn definition(&self) -> String {
         format!(
             "CREATE TABLE IF NOT EXISTS {self} (\n  lock_key VARBINARY(1200) NOT NULL PRIMARY KEY,\n  version BINARY(16) NOT \
@@ -50,7 +51,7 @@ impl Default for Table {
     }
 }
 
-/// As in a statement.
+/// Quotes the name for use in a statement.
 impl fmt::Display for Table {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "`{}`", self.0)

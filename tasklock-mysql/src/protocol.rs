@@ -7,13 +7,14 @@ use tasklock_record::{Page, Record, StoreTime, Stored};
 
 use crate::layout::Table;
 
-/// `CONCAT`, because `read_only` is a number in some servers and a word in others. Readers of Aurora have only `innodb_read_only`.
+/// The SQL condition that the server is writable. It uses `CONCAT`, because `read_only` is a number in some servers and
+/// a word in others. Aurora's readers set only `innodb_read_only`.
 const WRITABLE: &str =
     "CONCAT(@@global.read_only) IN ('0', 'OFF') AND CONCAT(@@global.innodb_read_only) IN ('0', 'OFF')";
-/// Unlike `UNIX_TIMESTAMP`, this depends on no time zone.
+/// The server's time in microseconds since the epoch. Unlike `UNIX_TIMESTAMP`, it depends on no time zone.
 const NOW: &str = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))";
 /// The most records on a page.
-const PAGE: usize = 200;
+const PAGE_SIZE: usize = 200;
 
 /// The values of a row. `NULL` is empty.
 pub(crate) type Row = Vec<Vec<u8>>;
@@ -24,7 +25,7 @@ pub(crate) struct Request {
     /// Whether the first statement changes a row.
     pub(crate) writes: bool,
     /// Whether each row begins with [`WRITABLE`].
-    is_checked: bool,
+    checks_writable: bool,
 }
 
 /// The result of a [`Request`].
@@ -36,10 +37,10 @@ pub(crate) struct Answer {
 
 impl Request {
     pub(crate) fn plain(sql: impl Into<String>) -> Self {
-        Request { sql: sql.into(), writes: false, is_checked: false }
+        Request { sql: sql.into(), writes: false, checks_writable: false }
     }
 
-    /// `REPEATABLE READ` shows no uncommitted rows, and works with every `binlog_format`.
+    /// Configures a new session. `REPEATABLE READ` shows no uncommitted rows, and works with every `binlog_format`.
     pub(crate) fn session() -> Self {
         Self::checked(format!(
             "SET SESSION autocommit = 1, sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', sql_safe_updates = 0, \
@@ -55,7 +56,8 @@ impl Request {
         ))
     }
 
-    /// An error for the second create would skip the read that follows.
+    /// Inserts the record unless its key exists. A duplicate is a no-op, because an error would skip the read that
+    /// follows.
     pub(crate) fn create(table: &Table, record: &Record) -> Self {
         let (key, text) = (Hex(record.key().as_bytes()), record.encode());
         let values = format!("{key}, X'{:032x}', {}", record.write_id(), Hex(text.as_bytes()));
@@ -72,7 +74,8 @@ impl Request {
         Self::write(&format!("DELETE FROM {table} WHERE {}", row(key, version)), table, key)
     }
 
-    /// `from` is a key in hexadecimal digits. No text in UTF-8 has the byte FF.
+    /// Lists one page of the keys with `prefix`, after the hex-encoded key `from`. The range ends at `prefix` plus the
+    /// byte FF, which never occurs in UTF-8.
     pub(crate) fn list(table: &Table, prefix: &str, from: Option<&str>) -> StepResult<Self> {
         let (first, end) = (Hex(prefix.as_bytes()), [prefix.as_bytes(), &[0xFF]].concat());
         let after = match from {
@@ -82,23 +85,23 @@ impl Request {
         };
         Ok(Self::checked(format!(
             "SELECT {WRITABLE}, HEX(lock_key), record FROM {table} WHERE lock_key >= {first} AND lock_key < {}{after} \
-             ORDER BY lock_key LIMIT {PAGE}",
+             ORDER BY lock_key LIMIT {PAGE_SIZE}",
             Hex(&end)
         )))
     }
 
     fn checked(sql: String) -> Self {
-        Request { sql, writes: false, is_checked: true }
+        Request { sql, writes: false, checks_writable: true }
     }
 
-    /// The read also exposes a replica that lets an administrator write.
+    /// Appends a read of `key` to the write `sql`. The read also detects a replica that lets an administrator write.
     fn write(sql: &str, table: &Table, key: &str) -> Self {
-        Request { sql: format!("{sql}; {}", Self::read(table, key).sql), writes: true, is_checked: true }
+        Request { sql: format!("{sql}; {}", Self::read(table, key).sql), writes: true, checks_writable: true }
     }
 
     /// Returns whether the answer comes from a read-only server.
-    pub(crate) fn has_met_replica(&self, answer: &Answer) -> bool {
-        self.is_checked && answer.rows.iter().any(|row| text(row, 0) != "1")
+    pub(crate) fn is_from_read_only_server(&self, answer: &Answer) -> bool {
+        self.checks_writable && answer.rows.iter().any(|row| text(row, 0) != "1")
     }
 }
 
@@ -126,7 +129,7 @@ impl Answer {
     /// Returns the result of a list.
     pub(crate) fn page(&self) -> Page {
         let records = self.rows.iter().filter_map(|row| Record::decode(row.get(2)?).ok()).collect();
-        Page::new(records, self.rows.get(PAGE - 1).map(|last| text(last, 1)))
+        Page::new(records, self.rows.get(PAGE_SIZE - 1).map(|last| text(last, 1)))
     }
 }
 

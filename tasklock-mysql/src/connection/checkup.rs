@@ -11,16 +11,17 @@ use crate::{
     protocol::{Request, text},
 };
 
-/// Every user may see these. A server leaves out the names that it does not know.
+/// Reads the relevant variables and status values, which every user may see. A server omits names that it does not
+/// know.
 const SETTINGS: &str = "SHOW SESSION VARIABLES WHERE Variable_name IN ('innodb_flush_log_at_trx_commit', 'log_bin', \
     'sync_binlog', 'read_only', 'wsrep_on', 'wsrep_sync_wait', 'group_replication_single_primary_mode', \
     'group_replication_consistency'); SHOW GLOBAL STATUS WHERE Variable_name IN ('Slave_running', 'Slaves_connected') \
     OR Variable_name LIKE 'Rpl_semi_sync_%'";
-/// MySQL has no `Slaves_connected`. Only a user with the right `PROCESS` sees these sessions.
+/// Counts the replicas' sessions, because MySQL has no `Slaves_connected`. Only a user with `PROCESS` sees them.
 const REPLICAS: &str = "SELECT 'dumps', COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
 
 /// Returns those of these rights that the user lacks. The statements change no row.
-pub(crate) async fn missing(pool: &Pool, table: &Table, rights: &[&str]) -> Result<Option<String>, Failure> {
+pub(crate) async fn missing_privileges(pool: &Pool, table: &Table, rights: &[&str]) -> Result<Option<String>, Failure> {
     let mut missing = Vec::new();
     for right in rights {
         let sql = match *right {
@@ -31,7 +32,7 @@ pub(crate) async fn missing(pool: &Pool, table: &Table, rights: &[&str]) -> Resu
             _ => format!("DELETE FROM {table} WHERE FALSE"),
         };
         match pool.query(&Request::plain(sql)).await {
-            Err(failure) if failure.kind == Kind::MissingRight => missing.push(*right),
+            Err(failure) if failure.kind == Kind::MissingPrivilege => missing.push(*right),
             other => drop(other?),
         }
     }
@@ -45,15 +46,15 @@ pub(crate) async fn findings(pool: &Pool, table: &Table) -> Result<Findings, Fai
     );
     let rows = pool.query(&Request::plain(format!("{SETTINGS}; {REPLICAS}; {engine}"))).await?.rows;
     let settings: HashMap<_, _> = rows.iter().map(|row| (text(row, 0).to_lowercase(), text(row, 1))).collect();
-    let mut findings = Findings::from(of_settings(&settings, table));
+    let mut findings = Findings::from(advice_for_settings(&settings, table));
     let may_hide_replicas =
         !settings.contains_key("slaves_connected") && settings.get("log_bin").is_some_and(|value| value == "ON");
-    if may_hide_replicas && !sees_sessions(pool).await? {
+    if may_hide_replicas && !has_process_privilege(pool).await? {
         findings.skip("asynchronous replicas", "the right PROCESS");
     }
     // A read-only server refuses the statements that test rights.
     if settings.get("read_only").is_none_or(|value| value == "OFF") {
-        findings.advice.extend(missing(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
+        findings.advice.extend(missing_privileges(pool, table, &["INSERT", "UPDATE", "DELETE"]).await?.map(|rights| {
             let effect = if rights == "DELETE" { "the rows of unused locks stay" } else { "no lock can be acquired" };
             Advice::new(
                 format!("the user lacks {rights}"),
@@ -66,15 +67,16 @@ pub(crate) async fn findings(pool: &Pool, table: &Table) -> Result<Findings, Fai
     Ok(findings)
 }
 
-/// Without `PROCESS`, the list of sessions is only shorter. This statement fails.
-async fn sees_sessions(pool: &Pool) -> Result<bool, Failure> {
+/// Returns whether the user has `PROCESS`. Without it, the process list is silently incomplete, so this function tries
+/// a statement that fails instead.
+async fn has_process_privilege(pool: &Pool) -> Result<bool, Failure> {
     match pool.query(&Request::plain("SHOW ENGINE INNODB MUTEX".to_owned())).await {
         Err(failure) if failure.is_permanent() => Ok(false),
         shown => shown.map(|_| true),
     }
 }
 
-fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice> {
+fn advice_for_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice> {
     let value = |name: &str| settings.get(name).map_or("", String::as_str);
     let number = |name: &str| value(name).parse::<u64>().unwrap_or(0);
     let mut advice = Vec::new();
@@ -129,7 +131,7 @@ fn of_settings(settings: &HashMap<String, String>, table: &Table) -> Vec<Advice>
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     let pairs = text.lines().filter_map(|line| line.split_once('='));
-    of_settings(&pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), &Table::default());
+    advice_for_settings(&pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(), &Table::default());
 }
 
 #[cfg(test)]
@@ -139,7 +141,7 @@ mod tests {
     fn found(settings: &str) -> Vec<String> {
         let pairs = settings.split(' ').filter_map(|pair| pair.split_once('='));
         let settings = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-        of_settings(&settings, &Table::default()).into_iter().map(|advice| advice.found).collect()
+        advice_for_settings(&settings, &Table::default()).into_iter().map(|advice| advice.found).collect()
     }
 
     #[test]

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::{
     config::{MySqlConfig, SslMode},
     connection::encryption::Encryption,
-    error::{Failure, Kind, PLUGINS},
+    error::{Failure, Kind, PLUGIN_HINT},
     protocol::{Answer, Request},
 };
 
@@ -29,7 +29,7 @@ pub(super) struct Dialer {
     login: Login,
     encryption: Encryption,
     /// Whether `PREFERRED` has found no TLS. The server counts each further attempt as an error of this host.
-    is_plain: AtomicBool,
+    skips_tls: AtomicBool,
     has_connected: AtomicBool,
 }
 
@@ -39,13 +39,14 @@ impl Dialer {
             .ip_or_hostname(&config.host.name)
             .tcp_port(config.host.port.unwrap_or(3306))
             .socket(config.socket.as_ref())
-            // The socket that a server names may belong to another server on this machine.
+            // Do not switch to the socket path that the server reports: it may belong to another server on this
+            // machine.
             .prefer_socket(false)
             .db_name(Some(&config.database))
             .tcp_keepalive(Some(Duration::from_secs(60)))
             .enable_cleartext_plugin(config.ssl.mode >= SslMode::VerifyCa);
         let (login, encryption) = (config.login.clone(), Encryption::new(config.ssl.clone()));
-        Dialer { driver, login, encryption, is_plain: AtomicBool::new(false), has_connected: AtomicBool::new(false) }
+        Dialer { driver, login, encryption, skips_tls: AtomicBool::new(false), has_connected: AtomicBool::new(false) }
     }
 
     /// No failure is fatal after the first success, because the server may get a new password or certificate before this client.
@@ -53,7 +54,7 @@ impl Dialer {
         let dialed = self.log_in().await;
         let was_connected = self.has_connected.fetch_or(dialed.is_ok(), Relaxed);
         dialed.map_err(|failure| {
-            self.is_plain.store(false, Relaxed);
+            self.skips_tls.store(false, Relaxed);
             let kind = match failure.kind {
                 Kind::Throttled => Kind::Throttled,
                 _ if failure.is_permanent() && !was_connected => Kind::Fatal,
@@ -70,7 +71,7 @@ impl Dialer {
         let credentials = self.login.credentials().await.map_err(failed)?;
         let user = credentials.user().map_or_else(|| whoami::username().unwrap_or_default(), str::to_owned);
         let driver = self.driver.clone().user(Some(user)).pass(credentials.password_text().map_err(failed)?);
-        let mut connection = self.as_the_mode_says(driver).await?;
+        let mut connection = self.connect_with_ssl_mode(driver).await?;
         match execute(&mut connection, &Request::session()).await {
             Ok(_) => Ok(connection),
             Err(failure) => {
@@ -80,9 +81,9 @@ impl Dialer {
         }
     }
 
-    async fn as_the_mode_says(&self, driver: OptsBuilder) -> Result<Conn, Failure> {
+    async fn connect_with_ssl_mode(&self, driver: OptsBuilder) -> Result<Conn, Failure> {
         let mode = self.encryption.mode();
-        if mode == SslMode::Disabled || self.is_plain.load(Relaxed) {
+        if mode == SslMode::Disabled || self.skips_tls.load(Relaxed) {
             return open(driver).await;
         }
         let settings = self.encryption.settings().map_err(|why| Failure::new(Kind::Fatal, format!("TLS: {why}")))?;
@@ -91,7 +92,7 @@ impl Dialer {
                 if kind == Kind::BadTls {
                     warn(format_args!("mysql: connecting without encryption, because the handshake failed: {text}"));
                 }
-                self.is_plain.store(true, Relaxed);
+                self.skips_tls.store(true, Relaxed);
                 open(driver).await
             }
             opened => opened,
@@ -105,15 +106,15 @@ async fn open(driver: OptsBuilder) -> Result<Conn, Failure> {
         Ok(Ok(opened)) => opened.map_err(Failure::of_login),
         Ok(Err(_)) => Err(Failure::new(
             Kind::Fatal,
-            format!("the driver does not support this authentication method: {PLUGINS}, and use TLS"),
+            format!("the driver does not support this authentication method: {PLUGIN_HINT}, and use TLS"),
         )),
-        Err(_) => Err(silence()),
+        Err(_) => Err(timeout_failure()),
     }
 }
 
 /// Sends a request, and reads all its results.
 pub(super) async fn execute(connection: &mut Conn, request: &Request) -> Result<Answer, Failure> {
-    // After the first result of a write, no failure undoes the write.
+    // Once a write has returned its first result, a later failure does not undo it, so report an unknown outcome.
     let late = |failure: Failure| if request.writes { Failure { kind: Kind::Unknown, ..failure } } else { failure };
     let exchange = async {
         let mut results = connection.query_iter(request.sql.as_str()).await.map_err(Failure::of_statement)?;
@@ -124,12 +125,12 @@ pub(super) async fn execute(connection: &mut Conn, request: &Request) -> Result<
         }
         // Only this call reports the error of a later statement.
         results.drop_result().await.map_err(Failure::of_statement).map_err(late)?;
-        if request.has_met_replica(&answer) { Err(late(Failure::read_only())) } else { Ok(answer) }
+        if request.is_from_read_only_server(&answer) { Err(late(Failure::read_only())) } else { Ok(answer) }
     };
-    reply_within(TIMEOUT, exchange).await.unwrap_or_else(|| Err(silence()))
+    reply_within(TIMEOUT, exchange).await.unwrap_or_else(|| Err(timeout_failure()))
 }
 
-/// Says goodbye in the background. Otherwise the server logs an aborted connection.
+/// Disconnects cleanly in the background. Otherwise the server logs an aborted connection.
 pub(super) fn close(connection: Conn) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async { drop(timeout(Duration::from_secs(1), connection.disconnect()).await) })
 }
@@ -139,6 +140,6 @@ fn bytes(value: Value) -> Vec<u8> {
     if let Value::Bytes(bytes) = value { bytes } else { Vec::new() }
 }
 
-fn silence() -> Failure {
+fn timeout_failure() -> Failure {
     Failure::new(Kind::Unknown, format!("the server does not answer within {TIMEOUT:?}"))
 }

@@ -1,4 +1,4 @@
-//! Gives the driver its settings of TLS. It accepts no configuration of `rustls`, only the content of files.
+//! Builds the driver's TLS options. The driver accepts no `rustls` configuration, only the contents of files.
 
 use std::sync::Mutex;
 
@@ -14,13 +14,15 @@ use tasklock_core::__private::{
 
 use crate::config::{Ssl, SslMode};
 
-/// The driver ignores a wrong name only if the error's text contains `NotValidForName`. Newer versions of `rustls` have another
-/// text, but quote the expected name. Certificates that MySQL generates have no name at all, so `VERIFY_CA` expects this one.
+/// The host name that `VERIFY_CA` expects, as a workaround to skip the name check.
+///
+/// The driver ignores a wrong name only if the error's text contains `NotValidForName`. Newer versions of `rustls` have
+/// another text, but quote the expected name. Certificates that MySQL generates have no name at all.
 const ANY_NAME: &str = "NotValidForName.invalid";
 
 pub(super) struct Encryption {
     ssl: Ssl,
-    /// A file may be missing or half-written while it is being replaced.
+    /// The last valid settings, as a fallback: a file may be missing or half-written while it is being replaced.
     last_valid: Mutex<Option<SslOpts>>,
 }
 
@@ -81,7 +83,7 @@ impl Encryption {
                 if let Some(missing) = missing_authorities() {
                     return Err(format!("{missing}; name a private CA with `ssl-ca`"));
                 }
-                // The driver would refuse all of them for one that is broken.
+                // Skip invalid CAs, because the driver would reject the whole list if one is broken.
                 let system = system_authorities().into_iter();
                 let valid = system.filter(|root| RootCertStore::empty().add(root.clone()).is_ok());
                 valid.map(|root| root.to_vec().into()).collect()

@@ -1,6 +1,7 @@
 //! [`Pool`]: the connections of one client.
 //!
-//! The driver's pool keeps one password for ever, and an abandoned request can block one of its places.
+//! The driver's own pool is unsuitable: it never reloads the password, and an abandoned request can block one of its
+//! slots.
 
 use std::{
     mem,
@@ -22,9 +23,9 @@ use crate::{
 };
 
 /// Firewalls forget idle connections without notice, so an older one is not used again.
-const IDLE: Duration = Duration::from_secs(120);
-/// A request that ends without a reply after this time puts the idle connections under suspicion.
-const SILENT: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// If a request is dropped or overdue after this long, idle connections without a reply in that time are discarded.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Pool {
     dialer: Dialer,
@@ -61,16 +62,16 @@ impl Pool {
     /// Tries an idle connection, and then a new one. The driver cannot say beforehand whether the server has closed a connection.
     async fn send_now(&self, request: &Request) -> Outcome {
         let mut doubt = None;
-        self.close_idle_since(Instant::now().checked_sub(IDLE));
+        self.close_idle_since(Instant::now().checked_sub(IDLE_TIMEOUT));
         let idle = self.idle().pop();
         if let Some((connection, _)) = idle {
-            match self.on(connection, request).await {
+            match self.execute_on(connection, request).await {
                 Err(failure) if failure.kind == Kind::Unknown => doubt = Some(failure),
                 Err(failure) if failure.kind == Kind::NotPrimary => {}
                 result => return Outcome { result, doubt },
             }
         }
-        let result = async { self.on(self.dialer.dial().await?, request).await }.await;
+        let result = async { self.execute_on(self.dialer.dial().await?, request).await }.await;
         Outcome { result, doubt }
     }
 
@@ -82,7 +83,7 @@ impl Pool {
         }
     }
 
-    async fn on(&self, mut connection: Conn, request: &Request) -> Result<Answer, Failure> {
+    async fn execute_on(&self, mut connection: Conn, request: &Request) -> Result<Answer, Failure> {
         let mut unanswered = Some(Unanswered { pool: self, sent: Instant::now() });
         let result = when_overdue(execute(&mut connection, request), || drop(unanswered.take())).await;
         mem::forget(unanswered);
@@ -95,7 +96,8 @@ impl Pool {
             _ => {
                 let mut idle = self.idle();
                 idle.push((connection, Instant::now()));
-                // The connection of an overdue renewal returns, although another one may have replaced it.
+                // Close surplus connections: an overdue renewal returns its connection even if a new one has replaced
+                // it.
                 let surplus = idle.len().saturating_sub(self.turns.free() + 1);
                 idle.drain(..surplus).for_each(|(connection, _)| drop(close(connection)));
             }
@@ -114,7 +116,8 @@ impl Pool {
     }
 }
 
-/// Notices a dropped or overdue request. If the network has forgotten all connections, each of them would cost a caller its whole time limit.
+/// A guard that discards stale idle connections when its request is dropped or overdue. If the network has dropped all
+/// connections, each of them would otherwise use up a caller's whole time limit.
 struct Unanswered<'a> {
     pool: &'a Pool,
     sent: Instant,
@@ -122,7 +125,7 @@ struct Unanswered<'a> {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if self.sent.elapsed() >= SILENT {
+        if self.sent.elapsed() >= UNRESPONSIVE_AFTER {
             self.pool.idle().retain(|(_, used)| *used > self.sent);
         }
     }
