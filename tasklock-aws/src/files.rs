@@ -19,7 +19,7 @@ use tasklock_core::__private::connect::{named, printable, read_if_present, warn}
 
 use crate::{
     identity::{Profiles, TOKEN_FILE},
-    syntax::{Document, tidy},
+    syntax::{Document, normalize},
     token::TokenSource,
 };
 
@@ -78,7 +78,7 @@ impl Files {
         let with_earlier_credentials = Profiles { credentials: earlier.credentials, ..clean };
         let is_config = with_earlier_credentials.identity(&self.profile) == identity;
         let file = if is_config { &self.config } else { &self.credentials };
-        let (cause, repair) = file.fault();
+        let (cause, repair) = file.cause_and_fix();
         Err(format!(
             "{} would supply the credentials of the profile `{}`, but {cause}: to log in with these credentials, {repair}; to \
              keep the identity of earlier versions of tasklock, remove them from the file",
@@ -119,7 +119,7 @@ impl Files {
             return;
         }
         for file in [&self.config, &self.credentials].into_iter().filter(|file| !file.keeps_its_meaning()) {
-            let (cause, repair) = file.fault();
+            let (cause, repair) = file.cause_and_fix();
             warn(format_args!(
                 "settings of the profile `{}` are ignored, because {} {cause}: check its region and endpoint, and {repair}",
                 printable(&self.profile),
@@ -176,14 +176,14 @@ impl File {
         let utf8 = std::str::from_utf8(content);
         let earlier = Document::parse(utf8.unwrap_or_default().to_owned());
         let is_utf8 = utf8.is_ok() && !content.contains(&0);
-        File { path, earlier, clean: Document::parse(tidy(content)), is_utf8 }
+        File { path, earlier, clean: Document::parse(normalize(content)), is_utf8 }
     }
 
     fn was_rejected(&self) -> bool {
         self.earlier.invalid_line.is_some()
     }
 
-    /// Returns the reading whose identity must stay.
+    /// Returns the reading whose identity must be preserved: the earlier one, unless the SDK rejected it.
     fn accepted(&self) -> &Document {
         if self.was_rejected() { &self.clean } else { &self.earlier }
     }
@@ -193,18 +193,20 @@ impl File {
         is_valid && self.earlier.sections == self.clean.sections
     }
 
-    /// A skipped file with an invalid line stays skipped.
+    /// Returns the clean text, or the earlier text if the clean one has an invalid line. So a file that the SDK skipped
+    /// stays skipped in that case.
     fn clean_text(&self) -> String {
         if self.clean.invalid_line.is_some() { &self.earlier } else { &self.clean }.text.clone()
     }
 
-    /// Only the clean text is free of indented comments, which would spoil the value above them.
+    /// Returns a text with the earlier meaning. It prefers the clean text if both mean the same, because only the clean
+    /// text has no indented comments, which would corrupt the value above them.
     fn earlier_text(&self) -> String {
         if self.keeps_its_meaning() { &self.clean } else { &self.earlier }.text.clone()
     }
 
     /// Returns why the SDK has not read the whole file, and the repair.
-    fn fault(&self) -> (String, &'static str) {
+    fn cause_and_fix(&self) -> (String, &'static str) {
         const SYNTAX: &str =
             "write `[profile name]` and `name = value` on lines of their own, without quotes or indentation";
         match self.earlier.invalid_line {
@@ -227,7 +229,8 @@ fn locate(variable: &str, default: &str) -> PathBuf {
     }
 }
 
-/// Unlike `env::home_dir`, the SDK does not search the database of users. A file that is found there could change the identity.
+/// Returns the home directory as the SDK finds it. Unlike `env::home_dir`, the SDK does not consult the user database,
+/// and a file found that way could change the identity.
 fn home() -> Option<String> {
     let variable = |name| env::var(name).ok();
     let of_windows = || variable("USERPROFILE").or_else(|| Some(variable("HOMEDRIVE")? + &variable("HOMEPATH")?));

@@ -2,9 +2,9 @@
 
 use crate::syntax::{Document, Section};
 
-const KEYS: &[&str] = &["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
-/// The last two settings select the STS that issues the credentials.
-const ROLE: &[&str] = &[
+const STATIC_CREDENTIALS: &[&str] = &["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
+/// The settings for assuming a role. The last two select the STS endpoint that issues the credentials.
+const ROLE_SETTINGS: &[&str] = &[
     "role_arn",
     "role_session_name",
     "external_id",
@@ -21,7 +21,7 @@ const SOURCES: [&[&str]; 6] = [
     &["sso_session", "sso_start_url", "sso_region", "sso_account_id", "sso_role_name"],
     &["login_session"],
     &["credential_process"],
-    KEYS,
+    STATIC_CREDENTIALS,
 ];
 
 /// The profiles of both files.
@@ -49,17 +49,17 @@ impl Profiles<'_> {
         let mut visited = vec![name.to_owned()];
         let mut profile = self.get(name).unwrap_or_default();
         while profile.contains_key("role_arn") {
-            steps.push(only(&profile, ROLE));
+            steps.push(select_settings(&profile, ROLE_SETTINGS));
             let source = profile.get("source_profile").filter(|_| !profile.contains_key(TOKEN_FILE));
             let Some(source) = source.filter(|source| !visited.contains(source)).cloned() else { break };
             profile = self.get(&source).unwrap_or_default();
             visited.push(source);
             // In a source profile, fixed keys come before all other settings.
-            if KEYS[..2].iter().all(|key| profile.contains_key(*key)) {
-                profile = only(&profile, KEYS);
+            if STATIC_CREDENTIALS[..2].iter().all(|key| profile.contains_key(*key)) {
+                profile = select_settings(&profile, STATIC_CREDENTIALS);
             }
         }
-        let source = SOURCES.iter().map(|names| only(&profile, names)).find(|settings| !settings.is_empty());
+        let source = SOURCES.iter().map(|names| select_settings(&profile, names)).find(|settings| !settings.is_empty());
         let session = source.as_ref().and_then(|source| source.get("sso_session"));
         steps.extend(session.and_then(|session| self.config.sections.get(&format!("sso-session {session}"))).cloned());
         steps.extend(source);
@@ -67,7 +67,7 @@ impl Profiles<'_> {
     }
 }
 
-fn only(profile: &Section, names: &[&str]) -> Section {
+fn select_settings(profile: &Section, names: &[&str]) -> Section {
     let mut settings = profile.clone();
     settings.retain(|name, _| names.contains(&name.as_str()));
     settings

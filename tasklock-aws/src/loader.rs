@@ -16,10 +16,11 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// After this time, a request starts the next load. Most loads end in a cache of the source.
-const FRESH: Duration = Duration::from_secs(5);
-/// Longer than a login usually takes, and shorter than the time limit of a call to the store.
-const SLOW: Duration = Duration::from_secs(5);
+/// The age of the credentials at which a request starts the next load. Most loads only hit the source's cache.
+const REFRESH_AFTER: Duration = Duration::from_secs(5);
+/// How long a load may take before a warning. It is longer than a usual login, and shorter than the time limit of a
+/// call to the store.
+const WARN_AFTER: Duration = Duration::from_secs(5);
 
 /// Provides the credentials of one client.
 pub struct Loader<T> {
@@ -32,16 +33,16 @@ pub struct Loader<T> {
 struct State<T> {
     last: Option<Loaded<T>>,
     loading: Option<JoinHandle<StepResult<Loaded<T>>>>,
-    /// Whether the log has the failure of the loads since `last`.
+    /// Whether a failed load has been logged since `last` was loaded.
     has_warned: bool,
 }
 
-/// Credentials, and the end of their load.
+/// Credentials, and the time at which their load finished.
 type Loaded<T> = (T, Instant);
 
 impl<T: Clone + Send + Sync + 'static> Loader<T> {
-    /// The log names the `source`. The credentials of a `load` stay valid for at least the time `usable`, in which they bridge a slow
-    /// or failed refresh.
+    /// Creates a loader. `source` names the source in log messages. Credentials from `load` must stay valid for at
+    /// least `usable`, and are reused for that long if a refresh is slow or fails.
     pub fn new<F>(source: &'static str, usable: Duration, load: impl Fn() -> F + Send + Sync + 'static) -> Self
     where
         F: Future<Output = StepResult<T>> + Send + 'static,
@@ -50,7 +51,8 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         Loader { source, usable, load: Box::new(move || load().boxed()), state }
     }
 
-    /// Once the source has delivered, all its errors are transient.
+    /// Returns the credentials, and refreshes them if necessary. After the first successful load, all errors are
+    /// transient.
     ///
     /// # Cancel safety
     ///
@@ -60,7 +62,7 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
         // A load may have ended long before this request, so its result is checked like any other.
         loop {
             let younger = |age| last.as_ref().filter(|(_, at)| at.elapsed() < age).map(|(loaded, _)| loaded.clone());
-            if let Some(fresh) = younger(FRESH) {
+            if let Some(fresh) = younger(REFRESH_AFTER) {
                 return Ok(fresh);
             }
             let usable = younger(self.usable);
@@ -87,10 +89,11 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
     }
 }
 
-/// A request that waits for the load times out as if the store were down, so the log must name the source.
+/// Runs `load`, and logs a warning that names the source if it is slow. A request that waits for the load would
+/// otherwise time out as if the store were down.
 async fn warn_if_slow<T>(source: &str, load: impl Future<Output = StepResult<T>>) -> StepResult<Loaded<T>> {
     let mut load = pin!(load);
-    let loaded = match timeout(SLOW, &mut load).await {
+    let loaded = match timeout(WARN_AFTER, &mut load).await {
         Ok(loaded) => loaded,
         Err(_) => {
             warn(format_args!(

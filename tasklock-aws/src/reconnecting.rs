@@ -29,8 +29,9 @@ use tokio::time::Instant;
 
 use crate::sdk::http_client;
 
-/// A request that is dropped or overdue after this time casts doubt on its pool. A renewal with a ttl of 2 s has 250 ms.
-const SILENCE: Duration = Duration::from_millis(200);
+/// A request that is dropped or overdue after this long replaces its pool. The value is below the 250 ms that a renewal
+/// gets with a ttl of 2 s.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(200);
 
 /// Clones share the connections.
 #[derive(Clone, Debug)]
@@ -41,14 +42,14 @@ pub struct Reconnecting {
 
 /// Sends a request through the pool that was current at its start.
 #[derive(Clone, Debug)]
-struct Route {
+struct PoolConnector {
     client: Reconnecting,
     pool: Arc<SharedHttpClient>,
     connector: SharedHttpConnector,
 }
 
 /// A request that has had no reply since this moment.
-struct Unanswered<'a>(&'a Route, Instant);
+struct Unanswered<'a>(&'a PoolConnector, Instant);
 
 impl Reconnecting {
     /// Each pool is an [`http_client`] with these CAs.
@@ -63,7 +64,7 @@ impl HttpClient for Reconnecting {
     fn http_connector(&self, settings: &HttpConnectorSettings, components: &RuntimeComponents) -> SharedHttpConnector {
         let pool = lock(&self.pool).clone();
         let connector = pool.http_connector(settings, components);
-        SharedHttpConnector::new(Route { client: self.clone(), pool, connector })
+        SharedHttpConnector::new(PoolConnector { client: self.clone(), pool, connector })
     }
 
     /// The SDK loads the system's CAs here, so that they take no time from the first request.
@@ -76,9 +77,9 @@ impl HttpClient for Reconnecting {
     }
 }
 
-impl Route {
-    /// Many requests fail together, and only the first of them replaces the pool.
-    fn give_up_pool(&self) {
+impl PoolConnector {
+    /// Replaces the pool, unless another request has already done so, because many requests fail together.
+    fn replace_pool(&self) {
         let mut current = lock(&self.client.pool);
         if Arc::ptr_eq(&current, &self.pool) {
             *current = Arc::new(http_client(Option::clone(&self.client.tls)));
@@ -86,15 +87,16 @@ impl Route {
     }
 }
 
-impl HttpConnector for Route {
+impl HttpConnector for PoolConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let route = self.clone();
         HttpConnectorFuture::new(async move {
             let mut unanswered = Some(Unanswered(&route, Instant::now()));
             let reply = when_overdue(route.connector.call(request), || drop(unanswered.take())).await;
             match &reply {
-                Err(error) if is_broken_connection(error) => route.give_up_pool(),
-                // The server is only slow, and a new connection would be slow to open.
+                Err(error) if is_broken_connection(error) => route.replace_pool(),
+                // A late reply shows that the server is only slow. Restore its pool, because a new connection would be
+                // slow to open.
                 Ok(_) if unanswered.is_none() => *lock(&route.client.pool) = route.pool.clone(),
                 _ => {}
             }
@@ -107,14 +109,16 @@ impl HttpConnector for Route {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         let Unanswered(route, since) = self;
-        if since.elapsed() >= SILENCE {
-            route.give_up_pool();
+        if since.elapsed() >= UNRESPONSIVE_AFTER {
+            route.replace_pool();
         }
     }
 }
 
-/// If a new connection cannot be opened, the idle ones may be all that still works. The SDK reports that as a timeout, or as an I/O error
-/// of another kind than these.
+/// Returns whether an established connection has failed.
+///
+/// A failure to connect does not count, because the idle connections may then be all that still works. The SDK reports
+/// that failure as a timeout, or as an I/O error of a kind not listed here.
 fn is_broken_connection(error: &ConnectorError) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
 

@@ -1,6 +1,7 @@
 //! Which replies of a service are permanent. After any other failure, the same request may succeed later.
 
-/// These codes come with the status 400. STS also sends `InvalidIdentityToken` if it cannot fetch the keys of the token's issuer.
+/// Error codes that are transient despite their status 400. `InvalidIdentityToken` is listed because STS also sends it
+/// if it cannot fetch the keys of the token's issuer.
 const TEMPORARY_CODES: [&str; 6] = [
     "Throttling",
     "ThrottlingException",
@@ -10,7 +11,7 @@ const TEMPORARY_CODES: [&str; 6] = [
     "InvalidIdentityToken",
 ];
 
-/// `code` is that of the reply's error document, or empty.
+/// Returns whether a reply is a permanent error. `code` is the code in its error document, or empty.
 #[must_use]
 pub fn is_refusal(status: u16, code: &str) -> bool {
     match status {

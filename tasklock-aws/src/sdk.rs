@@ -42,22 +42,24 @@ use tasklock_core::{
 use crate::{files::Texts, refusal::is_refusal, token::without_container_token};
 
 tokio::task_local! {
-    /// Whether the load of this task has sent a request, and the last one was not refused.
-    static MAY_PASS: Cell<bool>;
+    /// Whether a failure of this task's load may be transient: the load has sent a request, and the last request has
+    /// not failed permanently.
+    static IS_TRANSIENT: Cell<bool>;
 }
 
-/// Notes the outcome of each request in [`MAY_PASS`].
+/// Notes the outcome of each request in [`IS_TRANSIENT`].
 #[derive(Debug)]
 struct Observer(SharedHttpConnector);
 
-/// Replaces the error of a user's client without a provider of credentials. The SDK's own error has no public type.
+/// An interceptor that reports a user's client without a credentials provider. It replaces the SDK's own error, which
+/// has no public type.
 #[derive(Debug)]
 pub struct MissingProvider;
 
 /// Returns `None` if the provider has no source. Its HTTP client must be [`observed`].
 pub async fn load(provider: &impl ProvideCredentials) -> StepResult<Option<Credentials>> {
-    let load = async { (provider.provide_credentials().await, MAY_PASS.with(Cell::get)) };
-    let (loaded, may_pass) = MAY_PASS.scope(Cell::new(false), load).await;
+    let load = async { (provider.provide_credentials().await, IS_TRANSIENT.with(Cell::get)) };
+    let (loaded, is_transient) = IS_TRANSIENT.scope(Cell::new(false), load).await;
     match loaded {
         Ok(credentials) => Ok(Some(credentials)),
         // Most machines have no metadata service, which the SDK tries last.
@@ -67,7 +69,7 @@ pub async fn load(provider: &impl ProvideCredentials) -> StepResult<Option<Crede
             let advice = "TLS to the credential source failed: for a private CA, set AWS_CA_BUNDLE";
             Err(BackendError::fatal(format!("{advice} ({})", describe(&error))).with_source(error))
         }
-        Err(error) if may_pass => Err(BackendError::transient(describe(&error))),
+        Err(error) if is_transient => Err(BackendError::transient(describe(&error))),
         Err(error) => Err(BackendError::fatal(describe(&error))),
     }
 }
@@ -90,8 +92,8 @@ pub fn observed(client: SharedHttpClient) -> SharedHttpClient {
 
 impl HttpConnector for Observer {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        let note = |may_pass| _ = MAY_PASS.try_with(|noted| noted.set(may_pass));
-        // The SDK drops a request that takes too long.
+        let note = |is_transient| _ = IS_TRANSIENT.try_with(|noted| noted.set(is_transient));
+        // Assume a transient failure until the reply arrives, because the SDK drops a request that takes too long.
         note(true);
         let reply = self.0.call(request);
         HttpConnectorFuture::new(async move {
@@ -128,7 +130,8 @@ impl Intercept for MissingProvider {
         components: &RuntimeComponents,
         _: &mut ConfigBag,
     ) -> Result<(), Box<dyn Error + Send + Sync>> {
-        // A client may sign in another way, or not at all. Its request is then gone.
+        // Report only a request that was never sent. A client that signs in another way, or not at all, has sent its
+        // request, so the context no longer has it.
         let is_unsent = context.request().is_some();
         if is_unsent && components.identity_resolver(sigv4::SCHEME_ID).is_none() {
             return Err(CredentialsError::not_loaded("the client has no credentials provider").into());
@@ -151,7 +154,8 @@ pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
     })
 }
 
-/// The SDK ignores `AWS_CA_BUNDLE`. A process that works without the file must keep working, so the file only adds CAs.
+/// Returns the trusted CAs: those of the system, plus `AWS_CA_BUNDLE`, which the SDK ignores. The file only adds CAs,
+/// because a process that works without it must keep working.
 #[must_use]
 pub fn authorities() -> TlsContext {
     // A debug build of the SDK panics if it is to use the system's CAs, and there are none.

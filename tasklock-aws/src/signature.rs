@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tasklock_core::__private::connect::Pauses;
 
-/// After so many rejections, the clock is wrong.
+/// The maximum number of attempts. If all are rejected, the clock is really wrong.
 const ATTEMPTS: u32 = 4;
 
 /// Calls `sign_and_send` again while its error `is_clock_error`, for less than a second.

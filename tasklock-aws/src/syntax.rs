@@ -1,6 +1,6 @@
 //! The syntax of `~/.aws/config` and `~/.aws/credentials`.
 //!
-//! The AWS CLI reads these files with Python's `configparser`, which accepts more than the AWS SDK for Rust. [`tidy`] rewrites a file
+//! The AWS CLI reads these files with Python's `configparser`, which accepts more than the AWS SDK for Rust. [`normalize`] rewrites a file
 //! for the SDK, and [`Document`] shows what the SDK finds in a text.
 
 use std::collections::BTreeMap;
@@ -14,8 +14,8 @@ const COMMENT: [char; 2] = ['#', ';'];
 pub(crate) type Section = BTreeMap<String, String>;
 
 /// Returns the text in the syntax of the SDK, with the meaning that it has for the AWS CLI. Each line keeps its number.
-pub(crate) fn tidy(content: &[u8]) -> String {
-    // Zero bytes remain of UTF-32, and of UTF-16 to which a shell has appended UTF-8.
+pub(crate) fn normalize(content: &[u8]) -> String {
+    // Remove the NUL bytes that are left over from UTF-32, or from UTF-16 to which a shell has appended UTF-8.
     let text = as_text(content).replace('\0', "").replace("\r\n", "\n");
     let mut lines = Vec::new();
     let mut indent_of_setting = None;
@@ -45,7 +45,7 @@ pub(crate) fn tidy(content: &[u8]) -> String {
 #[derive(Clone, Default)]
 pub(crate) struct Document {
     pub(crate) text: String,
-    /// By their headers, with one space between the words.
+    /// The sections, keyed by their header with one space between its words.
     pub(crate) sections: BTreeMap<String, Section>,
     /// The number of the first invalid line. For such a line, the SDK rejects both files.
     pub(crate) invalid_line: Option<usize>,
@@ -114,6 +114,6 @@ fn without_comment(line: &str) -> &str {
 fn setting(line: &str) -> Option<(String, &str)> {
     let (name, value) = without_comment(line).split_once('=')?;
     let name = name.trim_matches(BLANKS);
-    // The SDK keeps a no-break space around a value, but such a value selects no other identity than the trimmed one.
+    // Trim all whitespace. The SDK keeps a no-break space around a value, but that cannot select a different identity.
     (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))
 }

@@ -2,7 +2,7 @@
 
 use super::{
     files::{File, Files},
-    syntax::{Document, tidy},
+    syntax::{Document, normalize},
 };
 
 const KEYS: &str = "aws_access_key_id = id\naws_secret_access_key = hunter2\n";
@@ -26,7 +26,7 @@ fn a_tidy_file_has_the_values_of_the_aws_cli() {
         ("[a]\nx = 1\n  y = 2\n", "x=1\ny = 2"),
         ("[a]\n  s3 =\n    x = 1\n  y = 2\n", "s3=\nx = 1 y=2"),
     ] {
-        let document = Document::parse(tidy(text.as_bytes()));
+        let document = Document::parse(normalize(text.as_bytes()));
         let found: Vec<_> = document.sections["a"].iter().map(|(name, value)| format!("{name}={value}")).collect();
         assert_eq!((found.join(" ").as_str(), document.invalid_line), (expected, None), "{text:?}");
     }

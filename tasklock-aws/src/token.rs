@@ -25,7 +25,7 @@ impl TokenSource {
         web_identity.or_else(TokenSource::of_container)
     }
 
-    /// The SDK reads this token even outside a container.
+    /// Returns the source of the container's token, if one is set. The SDK reads this token even outside a container.
     pub(crate) fn of_container() -> Option<Self> {
         let file =
             env::var_os("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE").map(|file| TokenSource::Container(file.into()));
