@@ -78,7 +78,8 @@ fn problem(key: &Key, status: &JobStatus, tolerance: Tolerance) -> Option<String
 fn failed(failure: &JobFailure) -> String {
     let JobFailure { start, ended, cause, in_a_row, .. } = failure;
     let times = if *in_a_row > 1 { format!(", {in_a_row} times in a row") } else { String::new() };
-    let (when, tick) = (ago(ended.unwrap_or(start.began)), utc(start.tick));
+    let when = ago(ended.unwrap_or(start.began));
+    let tick = utc(start.tick);
     format!("failed {when} for {tick} on {} ({cause}{times})", start.owner.name())
 }
 
@@ -109,7 +110,8 @@ fn hung(status: &JobStatus, tolerance: Tolerance) -> Option<String> {
 
 /// `tasklock forget`. The exit status is 1 if nothing was forgotten.
 pub(crate) async fn forget(lock: &Locker, forget: &Forget) -> Result<u8, Failure> {
-    let (key, job) = (&forget.key, lock.job(&forget.key));
+    let key = &forget.key;
+    let job = lock.job(&forget.key);
     let tick = match forget.tick {
         None if !forget.all => job.last_run().await?.map(|run| run.tick),
         tick => tick,
@@ -142,7 +144,8 @@ pub(crate) fn describe(object: &mut Value, status: Option<&JobStatus>) {
 }
 
 fn run_json(run: &JobRun) -> Value {
-    let (ended, took) = (run.ended.map(utc), run.took.map(ms));
+    let ended = run.ended.map(utc);
+    let took = run.took.map(ms);
     with_owner(
         json!({ "tick": utc(run.tick), "ended": ended, "took_ms": took, "failed": run.failed }),
         run.owner.as_ref(),

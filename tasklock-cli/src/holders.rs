@@ -26,7 +26,8 @@ pub(crate) fn name_and_permits(owner: &Owner) -> (&str, Option<u32>) {
 
 /// Says which holders have the lock, whenever they change while this process waits.
 pub(crate) async fn announce(lock: &Locker, key: &str, waits: impl Fn() -> bool) -> Infallible {
-    let (this, mut said) = (Owner::this_process(), Vec::new());
+    let this = Owner::this_process();
+    let mut said = Vec::new();
     sleep(FIRST_POLL_DELAY).await;
     loop {
         if waits()

@@ -94,7 +94,9 @@ pub(crate) async fn schedule(
     link: &Link,
     verbose: bool,
 ) -> Result<u8, Failure> {
-    let (key, limits, supervisor) = (wanted.key.clone(), Limits::of(&wanted.guarded), link.clone());
+    let key = wanted.key.clone();
+    let limits = Limits::of(&wanted.guarded);
+    let supervisor = link.clone();
     let observe = move |event: &ScheduleEvent| {
         if let ScheduleEvent::Warning { .. } | ScheduleEvent::Overdue { .. } = event {
             return say!("warning: {key:?}: {event}");

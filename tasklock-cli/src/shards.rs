@@ -72,8 +72,8 @@ impl SharedState {
     /// Runs the command of a shard once. The library logs the error.
     async fn supervise(self: Arc<Self>, shard: Shard, signals: broadcast::Receiver<Signal>) -> Result<(), String> {
         let (mut supervisor, link) = Supervisor::new(Signals::Passed(signals), None);
-        let (guarded, key) =
-            (Guarded { shard: Some((shard.index(), shard.count())), ..self.guarded.clone() }, shard.key().name());
+        let guarded = Guarded { shard: Some((shard.index(), shard.count())), ..self.guarded.clone() };
+        let key = shard.key().name();
         if self.verbose {
             say!("acquired {key:?} with token {}", shard.fencing_token());
         }

@@ -201,7 +201,8 @@ mod tests {
         let remaining = Duration::from_secs(30);
         for (overdue, expires) in [(false, short_duration(remaining)), (true, "overdue".to_owned())] {
             let holder = Holder::new(Owner::recorded("a", "web", 7, "api")).remaining(Some(remaining)).overdue(overdue);
-            let (key, state) = (Key::new("job").unwrap(), LockState::new(Some(Arc::new(holder)), None));
+            let key = Key::new("job").unwrap();
+            let state = LockState::new(Some(Arc::new(holder)), None);
             let json = &object(&key, &state)["holders"][0];
             assert_eq!((&json["overdue"], &json["expires_in_ms"]), (&json!(overdue), &json!(30_000)));
             let text = table(&[(key, state)]);

@@ -173,7 +173,8 @@ mod tests {
     fn each_run_of_a_crontab_has_a_tick_of_its_own() {
         let zones = ["Europe/London", "Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe"];
         for (zone, hours) in zones.into_iter().flat_map(|zone| [1, 2, 3, 4, 6, 8, 12].map(|hours| (zone, hours))) {
-            let (zone, length) = (time_zone(zone).unwrap(), hours * HOUR);
+            let zone = time_zone(zone).unwrap();
+            let length = hours * HOUR;
             for phase in (0..length).step_by(1800) {
                 let mut before = 0;
                 for since in (phase..365 * DAY).step_by(length.try_into().unwrap()) {
@@ -184,7 +185,8 @@ mod tests {
                         continue;
                     };
                     let now: u64 = time.as_second().try_into().unwrap();
-                    let (tick, released) = (period_start(Duration::from_secs(length), now, &zone), now - now % length);
+                    let tick = period_start(Duration::from_secs(length), now, &zone);
+                    let released = now - now % length;
                     assert!(tick > before, "{shown} in {zone:?}, every {hours}h");
                     assert!(
                         tick == released || released == before || before == 0,

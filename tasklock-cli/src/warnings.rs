@@ -22,7 +22,8 @@ impl Subscriber for Warnings {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let (mut key, mut message) = (String::new(), String::new());
+        let mut key = String::new();
+        let mut message = String::new();
         event.record(&mut |field: &Field, text: &dyn fmt::Debug| match field.name() {
             "key" => key = format!("\"{text:?}\": "),
             "message" => message = format!("{text:?}"),

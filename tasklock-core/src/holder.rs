@@ -39,7 +39,8 @@ static PROCESS: LazyLock<Details> = LazyLock::new(|| {
         .as_deref()
         .and_then(|path| path.file_stem())
         .map_or_else(|| "unknown".to_owned(), |stem| stem.to_string_lossy().into_owned());
-    let (host, pid) = (host_name(), std::process::id());
+    let host = host_name();
+    let pid = std::process::id();
     Details { name: format!("{application}@{host}:{pid}"), host, pid, application }
 });
 
@@ -68,7 +69,9 @@ impl Owner {
         pid: u32,
         application: impl Into<String>,
     ) -> Self {
-        let (name, host, application) = (name.into(), host.into(), application.into());
+        let name = name.into();
+        let host = host.into();
+        let application = application.into();
         Owner(Some(Arc::new(Details { name, host, pid, application })))
     }
 

@@ -72,7 +72,8 @@ impl DynamoBuilder {
                     .into());
             }
         };
-        let (region, endpoint) = (address.take("region"), address.take("endpoint"));
+        let region = address.take("region");
+        let endpoint = address.take("endpoint");
         let builder = DynamoBuilder { region, endpoint, ..Self::new(table) };
         // Validation errors quote the invalid value, so use a generic error if the address is redacted.
         if address.shown().is_hidden() && builder.settings().is_err() {

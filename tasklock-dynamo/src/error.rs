@@ -157,7 +157,8 @@ impl DynamoError {
         let at = endpoint.map(|endpoint| format!(" (endpoint {endpoint})")).unwrap_or_default();
         match error {
             SdkError::ServiceError(service) => {
-                let (code, message) = (service.err().code(), service.err().message());
+                let code = service.err().code();
+                let message = service.err().message();
                 Self::from_reply(action, table, service.raw().status().as_u16(), code, message.unwrap_or("no message"))
             }
             SdkError::ConstructionFailure(_) => Self::NotSent { action, message: with_causes(error), passing: false },
@@ -219,7 +220,8 @@ impl DynamoError {
 
     /// Classifies an error by the code in the reply.
     fn from_reply(action: &'static str, table: &str, status: u16, code: Option<&str>, message: &str) -> Self {
-        let (name, table) = (code.unwrap_or("no code").to_owned(), table.to_owned());
+        let name = code.unwrap_or("no code").to_owned();
+        let table = table.to_owned();
         match name.as_str() {
             "ResourceNotFoundException" => Self::NoTable { table },
             "AccessDeniedException" => {

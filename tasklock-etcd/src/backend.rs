@@ -73,7 +73,8 @@ impl EtcdStore {
     }
 
     async fn write(&self, record: &Record, version: Option<&EtcdVersion>) -> StepResult<Reply<Write<EtcdVersion>>> {
-        let (folder, value) = (self.folder(), Bytes::from(record.encode()));
+        let folder = self.folder();
+        let value = Bytes::from(record.encode());
         let reply = self.cluster.call(&protocol::write(folder.key(record.key()), value.clone(), version)).await?;
         let revision = reply.header.revision;
         let outcome = match reply.responses.into_iter().find_map(|reply| reply.range) {

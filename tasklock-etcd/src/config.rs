@@ -99,8 +99,10 @@ impl EtcdConfig {
         if let Some(path) = file(address, "password_file")? {
             login.set_file(path);
         }
-        let (tls, options) = (tls(address, has_tls)?, RecordOptions::from_address(address)?);
-        let (folder, shown) = (Folder::new(&path), address.shown().clone());
+        let tls = tls(address, has_tls)?;
+        let options = RecordOptions::from_address(address)?;
+        let folder = Folder::new(&path);
+        let shown = address.shown().clone();
         let cluster = cluster_id(address)?.map(OnceLock::from).unwrap_or_default();
         let port = |text: String| text.parse().ok().filter(|port| *port != 0).ok_or("`http_port`: write 1 to 65535");
         let http_port = address.take("http_port").map(port).transpose().map_err(|reason| address.wrong(reason))?;

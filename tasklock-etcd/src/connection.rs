@@ -41,7 +41,8 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn connect(config: EtcdConfig) -> Result<Self, Failure> {
-        let (config, search_trigger) = (Arc::new(config), Arc::new(Notify::new()));
+        let config = Arc::new(config);
+        let search_trigger = Arc::new(Notify::new());
         let mut link = search(&config, None).await?;
         let decided = if config.cluster.get().is_none() { vote::decide(&config, &link).await? } else { None };
         if let Some(cluster) = decided {
@@ -114,7 +115,8 @@ impl Cluster {
 
     /// Starts a search if the request is slow, or is dropped without a reply.
     async fn observe<T>(&self, request: impl Future<Output = T>) -> T {
-        let (mut request, mut guard) = (pin!(request), SearchOnDrop(Some(&self.search_trigger)));
+        let mut request = pin!(request);
+        let mut guard = SearchOnDrop(Some(&self.search_trigger));
         let reply = loop {
             match timeout(SLOW_REPLY_THRESHOLD, &mut request).await {
                 Ok(reply) => break reply,

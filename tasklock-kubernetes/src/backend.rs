@@ -132,7 +132,8 @@ impl RecordStore for KubernetesStore {
     }
 
     async fn findings(&self) -> StepResult<Findings> {
-        let (connection, mut findings) = (&self.leases.connection, Findings::default());
+        let connection = &self.leases.connection;
+        let mut findings = Findings::default();
         if !connection.is_secure {
             let change = "use `https://` and `certificate-authority`, and remove `insecure-skip-tls-verify`: otherwise another \
                           machine can pose as the API server";

@@ -110,7 +110,8 @@ impl Connection {
 
     /// Sends a request a second time only after a refusal whose cause may have passed.
     async fn request(&self, verb: Verb, path: &str, body: Option<&Value>) -> StepResult<Response<Body>> {
-        let (mut reply, mut repeats) = (self.send(verb, path, body).await?, 0..MAX_THROTTLE_RETRIES);
+        let mut reply = self.send(verb, path, body).await?;
+        let mut repeats = 0..MAX_THROTTLE_RETRIES;
         while reply.status() == StatusCode::TOO_MANY_REQUESTS && self.throttle.note(reply.headers()) {
             if repeats.next().is_none() || self.throttle.wait().await.is_err() {
                 break;

@@ -50,7 +50,8 @@ pub(crate) struct Place {
 
 impl Place {
     pub(crate) fn permission_hint(&self, verb: Verb) -> String {
-        let (verb, namespace) = (verb.name(), &self.namespace);
+        let verb = verb.name();
+        let namespace = &self.namespace;
         format!(
             "give this user a Role with `{verb}` on `leases` of `coordination.k8s.io` in the namespace `{namespace}`"
         )
@@ -100,7 +101,8 @@ impl Place {
 
     /// Returns the error for a successful reply that lacks the expected content. A proxy may have truncated the reply.
     pub(crate) fn invalid(&self, verb: Verb) -> BackendError {
-        let (server, name) = (&self.server, verb.name());
+        let server = &self.server;
+        let name = verb.name();
         verb.in_doubt(format!(
             "kubernetes at {server} answers `{name}` with an invalid reply: check that it is an API server"
         ))

@@ -58,7 +58,8 @@ pub(crate) fn empty_lease(name: &str) -> Value {
 }
 
 fn write_holders_to_spec(spec: &mut Value, holders: &[Lease], now: Timestamp) {
-    let (identity, now) = (Value::from(identity(holders)), format!("{now:.6}"));
+    let identity = Value::from(identity(holders));
+    let now = format!("{now:.6}");
     if !holders.is_empty() {
         let most = u64::from(i32::MAX.unsigned_abs());
         let seconds = |ttl: Duration| ttl.as_secs() + u64::from(ttl.subsec_nanos() > 0) + 1;
@@ -88,7 +89,8 @@ impl Object {
     /// Returns `None` unless the value is a stored Lease.
     pub(crate) fn new(lease: Value) -> Option<Self> {
         let is_map = |field: &Value| field.is_null() || field.is_object();
-        let (metadata, spec) = (&lease["metadata"], &lease["spec"]);
+        let metadata = &lease["metadata"];
+        let spec = &lease["spec"];
         let is_valid = ["name", "uid", "resourceVersion"].iter().all(|field| metadata[field].is_string())
             && [&metadata["annotations"], &metadata["labels"], spec].into_iter().all(is_map);
         is_valid.then(|| Object(Arc::new(lease)))

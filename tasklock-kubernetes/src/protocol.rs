@@ -72,7 +72,8 @@ impl Leases {
 
     /// Returns one page of the Leases with tasklock's label, and where the next page begins.
     pub(crate) async fn list(&self, from: Option<&str>) -> StepResult<(Vec<Object>, Option<String>)> {
-        let (label, from) = (encoded(LABEL), encoded(from.unwrap_or_default()));
+        let label = encoded(LABEL);
+        let from = encoded(from.unwrap_or_default());
         let path = format!("{}?labelSelector={label}&limit={PAGE_SIZE}&continue={from}", self.path);
         let mut page = self.body(Verb::List, self.connection.call(Verb::List, &path, None).await?)?;
         let next = page["metadata"]["continue"].as_str().filter(|next| !next.is_empty()).map(str::to_owned);
@@ -126,7 +127,9 @@ impl Leases {
         version: &str,
         next: impl Fn(Object) -> bool + Send + Sync,
     ) -> StepResult<WatchEnd> {
-        let (Leases { connection, path }, seconds, version) = (self, WATCH_TIMEOUT.as_secs(), encoded(version));
+        let Leases { connection, path } = self;
+        let seconds = WATCH_TIMEOUT.as_secs();
+        let version = encoded(version);
         let query = format!("fieldSelector=metadata.name%3D{name}&resourceVersion={version}&timeoutSeconds={seconds}");
         let mut body = match connection.stream(Verb::Watch, &format!("{path}?watch=true&{query}")).await? {
             Ok(body) => body,

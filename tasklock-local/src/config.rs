@@ -43,7 +43,8 @@ impl LocalConfig {
     /// Takes the directory and its parameters out of an address.
     #[doc(hidden)]
     pub fn from_address(address: &mut Address) -> Result<Self, InvalidUrl> {
-        let (scheme, url) = (address.url().scheme(), address.url());
+        let scheme = address.url().scheme();
+        let url = address.url();
         let example = if cfg!(windows) { "C:/directory" } else { "directory" };
         let wrong = || address.wrong(format!("write `{scheme}:` or an absolute path, `{scheme}:///{example}`"));
         let has_path = !matches!(url.path(), "" | "/");

@@ -15,7 +15,9 @@ impl Expansion {
     /// Generates the new body of an `AnyFutureFn`. The key and options are evaluated from the arguments, as in an `async fn`.
     pub(crate) fn any_future(&self, function: &AnyFutureFn) -> TokenStream {
         let AnyFutureFn { body, returns, is_boxed } = function;
-        let (krate, terms, future) = (&self.krate, hidden("terms"), hidden("future"));
+        let krate = &self.krate;
+        let terms = hidden("terms");
+        let future = hidden("future");
         let evaluate = self.evaluate(&self.terms());
         let boxed = |future| if *is_boxed { quote!(::std::boxed::Box::pin(#future)) } else { future };
         if self.args.blocking.is_given() {
@@ -43,8 +45,13 @@ impl Expansion {
     /// With `blocking`, the function makes its future under the lock, and the future acquires the lock again. Returns the
     /// statements that make the future, and the future that the function returns.
     fn blocking_future(&self, AnyFutureFn { body, returns, .. }: &AnyFutureFn) -> (TokenStream, TokenStream) {
-        let (lock, future, made, error) = (&self.lock, hidden("future"), hidden("made"), hidden("error"));
-        let (take, lease, edge) = (self.take_lock(&self.terms()), self.lease(), self.return_edge(Some(returns)));
+        let lock = &self.lock;
+        let future = hidden("future");
+        let made = hidden("made");
+        let error = hidden("error");
+        let take = self.take_lock(&self.terms());
+        let lease = self.lease();
+        let edge = self.return_edge(Some(returns));
         let block = quote_spanned!(self.braces=> { #edge #body });
         let first = quote! {
             #take

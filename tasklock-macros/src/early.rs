@@ -39,7 +39,8 @@ impl Expansion {
             // Avoid an unused-variable warning if only an early future uses the lease.
             body = proc_macro2::Group::new(body.delimiter(), quote!(let _ = &#name; #body));
         }
-        let (syn::ExprAsync { attrs, async_token, capture, .. }, locked) = (&future, self.locked(&body, true));
+        let syn::ExprAsync { attrs, async_token, capture, .. } = &future;
+        let locked = self.locked(&body, true);
         let last = quote!(#(#attrs)* #async_token #capture { #(#arguments)* #locked });
         let last = if pin.is_some() { quote!(#pin(#last)) } else { last };
         if !wraps {
@@ -47,8 +48,12 @@ impl Expansion {
         }
 
         let early = Statements { expansion: self, all: &before, returns: &returns, passes_lease: !cell.is_empty() };
-        let (krate, terms, future, pending) = (&self.krate, hidden("terms"), hidden("future"), hidden("pending"));
-        let (some, none) = (quote!(::core::option::Option::Some), quote!(::core::option::Option::None));
+        let krate = &self.krate;
+        let terms = hidden("terms");
+        let future = hidden("future");
+        let pending = hidden("pending");
+        let some = quote!(::core::option::Option::Some);
+        let none = quote!(::core::option::Option::None);
         let settle = (0..before.len()).any(|at| early.hides_a_return(at)).then(|| quote!(*#pending = #none;));
         let mut first = vec![TokenStream::new(); before.len()];
         let statements: Vec<_> = (0..before.len()).map(|at| early.lock_returns(at, &settle, &mut first)).collect();
@@ -79,7 +84,9 @@ impl Statements<'_> {
         let Statements { expansion, returns, .. } = self;
         let args = &expansion.args;
         let mut statement = self.all[index].clone();
-        let (terms, future, early) = (hidden("terms"), hidden("future"), hidden(&format!("early_{index}")));
+        let terms = hidden("terms");
+        let future = hidden("future");
+        let early = hidden(&format!("early_{index}"));
         let needed = [args.key.get(), args.lock.get(), args.permits.get(), args.reentrant.get(), self.on_error()];
         let can_lock = !needed.into_iter().flatten().any(|option| self.is_undeclared(option, index));
         let wraps = can_lock && exits::returned(&self.all[index..=index]).iter().any(|value| !self.calls_itself(value));
@@ -89,7 +96,9 @@ impl Statements<'_> {
         shared.retain(|name| name != "self" && mentions(&statement, name) && mentions(&self.on_error(), name));
         shared.sort();
         shared.dedup();
-        let (copies, pending, hides) = (hidden("copies"), hidden("pending"), self.hides_a_return(index));
+        let copies = hidden("copies");
+        let pending = hidden("pending");
+        let hides = self.hides_a_return(index);
         let copy = quote!(let #copies = (#(::core::clone::Clone::clone(&#shared),)*););
         // Evaluate the terms before the statement, which may move a variable before it returns. If an option itself may move a variable,
         // evaluate them at the `return` instead.
@@ -133,8 +142,10 @@ impl Statements<'_> {
     /// `__private::Early`.
     fn evaluate(&self, index: usize, method: &str) -> (Terms, TokenStream) {
         let Statements { expansion, .. } = self;
-        let (krate, later) = (&expansion.krate, Names::declared_by(&self.all[index..]));
-        let (exists, terms) = (hidden("exists"), hidden("terms"));
+        let krate = &expansion.krate;
+        let later = Names::declared_by(&self.all[index..]);
+        let exists = hidden("exists");
+        let terms = hidden("terms");
         let mut written = expansion.terms_with(&|access: &Access| {
             let method = Ident::new(method, access.span);
             let reference = access.reference(krate);

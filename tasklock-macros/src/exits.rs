@@ -43,7 +43,8 @@ pub(crate) fn values(body: &Block) -> Vec<Expr> {
     fn last(block: &Block) -> Option<Expr> {
         if let Stmt::Expr(value, None) = block.stmts.last()? { Some(value.clone()) } else { None }
     }
-    let (mut open, mut values) = (returned(&body.stmts), Vec::new());
+    let mut open = returned(&body.stmts);
+    let mut values = Vec::new();
     open.extend(last(body));
     while let Some(value) = open.pop() {
         match value {

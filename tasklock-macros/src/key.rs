@@ -240,7 +240,8 @@ fn template(text: &str, span: Span, names: &Names) -> Result<Vec<Piece>, String>
                 if !literal.is_empty() {
                     pieces.push(Piece::Text(std::mem::take(&mut literal)));
                 } else if let Some(Piece::Value(before)) = pieces.last() {
-                    let (a, b) = (&before.text, &value.text);
+                    let a = &before.text;
+                    let b = &value.text;
                     return Err(format!(
                         "`{{{a}}}{{{b}}}` run into each other; separate them, as in `{{{a}}}:{{{b}}}`"
                     ));

@@ -101,7 +101,8 @@ impl Expansion {
 
     /// Generates an expression that runs the body under the lock, and is a `Result<_, LockError>`.
     pub(crate) fn held(&self, lease: &TokenStream, body: &dyn ToTokens, braces: Span, is_async: bool) -> TokenStream {
-        let (lock, edge) = (&self.lock, self.return_edge(self.answer.ty.as_ref()));
+        let lock = &self.lock;
+        let edge = self.return_edge(self.answer.ty.as_ref());
         let method = match (self.args.skip_if_locked.is_given(), self.args.detach.is_given()) {
             (false, false) => quote!(synchronized_with),
             (true, false) => quote!(try_synchronized_with),
@@ -228,7 +229,9 @@ impl Expansion {
 
     /// Returns an expression that builds a key from these literals.
     fn built(&self, keys: &[Key], value: &dyn Fn(&Access) -> TokenStream) -> TokenStream {
-        let (krate, scope, parts) = (&self.krate, self.scope(), key_parts(keys, value));
+        let krate = &self.krate;
+        let scope = self.scope();
+        let parts = key_parts(keys, value);
         quote! {
             {
                 use #krate::__private::{AsLockKey as _, OptionalKey as _};

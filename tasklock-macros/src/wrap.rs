@@ -41,7 +41,10 @@ impl Expansion {
     /// Generates an expression that runs the hidden variable `future` under the lock, and is a `Result<_, LockError>`. The hidden
     /// variable `terms` must hold the tuple that [`evaluate`](Self::evaluate) generated from `written`.
     pub(crate) fn run_future(&self, written: &Terms, passes_lease: bool) -> TokenStream {
-        let (terms, future, cell, lease) = (hidden("terms"), hidden("future"), hidden("cell"), hidden("lease"));
+        let terms = hidden("terms");
+        let future = hidden("future");
+        let cell = hidden("cell");
+        let lease = hidden("lease");
         let take = self.take_lock(&Terms {
             keys: quote!(#terms.0),
             locker: written.locker.as_ref().map(|_| quote!(#terms.1)),
@@ -52,7 +55,8 @@ impl Expansion {
             max_hold: written.max_hold.as_ref().map(|_| quote!(#terms.6)),
         });
         let leases = if self.all.is_some() { quote!(&#lease) } else { quote!(::core::slice::from_ref(&#lease)) };
-        let (krate, pass) = (&self.krate, passes_lease.then(|| quote!(#cell.set(#lease);)));
+        let krate = &self.krate;
+        let pass = passes_lease.then(|| quote!(#cell.set(#lease);));
         let held = self.held(
             &quote!(#lease),
             &quote!(#krate::__private::lend(#leases); #pass #future.await),
@@ -64,7 +68,8 @@ impl Expansion {
 
     /// Generates a future that does what [`run_future`](Self::run_future) does, and converts a lock error.
     pub(crate) fn wrap(&self, written: &Terms, passes_lease: bool) -> TokenStream {
-        let (answer, cell) = (self.answer(&self.run_future(written, passes_lease)), hidden("cell"));
+        let answer = self.answer(&self.run_future(written, passes_lease));
+        let cell = hidden("cell");
         match passes_lease {
             true => quote!({ let #cell = ::core::clone::Clone::clone(&#cell); async move { #answer } }),
             false => quote!(async move { #answer }),
@@ -83,7 +88,8 @@ impl Expansion {
 
             fn visit_expr_mut(&mut self, expr: &mut Expr) {
                 let Expr::Async(future) = expr else { return visit_mut::visit_expr_mut(self, expr) };
-                let (name, cell) = (self.name, hidden("cell"));
+                let name = self.name;
+                let cell = hidden("cell");
                 if mentions(future, name) {
                     // Mark the variable as used, in case the block only shadows it. `#[allow]` would fail in a crate that forbids the lint.
                     let declaration: Vec<Stmt> = syn::parse_quote!(let #name = #cell.get().await; let _ = &#name;);
@@ -102,7 +108,8 @@ impl Expansion {
         if !blocks.is_found {
             return Default::default();
         }
-        let (krate, cell) = (&self.krate, hidden("cell"));
+        let krate = &self.krate;
+        let cell = hidden("cell");
         let lease = if self.all.is_some() { quote!(::std::vec::Vec<#krate::Lease>) } else { quote!(#krate::Lease) };
         let declare = quote!(let #cell = #krate::__private::LeaseCell::<#lease>::empty(););
         (declare, quote!(let #cell = ::core::clone::Clone::clone(&#cell);))

@@ -93,7 +93,8 @@ impl MySqlConfig {
     pub fn from_address(address: &mut Address) -> Result<Self, LockError> {
         let scheme = address.scheme_of(&[Store::MySql])?.name;
         address.refuse_fragment()?;
-        let (shown, mut login) = (address.shown().clone(), Login::of(address)?);
+        let shown = address.shown().clone();
+        let mut login = Login::of(address)?;
         if let Some(path) = address.take("password_file") {
             login.set_file(path);
         }
@@ -119,7 +120,8 @@ impl MySqlConfig {
             number.ok_or_else(|| shown.wrong(format!("`connections={text}`: write 1 to {MAX_CONNECTIONS}")))
         })?;
         let migrate = address.take("migrate").map_or(Ok(false), |text| shown.flag("migrate", &text))?;
-        let (ssl, options) = (Ssl::of(address, socket.is_some())?, RecordOptions::from_address(address)?);
+        let ssl = Ssl::of(address, socket.is_some())?;
+        let options = RecordOptions::from_address(address)?;
         Ok(MySqlConfig { shown, host, socket, database, login, ssl, table, connections, migrate, options })
     }
 

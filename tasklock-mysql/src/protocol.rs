@@ -59,7 +59,8 @@ impl Request {
     /// Inserts the record unless its key exists. A duplicate is a no-op, because an error would skip the read that
     /// follows.
     pub(crate) fn create(table: &Table, record: &Record) -> Self {
-        let (key, text) = (Hex(record.key().as_bytes()), record.encode());
+        let key = Hex(record.key().as_bytes());
+        let text = record.encode();
         let values = format!("{key}, X'{:032x}', {}", record.write_id(), Hex(text.as_bytes()));
         let insert = format!("INSERT INTO {table} (lock_key, version, record) VALUES ({values})");
         Self::write(&format!("{insert} ON DUPLICATE KEY UPDATE version = version"), table, record.key())
@@ -77,7 +78,8 @@ impl Request {
     /// Lists one page of the keys with `prefix`, after the hex-encoded key `from`. The range ends at `prefix` plus the
     /// byte FF, which never occurs in UTF-8.
     pub(crate) fn list(table: &Table, prefix: &str, from: Option<&str>) -> StepResult<Self> {
-        let (first, end) = (Hex(prefix.as_bytes()), [prefix.as_bytes(), &[0xFF]].concat());
+        let first = Hex(prefix.as_bytes());
+        let end = [prefix.as_bytes(), &[0xFF]].concat();
         let after = match from {
             None => String::new(),
             Some(key) if key.bytes().all(|digit| digit.is_ascii_hexdigit()) => format!(" AND lock_key > X'{key}'"),

@@ -89,7 +89,8 @@ const PERMANENT_POOLER_ERRORS: [&str; 9] = [
 
 impl ConnectError {
     pub(crate) fn of(error: Error) -> Self {
-        let (mut text, kind) = (error_text(&error), error.to_string());
+        let mut text = error_text(&error);
+        let kind = error.to_string();
         let (cause, is_permanent) = match error.code().map(SqlState::code) {
             // This code also stands for a password that PAM or LDAP has refused.
             Some("28000") if text.contains("pg_hba.conf") || text.contains("certificate") => (Cause::Rules, true),

@@ -136,7 +136,8 @@ impl RabbitLock {
 
     pub(crate) async fn open(config: RabbitConfig) -> Result<Self, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;
-        let (clock, dialer) = (Clock::current(), Dialer::default());
+        let clock = Clock::current();
+        let dialer = Dialer::default();
         let session = open_session(&config, &dialer, clock).await?;
         let (event_sender, events) = unbounded_channel();
         Ok(RabbitLock {
@@ -333,7 +334,8 @@ impl AsyncLock for RabbitLock {
     }
 
     async fn inspect(&self, key: &Key) -> StepResult<LockState> {
-        let (session, queue) = (self.session().await?, queue_name(key));
+        let session = self.session().await?;
+        let queue = queue_name(key);
         let started = self.clock.now();
         loop {
             let channel = session.channel().await?;

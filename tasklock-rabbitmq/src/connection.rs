@@ -339,7 +339,8 @@ impl std::ops::Deref for LockChannel {
 
 impl Drop for LockChannel {
     fn drop(&mut self) {
-        let (channel, session) = (self.channel.clone(), self.session.clone());
+        let channel = self.channel.clone();
+        let session = self.session.clone();
         if !session.is_alive() || !channel.status().connected() {
             return;
         }

@@ -123,8 +123,10 @@ impl<S: RecordStore> AsyncLock for RecordLock<S> {
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         CallContext::current().set_idempotent();
         self.shared.sweeps.sweep_if_due(&self.writer);
-        let (key, own, shared, now) =
-            (request.key.as_str(), request.clone(), self.shared.clone(), self.writer.client.mono());
+        let key = request.key.as_str();
+        let own = request.clone();
+        let shared = self.shared.clone();
+        let now = self.writer.client.mono();
         let reply = self.writer.run(key, move |draft| {
             // This check runs after the record for each write was read. So a later withdrawal either makes this write
             // conflict, or finds the lease that it granted.
@@ -189,7 +191,8 @@ impl<S: RecordStore> Revoke for RecordLock<S> {
 
 impl<S: RecordStore> Transfer for RecordLock<S> {
     fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
-        let (old, new) = (from.clone(), to.clone());
+        let old = from.clone();
+        let new = to.clone();
         Box::pin(async move { self.writer.run(from.key.as_str(), move |draft| Ok(draft.transfer(&old, &new))).await })
     }
 }
@@ -205,7 +208,8 @@ impl<S: RecordStore> ValueStore for RecordLock<S> {
     }
 
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
-        let (own, value) = (claim.clone(), value.to_owned());
+        let own = claim.clone();
+        let value = value.to_owned();
         Box::pin(async move {
             self.writer.run(claim.key.as_str(), move |draft| Ok(draft.renew_with_value(&own, &value, keep))).await
         })

@@ -108,7 +108,9 @@ impl Record {
     /// Returns a record without holder, waiter or value.
     #[must_use]
     pub fn new(key: impl Into<String>) -> Self {
-        let (holders, waiters, write) = (Vec::new(), Vec::new(), Id(LeaseId::fresh()));
+        let holders = Vec::new();
+        let waiters = Vec::new();
+        let write = Id(LeaseId::fresh());
         Record {
             format: FORMAT,
             key: key.into(),
@@ -247,7 +249,9 @@ impl Process {
 
     pub(crate) fn of(owner: &Owner) -> Self {
         let cut = |text: &str| text.chars().take(Self::MAX_TEXT_CHARS).collect();
-        let (name, host, application) = (cut(owner.name()), cut(owner.host()), cut(owner.application()));
+        let name = cut(owner.name());
+        let host = cut(owner.host());
+        let application = cut(owner.application());
         Process { name, host, pid: owner.pid(), application }
     }
 

@@ -156,7 +156,8 @@ impl RedisConfig {
 
     /// Reads all parts of the address but its hosts and parameters.
     fn with_parts_of(address: &Address, scheme: Scheme, source: Source) -> Result<Self, InvalidUrl> {
-        let (tls, login) = (address::tls(address, scheme)?, address::login(address)?);
+        let tls = address::tls(address, scheme)?;
+        let login = address::login(address)?;
         let database = if matches!(source, Source::Socket(_)) { 0 } else { address::database(address)? };
         Ok(RedisConfig { tls, login, database, ..Self::new(source, address.shown().clone()) })
     }
@@ -272,7 +273,8 @@ impl RedisConfig {
     /// - [`LockError::InvalidUrl`] if the parameter is unknown, or if its value is invalid.
     /// - [`LockError::InvalidOption`] if the timeout is out of range.
     pub fn parameter(mut self, name: &str, value: &str) -> Result<Self, LockError> {
-        let (known, shown) = (self.parameters(), &self.shown);
+        let known = self.parameters();
+        let shown = &self.shown;
         if !known.contains(&name) && (!parameters::is_foreign(name) || matches!(self.source, Source::Client(..))) {
             return Err(shown.unknown_parameter(name, known).into());
         }

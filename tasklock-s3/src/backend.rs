@@ -47,7 +47,8 @@ impl S3Config {
         let region = if let KeySource::Profile(name) = &keys { profile::region(name).await? } else { None };
         let has_profile = matches!(keys, KeySource::Profile(_));
         let settings = self.settings(keys, region, &variables)?;
-        let (may_be_own_host, connection) = (settings.may_be_own_host, Connection::new(settings)?);
+        let may_be_own_host = settings.may_be_own_host;
+        let connection = Connection::new(settings)?;
         // Load the credentials before the timeout starts. A profile's credential process may wait for user input, which
         // must not count as an unresponsive server.
         if has_profile {

@@ -122,7 +122,8 @@ impl S3Config {
             )
         })?;
         let mut login = Login::of(address)?;
-        let (region, endpoint) = (address.take("region"), address.take("endpoint"));
+        let region = address.take("region");
+        let endpoint = address.take("endpoint");
         let authorities = address.take("ca").map(PathBuf::from);
         if let Some(file) = address.take("password_file") {
             login.set_file(file);
@@ -139,7 +140,8 @@ impl S3Config {
             Some("virtual") => AddressingStyle::Virtual,
             Some(_) => return Err(address.wrong("`addressing_style`: write `path` or `virtual`").into()),
         };
-        let (encryption, profile) = (Encryption::from_address(address)?, address.take("profile"));
+        let encryption = Encryption::from_address(address)?;
+        let profile = address.take("profile");
         let options = RecordOptions::from_address(address)?;
         Ok(S3Config { bucket, folder, region, endpoint, style, encryption, profile, authorities, login, options })
     }

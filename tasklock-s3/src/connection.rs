@@ -53,7 +53,8 @@ impl Connection {
         let invalid = |error: object_store::Error| BackendError::fatal(error.to_string());
         // `from_env` would obey variables that switch conditional writes off.
         let builder = AmazonS3Builder::new().with_bucket_name(&bucket).with_region(&region);
-        let (transport, for_keys) = (Transport::new(tls), Transport::new(tls_for_keys));
+        let transport = Transport::new(tls);
+        let for_keys = Transport::new(tls_for_keys);
         let keys = Keys::new(keys, builder.clone().with_http_connector(for_keys.clone()), for_keys, &region)?;
         let signer = Signer { transport, keys: Arc::new(keys), region };
         let mut builder = builder
@@ -69,8 +70,9 @@ impl Connection {
             builder = builder.with_config(name.parse().map_err(invalid)?, value);
         }
         let at = |url: &str| builder.clone().with_endpoint(url.trim_end_matches('/')).build().map_err(invalid);
-        let (objects, endpoint_objects, flips_quotes) =
-            (at(&bucket_url)?, at(endpoint.as_str())?, AtomicBool::new(false));
+        let objects = at(&bucket_url)?;
+        let endpoint_objects = at(endpoint.as_str())?;
+        let flips_quotes = AtomicBool::new(false);
         Ok(Connection {
             objects,
             endpoint_objects,

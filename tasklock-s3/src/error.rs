@@ -165,7 +165,8 @@ impl ErrorContext {
     }
 
     fn refused(&self, action: Action, refusal: &Refusal) -> BackendError {
-        let (ErrorContext { folder_uri, host, keys, .. }, Refusal { code, message, .. }) = (self, refusal);
+        let ErrorContext { folder_uri, host, keys, .. } = self;
+        let Refusal { code, message, .. } = refusal;
         let status = refusal.status.as_u16();
         BackendError::fatal(match (code.as_str(), &refusal.region) {
             _ if requires_virtual_hosting(code, message) => {

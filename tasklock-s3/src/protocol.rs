@@ -172,8 +172,8 @@ impl Connection {
             Err(Failure::Refused(refusal)) if refusal.code == "NoSuchKey" => return Ok(Reply::new(None, refusal.time)),
             Err(failure) => return Err(failure),
         };
-        let (time, etag) =
-            (object.extensions.get::<StoreTime>().copied(), object.meta.e_tag.clone().ok_or_else(no_etag)?);
+        let time = object.extensions.get::<StoreTime>().copied();
+        let etag = object.meta.e_tag.clone().ok_or_else(no_etag)?;
         let content = object.bytes().await.map_err(|error| Failure::of(&error))?.into();
         Ok(Reply::new(Some(Object { content, etag }), time))
     }
@@ -181,7 +181,9 @@ impl Connection {
     /// Lists the objects whose names begin with `start`, without those in deeper folders.
     async fn list_objects(&self, start: &str, from: Option<&str>, most: usize) -> Result<PaginatedListResult, Failure> {
         with_retries(|| async {
-            let (delimiter, max_keys, page_token) = (Some("/".into()), Some(most), from.map(str::to_owned));
+            let delimiter = Some("/".into());
+            let max_keys = Some(most);
+            let page_token = from.map(str::to_owned);
             let options = PaginatedListOptions { delimiter, max_keys, page_token, ..PaginatedListOptions::default() };
             self.objects.list_paginated(Some(start), options).await.map_err(|error| Failure::of(&error))
         })

@@ -115,7 +115,9 @@ fn parent_of_living(id: Pid) -> Option<Pid> {
     // The name of the program is in parentheses, and can contain any byte.
     let status = String::from_utf8_lossy(&status);
     let fields: Vec<_> = status.rsplit_once(')')?.1.split_whitespace().collect();
-    let (state, parent, threads) = (*fields.first()?, fields.get(1)?, *fields.get(17)?);
+    let state = *fields.first()?;
+    let parent = fields.get(1)?;
+    let threads = *fields.get(17)?;
     // A process whose first thread has ended looks like a zombie, while its other threads may work.
     let is_dead = matches!(state, "Z" | "X") && matches!(threads, "0" | "1");
     if is_dead { None } else { parent.parse().ok().map(Pid::from_raw) }

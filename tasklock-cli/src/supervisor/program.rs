@@ -350,7 +350,8 @@ impl Program {
 
     /// Sends the present deadline to the watcher. Returns `false` if the lease is lost, or if the renewal has come too late.
     fn follow_lease(&mut self) -> bool {
-        let (renewed, now) = (self.limits.times_for_lease(&self.lease, self.clock), self.clock.now());
+        let renewed = self.limits.times_for_lease(&self.lease, self.clock);
+        let now = self.clock.now();
         if let Err(error) = self.lease.check() {
             let reason = if let LockError::Lost { reason, .. } = error { Some(reason) } else { None };
             if self.limits.on_lost != OnLost::Keep {

@@ -245,7 +245,8 @@ impl Watch {
     }
 
     fn log_signal(&self, signal: Signal, signalled: &Signalled) {
-        let (name, key) = (signal.as_str().trim_start_matches("SIG"), &self.key);
+        let name = signal.as_str().trim_start_matches("SIG");
+        let key = &self.key;
         for process in &signalled.refused {
             say!("cannot send {name} to process {process} of {key:?}, which belongs to another user");
         }

@@ -228,7 +228,8 @@ async fn a_full_log_delays_nothing() {
 
 #[tokio::test]
 async fn a_full_log_stops_neither_renewals_nor_the_end_after_a_loss() {
-    let (server, (log, _unread)) = (RedisServer::start(), full_pipe());
+    let server = RedisServer::start();
+    let (log, _unread) = full_pipe();
     let shell = Shell::new(server.plain_url());
     let mut command = shell.guarding("run job --verbose --ttl 5 --grace 0.5", STUBBORN).stderr(log).spawn().unwrap();
     let child = shell.written("child").await;

@@ -23,7 +23,8 @@ fn server_with(arguments: &[&str]) -> RedisServer {
 #[tokio::test]
 async fn redis_variables_are_used_as_they_are() {
     let server = server_with(&["--requirepass", "other", "--user", "app", "on", ">hunter2%41", "~*", "&*", "+@all"]);
-    let (shell, host) = (Shell::new(server.url()), format!("127.0.0.1:{}", server.port()));
+    let shell = Shell::new(server.url());
+    let host = format!("127.0.0.1:{}", server.port());
     let variables = [("REDIS_HOST", host.as_str()), ("REDIS_USERNAME", "app"), ("REDIS_PASSWORD", "hunter2%41")];
     let (status, said) = with(&shell, &variables, "-v run job -- true").await;
     assert!(status == 0 && said.contains(&host) && !has_mark(&said), "{said}");
@@ -36,7 +37,8 @@ async fn redis_variables_are_used_as_they_are() {
 #[tokio::test]
 async fn doctor_shows_no_password() {
     let server = server_with(&["--requirepass", "hunter2"]);
-    let (shell, port) = (Shell::new(server.url()), server.port());
+    let shell = Shell::new(server.url());
+    let port = server.port();
     let whole = format!("redis://default:hunter2@127.0.0.1:{port}/0?prefix=a");
     let mut all = addresses(&[whole.replace("hunter2", "PASSWORD")]);
     all.retain(|address| leads_to(address, port));
@@ -49,7 +51,8 @@ async fn doctor_shows_no_password() {
 #[tokio::test]
 async fn variables_set_defaults_as_for_a_service() {
     let server = RedisServer::start();
-    let (shell, url) = (Shell::new(server.plain_url()), server.plain_url());
+    let shell = Shell::new(server.plain_url());
+    let url = server.plain_url();
     let tasklock = env!("CARGO_BIN_EXE_tasklock");
     for (parameters, flags, ttl) in
         [("", "", 600_000), ("?ttl=5min", "", 300_000), ("?ttl=5min", " --ttl 2min", 120_000)]

@@ -27,7 +27,8 @@ fn outcome(output: &Output, is_flock: bool) -> (i32, String) {
 
 async fn compare(shell: &Shell, arguments: &str) -> i32 {
     let [mut flock, mut tasklock] = both(shell, arguments);
-    let (theirs, ours) = (flock.output().await.expect("flock of util-linux"), tasklock.output().await.unwrap());
+    let theirs = flock.output().await.expect("flock of util-linux");
+    let ours = tasklock.output().await.unwrap();
     assert_eq!(outcome(&ours, false), outcome(&theirs, true), "{arguments}: {ours:?} {theirs:?}");
     status(&ours)
 }

@@ -101,8 +101,8 @@ async fn readers_and_permits_run_together() {
     let shell = Shell::new(server.url());
     for how in ["--shared", "--permits 2"] {
         let both = "echo $$ >> pids; while test $(wc -l < pids) -lt 2; do sleep 0.01; done";
-        let (first, second) =
-            (shell.start(&format!("run job {how}"), both), shell.start(&format!("run job {how}"), both));
+        let first = shell.start(&format!("run job {how}"), both);
+        let second = shell.start(&format!("run job {how}"), both);
         assert!(first.wait_with_output().await.unwrap().status.success());
         assert!(second.wait_with_output().await.unwrap().status.success());
         std::fs::remove_file(shell.folder.file("pids")).unwrap();
@@ -167,7 +167,8 @@ async fn a_job_runs_once_on_two_machines() {
     let shell = Shell::new(server.url());
     let once = "once report --every 3650d";
     assert_eq!(status(&shell.run(once, "exit 5").await), 5, "it failed, so it runs again");
-    let (here, there) = (shell.start(once, "echo ran >> ran"), shell.start(once, "echo ran >> ran"));
+    let here = shell.start(once, "echo ran >> ran");
+    let there = shell.start(once, "echo ran >> ran");
     assert!(here.wait_with_output().await.unwrap().status.success());
     assert!(there.wait_with_output().await.unwrap().status.success());
     assert_eq!(shell.read("ran"), "ran\n");
@@ -180,7 +181,8 @@ async fn a_job_runs_once_on_two_machines() {
 async fn a_standby_takes_over() {
     let shell = Shell::of_files();
     let script = "echo $$ >> leaders; echo $$ > leader; exec sleep 1000";
-    let (first, second) = (shell.start("leader job", script), shell.start("leader job", script));
+    let first = shell.start("leader job", script);
+    let second = shell.start("leader job", script);
     let leader = shell.written("leader").await;
     std::fs::remove_file(shell.folder.file("leader")).unwrap();
     signal(leader.parse().unwrap(), Signal::TERM);

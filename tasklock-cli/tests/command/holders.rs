@@ -76,7 +76,8 @@ async fn long_keys_and_living_readers_are_shown_on_files() {
 #[tokio::test]
 async fn readers_and_permits_do_not_wait_for_their_parents() {
     let server = RedisServer::start();
-    let (redis, files) = (Shell::new(server.url()), Shell::of_files());
+    let redis = Shell::new(server.url());
+    let files = Shell::of_files();
     for (shell, outer, inner, expected) in [
         (&files, "", " --shared", 64),
         (&files, " --shared", "", 64),

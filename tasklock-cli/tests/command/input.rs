@@ -46,7 +46,8 @@ async fn a_file_is_rewound_to_where_the_job_began() {
 #[tokio::test]
 async fn no_retry_follows_after_a_pipe_was_read() {
     for (is_early, stays_open) in [(true, false), (true, true), (false, false), (false, true)] {
-        let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        let shell = Shell::of_files();
+        let (reader, mut writer) = pipe().unwrap();
         let start = || {
             shell.guarding(ONCE, "echo >> runs; head -c 4; exit 3").stdin(reader.try_clone().unwrap()).spawn().unwrap()
         };
@@ -72,7 +73,8 @@ async fn no_retry_follows_after_a_pipe_was_read() {
 #[tokio::test]
 async fn a_pipe_that_nobody_has_read_allows_a_retry() {
     let retries = async |bytes: &str, stays_open: bool, first: &str| {
-        let (shell, (mut reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        let shell = Shell::of_files();
+        let (mut reader, mut writer) = pipe().unwrap();
         writer.write_all(bytes.as_bytes()).unwrap();
         let writer = stays_open.then_some(writer);
         let ended = run(&shell, &format!("{first}; {FAILS_ONCE}"), reader.try_clone().unwrap()).await;
@@ -101,7 +103,8 @@ fn start_unobserved(shell: &Shell, words: &str, script: &str, input: PipeReader)
 #[tokio::test]
 async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
     for (stays_open, code) in [(false, 0), (true, 3)] {
-        let (shell, (reader, writer)) = (Shell::of_files(), pipe().unwrap());
+        let shell = Shell::of_files();
+        let (reader, writer) = pipe().unwrap();
         let _writer = stays_open.then_some(writer);
         let ended = ended(start_unobserved(&shell, ONCE, FAILS_ONCE, reader)).await;
         assert_eq!(
@@ -116,7 +119,8 @@ async fn a_pipe_that_cannot_be_observed_allows_a_retry_only_without_a_writer() {
 #[tokio::test]
 async fn a_schedule_also_retries_if_that_pipe_stays_empty() {
     for (bytes, expected) in [("", "retry 1 of 1 starts in"), ("rest", "cannot see whether")] {
-        let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+        let shell = Shell::of_files();
+        let (reader, mut writer) = pipe().unwrap();
         writer.write_all(bytes.as_bytes()).unwrap();
         let mut job = start_unobserved(&shell, SCHEDULE, "echo >> runs; exit 3", reader);
         let mut log = BufReader::new(job.stderr.take().unwrap()).lines();
@@ -130,7 +134,8 @@ async fn a_schedule_also_retries_if_that_pipe_stays_empty() {
 #[tokio::test]
 async fn a_socket_allows_a_retry_if_it_is_idle_or_closed() {
     let attempts = async |closes: bool, bytes: &str, takes: &str| {
-        let (shell, (mut writer, reader)) = (Shell::of_files(), UnixStream::pair().unwrap());
+        let shell = Shell::of_files();
+        let (mut writer, reader) = UnixStream::pair().unwrap();
         if closes {
             writer.write_all(b"rest").unwrap();
             writer.shutdown(Shutdown::Write).unwrap();
@@ -159,7 +164,8 @@ async fn a_socket_allows_a_retry_if_it_is_idle_or_closed() {
 #[tokio::test]
 async fn a_job_that_has_read_a_pipe_is_not_repeated_after_a_loss() {
     let server = RedisServer::start();
-    let (shell, (reader, mut writer)) = (Shell::new(server.url()), pipe().unwrap());
+    let shell = Shell::new(server.url());
+    let (reader, mut writer) = pipe().unwrap();
     writer.write_all(b"dump\n").unwrap();
     drop(writer);
     let job = shell.guarding("once job --every 1w", "cat >> read; exec sleep 1000").stdin(reader).spawn().unwrap();
@@ -171,7 +177,8 @@ async fn a_job_that_has_read_a_pipe_is_not_repeated_after_a_loss() {
 
 #[tokio::test]
 async fn a_later_tick_reads_on() {
-    let (shell, (reader, mut writer)) = (Shell::of_files(), pipe().unwrap());
+    let shell = Shell::of_files();
+    let (reader, mut writer) = pipe().unwrap();
     writer.write_all(b"one\ntwo\n").unwrap();
     let mut schedule = shell.command("schedule job --retries 1 --cron");
     schedule.args(["* * * * * *", "-c", "read line; echo $TASKLOCK_TICK $line >> read; exit 3"]).env("SHELL", "sh");

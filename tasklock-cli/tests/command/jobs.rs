@@ -34,7 +34,8 @@ fn nine_hours_ago() -> (String, i64) {
 
 #[tokio::test]
 async fn a_late_start_belongs_to_its_tick() {
-    let (shell, (expression, tick)) = (Shell::of_files(), nine_hours_ago());
+    let shell = Shell::of_files();
+    let (expression, tick) = nine_hours_ago();
     let mut by_flag = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "echo $TASKLOCK_TICK");
     assert_eq!(second(&text(&by_flag.env("TZ", "UTC").output().await.unwrap().stdout)), tick);
     let mut by_machine = with_cron(&shell, "once job", &expression, "echo again");
@@ -105,7 +106,8 @@ async fn history_is_shown_and_forgotten(shell: Shell) {
     assert_eq!(json(&shell, "jobs rep --json").await["last_run"], last);
 
     let tick = last["tick"].as_str().unwrap();
-    let (who, jobs) = (text(&shell.show("who report").await.stdout), text(&shell.show("jobs").await.stdout));
+    let who = text(&shell.show("who report").await.stdout);
+    let jobs = text(&shell.show("jobs").await.stdout);
     let is_row = |line: &str, job| line.starts_with(job) && line.contains(tick) && line.ends_with("  web-3");
     assert!(is_row(who.lines().last().unwrap(), "report "), "{who}");
     let rows: Vec<_> = jobs.lines().skip(1).collect();
@@ -143,7 +145,8 @@ async fn the_history_on_postgres() {
 
 #[tokio::test]
 async fn a_failure_and_a_run_in_progress_are_shown() {
-    let (shell, (expression, _)) = (Shell::of_files(), nine_hours_ago());
+    let shell = Shell::of_files();
+    let (expression, _) = nine_hours_ago();
     let once = |script| with_cron(&shell, "once job --zone Asia/Kolkata --name web-3", &expression, script);
     let check = async || {
         let checked = shell.show("jobs --check").await;
@@ -316,7 +319,8 @@ async fn a_signal_between_two_attempts_keeps_the_cause_of_the_failure() {
 #[tokio::test]
 async fn a_signal_after_the_command_lets_its_tick_be_recorded() {
     let server = RedisServer::start();
-    let (shell, (expression, _)) = (Shell::new(server.plain_url()), nine_hours_ago());
+    let shell = Shell::new(server.plain_url());
+    let (expression, _) = nine_hours_ago();
     for words in ["once a", "schedule b --catch-up"] {
         let job = words.split(' ').nth(1).unwrap();
         let script = format!("echo $$ > {job}; while ! test -e {job}.go; do sleep 0.01; done");
@@ -335,7 +339,8 @@ async fn a_signal_after_the_command_lets_its_tick_be_recorded() {
 /// The job `job` has 63 % of the longest delay.
 #[tokio::test]
 async fn jitter_delays_the_command() {
-    let (shell, start) = (Shell::of_files(), std::time::Instant::now());
+    let shell = Shell::of_files();
+    let start = std::time::Instant::now();
     assert_eq!(text(&shell.run("once job --every 1w --jitter 2", "echo ran").await.stdout), "ran\n");
     assert!(start.elapsed() >= Duration::from_millis(1250));
 }
@@ -343,7 +348,8 @@ async fn jitter_delays_the_command() {
 /// Cron starts the command by the time of another zone, hours after the last tick.
 #[tokio::test]
 async fn a_start_in_the_wrong_zone_names_the_zone() {
-    let (shell, hour) = (Shell::of_files(), Timestamp::now().as_second() / 3600);
+    let shell = Shell::of_files();
+    let hour = Timestamp::now().as_second() / 3600;
     let expression = format!("0 {},{} * * *", (hour - 4) % 24, (hour - 3) % 24);
     let mut once = with_cron(&shell, "once job --zone UTC", &expression, "true");
     let said = text(&once.output().await.unwrap().stderr);
@@ -355,7 +361,8 @@ async fn a_start_in_the_wrong_zone_names_the_zone() {
 
 /// A service runs the job with a clock that shows this second.
 async fn run_at(shell: &Shell, expression: &str, second: i64) {
-    let (lock, ran) = (tasklock::connect(&shell.url).await.unwrap(), Notify::new());
+    let lock = tasklock::connect(&shell.url).await.unwrap();
+    let ran = Notify::new();
     let schedule = lock.schedule("job", expression, "Asia/Kolkata").unwrap().catch_up();
     let schedule = schedule.with_clock(move || Timestamp::from_second(second).unwrap().try_into().unwrap());
     schedule.until(ran.notified()).run(async |_| ran.notify_one()).await.unwrap();
@@ -363,7 +370,8 @@ async fn run_at(shell: &Shell, expression: &str, second: i64) {
 
 #[tokio::test]
 async fn a_start_long_after_the_run_of_its_tick_names_the_zone() {
-    let (shell, (expression, tick)) = (Shell::of_files(), nine_hours_ago());
+    let shell = Shell::of_files();
+    let (expression, tick) = nine_hours_ago();
     run_at(&shell, &expression, tick).await;
     let done = with_cron(&shell, "once job --zone Asia/Kolkata", &expression, "exit 3").output().await.unwrap();
     assert!(status(&done) == 0 && text(&done.stderr).contains("in the zone Asia/Kolkata, so runs"), "{done:?}");
@@ -373,7 +381,8 @@ async fn a_start_long_after_the_run_of_its_tick_names_the_zone() {
 async fn a_run_in_the_future_is_named() {
     let shell = Shell::of_files();
     run_at(&shell, "@hourly", Timestamp::now().as_second() + 6 * 3600 + 1800).await;
-    let (listed, checked) = (text(&shell.show("jobs").await.stdout), shell.show("jobs --check").await);
+    let listed = text(&shell.show("jobs").await.stdout);
+    let checked = shell.show("jobs --check").await;
     assert!(listed.contains(" in 6h ") && status(&checked) == 1, "{listed} {checked:?}");
     assert!(text(&checked.stdout).contains("a clock that was ahead"));
 }
@@ -420,7 +429,8 @@ async fn a_schedule_continues_after_a_failure_and_ends_by_a_signal() {
 #[tokio::test]
 async fn a_schedule_catches_up_and_repeats_a_command_that_has_lost_its_lock() {
     let server = RedisServer::start();
-    let (shell, (expression, tick)) = (Shell::new(server.url()), nine_hours_ago());
+    let shell = Shell::new(server.url());
+    let (expression, tick) = nine_hours_ago();
     let script = "echo $TASKLOCK_TICK >> ticks; test -e in && exit; echo in > in; exec sleep 1000";
     let schedule =
         with_cron(&shell, "schedule job --catch-up --zone Asia/Kolkata", &expression, script).spawn().unwrap();
@@ -456,7 +466,8 @@ async fn three_processes_share_a_schedule(shell: Shell) {
         }
         runs
     };
-    let (hung, last) = (second(tick), Timestamp::now().as_second() + 8);
+    let hung = second(tick);
+    let last = Timestamp::now().as_second() + 8;
     eventually("all ticks are done", async || {
         tokio::time::sleep(Duration::from_millis(100)).await;
         let runs = runs();

@@ -94,7 +94,8 @@ async fn until_said(command: &mut Child, text: &str) -> String {
 /// The ID and the name of each child of a process.
 fn children(parent: u32) -> Vec<(String, String)> {
     let child = |stat: String| {
-        let ((id, _), (start, rest)) = (stat.split_once(' ')?, stat.rsplit_once(") ")?);
+        let (id, _) = stat.split_once(' ')?;
+        let (start, rest) = stat.rsplit_once(") ")?;
         let name = start.split_once('(')?.1;
         (rest.split(' ').nth(1)? == parent.to_string()).then(|| (id.to_owned(), name.to_owned()))
     };

@@ -40,7 +40,8 @@ async fn a_command_whose_shard_moves_is_killed_after_the_grace_period() {
     let shell = Shell::of_files();
     let deaf = "trap '' TERM; echo $$ > pid$TASKLOCK_SHARD; exec sleep 1000";
     let _first = shell.start("shards outbox --count 2 --ttl 6 --grace 0.5", deaf);
-    let (stays, moves) = (shell.written("pid0").await, shell.written("pid1").await);
+    let stays = shell.written("pid0").await;
+    let moves = shell.written("pid1").await;
     let script = format!("kill -0 {moves} || echo alone >> second; exec sleep 1000");
     let _second = shell.start("shards outbox --count 2 --ttl 3", &script);
     assert_eq!(shell.lines("second", 1).await, ["alone"]);
@@ -52,7 +53,8 @@ async fn a_command_that_ends_or_loses_its_lock_begins_again_alone() {
     let shell = Shell::of_files();
     let _instance = shell.start("shards outbox --count 3 --ttl 6", WORK);
     shell.lines("started", 3).await;
-    let (killed, broken) = (shell.written("pid0").await, shell.written("pid1").await);
+    let killed = shell.written("pid0").await;
+    let broken = shell.written("pid1").await;
     signal(killed.parse().unwrap(), Signal::KILL);
     shell.show("break outbox:1").await;
     gone(&broken).await;

@@ -60,8 +60,8 @@ async fn an_interrupt_ends_a_script() {
 #[tokio::test]
 async fn an_interrupt_reaches_a_command_outside_the_foreground() {
     let shell = Shell::of_files();
-    let (run, waits) =
-        (format!("{} run job --", env!("CARGO_BIN_EXE_tasklock")), "sh -c 'sleep 0.2; echo > one; exec sleep 1000'");
+    let run = format!("{} run job --", env!("CARGO_BIN_EXE_tasklock"));
+    let waits = "sh -c 'sleep 0.2; echo > one; exec sleep 1000'";
     assert_eq!(typed_to(&shell, &format!("exec {run} setsid {waits}"), &[("one", "\x03")]).await, 130);
 
     let shell = Shell::of_files();

@@ -63,7 +63,8 @@ async fn a_signal_for_tasklock_and_its_watcher_counts_once() {
     let script = "trap 'echo > usr1' USR1; echo > in; while ! test -e go; do sleep 0.01; done";
     let command = shell.start("once job --every 1w --drain 1h", script);
     shell.written("in").await;
-    let (id, watcher) = (command.id().unwrap(), watcher_of(&command));
+    let id = command.id().unwrap();
+    let watcher = watcher_of(&command);
     // While it is stopped, both signals arrive at one moment, however busy the machine is.
     signal(id, Signal::STOP);
     signal(id, Signal::TERM);
@@ -84,7 +85,8 @@ async fn the_command_inherits_the_signal_settings_of_tasklock() {
         command.args(["--default-signal", "--block-signal=USR1", "--ignore-signal=HUP"]).args(prefix);
         text(&command.args(["grep", "-E", "^Sig(Blk|Ign)", "/proc/self/status"]).output().await.unwrap().stdout)
     };
-    let (direct, guarded) = (shown(&[]).await, shown(&[TASKLOCK, "run", "job", "--"]).await);
+    let direct = shown(&[]).await;
+    let guarded = shown(&[TASKLOCK, "run", "job", "--"]).await;
     // The C library ignores its own signals, above 31, in a process that it spawns.
     let standard =
         |text: &str| text.lines().map(|line| u64::from_str_radix(&line[8..], 16).unwrap() << 33).collect::<Vec<_>>();

@@ -94,7 +94,8 @@ mod tests {
     /// The locks of a busy process may be broken faster than its locker listens.
     #[tokio::test(start_paused = true)]
     async fn no_report_of_a_burst_is_missed() {
-        let (losses, lease_ids) = (Losses::default(), [(); 100].map(|()| LeaseId::fresh()));
+        let losses = Losses::default();
+        let lease_ids = [(); 100].map(|()| LeaseId::fresh());
         let other = losses.clone();
         lease_ids.iter().for_each(|lease_id| losses.report(vec![*lease_id]));
         for receiver in [&losses, &other] {

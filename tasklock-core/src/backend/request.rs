@@ -112,7 +112,8 @@ impl Claim {
     /// Creates a claim that can only be used for a release.
     #[must_use]
     pub fn for_release(key: Key, lease_id: LeaseId) -> Self {
-        let (mode, ttl) = (Mode::Exclusive, Ttl::Never);
+        let mode = Mode::Exclusive;
+        let ttl = Ttl::Never;
         Claim { key, lease_id, mode, ttl, token: None, member: None, in_doubt: false, reserve: None }
     }
 

@@ -68,7 +68,9 @@ mod tests {
 
     #[test]
     fn a_withdrawal_is_remembered_for_a_minute() {
-        let (withdrawn, lease_id, start) = (Withdrawn::default(), LeaseId::fresh(), Mono::from_nanos(1));
+        let withdrawn = Withdrawn::default();
+        let lease_id = LeaseId::fresh();
+        let start = Mono::from_nanos(1);
         assert!(withdrawn.check(lease_id, || panic!("nothing was withdrawn")).is_ok());
         withdrawn.note(lease_id, start);
         let after = |seconds| start.after(Duration::from_secs(seconds));

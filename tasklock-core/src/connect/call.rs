@@ -58,7 +58,8 @@ impl CallContext {
 
     /// Creates the context for a renewal that keeps running when it is overdue. Both the core and the backend can cancel `overdue`.
     pub(crate) fn of_renewal(overdue: CancellationToken, is_slow: bool) -> Self {
-        let (priority, is_patient) = (Priority::Held, AtomicBool::new(true));
+        let priority = Priority::Held;
+        let is_patient = AtomicBool::new(true);
         CallContext(Arc::new(ContextState {
             priority,
             is_patient,

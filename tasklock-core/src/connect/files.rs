@@ -24,7 +24,8 @@ pub const CERTIFICATE_LIMIT: u64 = 16;
 
 /// Reads the bytes of a file of at most `limit` MiB.
 pub fn read_file(path: &Path, limit: u64) -> Result<Vec<u8>, String> {
-    let (bytes, mut content) = (limit << 20, Vec::new());
+    let bytes = limit << 20;
+    let mut content = Vec::new();
     let cannot = |why: String| format!("cannot read {}: {why}", named(path));
     // A pipe or a device has no known size, so the reading itself is limited.
     let read = open(path).and_then(|file| file.take(bytes + 1).read_to_end(&mut content));

@@ -25,7 +25,8 @@ fn is_keyword(word: &str) -> bool {
 /// Returns the value at the start, and the text after it.
 fn value(text: &str) -> Option<(String, &str)> {
     let quoted = text.strip_prefix('\'');
-    let (mut value, mut rest) = (String::new(), quoted.unwrap_or(text).chars());
+    let mut value = String::new();
+    let mut rest = quoted.unwrap_or(text).chars();
     loop {
         match rest.next() {
             None if quoted.is_some() => return None,

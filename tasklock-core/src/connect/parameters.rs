@@ -28,7 +28,8 @@ impl Parameter {
 
     /// Returns the error text for this parameter, when the backend accepts only the names in `known`.
     pub(super) fn unknown(&self, known: &[&str], tls_advice: &str) -> String {
-        let (name, all) = (self.name.as_str(), known.join(", "));
+        let name = self.name.as_str();
+        let all = known.join(", ");
         let advice =
             if TLS_SWITCHES.contains(&name) { format!(", {tls_advice}") } else { nearest(name, known.iter().copied()) };
         if self.is_suspect && advice.is_empty() {

@@ -41,7 +41,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn pauses_double_up_to_the_cap_and_vary() {
-        let (mut pauses, mut seen) = (Pauses::new(Duration::from_millis(100), Duration::from_secs(1)), BTreeSet::new());
+        let mut pauses = Pauses::new(Duration::from_millis(100), Duration::from_secs(1));
+        let mut seen = BTreeSet::new();
         for _ in 0..10 {
             for longest in [100, 200, 400, 800, 1000, 1000] {
                 let start = tokio::time::Instant::now();

@@ -17,8 +17,8 @@ impl Scheme {
     /// Returns all schemes.
     pub fn all() -> impl Iterator<Item = Scheme> {
         Store::ALL.iter().flat_map(|&store| {
-            let (row, scheme) =
-                (store.description(), move |tls| move |name: &&'static str| Scheme { name, store, tls });
+            let row = store.description();
+            let scheme = move |tls| move |name: &&'static str| Scheme { name, store, tls };
             row.schemes.iter().map(scheme(false)).chain(row.tls_schemes.iter().map(scheme(true)))
         })
     }

@@ -126,7 +126,8 @@ impl Drop for Temporary {
 
 #[tokio::test(start_paused = true)]
 async fn a_password_file_is_read_each_time() {
-    let (file, mut login) = (Temporary::new("password"), Login::default());
+    let file = Temporary::new("password");
+    let mut login = Login::default();
     login.set_file(&file.0);
     for (content, says) in [(None, "cannot read"), (Some("\n"), "is empty"), (Some("hunter2\nb"), "one line")] {
         content.into_iter().for_each(|content| fs::write(&file.0, content).unwrap());
@@ -147,7 +148,8 @@ async fn a_password_file_is_read_each_time() {
 
 #[tokio::test]
 async fn a_password_file_may_have_utf16_or_odd_bytes() {
-    let (file, mut login) = (Temporary::new("encoded"), Login::default());
+    let file = Temporary::new("encoded");
+    let mut login = Login::default();
     login.set_file(&file.0);
     for (content, password) in
         [(&b"\xff\xfep\0w\0\r\0\n\0"[..], &b"pw"[..]), (b"\xff\xfe\xe4\r \n \n", b"\xff\xfe\xe4\r ")]
@@ -169,7 +171,8 @@ fn large_and_endless_files_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn a_login_is_renewed_before_it_ends_even_if_the_provider_fails_at_first() {
-    let (calls, valid_for) = (Arc::new(AtomicU32::new(0)), Duration::from_secs(900));
+    let calls = Arc::new(AtomicU32::new(0));
+    let valid_for = Duration::from_secs(900);
     let mut login = Login::of(&Address::parse("redis://app:@cache").unwrap()).unwrap();
     login.set_provider(CredentialsProvider::new(move || {
         let call = calls.fetch_add(1, Ordering::Relaxed);
@@ -183,7 +186,8 @@ async fn a_login_is_renewed_before_it_ends_even_if_the_provider_fails_at_first()
             }
         }
     }));
-    let (start, first) = (Instant::now(), login.credentials().await.unwrap());
+    let start = Instant::now();
+    let first = login.credentials().await.unwrap();
     assert_eq!(first.user(), Some("app"));
     assert!(!format!("{first:?} {login:?}").contains("first"));
     let second = login.renewal(&first).await;

@@ -64,7 +64,8 @@ impl Turns {
             if state.take(priority) {
                 return self.turn(priority);
             }
-            let ((to, turn), waiting) = (oneshot::channel(), &mut state.waiting[priority as usize]);
+            let (to, turn) = oneshot::channel();
+            let waiting = &mut state.waiting[priority as usize];
             if waiting.len() == waiting.capacity() {
                 waiting.retain(|to| !to.is_closed());
             }
@@ -144,7 +145,8 @@ mod tests {
 
     /// Returns the order in which these calls get the only connection.
     async fn order(calls: &[Priority]) -> Vec<Priority> {
-        let (turns, order) = (Turns::new(1), Mutex::new(Vec::new()));
+        let turns = Turns::new(1);
+        let order = Mutex::new(Vec::new());
         let first = turns.try_take(New);
         let call = async |priority: &Priority| {
             let _turn = turns.take(*priority).await;

@@ -51,7 +51,8 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        let (parsed, mut roots) = (ParsedCertificate::try_from(server)?, RootCertStore::empty());
+        let parsed = ParsedCertificate::try_from(server)?;
+        let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(authorities);
         verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all)
     }

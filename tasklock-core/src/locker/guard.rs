@@ -144,7 +144,8 @@ impl Guard {
         value: impl Into<String> + Send,
         keep: impl Into<Ttl> + Send,
     ) -> Result<(), LockError> {
-        let (value, keep) = (value.into(), keep.into());
+        let value = value.into();
+        let keep = keep.into();
         check_value(&value)?;
         check_keep(keep)?;
         self.driver().check_values()?;

@@ -68,7 +68,8 @@ impl LockScan {
             store.extensions().list.ok_or_else(gone)?.scan(&begins_with, from.as_deref()).await
         });
         let page = page.await?;
-        let (mut seen, mut keys) = (HashSet::new(), Vec::new());
+        let mut seen = HashSet::new();
+        let mut keys = Vec::new();
         for text in page.keys {
             // Skip invalid keys, which another program may have written.
             let key = text.strip_prefix(locker.prefix().as_str()).map(|name| name.into_key_in(locker.prefix()));

@@ -44,7 +44,8 @@ impl OwnerShare {
 
     /// Shares this guard with the owner's other tasks. If they still have guards of a lost lease, that lease stays.
     pub(crate) fn hold(&self, guard: Guard) -> Arc<Guard> {
-        let (guard, mut there) = (Arc::new(guard), None);
+        let guard = Arc::new(guard);
+        let mut there = None;
         self.held.send_if_modified(|held| {
             there = held.upgrade();
             if there.is_none() {

@@ -316,7 +316,8 @@ impl Pool {
         let (driver, key) = self.at_store()?;
         let mut states = Vec::with_capacity(members.len());
         for some in members.chunks(MAX_MEMBERS_PER_INSPECT) {
-            let (key, some) = (key.clone(), some.to_vec());
+            let key = key.clone();
+            let some = some.to_vec();
             let asked = |store: Arc<dyn DynLock>| async move { pools(&*store)?.inspect(&key, &some).await };
             states.extend(driver.ask(asked).await?);
         }
@@ -368,9 +369,11 @@ impl Pool {
         let (driver, key) = self.at_store()?;
         let more = u32::try_from(change.members().len() / MEMBERS_PER_TIMEOUT).unwrap_or(u32::MAX);
         let bound = QUERY_TIMEOUT.saturating_mul(more.saturating_add(1));
-        let (change, mut attempt) = (Arc::new(change), 1);
+        let change = Arc::new(change);
+        let mut attempt = 1;
         loop {
-            let (pool, change) = (key.clone(), change.clone());
+            let pool = key.clone();
+            let change = change.clone();
             let changed = |store: Arc<dyn DynLock>| async move { pools(&*store)?.change(&pool, &change).await };
             let outcome = driver.ask_as(QueryOptions::within(Priority::New, bound), changed).await;
             match outcome {

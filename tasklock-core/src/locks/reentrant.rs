@@ -90,7 +90,8 @@ impl ReentrantKey {
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
     pub async fn acquire(&self) -> Result<ReentrantGuard, LockError> {
-        let (locker, (key, options)) = (self.lock.locker()?, self.lock.wanted()?);
+        let locker = self.lock.locker()?;
+        let (key, options) = self.lock.wanted()?;
         options.check()?;
         let call = pin!(self.enter(locker));
         locker.driver().acquisition(slice::from_ref(key)).run(call).await

@@ -19,7 +19,8 @@ pub(crate) struct Parts<T> {
 impl<T> Target<T> {
     pub(crate) fn new(locker: Result<Locker, LockError>, of: impl FnOnce(&Locker) -> Result<T, LockError>) -> Self {
         Target(locker.and_then(|locker| {
-            let (of, options) = (of(&locker)?, locker.options().clone());
+            let of = of(&locker)?;
+            let options = locker.options().clone();
             Ok(Parts { locker, of, options })
         }))
     }

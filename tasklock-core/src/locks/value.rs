@@ -86,7 +86,8 @@ impl LockValue {
         let driver = locker.driver();
         driver.check_values()?;
         let options = self.options.as_ref().unwrap_or(locker.options());
-        let (zero, ttl) = (Mono::from_nanos(0), options.ttl);
+        let zero = Mono::from_nanos(0);
+        let ttl = options.ttl;
         let (priority, queues_for) = match self.part.is_begun || current().is_some() {
             true => (Priority::Begun, Duration::MAX),
             false => (Priority::New, options.end_of_queueing(zero).since(zero)),
@@ -147,7 +148,8 @@ impl LockValue {
         value: impl Into<String> + Send,
         keep: impl Into<Ttl> + Send,
     ) -> Result<bool, LockError> {
-        let (value, keep) = (value.into(), keep.into());
+        let value = value.into();
+        let keep = keep.into();
         check_keep(keep)?;
         check_value(&value)?;
         self.change(ValueChange { when, to: Some((value, keep)) }).await

@@ -85,7 +85,8 @@ impl Holders {
         let mut several = match mem::take(self) {
             Holders::None => return *self = Holders::One(held),
             Holders::One(first) => {
-                let (tokens, expires) = (HashMap::from([(first.lease_id, first.token)]), first.expires);
+                let tokens = HashMap::from([(first.lease_id, first.token)]);
+                let expires = first.expires;
                 Box::new(Several { by_token: BTreeMap::from([(first.token, first)]), tokens, expires })
             }
             Holders::Several(several) => several,

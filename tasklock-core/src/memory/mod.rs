@@ -123,8 +123,10 @@ impl MemoryLock {
     pub fn new() -> Self {
         let token = wall_micros().max(HIGHEST_TOKEN.load(Ordering::Relaxed));
         let stripes = Stripes::new(|| LockTable { slots: HashTable::new(), token });
-        let (clock, values) = (OnceLock::new(), Mutex::default());
-        let (withdrawn, losses) = (Withdrawn::default(), Losses::default());
+        let clock = OnceLock::new();
+        let values = Mutex::default();
+        let withdrawn = Withdrawn::default();
+        let losses = Losses::default();
         Self::over(Arc::new(MemoryStore { stripes, clock, withdrawn, values, losses }))
     }
 
@@ -262,7 +264,8 @@ impl MemoryLock {
         let Some(held) = held else { return RenewReply::NotHeld };
         held.heard = now;
         held.expires = claim.ttl.duration().map_or(Mono::NEVER, |ttl| now.after(ttl));
-        let (expires, held) = (held.expires, held.token);
+        let expires = held.expires;
+        let held = held.token;
         entry.holders.expires_by(expires);
         let more = claim.reserve.map(|count| {
             let first = FencingToken::new(*token + 1);

@@ -107,7 +107,8 @@ impl Reporter {
     }
 
     pub(crate) fn report(&self, now: Mono, key: &Key, event: Report) {
-        let (shown, backend) = (Shown { key, redact: self.redact }, self.backend);
+        let shown = Shown { key, redact: self.redact };
+        let backend = self.backend;
         match event {
             Report::Waiting { position } => self.observe(&Observed::Waiting { key, position }),
             Report::StillWaiting { waited, waiters, holder } => {

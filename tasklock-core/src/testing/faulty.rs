@@ -265,7 +265,8 @@ impl<B: AsyncLock> AsyncLock for Faulty<B> {
     async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
         let fault = self.faults.begin(Op::TryAcquire, Some(request.lease_id));
         let call = |inner: Arc<B>| {
-            let (request, faults) = (request.clone(), self.faults.clone());
+            let request = request.clone();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::TryAcquire, [request.lease_id]);
                 inner.try_acquire(&request).await
@@ -287,7 +288,8 @@ impl<B: AsyncLock> AsyncLock for Faulty<B> {
             claims.iter().map(|claim| self.faults.begin(Op::Renew, Some(claim.lease_id))).collect::<Vec<_>>();
         let fault = faults.drain(..).flatten().next();
         let call = |inner: Arc<B>| {
-            let (claims, faults) = (claims.to_vec(), self.faults.clone());
+            let claims = claims.to_vec();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::Renew, claims.iter().map(|claim| claim.lease_id));
                 Ok(inner.renew(&claims).await)
@@ -302,7 +304,8 @@ impl<B: AsyncLock> AsyncLock for Faulty<B> {
     async fn release(&self, claim: &Claim) -> StepResult<ReleaseReply> {
         let fault = self.faults.begin(Op::Release, Some(claim.lease_id));
         let call = |inner: Arc<B>| {
-            let (claim, faults) = (claim.clone(), self.faults.clone());
+            let claim = claim.clone();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::Release, [claim.lease_id]);
                 inner.release(&claim).await
@@ -366,7 +369,8 @@ impl<B: AsyncLock> AcquireAll for Faulty<B> {
         let faults = requests.iter().map(|request| self.faults.begin(Op::TryAcquireAll, Some(request.lease_id)));
         let fault = faults.collect::<Vec<_>>().into_iter().flatten().next();
         let call = |inner: Arc<B>| {
-            let (requests, faults) = (requests.to_vec(), self.faults.clone());
+            let requests = requests.to_vec();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::TryAcquireAll, requests.iter().map(|request| request.lease_id));
                 match inner.extensions().acquire_all {
@@ -401,7 +405,8 @@ impl<B: AsyncLock> ValueStore for Faulty<B> {
     fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>> {
         let fault = self.faults.begin(Op::Change, None);
         let call = |inner: Arc<B>| {
-            let (key, change) = (key.clone(), change.clone());
+            let key = key.clone();
+            let change = change.clone();
             async move {
                 match inner.extensions().values {
                     Some(extension) => extension.change(&key, &change).await,
@@ -415,7 +420,9 @@ impl<B: AsyncLock> ValueStore for Faulty<B> {
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
         let fault = self.faults.begin(Op::Renew, Some(claim.lease_id));
         let call = move |inner: Arc<B>| {
-            let (claim, value, faults) = (claim.clone(), value.to_owned(), self.faults.clone());
+            let claim = claim.clone();
+            let value = value.to_owned();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::Renew, [claim.lease_id]);
                 match inner.extensions().values {
@@ -432,7 +439,9 @@ impl<B: AsyncLock> Transfer for Faulty<B> {
     fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
         let fault = self.faults.begin(Op::Renew, Some(from.lease_id));
         let call = |inner: Arc<B>| {
-            let (from, to, faults) = (from.clone(), to.clone(), self.faults.clone());
+            let from = from.clone();
+            let to = to.clone();
+            let faults = self.faults.clone();
             async move {
                 faults.reach(Op::Renew, [from.lease_id]);
                 inner.extensions().transfer.ok_or_else(missing_extension)?.transfer(&from, &to).await
@@ -453,7 +462,8 @@ impl<B: AsyncLock> PoolStore for Faulty<B> {
     fn change<'a>(&'a self, pool: &'a Key, change: &'a PoolChange) -> BoxFuture<'a, StepResult<()>> {
         let fault = self.faults.begin(Op::ChangePool, None);
         let call = |inner: Arc<B>| {
-            let (pool, change) = (pool.clone(), change.clone());
+            let pool = pool.clone();
+            let change = change.clone();
             async move {
                 match inner.extensions().pools {
                     Some(extension) => extension.change(&pool, &change).await,

@@ -81,7 +81,8 @@ impl Calls {
 
     pub(super) async fn transfer(&mut self, from: &Claim, to: &Request) -> Result<TransferReply, LockError> {
         let transfer = |store: Arc<dyn DynLock>| {
-            let (from, to) = (from.clone(), to.clone());
+            let from = from.clone();
+            let to = to.clone();
             async move { store.extensions().transfer.ok_or_else(gone)?.transfer(&from, &to).await }
         };
         self.repeat(Access::Write, transfer).await

@@ -244,7 +244,8 @@ impl Operation<'_> {
     }
 
     fn in_use(&self, holder: Arc<Holder>) -> LockError {
-        let (key, holder) = (self.key.clone(), Some(holder));
+        let key = self.key.clone();
+        let holder = Some(holder);
         if self.options.is_try() {
             return LockError::Held { key, holder };
         }

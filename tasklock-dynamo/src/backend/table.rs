@@ -49,7 +49,8 @@ impl DynamoLock {
         &self,
         tags: impl IntoIterator<Item = (K, V)> + Send,
     ) -> Result<(), DynamoError> {
-        let (client, table) = (self.client(), self.table());
+        let client = self.client();
+        let table = self.table();
         let malformed = |error: aws_sdk_dynamodb::error::BuildError| DynamoError::NotSent {
             action: "CreateTable",
             message: error.to_string(),
@@ -138,7 +139,8 @@ impl DynamoLock {
     }
 
     async fn enable_time_to_live(&self) -> Result<(), DynamoError> {
-        let (client, table) = (self.client(), self.table());
+        let client = self.client();
+        let table = self.table();
         if self.expires_items().await? {
             return Ok(());
         }

@@ -72,7 +72,8 @@ impl Group {
             return Err("`hs`, `ht` or `gt` is missing".to_owned());
         };
         let member = |(name, entry): (&String, &AttributeValue)| {
-            let (lease_id, fields) = (parse_lease_id(name.strip_prefix('m')?)?, entry.as_m().ok()?);
+            let lease_id = parse_lease_id(name.strip_prefix('m')?)?;
+            let fields = entry.as_m().ok()?;
             let (owner, acquired_at) = read_owner(Some(entry));
             Some(StoredLease {
                 heartbeat: Heartbeat { lease_id, count: read_number(fields, "b").ok()?? },
@@ -136,7 +137,9 @@ impl Change {
 
     /// Adds a member, and removes the `dead` ones.
     pub(crate) fn join(request: &Request, seen: &Group, dead: &[&StoredLease], stamp: Stamp) -> Self {
-        let (mut draft, me, ttl) = (Draft::default(), name_of(request.lease_id), request.ttl.duration());
+        let mut draft = Draft::default();
+        let me = name_of(request.lease_id);
+        let ttl = request.ttl.duration();
         draft
             .set(format!("hs.{me} = :entry, ht.{me} = tok + :one, tok = tok + :one, hb = hb + :one, holder = :holder"));
         draft.require(EXISTS).require(format!("gm = :mode AND size(hs) < :room AND attribute_not_exists(hs.{me})"));
@@ -152,7 +155,8 @@ impl Change {
 
     /// Renews the lease of a member. If the group was `seen`, removes its `dead` members.
     pub(crate) fn renew_member(claim: &Claim, seen: Option<(&Group, &[&StoredLease])>, stamp: Stamp) -> Self {
-        let (mut draft, me) = (Draft::default(), name_of(claim.lease_id));
+        let mut draft = Draft::default();
+        let me = name_of(claim.lease_id);
         let ttl = claim.ttl.duration();
         draft.set("hb = hb + :one");
         draft.set(format!("hs.{me}.b = hs.{me}.b + :one, hs.{me}.ld = :ttl"));
@@ -168,7 +172,8 @@ impl Change {
 
     /// Removes a member. The last member frees the lock.
     pub(crate) fn leave(lease_id: LeaseId, token: Option<FencingToken>, is_last: bool) -> Self {
-        let (mut draft, me) = (Draft::default(), name_of(lease_id));
+        let mut draft = Draft::default();
+        let me = name_of(lease_id);
         draft.require_member(lease_id, token).value(":one", number(1));
         if is_last {
             draft.require("size(hs) = :one").remove("own").remove(GROUP);
@@ -181,7 +186,8 @@ impl Change {
 
     /// Turns a writer into the only member of a group of readers. It keeps its token.
     pub(crate) fn downgrade(writer: &StoredLease, ttl: Option<Duration>, stamp: Stamp) -> Self {
-        let (mut draft, lease_id) = (Draft::default(), writer.heartbeat.lease_id);
+        let mut draft = Draft::default();
+        let lease_id = writer.heartbeat.lease_id;
         draft.set("hb = hb + :one, own = :group, gt = tok").require("own = :me AND tok = :token").store_ttl(ttl);
         draft.value(":one", number(1)).value(":me", text(lease_id.to_string())).value(":token", number(writer.token));
         draft.begin_group(lease_id, Mode::Shared, entry(&writer.owner, writer.acquired_at, ttl, stamp));
@@ -305,7 +311,8 @@ fn mode_name(has_permits: bool) -> AttributeValue {
 /// Builds a member's entry in `hs`. Omits an owner name that can be derived from the other fields, because every write to the group is
 /// billed for each byte.
 fn entry(owner: &Owner, acquired_at: Option<u64>, ttl: Option<Duration>, stamp: Stamp) -> AttributeValue {
-    let (mut entry, now) = (details(owner), wall_micros() / 1_000_000);
+    let mut entry = details(owner);
+    let now = wall_micros() / 1_000_000;
     if owner.name() == format!("{}@{}:{}", owner.application(), owner.host(), owner.pid()) {
         entry.remove("name");
     }

@@ -114,7 +114,8 @@ pub(super) fn check_format(table: &str, key: &str, item: &Item) -> Result<(), Dy
     match read_number(item, "fmt").map_err(|what| damaged(table, key, what))? {
         None | Some(FORMAT) => Ok(()),
         Some(found) => {
-            let (table, key) = (table.to_owned(), key.to_owned());
+            let table = table.to_owned();
+            let key = key.to_owned();
             Err(DynamoError::NewerFormat { table, key, found, known: FORMAT })
         }
     }

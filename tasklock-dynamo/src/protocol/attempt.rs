@@ -155,14 +155,16 @@ fn take_lock(request: &Request, stale: Option<Heartbeat>, stamp: Stamp) -> Chang
 
 /// Returns the write that grants the lock in this state, or `None` if the request must wait.
 fn admission(request: &Request, seen: &Observation, stamp: Stamp, now: Mono) -> Option<Change> {
-    let (lock, stale) = (&seen.lock, seen.stale_heartbeat(now));
+    let lock = &seen.lock;
+    let stale = seen.stale_heartbeat(now);
     if request.mode != Mode::Exclusive && lock.writer.is_some_and(|writer| !writer.left().is_zero()) {
         return None;
     }
     if lock.lease.is_none() || stale.is_some() {
         return Some(take_lock(request, stale, stamp));
     }
-    let (group, dead) = (lock.group.as_ref()?, seen.dead().filter(|dead| dead.heartbeat.lease_id != request.lease_id));
+    let group = lock.group.as_ref()?;
+    let dead = seen.dead().filter(|dead| dead.heartbeat.lease_id != request.lease_id);
     let dead: Vec<_> = dead.take(MAX_REMOVED_PER_WRITE).collect();
     (group.members.len() - dead.len() < group.capacity_for(request.mode))
         .then(|| Change::join(request, group, &dead, stamp))

@@ -210,7 +210,8 @@ mod tests {
 
     #[test]
     fn a_lock_is_stale_after_one_ttl_without_a_heartbeat() {
-        let (observations, job) = (Observations::default(), key("job"));
+        let observations = Observations::default();
+        let job = key("job");
         let left =
             |beat, now| observations.record(&job, held(beat, Some(10)), None, at(now)).holders(at(now)).next()?.1;
         assert_eq!(left(1, 1), Some(Duration::from_secs(10)));
@@ -224,14 +225,16 @@ mod tests {
 
     #[test]
     fn a_lock_that_never_expires_is_never_stale() {
-        let (observations, job) = (Observations::default(), key("job"));
+        let observations = Observations::default();
+        let job = key("job");
         observations.record(&job, held(1, None), None, at(1));
         assert_eq!(stale_beat(&observations, &job, Mono::NEVER), None);
     }
 
     #[test]
     fn the_number_of_observations_is_limited() {
-        let (observations, item) = (Observations::default(), held(1, Some(10)));
+        let observations = Observations::default();
+        let item = held(1, Some(10));
         for n in 0..3 * MAX_COUNT as u64 {
             observations.record(&key(&format!("job:{n}")), item.clone(), None, Mono::from_nanos(n));
             assert!(observations.len() <= MAX_COUNT);

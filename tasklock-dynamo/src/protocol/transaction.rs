@@ -173,7 +173,8 @@ impl Locks {
             "ConditionalCheckFailed" => Ok(true),
             "TransactionConflict" => Err(DynamoError::Conflict { action: ACTION }),
             "ValidationError" => {
-                let (code, message) = ("ValidationException".to_owned(), reason.message().unwrap_or("").to_owned());
+                let code = "ValidationException".to_owned();
+                let message = reason.message().unwrap_or("").to_owned();
                 Err(self.connection.name_damaged_item(key, DynamoError::Refused { action: ACTION, code, message }))
             }
             code => Err(DynamoError::Throttled { action: ACTION, code: code.to_owned() }),

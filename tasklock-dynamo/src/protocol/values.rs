@@ -24,7 +24,8 @@ impl Locks {
     }
 
     pub(crate) async fn change_value(&self, key: &Key, change: &ValueChange) -> Result<bool, DynamoError> {
-        let (key, revision) = (value::key(key), LeaseId::fresh());
+        let key = value::key(key);
+        let revision = LeaseId::fresh();
         loop {
             // This read also replaces a dead connection. The write could not, because it is not retried.
             let seen = self.stored_value(&key).await?;

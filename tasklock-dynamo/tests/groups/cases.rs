@@ -55,8 +55,11 @@ async fn a_released_client_waits_for_the_longest_ttl() {
     for (long_is_first, long) in
         [(true, seconds(60).into()), (false, seconds(60).into()), (true, Ttl::Never), (false, Ttl::Never)]
     {
-        let (table, short) = (Table::new(), Ttl::For(seconds(2)));
-        let (here, there, mut old) = (table.client(), table.client(), Released::new(&table));
+        let table = Table::new();
+        let short = Ttl::For(seconds(2));
+        let here = table.client();
+        let there = table.client();
+        let mut old = Released::new(&table);
         let [first, second] = if long_is_first { [long, short] } else { [short, long] };
         let claims = [hold(&here, Mode::Shared, first).await, hold(&there, Mode::Shared, second).await];
         assert!(is_renewed(if long_is_first { &there } else { &here }, &claims[usize::from(long_is_first)]).await);
@@ -73,7 +76,8 @@ async fn a_released_client_waits_for_the_longest_ttl() {
 #[tokio::test(start_paused = true)]
 async fn an_observation_from_before_a_purge_takes_no_group() {
     let table = Table::new();
-    let (client, mut old) = (table.client(), Released::new(&table));
+    let client = table.client();
+    let mut old = Released::new(&table);
     let first = hold(&client, Mode::Shared, seconds(2)).await;
     assert!(old.try_acquire(LeaseId::fresh(), seconds(2)).is_none());
     client.release(&first).await.unwrap();
@@ -88,7 +92,9 @@ async fn an_observation_from_before_a_purge_takes_no_group() {
 async fn a_late_removal_spares_a_member_that_has_changed() {
     for change in ["renews", "joins again", "opens again"] {
         let table = Table::new();
-        let (slow, other, wanted) = (table.client(), table.client(), request(PERMIT, seconds(2)));
+        let slow = table.client();
+        let other = table.client();
+        let wanted = request(PERMIT, seconds(2));
         let anchor = if change == "opens again" { None } else { Some(hold(&other, PERMIT, seconds(60)).await) };
         assert!(is_granted(&slow, &wanted).await);
         let anchor = if let Some(anchor) = anchor { anchor } else { hold(&other, PERMIT, seconds(60)).await };
@@ -117,7 +123,8 @@ async fn a_late_removal_spares_a_member_that_has_changed() {
 async fn a_late_write_keeps_the_longest_ttl() {
     for (seen, own, later, longest) in [(2, 5, 60, "60000"), (60, 5, 2, "2000")] {
         let table = Table::new();
-        let (slow, other) = (table.client(), table.client());
+        let slow = table.client();
+        let other = table.client();
         let first = hold(&slow, Mode::Shared, seconds(seen)).await;
         table.network().next = Some(Fault::Delay);
         slow.try_acquire(&request(Mode::Shared, seconds(own))).await.unwrap_err();
@@ -131,7 +138,8 @@ async fn a_late_write_keeps_the_longest_ttl() {
 #[tokio::test(start_paused = true)]
 async fn a_reader_does_not_join_the_permits_that_have_replaced_its_group() {
     let table = Table::new();
-    let (slow, other) = (table.client(), table.client());
+    let slow = table.client();
+    let other = table.client();
     other.release(&hold(&slow, Mode::Shared, seconds(30)).await).await.unwrap();
     hold(&other, PERMIT, seconds(30)).await;
     assert!(!is_granted(&slow, &request(Mode::Shared, seconds(30))).await);
@@ -161,8 +169,11 @@ async fn a_late_join_has_no_effect_after_its_grant_or_its_withdrawal() {
 async fn a_join_and_a_renewal_are_signs_of_life() {
     for step in ["join", "renewal", "new grant"] {
         let table = Table::new();
-        let (holder, new, mut old) = (table.client(), table.client(), Released::new(&table));
-        let (reader, writer) = (request(Mode::Shared, seconds(10)), request(Mode::Exclusive, seconds(2)));
+        let holder = table.client();
+        let new = table.client();
+        let mut old = Released::new(&table);
+        let reader = request(Mode::Shared, seconds(10));
+        let writer = request(Mode::Exclusive, seconds(2));
         assert!(is_granted(&holder, &reader).await);
         assert!(!is_granted(&new, &writer).await && old.try_acquire(writer.lease_id, seconds(2)).is_none());
         sleep(seconds(9)).await;
@@ -179,7 +190,9 @@ async fn a_join_and_a_renewal_are_signs_of_life() {
 #[tokio::test(start_paused = true)]
 async fn a_downgrade_is_a_sign_of_life() {
     let table = Table::new();
-    let (holder, waiter, writer) = (table.client(), table.client(), request(Mode::Exclusive, seconds(2)));
+    let holder = table.client();
+    let waiter = table.client();
+    let writer = request(Mode::Exclusive, seconds(2));
     let mut claim = hold(&holder, Mode::Exclusive, seconds(10)).await;
     assert!(!is_granted(&waiter, &writer).await);
     sleep(seconds(9)).await;
@@ -204,9 +217,11 @@ async fn members_remove_dead_members() {
 #[tokio::test(start_paused = true)]
 async fn a_waiting_writer_keeps_new_readers_out() {
     let table = Table::new();
-    let (readers, writers) = (locker(&table).rw(KEY), locker(&table).rw(KEY));
+    let readers = locker(&table).rw(KEY);
+    let writers = locker(&table).rw(KEY);
     for gives_up in [true, false] {
-        let (first, writers) = (readers.read().await.unwrap(), writers.clone());
+        let first = readers.read().await.unwrap();
+        let writers = writers.clone();
         let writer = tokio::spawn(async move { writers.write().await.unwrap() });
         sleep(seconds(2)).await;
         assert!(locker(&table).rw(KEY).try_read().await.unwrap().is_none());
@@ -224,7 +239,8 @@ async fn a_waiting_writer_keeps_new_readers_out() {
 
 #[tokio::test(start_paused = true)]
 async fn take_over_waits_only_if_enough_members_seem_dead() {
-    let (table, start) = (Table::new(), Instant::now());
+    let table = Table::new();
+    let start = Instant::now();
     hold(&table.client(), PERMIT, seconds(20)).await;
     age(&table);
     let _alive = locker(&table).semaphore(KEY, 2).acquire().await.unwrap();
@@ -239,7 +255,8 @@ async fn members_are_shown_and_broken() {
     let table = Table::new();
     let named = Locker::builder(table.client()).prefix("").owner_name("report").build().unwrap();
     let guards = [named.rw(KEY).read().await.unwrap(), locker(&table).rw(KEY).read().await.unwrap()];
-    let (client, third) = (table.client(), request(Mode::Shared, seconds(30)));
+    let client = table.client();
+    let third = request(Mode::Shared, seconds(30));
     assert!(is_granted(&client, &third).await && client.revoke(&third.key, Some(third.lease_id)).await.unwrap());
     let state = locker(&table).inspect(KEY).await.unwrap();
     let shown: Vec<_> = state.holders().map(|holder| (holder.owner.name(), holder.token.unwrap())).collect();
@@ -253,7 +270,8 @@ async fn members_are_shown_and_broken() {
 
 #[tokio::test(start_paused = true)]
 async fn a_group_has_at_most_a_hundred_members() {
-    let (table, too_many) = (Table::new(), Mode::Permit { of: NonZeroU32::new(101).unwrap() });
+    let table = Table::new();
+    let too_many = Mode::Permit { of: NonZeroU32::new(101).unwrap() };
     let client = table.client();
     assert!(!client.try_acquire(&request(too_many, seconds(30))).await.unwrap_err().is_retryable());
     let error = locker(&table).semaphore(KEY, 101).acquire().await.unwrap_err();
@@ -267,14 +285,17 @@ async fn a_group_has_at_most_a_hundred_members() {
 #[tokio::test(start_paused = true)]
 async fn a_step_costs_one_write_unless_another_client_has_changed_the_group() {
     let table = Table::new();
-    let (here, there, requests) = (table.client(), table.client(), || std::mem::take(&mut table.network().requests));
+    let here = table.client();
+    let there = table.client();
+    let requests = || std::mem::take(&mut table.network().requests);
     for mode in [Mode::Exclusive, Mode::Shared, PERMIT] {
         let claim = hold(&here, mode, seconds(30)).await;
         assert!(is_renewed(&here, &claim).await);
         here.release(&claim).await.unwrap();
         assert_eq!(requests(), 3, "{mode:?}");
     }
-    let (first, second) = (hold(&here, PERMIT, seconds(30)).await, hold(&there, PERMIT, seconds(30)).await);
+    let first = hold(&here, PERMIT, seconds(30)).await;
+    let second = hold(&there, PERMIT, seconds(30)).await;
     let mut third = request(PERMIT, seconds(30));
     third.intent = Intent::Poll { attempt: 1 };
     assert!(!is_granted(&there, &third).await);
@@ -291,7 +312,8 @@ async fn members_with_any_valid_ttl_join_and_renew() {
     for ttl in [seconds(10) / 3, Duration::from_millis(50) + nanosecond, seconds(24 * 3600) - nanosecond] {
         for mode in [Mode::Shared, PERMIT] {
             let table = Table::new();
-            let (here, there) = (table.client(), table.client());
+            let here = table.client();
+            let there = table.client();
             let first = hold(&here, mode, ttl).await;
             assert!(is_renewed(&here, &first).await, "{ttl:?}");
             let second = hold(&there, mode, ttl).await;
@@ -305,7 +327,8 @@ async fn a_lease_lasts_for_the_last_fraction_of_a_millisecond() {
     for mode in [Mode::Exclusive, Mode::Shared] {
         let table = Table::new();
         hold(&table.client(), mode, Duration::from_micros(2_000_001)).await;
-        let (next, wanted) = (table.client(), request(Mode::Exclusive, seconds(2)));
+        let next = table.client();
+        let wanted = request(Mode::Exclusive, seconds(2));
         for (pause, is_free) in [(0, false), (2_000, false), (1, true)] {
             advance(Duration::from_millis(pause)).await;
             assert_eq!(is_granted(&next, &wanted).await, is_free, "{mode:?}");
@@ -318,7 +341,9 @@ async fn a_lease_lasts_for_the_last_fraction_of_a_millisecond() {
 async fn a_late_copy_of_an_attempt_does_not_revive_its_lease() {
     for mode in [Mode::Exclusive, Mode::Shared, PERMIT] {
         let table = Table::new();
-        let (first, other, wanted) = (table.client(), table.client(), request(mode, seconds(4)));
+        let first = table.client();
+        let other = table.client();
+        let wanted = request(mode, seconds(4));
         table.network().next = Some(Fault::Repeat);
         let Ok(AcquireReply::Granted(grant)) = first.try_acquire(&wanted).await else { panic!() };
         let mut claim = Claim::of(&wanted);

@@ -23,7 +23,8 @@ const BEHIND: Clocks = Clocks { client: -3_600, ..Clocks::RIGHT };
 /// Tries the lock in a new process, and releases it at once.
 async fn run(table: &Table, clocks: Clocks, mode: Mode) -> bool {
     table.remove_stamps();
-    let (client, request) = (table.process(clocks), request(mode, TTL));
+    let client = table.process(clocks);
+    let request = request(mode, TTL);
     let is_granted = is_granted(&client, &request).await;
     if is_granted {
         client.release(&Claim::of(&request)).await.unwrap();
@@ -56,7 +57,8 @@ fn take_requests(table: &Table) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn processes_that_get_a_permit_free_the_dead_ones() {
-    let (table, permit) = (Table::new(), Mode::Permit { of: NonZeroU32::new(3).unwrap() });
+    let table = Table::new();
+    let permit = Mode::Permit { of: NonZeroU32::new(3).unwrap() };
     die_holding(&table, permit, 2).await;
     note_and_wait(&table, permit).await;
     assert!(run(&table, Clocks::RIGHT, permit).await);
@@ -122,7 +124,8 @@ async fn a_renewal_cancels_a_note() {
 #[tokio::test(start_paused = true)]
 async fn a_late_note_spares_a_member_that_has_joined_again() {
     let table = Table::new();
-    let (client, wanted) = (table.process(BEHIND), request(Mode::Shared, TTL));
+    let client = table.process(BEHIND);
+    let wanted = request(Mode::Shared, TTL);
     assert!(is_granted(&client, &wanted).await);
     let mut poll = request(PERMIT, TTL);
     poll.intent = Intent::Poll { attempt: 1 };
@@ -189,10 +192,12 @@ async fn one_clock_that_is_ahead_keeps_no_dead_member() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_date_only_an_observation_frees_a_member() {
-    let (table, no_date) = (Table::new(), Clocks { date: None, ..Clocks::RIGHT });
+    let table = Table::new();
+    let no_date = Clocks { date: None, ..Clocks::RIGHT };
     die_holding(&table, Mode::Shared, 1).await;
     note_and_wait(&table, Mode::Exclusive).await;
-    let (client, writer) = (table.process(no_date), request(Mode::Exclusive, TTL));
+    let client = table.process(no_date);
+    let writer = request(Mode::Exclusive, TTL);
     assert!(!is_granted(&client, &writer).await);
     sleep(TTL).await;
     assert!(is_granted(&client, &writer).await);

@@ -63,7 +63,8 @@ impl World {
             let index = self.dice.below(late);
             self.table.deliver(index);
         }
-        let (index, fault) = (self.dice.below(self.clients.len()), self.dice.below(16));
+        let index = self.dice.below(self.clients.len());
+        let fault = self.dice.below(16);
         match self.dice.below(60) {
             0 => return self.break_lock(index).await,
             1..6 if late == 0 && self.table.item().get("own").is_none() => return self.table.purge(),
@@ -91,13 +92,15 @@ impl World {
         // Each world prefers one kind of group, so that groups grow.
         let usual = [Mode::Shared, PERMIT][self.seed as usize % 2];
         let mode = [Mode::Exclusive, Mode::Shared, PERMIT, usual, usual, usual, usual, usual][self.dice.below(8)];
-        let (ttl, client) = (seconds([2, 4, 4, 12][self.dice.below(4)]), &mut self.clients[index]);
+        let ttl = seconds([2, 4, 4, 12][self.dice.below(4)]);
+        let client = &mut self.clients[index];
         let mode = if matches!(client.backend, Backend::New(_)) { mode } else { Mode::Exclusive };
         (client.request, client.lease) = (request(mode, ttl), None);
     }
 
     async fn acquire(&mut self, index: usize) {
-        let (polls, Client { backend, request, .. }) = (self.dice.below(2) == 0, &mut self.clients[index]);
+        let polls = self.dice.below(2) == 0;
+        let Client { backend, request, .. } = &mut self.clients[index];
         // The mark of a waiting writer ends by the wall clock, which does not follow paused time.
         request.intent =
             if polls && request.mode != Mode::Exclusive { Intent::Poll { attempt: 1 } } else { Intent::Try };
@@ -123,7 +126,8 @@ impl World {
 
     async fn renew(&mut self, index: usize) {
         let Client { backend, request, lease: Some((token, _)) } = &self.clients[index] else { return };
-        let (token, until) = (*token, request.until(Clock::current().now()));
+        let token = *token;
+        let until = request.until(Clock::current().now());
         let mut claim = Claim::of(request);
         claim.token = Some(FencingToken::new(token));
         match backend {
@@ -190,7 +194,8 @@ fn answer<T>(reply: StepResult<T>) -> Option<T> {
 
 #[tokio::test(start_paused = true)]
 async fn no_holders_conflict_and_no_token_falls() {
-    let (mut shared, mut released) = (0, 0);
+    let mut shared = 0;
+    let mut released = 0;
     for seed in seeds(SEEDS) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {

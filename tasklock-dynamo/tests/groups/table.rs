@@ -253,7 +253,8 @@ pub(crate) fn address() -> Value {
 }
 
 pub(crate) fn request(mode: Mode, ttl: impl Into<Ttl>) -> Request {
-    let (key, now) = (Key::new(KEY).unwrap(), Clock::current().now());
+    let key = Key::new(KEY).unwrap();
+    let now = Clock::current().now();
     let mut request = Request::new(key, LeaseId::fresh(), ttl.into(), Intent::Try, Owner::this_process(), now);
     request.mode = mode;
     request

@@ -20,7 +20,8 @@ fn process(table: &Table, clocks: Clocks) -> Locker {
 }
 
 async fn park(table: &Table, clocks: Clocks) -> Ticket {
-    let (ticket, guard) = (Ticket::new(PARKED_FOR).unwrap(), process(table, clocks).acquire(KEY).await.unwrap());
+    let ticket = Ticket::new(PARKED_FOR).unwrap();
+    let guard = process(table, clocks).acquire(KEY).await.unwrap();
     // The time of the acquisition would be too early for the note.
     sleep(seconds(9)).await;
     guard.park(&ticket, "").await.unwrap();

@@ -33,7 +33,9 @@ struct MemberStatus {
 }
 
 pub(super) async fn findings(cluster: &Cluster) -> Result<Findings, Failure> {
-    let (config, mut findings, mut alarms) = (&cluster.config, Findings::default(), None);
+    let config = &cluster.config;
+    let mut findings = Findings::default();
+    let mut alarms = None;
     let hosts = join_all((0..config.members.len()).map(|index| states(config, index))).await;
     for (member, state) in
         config.members.iter().zip(hosts).flat_map(|(it, all)| all.into_iter().map(move |one| (it, one)))

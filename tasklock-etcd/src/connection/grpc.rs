@@ -141,7 +141,8 @@ mod tests {
 
     #[test]
     fn messages_may_arrive_in_any_pieces() {
-        let (mut buffer, mut messages) = (BytesMut::new(), Vec::new());
+        let mut buffer = BytesMut::new();
+        let mut messages = Vec::new();
         for byte in [frame(b"one"), frame(b""), frame(b"three")].concat() {
             buffer.extend_from_slice(&[byte]);
             messages.extend(take_message(&mut buffer));

@@ -67,7 +67,8 @@ impl Link {
             Failure::new(if error.is_retryable() { Kind::Refused } else { Kind::Invalid }, &config.shown, error)
         })?;
         let opening = async {
-            let (start, mut link) = (Instant::now(), Self::connect(config.clone(), endpoint).await?);
+            let start = Instant::now();
+            let mut link = Self::connect(config.clone(), endpoint).await?;
             match (link.test().await, login) {
                 (Err(failure), login) if failure.kind != Kind::LoggedOut || login.is_none() => return Err(failure),
                 (_, Some(login)) => {
@@ -114,7 +115,8 @@ impl Link {
             }
         });
         let server = format!("{}://{}", if config.tls.is_some() { "https" } else { "http" }, member.authority);
-        let (identity, watches) = (OnceLock::new(), Arc::new(Semaphore::new(0)));
+        let identity = OnceLock::new();
+        let watches = Arc::new(Semaphore::new(0));
         Ok(Link { config, endpoint, identity, server, sender, token: None, watches, retired })
     }
 

@@ -75,7 +75,9 @@ pub(super) async fn search(config: &Arc<EtcdConfig>, last: Option<&Arc<Link>>) -
             (number, try_candidate(config, index, open, logins).await)
         }
     };
-    let (mut attempts, mut failures, mut waiting) = (FuturesUnordered::new(), BTreeMap::new(), 0..candidates.len());
+    let mut attempts = FuturesUnordered::new();
+    let mut failures = BTreeMap::new();
+    let mut waiting = 0..candidates.len();
     while failures.len() < candidates.len() {
         attempts.extend(waiting.next().map(|number| attempt(number, None)));
         let Ok(Some((number, search_result))) = timeout(HEAD_START, attempts.next()).await else { continue };
@@ -105,7 +107,8 @@ async fn try_candidate(
 /// Returns the first connection to one of the host's addresses.
 async fn open_host(config: &Arc<EtcdConfig>, index: usize, logins: &Mutex<()>) -> SearchResult {
     let mut waiting = with_timeout(config, &config.members[index], resolve(config, index)).await?.into_iter();
-    let (mut attempts, mut failures) = (FuturesUnordered::new(), Vec::new());
+    let mut attempts = FuturesUnordered::new();
+    let mut failures = Vec::new();
     loop {
         attempts.extend(waiting.next().map(|endpoint| Link::open(config.clone(), endpoint, logins)));
         match timeout(HEAD_START, attempts.next()).await {

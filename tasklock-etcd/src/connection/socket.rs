@@ -34,7 +34,8 @@ pub(crate) async fn resolve(config: &EtcdConfig, index: usize) -> Result<Vec<End
 
 /// Opens a TCP connection, with TLS if it is configured. `protocol` is the name to negotiate with ALPN.
 pub(super) async fn open(config: &EtcdConfig, endpoint: Endpoint, protocol: &str) -> io::Result<Socket> {
-    let (member, socket) = (&config.members[endpoint.index], TcpStream::connect(endpoint.address).await?);
+    let member = &config.members[endpoint.index];
+    let socket = TcpStream::connect(endpoint.address).await?;
     socket.set_nodelay(true)?;
     let Some(tls) = &config.tls else { return Ok(Either::Left(socket)) };
     let mut settings = tls.client_config().map_err(io::Error::other)?;
@@ -54,7 +55,8 @@ pub(crate) struct WebPage {
 /// chunked, and ends when the connection closes.
 pub(crate) async fn get(config: &EtcdConfig, mut endpoint: Endpoint, path: &str) -> Option<WebPage> {
     endpoint.address.set_port(config.http_port.unwrap_or(endpoint.address.port()));
-    let (member, mut socket) = (&config.members[endpoint.index], open(config, endpoint, "http/1.1").await.ok()?);
+    let member = &config.members[endpoint.index];
+    let mut socket = open(config, endpoint, "http/1.1").await.ok()?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: {}\r\nCache-Control: no-cache\r\n\r\n", member.authority);
     socket.write_all(request.as_bytes()).await.ok()?;
     socket.flush().await.ok()?;

@@ -32,7 +32,8 @@ type Votes = BTreeMap<u64, BTreeSet<u64>>;
 /// Returns the cluster of most hosts, or `None` if the server has no ID. `first` is the connection that works.
 pub(super) async fn decide(config: &Arc<EtcdConfig>, first: &Link) -> Result<Option<u64>, Failure> {
     let Some(Identity { cluster, member }) = first.identity() else { return Ok(None) };
-    let (mut votes, mut is_complete) = (Votes::from([(cluster, [member].into())]), true);
+    let mut votes = Votes::from([(cluster, [member].into())]);
+    let mut is_complete = true;
     let hosts = join_all((0..config.members.len()).map(|index| timeout(VOTE_TIMEOUT, resolve(config, index)))).await;
     let endpoints: Vec<_> = hosts.into_iter().flatten().flatten().flatten().collect();
     let voters = endpoints.len().max(config.members.len());

@@ -123,7 +123,8 @@ fn without_login(url: &Uri) -> Option<Uri> {
 fn load_from_pod(folder: &Path) -> StepResult<Config> {
     let variable =
         |name| env::var(name).map_err(|_| config_error(format!("{name} is not set: outside a pod, use a kubeconfig")));
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = variable("KUBERNETES_SERVICE_HOST")?;
+    let port = variable("KUBERNETES_SERVICE_PORT")?;
     let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
     let invalid = |_| config_error("KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not a valid host and port");
     let mut config = Config::new(server.parse().map_err(invalid)?);

@@ -48,7 +48,8 @@ pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<O
     // `kubectl` also accepts YAML. The parser's message would quote the token.
     let status = &serde_saphyr::from_slice::<Value>(&output.stdout).map_err(|_| invalid())?["status"];
     let field = |name: &str| status[name].as_str().map(str::trim).filter(|text| !text.is_empty());
-    let (token, identity) = (field("token"), field("clientCertificateData").zip(field("clientKeyData")));
+    let token = field("token");
+    let identity = field("clientCertificateData").zip(field("clientKeyData"));
     if token.map_or(identity.is_none(), |token| token.contains(char::is_control)) {
         return Err(invalid());
     }
@@ -77,8 +78,8 @@ async fn run(name: &str, program: &ExecConfig, is_urgent: bool) -> StepResult<Ou
         config_error(format!("the exec credential plugin {name:?} cannot be started ({error}): {hint}"))
     };
     let child = command.spawn().map_err(failed)?;
-    let (mut group, mut output) =
-        (ProcessGroupGuard(child.id().filter(|_| !has_person)), pin!(child.wait_with_output()));
+    let mut group = ProcessGroupGuard(child.id().filter(|_| !has_person));
+    let mut output = pin!(child.wait_with_output());
     let limit = patience().unwrap_or(TIMEOUT_RANGE.1).clamp(TIMEOUT_RANGE.0, TIMEOUT_RANGE.1);
     let mut ended = timeout(WARN_AFTER, &mut output).await;
     if ended.is_err() {

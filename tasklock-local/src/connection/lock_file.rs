@@ -70,7 +70,8 @@ impl LockFile {
         if !info.is_file() {
             return Err(LocalError::NotAFile { path, kind: info.kind() });
         }
-        let (pid, opened) = (process::id(), Instant::now());
+        let pid = process::id();
+        let opened = Instant::now();
         Ok(LockFile { file, path, id: info.id, pid, opened, locked: false })
     }
 

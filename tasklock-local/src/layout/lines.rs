@@ -24,7 +24,8 @@ impl FileBuilder {
 
     pub(super) fn add_decimal(&mut self, mut number: u64) -> &mut Self {
         const MAX_DIGITS: usize = 20;
-        let (mut digits, mut start) = ([0; MAX_DIGITS], MAX_DIGITS);
+        let mut digits = [0; MAX_DIGITS];
+        let mut start = MAX_DIGITS;
         loop {
             start -= 1;
             digits[start] = b'0' + (number % 10) as u8;

@@ -39,7 +39,8 @@ pub(crate) fn file_name(key: &str) -> String {
 /// Returns the key that belongs to a file name without its ending. `None` means that the name was cut, or that
 /// [`file_name`] has not made it.
 pub(crate) fn key_of(name: &str) -> Option<String> {
-    let (mut key, mut rest) = (Vec::new(), name.bytes());
+    let mut key = Vec::new();
+    let mut rest = name.bytes();
     while let Some(byte) = rest.next() {
         key.push(match byte {
             b'%' => {

@@ -224,7 +224,8 @@ fn parse_holder(mut lines: &str) -> Option<Option<RecordedHolder>> {
         name => Some(name.into()),
     };
     let pid = take_field(rest, "pid")?.parse().ok()?;
-    let (host, application) = (unescape(take_field(rest, "host")?), unescape(take_field(rest, "application")?));
+    let host = unescape(take_field(rest, "host")?);
+    let application = unescape(take_field(rest, "application")?);
     let owner = Owner::recorded(unescape(take_field(rest, "owner")?), host, pid, application);
     Some(Some(RecordedHolder { lease_id, role, since, until, socket, owner }))
 }
@@ -262,7 +263,8 @@ mod tests {
     fn record() -> Record {
         let owner = Owner::recorded("billing@web-3:4711", "web-3", 4711, "billing");
         let lease_id = LeaseId::from_u128(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
-        let (since, until) = (1_763_690_000_000_000, Some(1_763_690_030_000_000));
+        let since = 1_763_690_000_000_000;
+        let until = Some(1_763_690_030_000_000);
         let holder = RecordedHolder { lease_id, role: Role::Writer, since, until, socket: None, owner };
         Record { token: FencingToken::new(1_763_690_000_000_001), holder: Some(holder) }
     }
@@ -298,7 +300,8 @@ mod tests {
 
     #[test]
     fn a_long_key_follows_the_record() {
-        let (record, long) = (record(), "Ж".repeat(256));
+        let record = record();
+        let long = "Ж".repeat(256);
         assert_eq!(record.to_bytes_for("short"), record.to_bytes());
         let bytes = record.to_bytes_for(&long);
         assert_eq!(bytes, [record.to_bytes(), format!("key {long}\n").into_bytes()].concat());
@@ -307,7 +310,8 @@ mod tests {
 
     #[test]
     fn a_permit_is_a_writer_with_one_more_line() {
-        let (writer, mut permit) = (record(), record());
+        let writer = record();
+        let mut permit = record();
         permit.holder.as_mut().unwrap().role = Role::Permit;
         for key in ["short".to_owned(), "Ж".repeat(256)] {
             let mut bytes = permit.to_bytes_for(&key);
@@ -355,7 +359,8 @@ mod tests {
     fn records_of_other_programs_are_reported() {
         assert_eq!(Content::parse(b"tasklock 2\nanything"), Content::OtherVersion("2".to_owned()));
         assert_eq!(Content::parse(b"tasklock 10\n"), Content::OtherVersion("10".to_owned()));
-        let (zeros, image) = ([0; MAX_RECORD + 1], [&[0; 510][..], b"\x55\xaa"].concat());
+        let zeros = [0; MAX_RECORD + 1];
+        let image = [&[0; 510][..], b"\x55\xaa"].concat();
         for foreign in [&b"#!/bin/sh\n"[..], b"4711\n", b"\xff\xfe", b"tasklist", b"\0\x01\0", &image, &zeros] {
             assert_eq!(Content::parse(foreign), Content::Foreign);
         }

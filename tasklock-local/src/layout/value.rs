@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn values_expire() {
-        let (now, day) = (1_763_690_000_000_000, 24 * 60 * 60 * 1_000_000);
+        let now = 1_763_690_000_000_000;
+        let day = 24 * 60 * 60 * 1_000_000;
         for (until, has_expired) in [
             (None, false),
             (Some(now), true),

@@ -286,7 +286,8 @@ impl Locks {
     fn release_file(&self, name: &Path, mut file: LockFile) -> bool {
         // The name is checked first, because `try_lock_exclusive` ends the shared `flock`. Then another process can
         // remove the name.
-        let (is_lease_file, had_name) = (file.path() != name, file.is_at(name).unwrap_or(false));
+        let is_lease_file = file.path() != name;
+        let had_name = file.is_at(name).unwrap_or(false);
         for _ in 0..MAX_TRIES {
             if matches!(file.try_lock_exclusive(), Ok(true)) {
                 let has_name = file.is_at(name).unwrap_or(false);

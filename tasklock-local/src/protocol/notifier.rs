@@ -80,9 +80,11 @@ impl Notifier {
         // Without a runtime, tokio would panic.
         Handle::try_current().map_err(|_| LocalError::NoRuntime)?;
         let path = directory.random_path(SOCKET_EXTENSION);
-        let (len, max) = (path.as_os_str().as_bytes().len(), MAX_PATH - 1);
+        let len = path.as_os_str().as_bytes().len();
+        let max = MAX_PATH - 1;
         if len > max {
-            let (path, directory_len) = (directory.path().to_owned(), directory.path().as_os_str().as_bytes().len());
+            let path = directory.path().to_owned();
+            let directory_len = directory.path().as_os_str().as_bytes().len();
             return Err(LocalError::TooLong { path, len: directory_len, max: max - (len - directory_len) });
         }
         let io_error = |what, source| LocalError::Io { what, path: path.clone(), source };
@@ -103,7 +105,8 @@ impl Notifier {
         };
         match listen() {
             Ok(listener) => {
-                let (waiters, server) = (Arc::default(), OnceLock::new());
+                let waiters = Arc::default();
+                let server = OnceLock::new();
                 let name = path.file_name().map(|name| name.to_string_lossy().into()).unwrap_or_default();
                 Ok((Notifier { path, name, waiters, server, pid: process::id() }, listener))
             }
@@ -229,7 +232,8 @@ async fn serve_connection(mut stream: UnixStream, waiters: Arc<Waiters>, leases:
     if lease_id == BREAK {
         return leases.upgrade().iter().for_each(|leases| leases.report_broken());
     }
-    let (lease_id, stream) = (LeaseId::from_u128(u128::from_be_bytes(lease_id)), Arc::new(stream));
+    let lease_id = LeaseId::from_u128(u128::from_be_bytes(lease_id));
+    let stream = Arc::new(stream);
     // The waiter is added before the check, so that no release in between is missed.
     let entry = WaiterEntry::add(&waiters, lease_id, stream.clone());
     if leases.upgrade().is_some_and(|leases| leases.is_held(lease_id)) {

@@ -25,7 +25,8 @@ fn error(args: &str, item: &str) -> (String, String) {
 fn keys_are_borrowed_before_the_body_moves() {
     let code = expand(r#""job", "x:{b.c}", "job""#, "async fn f(job: u8, b: B) -> R { job }");
     let key = r#".text("job=").value(job.as_lock_key()).text(",").text("x:").value(b.c.as_lock_key()).text(",job=").value(job.as_lock_key()).finish()"#;
-    let (key, body) = (code.find(key).unwrap(), code.find("move|_|asyncmove").unwrap());
+    let key = code.find(key).unwrap();
+    let body = code.find("move|_|asyncmove").unwrap();
     assert!(key < body, "{code}");
 }
 

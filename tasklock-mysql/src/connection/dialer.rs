@@ -45,7 +45,8 @@ impl Dialer {
             .db_name(Some(&config.database))
             .tcp_keepalive(Some(Duration::from_secs(60)))
             .enable_cleartext_plugin(config.ssl.mode >= SslMode::VerifyCa);
-        let (login, encryption) = (config.login.clone(), Encryption::new(config.ssl.clone()));
+        let login = config.login.clone();
+        let encryption = Encryption::new(config.ssl.clone());
         Dialer { driver, login, encryption, skips_tls: AtomicBool::new(false), has_connected: AtomicBool::new(false) }
     }
 

@@ -109,12 +109,15 @@ impl PostgresConfig {
         if !self.migrate {
             schema::log_if_outdated(revision, None);
         }
-        let (clock, (to, events)) = (Clock::current(), unbounded_channel());
-        let (runtime, inbox) = (dialer.runtime().clone(), Arc::new(Inbox::new(clock, to)));
+        let clock = Clock::current();
+        let (to, events) = unbounded_channel();
+        let runtime = dialer.runtime().clone();
+        let inbox = Arc::new(Inbox::new(clock, to));
         let borrower = (self.pool.is_none() && direct.is_none() && revision >= SHARED_LISTENER_REVISION).then_some(own);
         let listener =
             Arc::new(Listener::new(direct.unwrap_or_else(|| dialer.clone()), pool.clone(), borrower, inbox.clone()));
-        let (mut background, listening) = (JoinSet::new(), listener.start().await?);
+        let mut background = JoinSet::new();
+        let listening = listener.start().await?;
         background.spawn_on(sweep(pool.clone()), &runtime);
         let notifies = listening.map(|listening| background.spawn_on(listening, &runtime)).is_some();
         let batches = (revision >= BATCH_REVISION).then(|| Batches::new(pool.clone(), inbox.clone(), runtime));
@@ -179,7 +182,8 @@ impl PostgresLock {
     }
 
     async fn attempt(&self, request: &Request) -> StepResult<AcquireReply> {
-        let (sent, alone) = (self.clock.now(), statement::acquire(request, self.inbox.address())?);
+        let sent = self.clock.now();
+        let alone = statement::acquire(request, self.inbox.address())?;
         let granted = |token| Ok(AcquireReply::Granted(Grant::new(Some(token), Validity::Until(request.until(sent)))));
         let is_first = !matches!(request.intent, Intent::Poll { .. });
         let rows =

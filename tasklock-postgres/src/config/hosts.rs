@@ -72,14 +72,15 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
 /// Returns the host names and the ports. `host=` is appended to the hosts before the path, as older clients do. In
 /// psql, it would replace them.
 fn names_and_ports(values: &Values<'_>) -> (Vec<String>, Vec<Option<u16>>) {
-    let (before_path, given) = (&values.config.hosts, |name| values.config.given.get(name).map(String::as_str));
+    let before_path = &values.config.hosts;
+    let given = |name| values.config.given.get(name).map(String::as_str);
     let ports_of = |text| list(text).map(|port| port.trim().parse().ok()).collect::<Vec<_>>();
     let (mut names, mut ports): (Vec<_>, Vec<_>) = before_path
         .iter()
         .map(|host| (percent_decode_str(&host.name).decode_utf8_lossy().into_owned(), host.port))
         .unzip();
-    let (more_names, more_ports) =
-        (list(given("host")).map(str::to_owned).collect::<Vec<_>>(), ports_of(given("port")));
+    let more_names = list(given("host")).map(str::to_owned).collect::<Vec<_>>();
+    let more_ports = ports_of(given("port"));
     let has_hosts = names != [""];
     if has_hosts && !more_names.is_empty() && more_ports.len() == more_names.len() {
         ports.extend(more_ports);

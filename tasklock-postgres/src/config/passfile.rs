@@ -16,7 +16,8 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         }
         _ => {}
     }
-    let (content, port) = (read_file(file, PASSWORD_LIMIT)?, port.to_string());
+    let content = read_file(file, PASSWORD_LIMIT)?;
+    let port = port.to_string();
     let search = |content: &[u8]| {
         // Classic Mac editors end each line with a bare CR.
         let line_end = if content.contains(&b'\n') { b'\n' } else { b'\r' };

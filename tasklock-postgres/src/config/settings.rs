@@ -116,7 +116,8 @@ impl PostgresConfig {
         address.scheme_of(&[Store::Postgres])?;
         address.refuse_fragment()?;
         address.keep_plus_signs_except_in(&PLUS_MEANS_SPACE);
-        let (login, database) = (Login::of(address)?, address.path("database")?);
+        let login = Login::of(address)?;
+        let database = address.path("database")?;
         let before_query = [("user", login.user().unwrap_or_default().to_owned()), ("dbname", database)];
         let config = PostgresConfig {
             shown: address.shown().clone(),
@@ -247,7 +248,8 @@ impl PostgresConfig {
     /// has its own password or another user.
     pub(crate) fn direct(&self) -> Option<PostgresConfig> {
         let mut direct = self.direct.as_deref()?.clone();
-        let (user, own_user) = (self.given.get("user"), direct.given.get("user"));
+        let user = self.given.get("user");
+        let own_user = direct.given.get("user");
         if self.rotates && !direct.login.has_password() && user.zip(own_user).is_none_or(|(one, other)| one == other) {
             direct.given.extend(own_user.or(user).map(|user| ("user", user.clone())));
             direct.login = self.login.clone();

@@ -48,7 +48,8 @@ impl Target {
     }
 
     fn of_values(values: &Values<'_>) -> Result<Self, String> {
-        let (config, endpoints) = (values.config, endpoints(values)?);
+        let config = values.config;
+        let endpoints = endpoints(values)?;
         if values.get("requirepeer").is_some() && endpoints.iter().any(Endpoint::is_socket) {
             let named = values.named("requirepeer");
             return Err(format!(

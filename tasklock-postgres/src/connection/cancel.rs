@@ -27,7 +27,8 @@ where
     C: TlsConnect<Lingering, Stream: Send + 'static, Future: Send + 'static> + Send + 'static,
 {
     Box::new(move || {
-        let (token, config) = (token.clone(), config.clone());
+        let token = token.clone();
+        let config = config.clone();
         let name = match config.get_hosts() {
             [Host::Tcp(name)] => name,
             _ => "",

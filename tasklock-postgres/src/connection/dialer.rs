@@ -123,7 +123,9 @@ impl Dialer {
         attempts: Vec<F>,
     ) -> Result<T, ConnectError> {
         let head_start = NEXT_HOST_DELAY.min(self.target.connect_timeout / 2);
-        let (mut waiting, mut running, mut refusals) = (attempts.into_iter(), FuturesUnordered::new(), Vec::new());
+        let mut waiting = attempts.into_iter();
+        let mut running = FuturesUnordered::new();
+        let mut refusals = Vec::new();
         loop {
             running.extend(waiting.next());
             match timeout(head_start, running.next()).await {

@@ -131,7 +131,8 @@ impl Inbox {
         if kind == "lost" {
             return drop(self.events.send(Event::Lost(lease_id, LossReason::Revoked)));
         }
-        let (received, waiters) = (self.clock.now(), self.waiters());
+        let received = self.clock.now();
+        let waiters = self.waiters();
         let Some(waiter) = waiters.get(&lease_id) else { return };
         let news = match (kind, words.next()) {
             ("granted", token) => match token.and_then(|token| token.parse().ok()) {

@@ -158,7 +158,8 @@ impl Listener {
     /// Opens a connection and starts listening. The outer error is a mistake in the address, and the inner one makes
     /// waiters poll.
     async fn listen(&self) -> StepResult<Result<Listening, PollReason>> {
-        let (inbox, (notify, notified)) = (self.inbox.clone(), watch::channel(false));
+        let inbox = self.inbox.clone();
+        let (notify, notified) = watch::channel(false);
         let deliver = move |text: &str| match text {
             "" => _ = notify.send(true),
             text => inbox.deliver(text),
@@ -182,7 +183,8 @@ impl Listener {
         if is_true(&single(session.query(&format!("SELECT {QUEUE_FULL_CONDITION}")).await?)?) {
             return Err(BackendError::transient(QUEUE_FULL_MESSAGE));
         }
-        let (inbox, backend) = (self.inbox.number, single(session.query(BACKEND_PID).await?)?);
+        let inbox = self.inbox.number;
+        let backend = single(session.query(BACKEND_PID).await?)?;
         let has_moved = async || Ok::<_, BackendError>(single(session.query(BACKEND_PID).await?)? != backend);
         if single(self.pool.query(BACKEND_PID).await?)? == backend || has_moved().await? {
             return Ok(Probe::Pooler);

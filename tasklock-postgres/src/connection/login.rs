@@ -113,8 +113,8 @@ mod tls {
     }
 
     async fn encrypted(encryption: &Encryption, config: &Config, mode: SslMode) -> Result<Link, ConnectError> {
-        let (mut config, mut tls) =
-            (config.clone(), encryption.tls.client_config().map_err(ConnectError::of_certificates)?);
+        let mut config = config.clone();
+        let mut tls = encryption.tls.client_config().map_err(ConnectError::of_certificates)?;
         config.ssl_mode(mode);
         tls.enable_sni = encryption.sends_sni;
         if encryption.is_direct {

@@ -99,7 +99,9 @@ impl Connections {
         if let Some((_, error)) = last_failure.as_ref().filter(|(at, _)| *at >= came) {
             return self.take(true).ok_or_else(|| error.clone());
         }
-        let (dialer, sockets, members) = (self.dialer.clone(), self.sockets.clone(), self.members.clone());
+        let dialer = self.dialer.clone();
+        let sockets = self.sockets.clone();
+        let members = self.members.clone();
         let limit = self.limit;
         // Connect in a separate task. The renewal of a short lease times out before an unresponsive host does, and the
         // attempt must continue for the next renewal.
@@ -167,7 +169,8 @@ impl Pool for Connections {
                 lock(&self.members).evict_if_any_hangs();
             }
             let in_use = self.session().await?;
-            let (session, mut in_use) = (in_use.session.clone(), Some(in_use));
+            let session = in_use.session.clone();
+            let mut in_use = Some(in_use);
             let give_up = || {
                 session.mark_host_unresponsive();
                 in_use = None;

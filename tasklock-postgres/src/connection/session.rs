@@ -69,8 +69,9 @@ impl Session {
 
     fn drive(dialer: &Arc<Dialer>, host: usize, link: Link, notified: impl Fn(&str) + Send + 'static) -> Self {
         let Link { client, mut messages, cancel } = link;
-        let (counts, (in_use, unused), (end, ended)) =
-            (Arc::<Counts>::default(), oneshot::channel(), watch::channel(None));
+        let counts = Arc::<Counts>::default();
+        let (in_use, unused) = oneshot::channel();
+        let (end, ended) = watch::channel(None);
         let session = Session { client, dialer: dialer.clone(), host, counts: counts.clone(), ended, _in_use: in_use };
         let (dialer, runtime) = (dialer.clone(), dialer.runtime().clone());
         runtime.spawn(async move {

@@ -157,7 +157,8 @@ mod tests {
     /// A database that has this revision would never get the change.
     #[test]
     fn each_change_of_the_script_has_a_revision() {
-        let (sum, next) = (checksum(SCHEMA), SCHEMA_REVISION + 1);
+        let sum = checksum(SCHEMA);
+        let next = SCHEMA_REVISION + 1;
         assert!(
             CHECKSUMS.last() == Some(&(SCHEMA_REVISION, sum)),
             "schema.sql has changed. If revision {SCHEMA_REVISION} is released, set `revision` in schema.sql and \

@@ -57,7 +57,8 @@ impl Dialer {
     /// before this client.
     pub(super) async fn dial(&self, config: &RabbitConfig, clock: Clock) -> StepResult<Dialed> {
         let credentials = config.login.credentials().await?;
-        let (first, count) = (self.next.load(Ordering::Relaxed), config.hosts.len());
+        let first = self.next.load(Ordering::Relaxed);
+        let count = config.hosts.len();
         let mut errors = Vec::new();
         for index in (first..first + count).map(|index| index % count) {
             // The caller may drop this future while a host is silent.
@@ -82,8 +83,10 @@ impl Dialer {
 }
 
 async fn open(config: &RabbitConfig, host: &Host, credentials: &Credentials) -> StepResult<(Connection, Channel)> {
-    let (shown, limit) = (config.show(host), config.connect_timeout());
-    let (uri, tls) = (uri(config, host, credentials)?, tls(config, host)?);
+    let shown = config.show(host);
+    let limit = config.connect_timeout();
+    let uri = uri(config, host, credentials)?;
+    let tls = tls(config, host)?;
     let opened = timeout(limit, log_in(uri.clone(), tls.clone(), limit * 2)).await;
     let mut error = match opened.map_err(|_| connect_timed_out(&shown, tls.is_some(), limit))? {
         Ok(opened) => return Ok(opened),

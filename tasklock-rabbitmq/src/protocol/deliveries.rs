@@ -83,7 +83,8 @@ impl Subscription {
         let Message::Lock { token, deliveries } = message else {
             return self.remove_other_message(delivery, message, history).await;
         };
-        let (delivery_tag, is_held) = (delivery.delivery_tag, self.held_lock().is_some());
+        let delivery_tag = delivery.delivery_tag;
+        let is_held = self.held_lock().is_some();
         let has_fallen = token.get() <= history.token && token.get() > 0;
         (history.token, history.delivered_at) = (history.token.max(token.get()), Instant::now());
         // Another client may have published its first lock message after this client had checked the queue.

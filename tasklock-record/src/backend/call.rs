@@ -36,7 +36,8 @@ impl Call {
     pub(super) fn new<T: Send + 'static>(
         step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
     ) -> (Self, impl Future<Output = StepResult<T>> + Send) {
-        let ((reply_sender, reply), (waiting, caller)) = (oneshot::channel(), oneshot::channel());
+        let (reply_sender, reply) = oneshot::channel();
+        let (waiting, caller) = oneshot::channel();
         let reply = async move {
             let _waiting = waiting;
             reply.await.unwrap_or_else(|_| Err(BackendError::unknown("the task that called the store has ended")))

@@ -91,7 +91,8 @@ mod tests {
 
     #[test]
     fn the_table_follows_the_keys_in_use() {
-        let (table, now) = (Mutex::new(Slots::<()>::new()), Mono::from_nanos(0));
+        let table = Mutex::new(Slots::<()>::new());
+        let now = Mono::from_nanos(0);
         let in_use = Slots::get(&table, "in use", now);
         for number in 0..10 * MAX_IDLE_SLOTS {
             Slots::get(&table, &number.to_string(), now);

@@ -41,7 +41,8 @@ struct NextSweep {
 impl SweepSchedule {
     /// Spawns a sweep if one is due. Only acquisitions call this method, so a client that only reads never sweeps.
     pub(super) fn sweep_if_due<S: RecordStore>(&self, writer: &Arc<Writer<S>>) {
-        let (now, mut next) = (writer.client.mono(), lock(&self.0));
+        let now = writer.client.mono();
+        let mut next = lock(&self.0);
         let first =
             || NextSweep { due: now.after(SWEEP_INTERVAL.mul_f64(0.1 + fastrand::f64() / 10.0)), is_first: true };
         if S::DELETES && now >= next.get_or_insert_with(first).due {
@@ -82,7 +83,8 @@ impl<S: RecordStore> Writer<S> {
         if !self.client.update_time().await? || !self.client.now().is_store_time {
             self.client.read(PROBE_KEY).await?;
         }
-        let (mut from, mut deleted) = (None, 0);
+        let mut from = None;
+        let mut deleted = 0;
         loop {
             let page = with_timeout(self.client.store.list("", from.as_deref())).await?;
             let idle: Vec<_> = page.records.into_iter().filter(|listed| self.is_idle(listed)).collect();

@@ -48,7 +48,8 @@ impl Waiting {
     /// Watches the record for all waiters of this process. If the watching waiter is cancelled, the next one takes
     /// over.
     async fn watch<S: RecordStore>(&self, writer: &Writer<S>, slot: &Slot<S::Version>) {
-        let (_watcher, client) = (slot.watcher.lock().await, &writer.client);
+        let _watcher = slot.watcher.lock().await;
+        let client = &writer.client;
         let since = slot.known.borrow().cached.as_ref().map(|cached| cached.version.clone());
         let Some(since) = since.filter(|_| self.may_watch(client.mono())) else { return };
         let ended = client.store.watch(&slot.key, &since, &|stored| slot.note(Some(&stored), client.mono())).await;

@@ -62,7 +62,9 @@ impl<S: RecordStore> Writer<S> {
         key: &str,
         step: impl Fn(&mut Draft<'_>) -> StepResult<T> + Send + 'static,
     ) -> impl Future<Output = StepResult<T>> + Send {
-        let ((call, reply), slot, writer) = (Call::new(step), self.slot(key), self.clone());
+        let (call, reply) = Call::new(step);
+        let slot = self.slot(key);
+        let writer = self.clone();
         lock(&slot.pending).push(call);
         // Write in a separate task, because the first caller may stall or be cancelled.
         tokio::spawn(async move { writer.serve(&slot).await });
@@ -90,7 +92,8 @@ impl<S: RecordStore> Writer<S> {
     async fn commit(&self, slot: &Slot<S::Version>, steps: &mut [Box<dyn Step>]) -> StepResult<()> {
         let knows_time = self.client.update_time().await?;
         let mut next = slot.known.borrow().cached.clone().filter(|_| knows_time);
-        let (mut is_fresh, mut conflicts) = (false, Conflicts::new(self.client.mono()));
+        let mut is_fresh = false;
+        let mut conflicts = Conflicts::new(self.client.mono());
         // The IDs of writes that got a conflict without the current record. Such a write may still have taken effect,
         // if a proxy sent it twice.
         let mut doubtful = Vec::new();
@@ -145,11 +148,13 @@ impl<S: RecordStore> Writer<S> {
         base: Option<&Stored<S::Version>>,
         steps: &mut [Box<dyn Step>],
     ) -> Option<Change> {
-        let (missing, known) = (Record::new(&slot.key), slot.known.borrow());
+        let missing = Record::new(&slot.key);
+        let known = slot.known.borrow();
         let base = base.map_or(&missing, |base| &base.record);
         let mut draft = Draft::new(base, self.client.now(), &self.options, &known.observations);
         steps.iter_mut().for_each(|step| step.apply(&mut draft));
-        let (has_renewal, has_new_expiry) = (draft.has_renewal, draft.has_new_expiry);
+        let has_renewal = draft.has_renewal;
+        let has_new_expiry = draft.has_new_expiry;
         draft.needs_write().then(|| Change { record: draft.finish(), has_renewal, has_new_expiry })
     }
 

@@ -20,7 +20,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Draft<'_> {
     pub(crate) fn acquire(&mut self, request: &Request) -> StepResult<AcquireReply> {
-        let (id, mode) = (Id(request.lease_id), sharing(request.mode)?);
+        let id = Id(request.lease_id);
+        let mode = sharing(request.mode)?;
         let waiter = Waiter { id, owner: Process::of(&request.owner), mode, seen: self.now.latest };
         self.settle(Some(id));
         if self.index_of(id).is_none() && self.record.waiters.is_empty() && self.admits(mode) {
@@ -31,7 +32,8 @@ impl Draft<'_> {
             let position = if enqueues { self.enqueue(waiter) } else { None };
             return Ok(AcquireReply::Busy(self.busy(position)));
         };
-        let (lease, mut ttl) = (&self.record.holders[index], request.ttl.duration());
+        let lease = &self.record.holders[index];
+        let mut ttl = request.ttl.duration();
         if lease.kind == Kind::Confirmed {
             // A late repeat of the first request must not shorten the lease.
             ttl = ttl.zip(lease.ttl()).map(|(requested, present)| requested.max(present));
@@ -114,7 +116,8 @@ impl Draft<'_> {
 
     /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last token.
     pub(crate) fn is_idle(&self) -> bool {
-        let (last_use, mut settled) = (self.record.written.max(self.record.token), self.clone());
+        let last_use = self.record.written.max(self.record.token);
+        let mut settled = self.clone();
         settled.settle(None);
         settled.remove_expired_value();
         // A record without a date comes from another program, such as the tests of an adapter.

@@ -20,7 +20,8 @@ use crate::{backend::RecordLock, options::RecordOptions, record::Record, store::
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) async fn a_lost_reply_costs_no_lock<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (lock, attempt) = (client(make).await, request(key));
+    let lock = client(make).await;
+    let attempt = request(key);
     written(lock.store().create(&Record::new(key)).await).expect("a new key");
     lock.store().set(State::LoseNextReply);
     assert!(lock.try_acquire(&attempt).await.is_err());
@@ -30,7 +31,8 @@ pub(super) async fn a_lost_reply_costs_no_lock<S: RecordStore>(make: &impl Async
 }
 
 pub(super) async fn a_withdrawal_defeats_a_late_attempt<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (lock, attempt) = (client(make).await, request(key));
+    let lock = client(make).await;
+    let attempt = request(key);
     written(lock.store().create(&Record::new(key)).await).expect("a new key");
     lock.store().set(State::DelayNextWrite);
     assert!(lock.try_acquire(&attempt).await.is_err());
@@ -41,7 +43,8 @@ pub(super) async fn a_withdrawal_defeats_a_late_attempt<S: RecordStore>(make: &i
 }
 
 pub(super) async fn a_late_create_grants_nothing<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (lock, attempt) = (client(make).await, request(key));
+    let lock = client(make).await;
+    let attempt = request(key);
     lock.store().set(State::DelayNextWrite);
     assert!(lock.try_acquire(&attempt).await.is_err());
     assert!(lock.store().deliver().await, "a create of a new key has met a conflict");
@@ -76,7 +79,9 @@ pub(super) async fn tokens_rise_after_a_deletion<S: RecordStore>(make: &impl Asy
     if !S::DELETES {
         return;
     }
-    let (lock, first, second) = (client(make).await, request(key), request(key));
+    let lock = client(make).await;
+    let first = request(key);
+    let second = request(key);
     let before = try_acquire_token(&lock, &first).await;
     lock.release(&Claim::of(&first)).await.expect("a release");
     // The sweep waits for an hour. Here, the store's clock only has to show another second.
@@ -93,7 +98,8 @@ async fn client<S: RecordStore>(make: &impl AsyncFn() -> S) -> RecordLock<Interr
 }
 
 fn request(key: &str) -> Request {
-    let (key, ttl) = (Key::new(key).expect("a valid key"), Ttl::For(Duration::from_secs(60)));
+    let key = Key::new(key).expect("a valid key");
+    let ttl = Ttl::For(Duration::from_secs(60));
     Request::new(key, LeaseId::fresh(), ttl, Intent::Try, Owner::this_process(), Clock::current().now())
 }
 

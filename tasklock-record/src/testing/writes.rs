@@ -19,9 +19,11 @@ const RACERS: usize = 8;
 const ROUNDS: usize = 5;
 
 pub(super) async fn only_the_present_version_is_replaced<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (here, there) = (make().await, make().await);
+    let here = make().await;
+    let there = make().await;
     assert!(read(&here, key).await.is_none(), "a new key has a record");
-    let (first, second) = (Record::new(key), Record::new(key));
+    let first = Record::new(key);
+    let second = Record::new(key);
     let created = written(here.create(&first).await).expect("a create of a new key has met a conflict");
     assert!(written(there.create(&second).await).is_none(), "a second create has succeeded");
     let seen = read(&there, key).await.expect("another client misses the record");
@@ -53,14 +55,16 @@ pub(super) async fn one_of_several_writers_wins<S: RecordStore>(make: &impl Asyn
 }
 
 pub(super) async fn keys_are_distinct_and_listed<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (store, long) = (make().await, "ü".repeat((1199 - key.len()) / 2));
+    let store = make().await;
+    let long = "ü".repeat((1199 - key.len()) / 2);
     let ends = ["", "a", "A", "á", "a ", "a/", "a/b", "a\\b", "a\nb", "%", "_", "'", "\"", "..", "😀", &long];
     let keys: BTreeSet<String> = ends.iter().map(|end| format!("{key}%{end}")).collect();
     for key in &keys {
         assert!(written(store.create(&Record::new(key)).await).is_some(), "{key:?} has the record of another key");
     }
     for prefix in [format!("{key}%"), format!("{key}%a"), format!("{key}%{long}")] {
-        let (mut listed, mut from) = (BTreeSet::new(), None);
+        let mut listed = BTreeSet::new();
+        let mut from = None;
         loop {
             let page = store.list(&prefix, from.as_deref()).await.expect("a list");
             listed.extend(page.records.iter().map(|record| record.key().to_owned()));
@@ -75,10 +79,13 @@ pub(super) async fn keys_are_distinct_and_listed<S: RecordStore>(make: &impl Asy
 }
 
 pub(super) async fn the_largest_record_fits<S: RecordStore>(make: &impl AsyncFn() -> S, key: &str) {
-    let (store, mut record, time) = (make().await, Record::new(key), 1_800_000_000_000_000);
+    let store = make().await;
+    let mut record = Record::new(key);
+    let time = 1_800_000_000_000_000;
     let version = written(store.create(&Record::new(key)).await).expect("a new key");
     let owner = Process::of(&Owner::recorded("n".repeat(80), "h".repeat(63), 4_000_000, "a".repeat(16)));
-    let (id, mode) = (|| Id(LeaseId::fresh()), Sharing::Shared);
+    let id = || Id(LeaseId::fresh());
+    let mode = Sharing::Shared;
     let lease = |_| Lease {
         id: id(),
         owner: owner.clone(),
@@ -106,7 +113,8 @@ pub(super) async fn deletes_are_conditional<S: RecordStore>(make: &impl AsyncFn(
     if !S::DELETES {
         return;
     }
-    let (here, there) = (make().await, make().await);
+    let here = make().await;
+    let there = make().await;
     let has_time = here.read(key).await.expect("a read").time.or(here.time().await.expect("the time")).is_some();
     assert!(has_time, "a store that deletes must report its time, also for a missing record");
     let old = written(here.create(&Record::new(key)).await).expect("a new key");
@@ -118,7 +126,8 @@ pub(super) async fn deletes_are_conditional<S: RecordStore>(make: &impl AsyncFn(
     assert!(read(&here, key).await.is_none(), "a deleted record is still there");
     for round in 0..ROUNDS {
         let key = format!("{key} {round}");
-        let (version, record) = (written(here.create(&Record::new(&key)).await).expect("a new key"), Record::new(&key));
+        let version = written(here.create(&Record::new(&key)).await).expect("a new key");
+        let record = Record::new(&key);
         let (deleted, replaced) = join(here.delete(&key, &version), there.replace(&record, &version)).await;
         assert_ne!(deleted.expect("an answer"), written(replaced).is_some(), "a delete and a write with one version");
     }
@@ -133,7 +142,8 @@ pub(super) async fn a_watch_shows_the_last_state<S: RecordStore>(make: &impl Asy
     if !S::WATCHES {
         return;
     }
-    let (here, there) = (make().await, make().await);
+    let here = make().await;
+    let there = make().await;
     let since = written(here.create(&Record::new(key)).await).expect("a new key");
     // This write comes before the watch begins.
     let mut last = Record::new(key);

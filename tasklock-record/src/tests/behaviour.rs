@@ -30,7 +30,8 @@ fn locker<const WATCHES: bool>(store: &Memory<WATCHES>) -> Locker {
 }
 
 fn request(intent: Intent) -> Request {
-    let (key, now) = (Key::new(KEY).unwrap(), Clock::current().now());
+    let key = Key::new(KEY).unwrap();
+    let now = Clock::current().now();
     Request::new(key, LeaseId::fresh(), Ttl::For(seconds(30)), intent, Owner::this_process(), now)
 }
 
@@ -57,7 +58,8 @@ async fn a_free_lock_takes_two_requests_with_a_cached_record_and_three_without()
 #[tokio::test(start_paused = true)]
 async fn the_steps_of_one_process_share_their_writes() {
     let store = Memory::<false>::new();
-    let (lock, mut readers) = (client(&store), [(); 64].map(|()| request(Intent::Wait)));
+    let lock = client(&store);
+    let mut readers = [(); 64].map(|()| request(Intent::Wait));
     readers.iter_mut().for_each(|reader| reader.mode = Mode::Shared);
     assert!(join_all(readers.iter().map(|reader| is_granted(&lock, reader))).await.iter().all(|granted| *granted));
     assert_eq!(requests(&store), (1, 2));
@@ -89,10 +91,12 @@ async fn a_waiter_writes_once_a_minute_and_keeps_its_position() {
 async fn waiters_poll_if_the_store_refuses_a_watch() {
     let store = Memory::<true>::new();
     store.table().refuses_watches = true;
-    let (holder, waiter) = (locker(&store).acquire(KEY).await.unwrap(), locker(&store));
+    let holder = locker(&store).acquire(KEY).await.unwrap();
+    let waiter = locker(&store);
     let waiter = tokio::spawn(async move { waiter.acquire(KEY).await.unwrap() });
     sleep(seconds(100)).await;
-    let (released, (reads, _)) = (Instant::now(), requests(&store));
+    let released = Instant::now();
+    let (reads, _) = requests(&store);
     assert!(reads < 150, "{reads} polls");
     holder.release().await.unwrap();
     drop(waiter.await.unwrap());
@@ -113,7 +117,8 @@ async fn one_try_passes_a_dead_holder_and_its_dead_waiters() {
 #[tokio::test(start_paused = true)]
 async fn dead_waiters_do_not_pile_up_behind_a_leader() {
     let store = Memory::<false>::new();
-    let (lock, dead) = (locker(&store), client(&store));
+    let lock = locker(&store);
+    let dead = client(&store);
     let leader = lock.acquire(KEY).await.unwrap();
     join_all((0..2 * MAX_WAITERS).map(async |_| is_granted(&dead, &request(Intent::Wait)).await)).await;
     assert_eq!(store.table().records[KEY].waiters.len(), MAX_WAITERS);
@@ -124,10 +129,12 @@ async fn dead_waiters_do_not_pile_up_behind_a_leader() {
 
 #[tokio::test(start_paused = true)]
 async fn a_foreign_holder_ends_only_by_observation() {
-    let (store, mut record) = (Memory::<false>::new(), Record::new(KEY));
+    let store = Memory::<false>::new();
+    let mut record = Record::new(KEY);
     record.set_foreign_holder("scheduler-1", seconds(15), 7, Duration::ZERO);
     store.table().records.insert(KEY.to_owned(), record);
-    let (lock, start) = (locker(&store), Instant::now());
+    let lock = locker(&store);
+    let start = Instant::now();
     let holder = lock.inspect(KEY).await.unwrap().holder.unwrap();
     assert_eq!((holder.owner.name(), holder.overdue, holder.token), ("scheduler-1", true, None));
     // This is how the command tries once.
@@ -231,7 +238,8 @@ async fn a_record_that_always_changes_first_is_no_silent_store() {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    let (lock, request) = (client(&store), request(Intent::Try));
+    let lock = client(&store);
+    let request = request(Intent::Try);
     let error = tokio::select! { biased; _ = rival => unreachable!(), reply = lock.try_acquire(&request) => reply.unwrap_err() };
     assert!(error.to_string().contains("the store answers, but") && error.is_retryable(), "{error}");
 }

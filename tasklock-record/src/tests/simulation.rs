@@ -26,7 +26,9 @@ const REST: Duration = Duration::from_secs(3620);
 
 #[test]
 fn no_world_breaks_a_guarantee() {
-    let (mut worlds, mut grants, mut deletions) = (0, 0, 0);
+    let mut worlds = 0;
+    let mut grants = 0;
+    let mut deletions = 0;
     for seed in seeds(WORLDS) {
         worlds += 1;
         fastrand::seed(seed);

@@ -139,7 +139,8 @@ impl<const WATCHES: bool> RecordStore for Memory<WATCHES> {
         if self.table().refuses_watches {
             return Err(BackendError::fatal("no right to watch"));
         }
-        let (mut changes, mut last) = (self.changed.subscribe(), since.clone());
+        let mut changes = self.changed.subscribe();
+        let mut last = since.clone();
         loop {
             let Some(present) = self.table().read(key) else { return Ok(()) };
             if present.record != last {

@@ -103,7 +103,8 @@ mod tests {
 
     #[tokio::test]
     async fn memory_follows_the_keys_and_not_the_releases() {
-        let (mut history, start) = (History::default(), Clock::current().now());
+        let mut history = History::default();
+        let start = Clock::current().now();
         (0..GENERATION_CAPACITY * 3).for_each(|number| add(&mut history, number % 100, start));
         assert!(history.targets().count() <= 200 && history.forgotten(start).is_none());
         for round in 1..=2 {
@@ -114,7 +115,8 @@ mod tests {
 
     #[tokio::test]
     async fn too_many_keys_leave_their_common_beginning() {
-        let (mut history, now) = (History::default(), Clock::current().now());
+        let mut history = History::default();
+        let now = Clock::current().now();
         (0..GENERATION_CAPACITY * 3).for_each(|number| add(&mut history, number, now));
         assert!((GENERATION_CAPACITY..=GENERATION_CAPACITY * 2).contains(&history.targets().count()));
         assert_eq!(history.forgotten(now), Some(Forgotten { begin: "app:".to_owned(), last_end: now.after(TTL) }));

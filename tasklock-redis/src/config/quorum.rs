@@ -97,7 +97,8 @@ impl QuorumConfig {
         if address.peek("replicas").is_some() {
             return Err(address.wrong(NO_REPLICAS).into());
         }
-        let (hosts, mut nodes) = (address::hosts(address, PORT)?, Vec::new());
+        let hosts = address::hosts(address, PORT)?;
+        let mut nodes = Vec::new();
         for (number, host) in hosts.iter().enumerate() {
             if hosts[..number].contains(host) {
                 return Err(address.wrong(format!("`{host}` is given twice, and would vote twice")).into());
@@ -120,7 +121,8 @@ impl QuorumConfig {
             n if n > MAX_NODES => "name at most 63 servers",
             n if n % 2 == 0 => "name an odd number of servers: an extra server does not tolerate more failures",
             _ => {
-                let (max_ttl, timeout) = (DEFAULT_MAX_TTL, DEFAULT_TIMEOUT);
+                let max_ttl = DEFAULT_MAX_TTL;
+                let timeout = DEFAULT_TIMEOUT;
                 return Ok(QuorumConfig { nodes, shown, max_ttl, durable: false, timeout });
             }
         };

@@ -108,7 +108,8 @@ mod tests {
     /// has given away.
     #[test]
     fn messages_of_an_old_session_are_ignored() {
-        let (messages, left) = (Arc::new(Mutex::new(0)), Arc::new(AtomicBool::new(false)));
+        let messages = Arc::new(Mutex::new(0));
+        let left = Arc::new(AtomicBool::new(false));
         let count = messages.clone();
         let on_message = OnMessage(Arc::new(move |_: Notification<'_>| *count.lock().unwrap() += 1));
         let hear = listener(on_message, Arc::default(), Arc::default(), left.clone(), None);

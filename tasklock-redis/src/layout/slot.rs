@@ -76,7 +76,8 @@ fn crc16(bytes: impl IntoIterator<Item = u8>) -> u16 {
         let mut table = [0; 256];
         let mut i = 0;
         while i < 256 {
-            let (mut crc, mut bit) = ((i as u16) << 8, 0);
+            let mut crc = (i as u16) << 8;
+            let mut bit = 0;
             while bit < 8 {
                 crc = if crc & 0x8000 == 0 { crc << 1 } else { (crc << 1) ^ 0x1021 };
                 bit += 1;

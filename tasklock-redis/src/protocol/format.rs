@@ -129,7 +129,8 @@ impl FormatCheck {
     where
         F: Future<Output = StepResult<Reading>>,
     {
-        let (prefixes, mut advice) = (self.forbidden().clone(), Vec::new());
+        let prefixes = self.forbidden().clone();
+        let mut advice = Vec::new();
         for prefix in prefixes {
             match read(Marker::of(&prefix)).await? {
                 Reading::Forbidden(error) => {
@@ -172,7 +173,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_unreachable_marker_is_read_again_after_a_pause() {
-        let (check, key) = (FormatCheck::new(Clock::current()), Key::new("job").expect("a key"));
+        let check = FormatCheck::new(Clock::current());
+        let key = Key::new("job").expect("a key");
         let step = async |reading| check.before_step(&key, |_| ready(Ok(reading))).await.is_ok();
         assert!(step(Reading::Unreachable(BackendError::transient("down"))).await);
         assert!(step(Reading::Present).await, "the marker was read during the pause");

@@ -217,7 +217,8 @@ fn parse(value: Value) -> Option<StepResult<NodeAnswer>> {
         Value::Array(parts) => match parts.as_slice() {
             [Value::Int(-1), _, Value::Int(left), _] => NodeAnswer::Quarantined(ms(*left)),
             [Value::Int(counter), record, Value::Int(left), Value::Int(now)] => {
-                let (counter, now) = (u64::try_from(*counter).ok()?, u64::try_from(*now).ok()?);
+                let counter = u64::try_from(*counter).ok()?;
+                let now = u64::try_from(*now).ok()?;
                 NodeAnswer::State(VoteState { counter, record: text(record)?, left: ms(*left), now })
             }
             [run_id, Value::Int(_), Value::Int(_)] => NodeAnswer::Hello { run_id: text(run_id)? },

@@ -328,7 +328,9 @@ fn parse(action: &Action, value: Value) -> Option<StepResult<LockAnswer>> {
 
 pub(crate) fn parse_state(parts: &[Value]) -> Option<LockAnswer> {
     let [record, left, Value::Int(count), Value::Int(now), more @ ..] = parts else { return None };
-    let (mut others, mut last, mut again) = (Vec::new(), None, None);
+    let mut others = Vec::new();
+    let mut last = None;
+    let mut again = None;
     for part in more {
         match part {
             Value::Array(other) => others.push(parse_holder(other.first()?, other.get(1)?)?),
@@ -353,6 +355,7 @@ fn parse_holder(record: &Value, left: &Value) -> Option<HolderRecord> {
 
 fn parse_reserved(parts: &[Value]) -> Option<LockAnswer> {
     let [Value::Int(token), Value::Int(first), Value::Int(waiters)] = parts else { return None };
-    let (token, first) = (u64::try_from(*token).ok()?, u64::try_from(*first).ok()?);
+    let token = u64::try_from(*token).ok()?;
+    let first = u64::try_from(*first).ok()?;
     Some(LockAnswer::Reserved { token, first, waiters: u32::try_from(*waiters).ok()? })
 }

@@ -109,9 +109,11 @@ impl KeySource {
             Ok(KeySource::Role { name, settings })
         };
 
-        let (id, secret) = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY");
+        let id = "AWS_ACCESS_KEY_ID";
+        let secret = "AWS_SECRET_ACCESS_KEY";
         if variables(id).or_else(|| variables(secret)).is_some() {
-            let (key_id, secret_key) = (needed(id, secret)?, needed(secret, id)?);
+            let key_id = needed(id, secret)?;
+            let secret_key = needed(secret, id)?;
             return Ok(KeySource::Environment(AwsCredential {
                 key_id,
                 secret_key,

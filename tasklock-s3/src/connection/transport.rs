@@ -105,7 +105,8 @@ impl Transport {
     }
 
     pub(super) async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, Failure> {
-        let (is_write, connection) = (request.method() == Method::PUT, capture_connection(&mut request));
+        let is_write = request.method() == Method::PUT;
+        let connection = capture_connection(&mut request);
         let mut unanswered = Some(PendingRequest { transport: self, since: Instant::now() });
         let pool = self.pool();
         let reply = when_overdue(pool.request(request), || drop(unanswered.take())).await;

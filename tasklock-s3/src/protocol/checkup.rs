@@ -11,7 +11,8 @@ use crate::{
 
 impl Connection {
     pub(crate) async fn findings(&self) -> StepResult<Findings> {
-        let (folder_uri, mut findings) = (&self.error_context.folder_uri, Findings::default());
+        let folder_uri = &self.error_context.folder_uri;
+        let mut findings = Findings::default();
         if self.read(MISSING_KEY).await?.time.is_none() {
             let change =
                 "let each proxy pass the header: without it, a process must observe a dead holder for a whole ttl";

@@ -63,7 +63,8 @@ struct Transition {
 
 impl Connection {
     pub(super) async fn check_lifecycle(&self, findings: &mut Findings) -> StepResult<()> {
-        let (folder_uri, folder) = (&self.error_context.folder_uri, self.folder.object_prefix(""));
+        let folder_uri = &self.error_context.folder_uri;
+        let folder = self.folder.object_prefix("");
         let versioning = self.read_setting::<Versioning>("versioning", "s3:GetBucketVersioning").await?;
         let mut prunes_versions = None;
         match self.read_setting("lifecycle", "s3:GetLifecycleConfiguration").await? {

@@ -51,7 +51,8 @@ impl Connection {
             findings.advice.push(self.advice_on_own_host());
             return Ok(true);
         }
-        let (probe, doubled) = (self.folder.object(PROBE_KEY), self.doubled_folder_uri());
+        let probe = self.folder.object(PROBE_KEY);
+        let doubled = self.doubled_folder_uri();
         let probe = Path::from(self.bucket.as_str()).parts().chain(probe.parts()).collect();
         match self.probe_exists(&self.objects, &probe).await? {
             Some(true) => findings.advise(
@@ -91,8 +92,9 @@ impl Connection {
     }
 
     fn advice_on_own_host(&self) -> Advice {
-        let (host, folder_uri, doubled) =
-            (&self.error_context.host, &self.error_context.folder_uri, self.doubled_folder_uri());
+        let host = &self.error_context.host;
+        let folder_uri = &self.error_context.folder_uri;
+        let doubled = self.doubled_folder_uri();
         Advice::new(
             format!("the endpoint {host} is the bucket's own host, so this client locks in {doubled}"),
             format!(

@@ -33,7 +33,8 @@ async fn two_servers_behind_one_address_are_named() {
 #[tokio::test]
 async fn a_replica_behind_the_address_is_named() {
     let pair = RedisPair::of(RedisServer::durable()).await;
-    let (master, replica) = (pair.master.port(), pair.replica.port());
+    let master = pair.master.port();
+    let replica = pair.replica.port();
     let named = async |port, cause| {
         let (status, report) = doctor_at(port).await;
         assert!(status == 1 && report.contains(cause), "{report}");
@@ -56,7 +57,8 @@ async fn several_run_ids_with_shared_keys_are_no_finding() {
     let proxy = Proxy::with(server.port(), move |mut client, mut server| {
         let shard = b'g' + connections.fetch_add(1, Ordering::Relaxed) % 2;
         async move {
-            let ((mut requests, mut to_client), (mut replies, mut to_server)) = (client.split(), server.split());
+            let (mut requests, mut to_client) = client.split();
+            let (mut replies, mut to_server) = server.split();
             let pass_replies = async {
                 let mut packet = Vec::with_capacity(1 << 16);
                 while replies.read_buf(&mut packet).await? > 0 {

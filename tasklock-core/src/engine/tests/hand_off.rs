@@ -9,12 +9,14 @@ fn served_before_release(others: impl Fn(u64) -> u32) -> u64 {
     let attempt = call(&process.acquire(0));
     (1..200).for_each(|task| drop(process.acquire(task)));
     let mut effects = process.answer(&attempt, grant(1));
-    let (mut served, mut renewals) = (0, 0);
+    let mut served = 0;
+    let mut renewals = 0;
     while let Some(holder) = granted_to(&effects) {
         served += 1;
         effects = process.release(holder);
         if let Some(Effect::Call(renewal @ StoreCall { call: Call::Renew { reserve, .. }, .. })) = effects.first() {
-            let (renewal, reserved) = (renewal.clone(), reserved(1000 * (renewals + 1), *reserve));
+            let renewal = renewal.clone();
+            let reserved = reserved(1000 * (renewals + 1), *reserve);
             let held = Renewal { validity: Validity::Session, waiters: others(renewals), reserved };
             renewals += 1;
             effects = process.answer(&renewal, Answer::Renewed(held));

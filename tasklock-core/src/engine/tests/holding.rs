@@ -25,7 +25,8 @@ fn a_lost_reply_and_a_cancelled_waiter_do_not_disturb_the_holder() {
 
 #[test]
 fn leases_that_are_due_in_one_interval_are_renewed_together() {
-    let (first, mut second) = (Process::holding(|_| ()), Process::new());
+    let first = Process::holding(|_| ());
+    let mut second = Process::new();
     second.now = second.now.after(MS(5));
     assert_eq!(first.state.wake_at(), second.hold(|_| ()).state.wake_at());
 }

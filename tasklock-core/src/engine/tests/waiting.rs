@@ -56,7 +56,8 @@ fn a_silent_waiter_keeps_its_position() {
 fn the_driver_can_make_the_first_attempt() {
     let attempted = |answer| {
         let mut process = Process::new();
-        let (waiter, sent) = (process.waiter(1), process.now);
+        let waiter = process.waiter(1);
+        let sent = process.now;
         let effects =
             process.step(Input::Attempted { waiter, lease: LeaseId::from_u128(99), sent, answer, in_doubt: false });
         (process, effects)
@@ -74,9 +75,11 @@ fn the_driver_can_make_the_first_attempt() {
 #[test]
 fn a_first_attempt_that_took_longer_than_the_wait_ends_with_a_release() {
     let mut process = Process::new();
-    let (waiter, sent) = (process.waiter_with(1, |options| options.wait = Wait::For(S(1))), process.now);
+    let waiter = process.waiter_with(1, |options| options.wait = Wait::For(S(1)));
+    let sent = process.now;
     process.now = process.now.after(S(2));
-    let (lease, answer) = (LeaseId::from_u128(99), grant(7));
+    let lease = LeaseId::from_u128(99);
+    let answer = grant(7);
     let effects = process.step(Input::Attempted { waiter, lease, sent, answer, in_doubt: false });
     assert!(failed(&effects).is_some() && granted_to(&effects).is_none(), "{effects:?}");
     assert!(matches!(call(&effects).call, Call::Release { .. }));
@@ -86,7 +89,8 @@ fn a_first_attempt_that_took_longer_than_the_wait_ends_with_a_release() {
 fn a_grant_for_several_keys_goes_to_its_task() {
     let mut process = Process::new();
     let _attempt = process.acquire(1);
-    let (waiter, sent) = (process.waiter(2), process.now);
+    let waiter = process.waiter(2);
+    let sent = process.now;
     let effects = process.step(Input::Attempted {
         waiter,
         lease: LeaseId::from_u128(99),

@@ -21,7 +21,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// `break_if_stale` ends a lease only if its grant and its last renewal are older than the given time. This applies to all
     /// modes.
     pub async fn only_leases_without_renewals_are_stale(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let declared = here.capabilities();
         if !declared.signs_of_life {
             let refused = here.break_if_stale(self.name("stale"), Duration::ZERO).await;
@@ -67,7 +68,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// `inspect_all` returns the state of several locks. `availability` distinguishes leases that expire from permanent ones.
     pub async fn inspect_all_returns_the_holders(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let names = ["ends", "endless", "free"].map(|name| self.name(&format!("who {name}")));
         let ends = here.acquire(&names[0]).await.expect("a free key");
         let endless = here.key(&names[1]).ttl(Ttl::Never).acquire().await;
@@ -100,7 +102,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// `list` returns exactly the held locks whose keys start with the given prefix.
     pub async fn held_locks_are_listed(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let begin = self.name("list }{ * %");
         let mut guards = Vec::new();
         for number in 0..70 {
@@ -108,7 +111,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         guards.push(here.acquire(self.name("other")).await.expect("a free key"));
         guards.swap_remove(7).release().await.expect("a release");
-        let (mut scan, mut found) = (there.list(&begin), HashSet::new());
+        let mut scan = there.list(&begin);
+        let mut found = HashSet::new();
         loop {
             match scan.next().await {
                 Ok(Some(page)) => found.extend(page.into_iter().map(|(key, _)| key.name().to_owned())),
@@ -128,7 +132,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A value changes only if its present content meets the condition. All clients can read it.
     pub async fn a_value_changes_only_if_its_condition_is_met(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let name = self.name("value }{ %");
         let value = here.value(&name);
         if !keeps_values(&value).await {
@@ -202,7 +207,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A holder can set its lock's value, which does not change the ttl of the lease. A former holder cannot set the value.
     pub async fn only_the_holder_sets_the_value(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let value = there.value(self.name("update"));
         if !keeps_values(&value).await {
             return;

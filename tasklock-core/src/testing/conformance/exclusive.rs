@@ -20,7 +20,8 @@ use crate::{
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// A repeated request with one lease ID returns the first grant again.
     pub async fn a_repeated_request_gets_the_first_grant(&self) {
-        let (store, key) = (self.client().await, self.key("again"));
+        let store = self.client().await;
+        let key = self.key("again");
         let request = request(&key, Intent::Try);
         let first = granted(self.attempt(&store, &request).await, "a free key");
         let second = granted(self.attempt(&store, &request).await, "the same lease ID again");
@@ -30,7 +31,9 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A delayed duplicate of the first request does not shorten a lease that a renewal has extended.
     pub async fn a_late_repeat_does_not_shorten_an_extended_lease(&self) {
-        let (store, key, clock) = (self.client().await, self.key("late repeat"), Clock::current());
+        let store = self.client().await;
+        let key = self.key("late repeat");
+        let clock = Clock::current();
         let mut request = request(&key, Intent::Try);
         request.ttl = Ttl::For(TTL / 2);
         granted(self.attempt(&store, &request).await, "a free key");
@@ -49,9 +52,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// After a request that does not wait, no waiter remains at the store.
     pub async fn a_try_leaves_no_waiter(&self) {
-        let (store, key) = (self.client().await, self.key("try"));
-        let (holder, other, third) =
-            (request(&key, Intent::Try), request(&key, Intent::Try), request(&key, Intent::Try));
+        let store = self.client().await;
+        let key = self.key("try");
+        let holder = request(&key, Intent::Try);
+        let other = request(&key, Intent::Try);
+        let third = request(&key, Intent::Try);
         granted(self.attempt(&store, &holder).await, "a free key");
         busy(self.attempt(&store, &other).await, "a held key");
         self.assert_release(&store, &Claim::of(&holder), ReleaseReply::Released).await;
@@ -81,8 +86,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// Only the lease ID of the holder can release or renew the lock.
     pub async fn only_the_holder_releases_or_renews(&self) {
-        let (store, key) = (self.client().await, self.key("stranger"));
-        let (holder, stranger) = (request(&key, Intent::Try), request(&key, Intent::Try));
+        let store = self.client().await;
+        let key = self.key("stranger");
+        let holder = request(&key, Intent::Try);
+        let stranger = request(&key, Intent::Try);
         let token = granted(self.attempt(&store, &holder).await, "a free key");
         self.assert_release(&store, &Claim::of(&stranger), ReleaseReply::NotHeld).await;
         let claims = [Claim::of(&stranger), Claim::of(&holder)];
@@ -99,8 +106,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A repeated release does not end the lease of the next holder.
     pub async fn release_is_repeatable(&self) {
-        let (store, key) = (self.client().await, self.key("repeat"));
-        let (first, second) = (request(&key, Intent::Try), request(&key, Intent::Try));
+        let store = self.client().await;
+        let key = self.key("repeat");
+        let first = request(&key, Intent::Try);
+        let second = request(&key, Intent::Try);
         granted(self.attempt(&store, &first).await, "a free key");
         self.assert_release(&store, &Claim::of(&first), ReleaseReply::Released).await;
         granted(self.attempt(&store, &second).await, "a released key");
@@ -113,12 +122,14 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If a holder does not renew its lease, the next waiter gets the lock. The former holder notices the loss before that.
     pub async fn a_lease_without_renewals_expires(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if here.capabilities().expiry != Expiry::Server {
             return;
         }
         let name = self.name("silent");
-        let (here, there) = (locker(here), locker(there));
+        let here = locker(here);
+        let there = locker(there);
         let silent = here.key(&name).ttl(UNRENEWED_TTL).renew(Renew::Off);
         let watch = Stopwatch::start();
         let silent = silent.acquire().await.expect("a free key");
@@ -132,7 +143,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// The store keeps a lock for as long as its replies say, after an acquisition, a repeated request and a renewal.
     pub async fn a_lease_lasts_until_its_deadline(&self) {
-        let (store, key) = (self.client().await, self.key("promise"));
+        let store = self.client().await;
+        let key = self.key("promise");
         if store.capabilities().expiry != Expiry::Server {
             return;
         }
@@ -165,7 +177,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A request in a mode that the backend does not declare returns an error, rather than falling back to an exclusive lock.
     pub async fn unknown_modes_are_refused(&self) {
-        let (store, key) = (self.client().await, self.key("modes"));
+        let store = self.client().await;
+        let key = self.key("modes");
         let mut request = request(&key, Intent::Try);
         let declared = store.capabilities().clone();
         let permit = Mode::Permit { of: NonZeroU32::MIN };
@@ -184,7 +197,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// `inspect` returns the present holder, its token and its times.
     pub async fn inspect_returns_the_holder(&self) {
-        let (store, key) = (self.client().await, self.key("inspect"));
+        let store = self.client().await;
+        let key = self.key("inspect");
         assert!(store.inspect(&key).await.expect("an answer").is_free(), "an unknown key is free");
         let request = request(&key, Intent::Try);
         let token = granted(self.attempt(&store, &request).await, "a free key");
@@ -206,7 +220,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// After an operator breaks a lock, the next waiter gets it, and the former holder notices the loss.
     pub async fn the_next_waiter_gets_a_broken_lock(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if here.extensions().revoke.is_none() {
             return;
         }
@@ -220,7 +235,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         );
         self.clean(&here, &request).await;
         let name = self.name("broken");
-        let (here, there) = (locker(here), locker(there));
+        let here = locker(here);
+        let there = locker(there);
         // Frequent renewals find the loss soon. The long ttl excludes an expiry as the reason.
         let first = here.key(&name).ttl(TTL).renew(Renew::Every(Duration::from_millis(200)));
         let first = first.acquire().await.expect("a free key");

@@ -20,13 +20,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// A renewal reserves tokens that are higher than all earlier ones and lower than all later ones. It also returns the
     /// number of waiters.
     pub async fn renewals_reserve_tokens(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if !here.capabilities().reserves_tokens {
             return;
         }
         let key = self.key("spans");
-        let (held, waits, later) =
-            (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Try));
+        let held = request(&key, Intent::Try);
+        let waits = request(&key, Intent::Wait);
+        let later = request(&key, Intent::Try);
         let token = granted(self.attempt(&here, &held).await, "a free key");
         let mut claim = Claim { token, ..Claim::of(&held) };
         let mut last = token.expect("tokens, where more of them are declared");
@@ -59,14 +61,17 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A process with many waiters does not keep other processes from the lock.
     pub async fn a_busy_process_starves_no_other(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let name = self.name("busy");
         if !here.capabilities().fair {
             return;
         }
-        let (stop, mut tasks) = (Arc::new(AtomicU64::new(0)), JoinSet::new());
+        let stop = Arc::new(AtomicU64::new(0));
+        let mut tasks = JoinSet::new();
         for _ in 0..8 {
-            let (lock, stop) = (here.key(&name), stop.clone());
+            let lock = here.key(&name);
+            let stop = stop.clone();
             tasks.spawn(async move {
                 while stop.load(Ordering::Relaxed) == 0 {
                     let _guard = lock.acquire().await.expect("the lock");

@@ -29,11 +29,13 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let lockers = [locker(self.client().await), locker(self.client().await)];
         let name = self.name("exclusion");
         let strong = lockers[0].capabilities().fencing == Fencing::Strong;
-        let (counter, fence) = (Arc::new(AtomicU64::new(0)), Arc::new(Fence::new()));
+        let counter = Arc::new(AtomicU64::new(0));
+        let fence = Arc::new(Fence::new());
         let mut tasks = JoinSet::new();
         for task in 0..8 {
             let lock = lockers[task % 2].key(&name);
-            let (counter, fence) = (counter.clone(), fence.clone());
+            let counter = counter.clone();
+            let fence = fence.clone();
             let errors = self.errors.clone();
             tasks.spawn(async move {
                 for _ in 0..10 {
@@ -74,7 +76,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A dropped guard releases its lock.
     pub async fn a_dropped_guard_releases_its_lock(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let name = self.name("dropped");
         let guard = here.acquire(&name).await.expect("a free key");
         assert!(there.try_acquire(&name).await.expect("an answer").is_none(), "held by one, free for the other");
@@ -86,7 +89,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// An acquisition that is dropped after any poll leaves no holder, no waiter and no task. This holds whether the lock is
     /// free, held, or released in the meantime.
     pub async fn dropped_acquisitions_leave_nothing(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let name = self.name("cancel");
         for released_after in [0, 1, 2, 3, usize::MAX] {
             let most = if released_after == usize::MAX { 6 } else { 100 };
@@ -122,8 +126,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If a lock is released before its minimum hold is over, nobody gets it until then.
     pub async fn a_minimum_hold_is_kept(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
-        let (name, least, clock) = (self.name("minimum"), Duration::from_millis(300), Clock::current());
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
+        let name = self.name("minimum");
+        let least = Duration::from_millis(300);
+        let clock = Clock::current();
         let began = clock.now();
         let guard = here.key(&name).min_hold(least).acquire().await.expect("a free key");
         assert_eq!(guard.release().await.expect("a release"), ReleaseOutcome::Deferred);

@@ -90,7 +90,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// Returns handles to the same pool from two clients, or `None` if the backend has no pools.
     async fn two_pools(&self, case: &str) -> Option<(Pool, Pool)> {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         here.extensions().pools?;
         Some((self.pool(&locker(here), case), self.pool(&locker(there), case)))
     }

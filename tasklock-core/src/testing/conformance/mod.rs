@@ -225,7 +225,8 @@ fn locker(backend: impl AsyncLock) -> Locker {
 }
 
 fn request(key: &Key, intent: Intent) -> Request {
-    let (owner, now) = (Owner::named("conformance"), Clock::current().now());
+    let owner = Owner::named("conformance");
+    let now = Clock::current().now();
     Request::new(key.clone(), LeaseId::fresh(), Ttl::For(TTL), intent, owner, now)
 }
 

@@ -24,7 +24,8 @@ use crate::{
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Several readers hold a lock together, each with its own lease. A writer holds it alone.
     pub async fn readers_share_and_writers_do_not(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if !here.capabilities().shared {
             return;
         }
@@ -54,7 +55,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// Each request states the number of permits. Each holder has its own lease.
     pub async fn the_request_sets_the_number_of_permits(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if !here.capabilities().permits {
             return;
         }
@@ -104,7 +106,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A renewal in `Mode::Shared` downgrades a write lock to a read lock. Waiting readers then get the lock, but writers do not.
     pub async fn a_writer_becomes_a_reader(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if !here.capabilities().shared {
             return;
         }
@@ -225,12 +228,14 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If one of several holders does not renew its lease, only this lease expires.
     pub async fn each_reader_and_permit_expires_separately(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         let declared = here.capabilities().clone();
         if declared.expiry != Expiry::Server {
             return;
         }
-        let (here, there) = (locker(here), locker(there));
+        let here = locker(here);
+        let there = locker(there);
         if declared.shared {
             let name = self.name("silent reader");
             let silent =
@@ -274,7 +279,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let inside = Arc::new(AtomicU64::new(0));
         let mut tasks = JoinSet::new();
         for task in 0..8 {
-            let (lock, inside) = (lockers[task % 2].rw(&name), inside.clone());
+            let lock = lockers[task % 2].rw(&name);
+            let inside = inside.clone();
             let errors = self.errors.clone();
             tasks.spawn(async move {
                 // A reader adds 1, a writer 1000.
@@ -331,7 +337,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// If a waiting reader or a request for a permit is dropped after any poll, no holder and no waiter remains. This holds
     /// whether the lock is free or held.
     pub async fn dropped_readers_and_permits_leave_nothing(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let declared = here.capabilities();
         let name = self.name("dropped modes");
         let read = declared.shared.then(|| here.rw(&name).reader());

@@ -32,7 +32,8 @@ const MANY: usize = 1_000;
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Each member has one holder at a time. A repeated request returns its first grant, and tokens rise.
     pub async fn a_member_has_one_holder(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         let Some(pool_store) = here.extensions().pools else { return };
         let key = self.pool_key("alone");
         change(pool_store, &key, PoolChange::Assign(names(["a", "b"]))).await;
@@ -93,12 +94,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// If a holder does not renew its lease, the next waiter gets the member after the ttl. The former holder notices the loss,
     /// and its late release has no effect.
     pub async fn a_member_without_renewals_expires(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if here.extensions().pools.is_none() {
             return;
         }
-        let (here, there) = (locker(here), locker(there));
-        let (pool, other) = (self.pool(&here, "silent"), self.pool(&there, "silent"));
+        let here = locker(here);
+        let there = locker(there);
+        let pool = self.pool(&here, "silent");
+        let other = self.pool(&there, "silent");
         pool.assign(["a", "b"]).await.expect("a change");
         let _kept = other.acquire().await.expect("a free member");
         let silent = pool.clone().ttl(UNRENEWED_TTL).renew(Renew::Off);
@@ -131,7 +135,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let mut waiters = Vec::new();
         for _ in 0..5 {
-            let (store, request) = (self.client().await, request(&key, Intent::Wait));
+            let store = self.client().await;
+            let request = request(&key, Intent::Wait);
             busy(store.try_acquire(&request).await, "a pool without a free member");
             waiters.push((store, request));
         }
@@ -218,12 +223,15 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// All clients see the latest members of a pool, the number of held members, and their holders.
     pub async fn a_pool_lists_its_members(&self) {
-        let (here, there) = (self.client().await, self.client().await);
+        let here = self.client().await;
+        let there = self.client().await;
         if here.extensions().pools.is_none() {
             return;
         }
-        let (here, there) = (locker(here), locker(there));
-        let (pool, other) = (self.pool(&here, "tell"), self.pool(&there, "tell"));
+        let here = locker(here);
+        let there = locker(there);
+        let pool = self.pool(&here, "tell");
+        let other = self.pool(&there, "tell");
         assert!(other.is_empty().await.expect("an answer"));
         let numbers = |range: std::ops::Range<usize>| range.map(|number| format!("member {number}"));
         pool.assign(numbers(0..MANY)).await.expect("a change");
@@ -311,7 +319,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let seen = Arc::new(Mutex::new((HashSet::new(), FencingToken::NONE)));
         let mut tasks = JoinSet::new();
         for task in 0..9 {
-            let (pool, seen) = (pools[task % 2].clone(), seen.clone());
+            let pool = pools[task % 2].clone();
+            let seen = seen.clone();
             let pool = if task % 3 == 0 { pool.affinity(format!("task {task}")) } else { pool };
             let errors = self.errors.clone();
             tasks.spawn(async move {
@@ -348,8 +357,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         if store.extensions().pools.is_none() {
             return;
         }
-        let (here, there) = (locker(store), locker(self.client().await));
-        let (pool, other) = (self.pool(&here, "cancel"), self.pool(&there, "cancel"));
+        let here = locker(store);
+        let there = locker(self.client().await);
+        let pool = self.pool(&here, "cancel");
+        let other = self.pool(&there, "cancel");
         pool.assign(["a"]).await.expect("a change");
         for released_after in [0, 1, 2, 3, usize::MAX] {
             let most = if released_after == usize::MAX { 6 } else { 100 };

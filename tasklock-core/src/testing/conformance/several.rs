@@ -17,7 +17,8 @@ const SHORT: Duration = Duration::from_secs(5);
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// `Locker::all` acquires all keys or none, whether or not the store can do so in one step.
     pub async fn several_keys_are_acquired_together_or_not_at_all(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let names = ["c", "a", "b"].map(|name| self.name(&format!("several {name}")));
         let all = here.all(&names).ttl(SHORT);
         let first = all.acquire().await.expect("free keys");
@@ -67,7 +68,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// `Locker::any` acquires a free key, and leaves no waiter for the other keys.
     pub async fn any_acquires_a_free_key(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let names = ["p", "q"].map(|name| self.name(&format!("any {name}")));
         let held = there.acquire(&names[0]).await.expect("a free key");
         let any = here.any(&names).ttl(SHORT);
@@ -91,9 +93,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// An acquisition of several keys that is dropped after any poll leaves neither a holder nor a waiter.
     pub async fn dropped_sets_leave_nothing(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let names = ["k", "l"].map(|name| self.name(&format!("set {name}")));
-        let (all, any) = (here.all(&names), here.any(&names));
+        let all = here.all(&names);
+        let any = here.any(&names);
         for (one, held) in [(false, 0), (false, 1), (false, 2), (true, 0), (true, 2)] {
             for polls in 0..if held > 0 { 6 } else { 100 } {
                 let mut blockers = Vec::new();
@@ -118,7 +122,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// The owner of a reentrant lock can acquire it again, with one fencing token. Its last guard releases the lock.
     pub async fn an_owner_acquires_a_reentrant_lock_again(&self) {
-        let (here, there) = (locker(self.client().await), locker(self.client().await));
+        let here = locker(self.client().await);
+        let there = locker(self.client().await);
         let name = self.name("owner");
         let mine = here.reentrant(&name, "me");
         let outer = mine.acquire().await.expect("a free key");

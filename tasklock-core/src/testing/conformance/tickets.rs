@@ -21,7 +21,8 @@ use crate::{
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// Another client replaces the lease ID, the owner, the ttl and the token. The old holder's calls then change nothing.
     pub async fn a_transfer_replaces_the_whole_grant(&self) {
-        let (first, second) = (self.client().await, self.client().await);
+        let first = self.client().await;
+        let second = self.client().await;
         let Some(old) = self.transferable(&first, "transfer").await else { return };
         let owner = Owner::recorded("next holder", "host", 7, "a:".repeat(40));
         let next = Request { owner, ttl: Ttl::For(TTL * 10), ..request(&old.key, Intent::Try) };
@@ -93,7 +94,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             return;
         }
         let lockers = [locker(first), locker(self.client().await)];
-        let (key, ticket) = (self.name("ticket"), Ticket::new(Ttl::Never).expect("a ticket"));
+        let key = self.name("ticket");
+        let ticket = Ticket::new(Ttl::Never).expect("a ticket");
         let [here, there] = lockers.each_ref().map(|locker| locker.ticket(&key, &ticket));
         let guard = lockers[0].acquire(&key).await.expect("a free lock");
         let mut waiter = pin!(lockers[0].acquire(&key));
@@ -129,8 +131,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         if first.extensions().transfer.is_none() {
             return;
         }
-        let (here, there) = (locker(first), locker(self.client().await));
-        let (key, ticket) = (self.name("expiring ticket"), Ticket::new(PARKED_FOR).expect("a ticket"));
+        let here = locker(first);
+        let there = locker(self.client().await);
+        let key = self.name("expiring ticket");
+        let ticket = Ticket::new(PARKED_FOR).expect("a ticket");
         let guard = here.key(&key).ttl(Duration::from_secs(3600)).acquire().await.expect("a free lock");
         let watch = Stopwatch::start();
         guard.park(&ticket, "").await.expect("a parked lock");

@@ -11,9 +11,11 @@ use crate::{
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     /// A waiter that has given up does not get the lock.
     pub async fn a_withdrawn_waiter_is_never_granted(&self) {
-        let (store, key) = (self.client().await, self.key("withdraw"));
-        let (holder, waiter, third) =
-            (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Try));
+        let store = self.client().await;
+        let key = self.key("withdraw");
+        let holder = request(&key, Intent::Try);
+        let waiter = request(&key, Intent::Wait);
+        let third = request(&key, Intent::Try);
         granted(self.attempt(&store, &holder).await, "a free key");
         busy(self.attempt(&store, &waiter).await, "a held key");
         self.assert_release(&store, &Claim::of(&waiter), ReleaseReply::NotHeld).await;
@@ -24,8 +26,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If a release overtakes the attempt with the same lease ID, the store does not grant that attempt.
     pub async fn a_withdrawn_attempt_is_never_granted(&self) {
-        let (store, key) = (self.client().await, self.key("late"));
-        let (late, next) = (request(&key, Intent::Wait), request(&key, Intent::Try));
+        let store = self.client().await;
+        let key = self.key("late");
+        let late = request(&key, Intent::Wait);
+        let next = request(&key, Intent::Try);
         let mut claim = Claim::of(&late);
         claim.in_doubt = true;
         self.assert_release(&store, &claim, ReleaseReply::NotHeld).await;
@@ -38,11 +42,13 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// A notification reaches the waiter, even if an earlier call of `wait` was dropped.
     pub async fn a_notification_survives_a_dropped_wait(&self) {
-        let (store, key) = (self.client().await, self.key("push"));
+        let store = self.client().await;
+        let key = self.key("push");
         if !store.capabilities().notifies {
             return;
         }
-        let (holder, waiter) = (request(&key, Intent::Try), request(&key, Intent::Wait));
+        let holder = request(&key, Intent::Try);
+        let waiter = request(&key, Intent::Wait);
         granted(self.attempt(&store, &holder).await, "a free key");
         busy(self.attempt(&store, &waiter).await, "a held key");
         let early = poll_times(pin!(store.wait(&waiter)), 1).await;
@@ -57,9 +63,11 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// If a waiter gives up after its grant, the next waiter gets the lock.
     pub async fn an_unused_grant_can_be_released(&self) {
-        let (store, key) = (self.client().await, self.key("untaken"));
-        let (holder, gone, next) =
-            (request(&key, Intent::Try), request(&key, Intent::Wait), request(&key, Intent::Wait));
+        let store = self.client().await;
+        let key = self.key("untaken");
+        let holder = request(&key, Intent::Try);
+        let gone = request(&key, Intent::Wait);
+        let next = request(&key, Intent::Wait);
         granted(self.attempt(&store, &holder).await, "a free key");
         busy(self.attempt(&store, &gone).await, "a held key");
         self.clean(&store, &holder).await;
@@ -70,7 +78,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
 
     /// Waiters are served in order, if the backend declares the capability `fair`.
     pub async fn waiters_are_served_in_order(&self) {
-        let (store, key) = (self.client().await, self.key("order"));
+        let store = self.client().await;
+        let key = self.key("order");
         if !store.capabilities().fair {
             return;
         }
@@ -78,7 +87,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         granted(self.attempt(&store, &holder).await, "a free key");
         let mut waiters = Vec::new();
         for _ in 0..5 {
-            let (store, request) = (self.client().await, request(&key, Intent::Wait));
+            let store = self.client().await;
+            let request = request(&key, Intent::Wait);
             busy(self.attempt(&store, &request).await, "a held key");
             waiters.push((store, request));
         }

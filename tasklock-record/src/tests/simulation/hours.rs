@@ -32,7 +32,8 @@ fn no_world_of_hours_breaks_a_guarantee() {
 }
 
 async fn run<const WATCHES: bool>() -> Result<(), &'static str> {
-    let (store, ttl) = (Memory::<WATCHES>::new(), 2 * SECOND + up_to(20 * MINUTE));
+    let store = Memory::<WATCHES>::new();
+    let ttl = 2 * SECOND + up_to(20 * MINUTE);
     wait_in_order(&store, ttl).await?;
     replace_a_dead_holder(&store, ttl).await
 }
@@ -43,7 +44,9 @@ fn client<const WATCHES: bool>(store: &Memory<WATCHES>) -> RecordLock<Memory<WAT
 
 async fn wait_in_order<const WATCHES: bool>(store: &Memory<WATCHES>, ttl: Duration) -> Result<(), &'static str> {
     let locker = || Locker::builder(client(store)).prefix("").ttl(ttl).build().unwrap();
-    let (holder, served, mut last) = (locker().acquire(KEY).await.unwrap(), Mutex::new(Vec::new()), Duration::ZERO);
+    let holder = locker().acquire(KEY).await.unwrap();
+    let served = Mutex::new(Vec::new());
+    let mut last = Duration::ZERO;
     let arrivals = [(); 3].map(|()| {
         last += SECOND + up_to(4 * MINUTE);
         last
@@ -67,7 +70,9 @@ async fn replace_a_dead_holder<const WATCHES: bool>(
     ttl: Duration,
 ) -> Result<(), &'static str> {
     store.table().ahead = [Duration::ZERO, 60 * MINUTE, YEAR][fastrand::usize(..3)];
-    let (key, now, died) = (Key::new(KEY).unwrap(), Clock::current().now(), Instant::now());
+    let key = Key::new(KEY).unwrap();
+    let now = Clock::current().now();
+    let died = Instant::now();
     let request = Request::new(key, LeaseId::fresh(), Ttl::For(ttl), Intent::Try, Owner::this_process(), now);
     client(store).try_acquire(&request).await.unwrap();
     store.table().ahead = Duration::ZERO;

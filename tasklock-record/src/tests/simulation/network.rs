@@ -46,8 +46,10 @@ impl World {
     pub(super) fn new(dawn: Instant) -> Self {
         let store = Memory::new();
         store.table().has_time = chance(0.85);
-        let (faults, latency) = ([0.0, 0.02, 0.1][fastrand::usize(..3)], [10, 60, 200][fastrand::usize(..3)]);
-        let (latency, skew) = (Duration::from_millis(latency), if chance(0.6) { SKEW } else { Duration::ZERO });
+        let faults = [0.0, 0.02, 0.1][fastrand::usize(..3)];
+        let latency = [10, 60, 200][fastrand::usize(..3)];
+        let latency = Duration::from_millis(latency);
+        let skew = if chance(0.6) { SKEW } else { Duration::ZERO };
         World { store, dawn, checks: Mutex::default(), faults, latency, skew, is_calm: AtomicBool::new(false) }
     }
 
@@ -66,7 +68,8 @@ impl World {
     /// Carries out a request at one of two servers.
     fn arrive<T>(&self, request: impl FnOnce(&mut Table) -> T) -> Reply<T> {
         let mut table = self.store.table();
-        let (existed, value) = (table.records.contains_key(KEY), request(&mut table));
+        let existed = table.records.contains_key(KEY);
+        let value = request(&mut table);
         self.checks().stored(existed, table.records.get(KEY));
         table.reply(value, if chance(0.5) { self.skew } else { Duration::ZERO })
     }
@@ -77,13 +80,16 @@ pub(super) struct Network(pub(super) Arc<World>);
 
 impl Network {
     async fn send<T>(&self, request: impl Fn(&mut Table) -> T + Clone + Send + 'static) -> StepResult<Reply<T>> {
-        let (world, lost) = (&self.0, || Err(BackendError::unknown("no reply")));
+        let world = &self.0;
+        let lost = || Err(BackendError::unknown("no reply"));
         // Few requests meet a missing record, so they fail more often.
         let is_missing = !world.store.table().records.contains_key(KEY);
         let has_copy = (0..if is_missing { 5 } else { 1 }).any(|_| world.fails());
         if has_copy {
             // This copy of the request arrives late. A paused process can even send it after the rest, but then only once.
-            let (world, copy, is_paused) = (world.clone(), request.clone(), chance(0.4));
+            let world = world.clone();
+            let copy = request.clone();
+            let is_paused = chance(0.4);
             let (earliest, spread) =
                 if is_paused { (world.dawn - SECOND / 2, SECOND) } else { (Instant::now(), 2 * SECOND) };
             tokio::spawn(async move {
@@ -110,7 +116,9 @@ impl Network {
     }
 
     async fn write(&self, record: &Record, version: Option<&Record>) -> StepResult<Reply<Write<Record>>> {
-        let (record, version, shows_record) = (record.clone(), version.cloned(), chance(0.5));
+        let record = record.clone();
+        let version = version.cloned();
+        let shows_record = chance(0.5);
         let write = move |table: &mut Table| match table.write(&record, version.as_ref()) {
             Write::Conflict(_) if shows_record => Write::Conflict(table.read(record.key())),
             write => write,

@@ -49,7 +49,8 @@ impl Task<'_> {
 
     /// With the store's time, one attempt is enough. Otherwise the client must observe each dead holder and waiter.
     pub(super) async fn take_the_abandoned_lock(self) {
-        let (request, attempts) = (request(Mode::Exclusive, Intent::Try), if self.has_time() { 1 } else { 100 });
+        let request = request(Mode::Exclusive, Intent::Try);
+        let attempts = if self.has_time() { 1 } else { 100 };
         for _ in 0..attempts {
             if let Ok(AcquireReply::Granted(_)) = self.lock.try_acquire(&request).await {
                 return;
@@ -101,7 +102,9 @@ impl Task<'_> {
     }
 
     async fn hold(self, grant: &Grant, claim: &mut Claim) {
-        let (id, token, mut until) = (claim.lease_id, grant.token.unwrap().get(), deadline(grant.validity));
+        let id = claim.lease_id;
+        let token = grant.token.unwrap().get();
+        let mut until = deadline(grant.validity);
         self.world.checks().granted(id, claim.mode, token, until, now());
         for _ in 0..[0, 0, 1, 4][fastrand::usize(..4)] {
             sleep(until.since(now()).mul_f64(if chance(0.5) { 0.3 } else { 0.7 })).await;
@@ -132,7 +135,8 @@ impl Task<'_> {
         if claim.mode != Mode::Exclusive || chance(0.5) {
             return self.lock.renew(std::slice::from_ref(claim)).await.remove(0);
         }
-        let (text, kept_until) = (token.to_string(), now().after(KEEP));
+        let text = token.to_string();
+        let kept_until = now().after(KEEP);
         let renewed = self.lock.update(claim, &text, Ttl::For(KEEP)).await?;
         if renewed != RenewReply::NotHeld {
             let mut checks = self.world.checks();
@@ -151,7 +155,8 @@ impl Task<'_> {
 }
 
 fn request(mode: Mode, intent: Intent) -> Request {
-    let (key, ttl) = (Key::new(KEY).unwrap(), Ttl::For(SECOND / 2 + up_to(2 * SECOND)));
+    let key = Key::new(KEY).unwrap();
+    let ttl = Ttl::For(SECOND / 2 + up_to(2 * SECOND));
     let mut request = Request::new(key, LeaseId::fresh(), ttl, intent, Owner::this_process(), now());
     request.mode = mode;
     request

@@ -20,7 +20,8 @@ struct Case {
 }
 
 fn case() -> Case {
-    let (clock, lease_id) = (Clock::current(), LeaseId::fresh());
+    let clock = Clock::current();
+    let lease_id = LeaseId::fresh();
     let key = Key::new("a b").unwrap();
     let owner = OwnerKey::of(&key);
     let request = Request::new(key, lease_id, Ttl::Never, Intent::Wait, Owner::named("test"), clock.now());
@@ -158,7 +159,8 @@ async fn the_next_waiter_polls_after_the_provisional_grant() {
 #[tokio::test(start_paused = true)]
 async fn all_waiters_of_a_slot_poll() {
     let case = case();
-    let (here, there) = (Slot::of_tag("here"), Slot::of_tag("there"));
+    let here = Slot::of_tag("here");
+    let there = Slot::of_tag("there");
     case.inbox.add_waiter(case.lease_id, Some(here));
     case.inbox.poll_now(|slot| slot == there);
     assert!(case.wait_reply().await.is_none(), "the waiter waits in another slot");

@@ -246,7 +246,9 @@ mod tests {
 
     #[test]
     fn a_ballot_stays_until_it_is_abandoned() {
-        let (acquisitions, ballots, lease_id) = (Acquisitions::default(), Ballots::default(), LeaseId::fresh());
+        let acquisitions = Acquisitions::default();
+        let ballots = Ballots::default();
+        let lease_id = LeaseId::fresh();
         let attempt = begin(&acquisitions, lease_id);
         let first = attempt.ballot(&ballots).unwrap();
         assert_eq!((first.abandoned, first.first), (None, first.number));
@@ -269,7 +271,8 @@ mod tests {
     /// Otherwise, the second attempt would count votes that the first one is about to withdraw.
     #[test]
     fn an_acquisition_has_one_attempt_at_a_time() {
-        let (acquisitions, lease_id) = (Acquisitions::default(), LeaseId::fresh());
+        let acquisitions = Acquisitions::default();
+        let lease_id = LeaseId::fresh();
         let attempt = begin(&acquisitions, lease_id);
         assert!(acquisitions.begin(lease_id, 0, NOW, Arc::default).unwrap_err().is_retryable());
         drop(attempt);
@@ -280,7 +283,8 @@ mod tests {
     /// The caller knows that the lock is busy, and may have gone.
     #[test]
     fn a_copy_of_a_refused_attempt_fails() {
-        let (acquisitions, lease_id) = (Acquisitions::default(), LeaseId::fresh());
+        let acquisitions = Acquisitions::default();
+        let lease_id = LeaseId::fresh();
         begin(&acquisitions, lease_id).refuse(NOW, false);
         assert!(acquisitions.begin(lease_id, 0, NOW, Arc::default).unwrap_err().is_retryable());
         assert!(acquisitions.begin(lease_id, 1, NOW, Arc::default).is_ok(), "the next attempt is no copy");
@@ -300,7 +304,9 @@ mod tests {
 
     #[test]
     fn a_withdrawn_acquisition_sends_no_more_requests() {
-        let (acquisitions, ballots, lease_id) = (Acquisitions::default(), Ballots::default(), LeaseId::fresh());
+        let acquisitions = Acquisitions::default();
+        let ballots = Ballots::default();
+        let lease_id = LeaseId::fresh();
         let attempt = begin(&acquisitions, lease_id);
         let ballot = attempt.ballot(&ballots).unwrap();
         assert_eq!(acquisitions.release(lease_id, true, NOW, KEEP), Some((ballot.number, false)));

@@ -59,7 +59,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_majority_ends_a_lease() {
-        let (revocations, lease_id) = (Revocations::new(2), LeaseId::fresh());
+        let revocations = Revocations::new(2);
+        let lease_id = LeaseId::fresh();
         let is_lost = async || tokio::time::timeout(Duration::ZERO, revocations.next()).await.is_ok();
         let message = format!("revoked {lease_id} 7");
         revocations.deliver(0, &message);
@@ -74,7 +75,8 @@ mod tests {
     /// Several revocations may each end a few votes of a waiter. The waiter has no lease that could be lost.
     #[tokio::test(start_paused = true)]
     async fn ballots_are_counted_separately() {
-        let (revocations, lease_id) = (Revocations::new(2), LeaseId::fresh());
+        let revocations = Revocations::new(2);
+        let lease_id = LeaseId::fresh();
         revocations.deliver(0, &format!("revoked {lease_id} 7"));
         revocations.deliver(1, &format!("revoked {lease_id} 8"));
         assert!(tokio::time::timeout(Duration::ZERO, revocations.next()).await.is_err());

@@ -322,7 +322,8 @@ mod tests {
     const HELD: &str = "aa 9 1000 1 host app me";
 
     fn held(by: &str, left: u64) -> StepResult<NodeAnswer> {
-        let (record, left) = (by.to_owned(), Duration::from_millis(left));
+        let record = by.to_owned();
+        let left = Duration::from_millis(left);
         Ok(NodeAnswer::State(VoteState { counter: 9, record, left, now: 2_000 }))
     }
 
@@ -431,7 +432,8 @@ mod tests {
     /// A node that does not answer may still have its vote.
     #[test]
     fn a_lease_is_lost_if_another_client_could_have_a_majority() {
-        let (until, token) = (Validity::Session, FencingToken::new(9));
+        let until = Validity::Session;
+        let token = FencingToken::new(9);
         let outcome = |answers: [StepResult<NodeAnswer>; 5]| tally(answers).renewal(until, token);
         assert!(matches!(outcome([yes(), yes(), yes(), low(99), down()]), Ok(RenewReply::Held { .. })));
         assert!(matches!(outcome([yes(), yes(), low(99), held(HELD, 5), low(99)]), Ok(RenewReply::NotHeld)));

@@ -97,7 +97,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_majority_wakes() {
-        let (waiters, lease_id) = (Waiters::new(2), LeaseId::fresh());
+        let waiters = Waiters::new(2);
+        let lease_id = LeaseId::fresh();
         let message = format!("freed {}", Client::new().member(lease_id));
         waiters.prepare(lease_id);
         let mut wait = pin!(waiters.wait(lease_id));
@@ -129,7 +130,8 @@ mod tests {
     /// Otherwise, the nodes would reserve their votes for a waiter that does not poll.
     #[tokio::test(start_paused = true)]
     async fn a_notification_during_a_request_is_not_lost() {
-        let (waiters, lease_id) = (Waiters::new(2), LeaseId::fresh());
+        let waiters = Waiters::new(2);
+        let lease_id = LeaseId::fresh();
         let message = format!("freed {}", Client::new().member(lease_id));
         waiters.prepare(lease_id);
         waiters.deliver(0, &message);

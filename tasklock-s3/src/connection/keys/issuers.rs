@@ -83,8 +83,8 @@ impl CredentialProvider for Cached {
             Issuer::Profile { name, region } => profile::keys(name, region).await,
         };
         let (keys, expires) = issued?;
-        let (keys, until) =
-            (Arc::new(keys), expires.map_or(Some(now + REFRESH_MARGIN), |expires| expires.checked_sub(REFRESH_MARGIN)));
+        let keys = Arc::new(keys);
+        let until = expires.map_or(Some(now + REFRESH_MARGIN), |expires| expires.checked_sub(REFRESH_MARGIN));
         *lock(&self.last) = until.map(|until| (keys.clone(), until));
         Ok(keys)
     }

@@ -40,7 +40,8 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
         let kind = if error.is_retryable() { BackendError::transient } else { BackendError::fatal };
         Failure::Explained(kind(printable(&format!("`{name}`: {error}"))))
     })?;
-    let (key_id, secret_key) = (keys.access_key_id().to_owned(), keys.secret_access_key().to_owned());
+    let key_id = keys.access_key_id().to_owned();
+    let secret_key = keys.secret_access_key().to_owned();
     Ok((AwsCredential { key_id, secret_key, token: keys.session_token().map(str::to_owned) }, keys.expiry()))
 }
 
