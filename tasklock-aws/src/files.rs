@@ -1,8 +1,9 @@
 //! Reads `~/.aws/config` and `~/.aws/credentials` for the AWS SDK.
 //!
-//! On its own, the SDK *rejects* both files if one has a BOM or indented keys. It *skips* a file that is not UTF-8, and logs in with
-//! the next source of credentials. Earlier versions of tasklock let the SDK read the files, and an upgrade must not change a client's
-//! identity. So each file has two readings: the *earlier* one of the SDK, and the *clean* one that its author means.
+//! On its own, the SDK *rejects* both files if one has a BOM or indented keys. It *skips* a file that is not UTF-8, and
+//! logs in with the next source of credentials. Earlier versions of tasklock let the SDK read the files, and an upgrade
+//! must not change a client's identity. So each file has two readings: the *earlier* one of the SDK, and the *clean*
+//! one that its author means.
 //!
 //! | earlier reading | result |
 //! |---|---|
@@ -99,7 +100,8 @@ impl Files {
         self.config.was_rejected() || self.credentials.was_rejected()
     }
 
-    /// Returns the files as their author means them. Call [`check`](Files::check) first, unless other credentials come first.
+    /// Returns the files as their author means them. Call [`check`](Files::check) first, unless other credentials come
+    /// first.
     #[must_use]
     pub fn clean(&self) -> Texts {
         Texts { config: self.config.clean_text(), credentials: self.credentials.clean_text() }
@@ -138,7 +140,8 @@ impl Files {
         }
     }
 
-    /// Returns the source of a token that the SDK reads if it tries the profile first, and then the roles of the environment.
+    /// Returns the source of a token that the SDK reads if it tries the profile first, and then the roles of the
+    /// environment.
     #[must_use]
     pub fn token_source(&self) -> Option<TokenSource> {
         let has_credentials = !self.clean_profiles().identity(&self.profile).is_empty();
@@ -163,7 +166,8 @@ impl fmt::Debug for Texts {
 }
 
 impl File {
-    /// Like the AWS CLI, this skips a file that the process may not read. Nobody can tell whether such a file has credentials.
+    /// Like the AWS CLI, this skips a file that the process may not read. Nobody can tell whether such a file has
+    /// credentials.
     fn read(path: PathBuf) -> Self {
         let content = read_if_present(&path).unwrap_or_else(|problem| {
             warn(format_args!("the credentials and settings of an AWS file are ignored: {problem}"));

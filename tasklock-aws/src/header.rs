@@ -1,4 +1,5 @@
-//! Checks the texts that become a part of an HTTP header. The AWS SDK and `object_store` panic for an invalid one, or quote it.
+//! Checks the texts that become a part of an HTTP header. The AWS SDK and `object_store` panic for an invalid one, or
+//! quote it.
 
 use std::env;
 
@@ -26,7 +27,8 @@ pub fn check_credentials(access_key: &str, session_token: Option<&str>, charset:
     check_header("the session token", "AWS_SESSION_TOKEN", session_token.unwrap_or_default(), charset)
 }
 
-/// Fails if `text` has a character outside `charset`. The error names `variable` if the text comes from there, and otherwise `subject`.
+/// Fails if `text` has a character outside `charset`. The error names `variable` if the text comes from there, and
+/// otherwise `subject`.
 pub fn check_header(subject: &str, variable: &str, text: &str, charset: Charset) -> Result<(), String> {
     let fault = match text.chars().find(|c| !charset.contains(*c)) {
         None => return Ok(()),

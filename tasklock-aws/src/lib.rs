@@ -1,5 +1,5 @@
-//! How the S3 and DynamoDB backends of [tasklock](https://docs.rs/tasklock) log in at AWS. This crate has no public API, and may
-//! change in any version.
+//! How the S3 and DynamoDB backends of [tasklock](https://docs.rs/tasklock) log in at AWS. This crate has no public
+//! API, and may change in any version.
 //!
 //! | file | content |
 //! |---|---|

@@ -1,7 +1,8 @@
 //! [`Loader`]: loads credentials in a task of its own, so that a slow or failed refresh ends no lock.
 //!
-//! The AWS SDK and `object_store` load credentials within a request, and drop the load when that request times out. A source that is
-//! slower than one request would never deliver. Here the next request continues to wait for the same load.
+//! The AWS SDK and `object_store` load credentials within a request, and drop the load when that request times out. A
+//! source that is slower than one request would never deliver. Here the next request continues to wait for the same
+//! load.
 
 use std::{fmt, mem, pin::pin, time::Duration};
 

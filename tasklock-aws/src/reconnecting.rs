@@ -1,7 +1,8 @@
 //! [`Reconnecting`]: an HTTP client for the SDK that gives up all idle connections when one of them fails.
 //!
-//! If the network has forgotten one connection, it has usually forgotten all. The SDK's pool would give each retry the next dead one. It
-//! cannot close its idle connections, so this client replaces the whole pool. Requests in flight keep their connections.
+//! If the network has forgotten one connection, it has usually forgotten all. The SDK's pool would give each retry the
+//! next dead one. It cannot close its idle connections, so this client replaces the whole pool. Requests in flight keep
+//! their connections.
 
 use std::{
     error::Error,

@@ -1,7 +1,7 @@
 //! Loads credentials with the AWS SDK.
 //!
-//! The SDK has one type of error for a throttled STS, a denied role and a failed program, and often keeps the status only in a text.
-//! So [`load`] judges by the last request that the SDK has sent during the load:
+//! The SDK has one type of error for a throttled STS, a denied role and a failed program, and often keeps the status
+//! only in a text. So [`load`] judges by the last request that the SDK has sent during the load:
 //!
 //! | last request | error |
 //! |---|---|
@@ -140,7 +140,8 @@ impl Intercept for MissingProvider {
     }
 }
 
-/// The default client of the SDK, which obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, but with the crate `ring` for TLS.
+/// The default client of the SDK, which obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, but with the crate `ring` for
+/// TLS.
 #[must_use]
 pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
     aws_smithy_http_client::Builder::new().build_with_connector_fn(move |settings, components| {

@@ -1,7 +1,7 @@
 //! Signs a request again if AWS rejects its date.
 //!
-//! A process may be frozen between signing and sending, and its clock may need a moment to catch up after the thaw. Such a request had no
-//! effect, so even a write is safe to retry.
+//! A process may be frozen between signing and sending, and its clock may need a moment to catch up after the thaw.
+//! Such a request had no effect, so even a write is safe to retry.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The syntax of `~/.aws/config` and `~/.aws/credentials`.
 //!
-//! The AWS CLI reads these files with Python's `configparser`, which accepts more than the AWS SDK for Rust. [`normalize`] rewrites a file
-//! for the SDK, and [`Document`] shows what the SDK finds in a text.
+//! The AWS CLI reads these files with Python's `configparser`, which accepts more than the AWS SDK for Rust.
+//! [`normalize`] rewrites a file for the SDK, and [`Document`] shows what the SDK finds in a text.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,8 @@ impl Document {
         if value.is_empty() || value.starts_with('\n') {
             setting(content)?;
         }
-        // The SDK appends an indented comment, too. No credentials work with that value, so the comment can be dropped safely.
+        // The SDK appends an indented comment, too. No credentials work with that value, so the comment can be dropped
+        // safely.
         if !content.starts_with(COMMENT) {
             *value = format!("{value}\n{content}");
         }

@@ -32,7 +32,8 @@ impl TokenSource {
         file.or_else(|| env::var_os(CONTAINER_TOKEN).map(|_| TokenSource::ContainerVariable))
     }
 
-    /// Fails if the SDK cannot use the token. The SDK's own error would name no file, and would quote a container's token.
+    /// Fails if the SDK cannot use the token. The SDK's own error would name no file, and would quote a container's
+    /// token.
     pub fn check(&self) -> Result<(), String> {
         let (TokenSource::WebIdentity(path) | TokenSource::Container(path)) = self else {
             let token = env::var(CONTAINER_TOKEN).unwrap_or_default();
@@ -61,7 +62,8 @@ impl TokenSource {
     }
 }
 
-/// Replaces a message that quotes the container's token. Some SDKs reject a token outside ASCII with such a message, and others send it.
+/// Replaces a message that quotes the container's token. Some SDKs reject a token outside ASCII with such a message,
+/// and others send it.
 #[cfg(feature = "sdk")]
 pub(crate) fn without_container_token(message: String) -> String {
     let token = env::var(CONTAINER_TOKEN).unwrap_or_default();

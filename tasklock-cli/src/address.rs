@@ -1,6 +1,7 @@
 //! Finds the address of the store: in `--url`, in a variable, or in the machine's file.
 //!
-//! sudo and cron remove variables. The file gives them the same store as a shell, so a fault in it must never select another store.
+//! sudo and cron remove variables. The file gives them the same store as a shell, so a fault in it must never select
+//! another store.
 
 use std::{env, fmt, fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, sync::LazyLock};
 

@@ -453,7 +453,8 @@ impl Task {
         }
     }
 
-    /// Returns what to do if the lock is held, if this task waits for it by default. A ticket in use is awaited only with `--wait`.
+    /// Returns what to do if the lock is held, if this task waits for it by default. A ticket in use is awaited only
+    /// with `--wait`.
     pub(crate) fn wait(&mut self) -> Option<&mut Wait> {
         match self {
             Task::Run(Run { wait, ticket: None, .. })

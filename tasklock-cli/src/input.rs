@@ -1,10 +1,10 @@
 //! [`Input`]: lets the retry of a job read the same standard input as its first attempt.
 //!
-//! A file is rewound. A pipe cannot be, so a retry needs to know that no byte was taken from it. `tasklock` never reads the pipe
-//! itself, because the bytes that the command leaves belong to the next program of the script.
+//! A file is rewound. A pipe cannot be, so a retry needs to know that no byte was taken from it. `tasklock` never reads
+//! the pipe itself, because the bytes that the command leaves belong to the next program of the script.
 //!
-//! A read event, or fewer unread bytes, always forbid a retry. Without a writer, that count is final. With a writer, the command may
-//! have taken bytes as they arrived, so a retry needs further [`Evidence`].
+//! A read event, or fewer unread bytes, always forbid a retry. Without a writer, that count is final. With a writer,
+//! the command may have taken bytes as they arrived, so a retry needs further [`Evidence`].
 
 use std::{io::stdin, os::fd::OwnedFd};
 

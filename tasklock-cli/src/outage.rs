@@ -1,4 +1,5 @@
-//! Reports the retries during an outage: the first at once, and later ones at growing intervals, because cron mails each line.
+//! Reports the retries during an outage: the first at once, and later ones at growing intervals, because cron mails
+//! each line.
 
 use std::{
     sync::Mutex,

@@ -8,7 +8,8 @@ use tasklock::postgres::{PostgresConfig, SCHEMA, SCHEMA_REVISION};
 
 use crate::{address::find, args::Cli, exit::Failure};
 
-/// Prints the script of PostgreSQL unless the address belongs to MySQL. That script needs no address, not even a valid one.
+/// Prints the script of PostgreSQL unless the address belongs to MySQL. That script needs no address, not even a valid
+/// one.
 pub(crate) async fn perform(cli: &Cli, apply: bool) -> Result<u8, Failure> {
     let is_mysql = find(cli).is_ok_and(|found| belongs_to(&found.address, Store::MySql));
     let output = match (is_mysql, apply) {

@@ -114,7 +114,8 @@ fn fits_a_crontab(every: Duration) -> bool {
     every.subsec_nanos() == 0 && [(1, MINUTE), (MINUTE, HOUR), (HOUR, DAY), (DAY, 7 * DAY)].iter().any(divides)
 }
 
-/// The period that has begun last, in seconds since 1970. These values are frozen, because all versions must agree on them.
+/// The period that has begun last, in seconds since 1970. These values are frozen, because all versions must agree on
+/// them.
 fn period_start(every: Duration, now: u64, zone: &TimeZone) -> u64 {
     let offset = |second: u64| {
         let time = i64::try_from(second).ok().and_then(|second| Timestamp::from_second(second).ok());
@@ -168,7 +169,8 @@ mod tests {
         }
     }
 
-    /// Each crontab with this period, for a year. A run has the tick of older versions, unless the run before it has that tick.
+    /// Each crontab with this period, for a year. A run has the tick of older versions, unless the run before it has
+    /// that tick.
     #[test]
     fn each_run_of_a_crontab_has_a_tick_of_its_own() {
         let zones = ["Europe/London", "Europe/Berlin", "America/New_York", "America/Santiago", "Australia/Lord_Howe"];

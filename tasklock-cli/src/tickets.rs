@@ -142,8 +142,8 @@ async fn park_again(guard: ResumedGuard, key: &str) -> Result<(), LockError> {
     parking.await
 }
 
-/// Returns how long a command with a ticket waits for a store that fails. A parked lock waits for its next step, so a short outage
-/// does not fail that step even without `--wait`.
+/// Returns how long a command with a ticket waits for a store that fails. A parked lock waits for its next step, so a
+/// short outage does not fail that step even without `--wait`.
 pub(crate) fn outage_timeout(wait: Option<Wait>) -> Duration {
     wait.map_or(Duration::ZERO, outage_timeout_for).max(SHORT_OUTAGE)
 }

@@ -1,4 +1,5 @@
-//! Prints the library's warnings about the set-up. The command says everything else in its own words, except in `shards`.
+//! Prints the library's warnings about the set-up. The command says everything else in its own words, except in
+//! `shards`.
 
 use std::{collections::BTreeSet, fmt, sync::Mutex};
 

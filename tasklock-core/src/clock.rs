@@ -6,7 +6,8 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-/// A moment on the [`Clock`], in nanoseconds. The zero point is arbitrary, so a `Mono` means nothing to other processes.
+/// A moment on the [`Clock`], in nanoseconds. The zero point is arbitrary, so a `Mono` means nothing to other
+/// processes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mono(u64);
 
@@ -55,7 +56,8 @@ pub(crate) fn nanos(d: Duration) -> u64 {
     d.as_secs().saturating_mul(1_000_000_000).saturating_add(u64::from(d.subsec_nanos()))
 }
 
-/// Returns a ttl in whole milliseconds. Rounded up, because a lease must not end earlier at the store than at its holder.
+/// Returns a ttl in whole milliseconds. Rounded up, because a lease must not end earlier at the store than at its
+/// holder.
 #[must_use]
 pub fn ceil_millis(ttl: Duration) -> u64 {
     u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
@@ -78,8 +80,9 @@ pub fn rounded(time: Duration) -> Duration {
 
 /// Measures the time of leases. Backends keep one clock, and read it before they send a request.
 ///
-/// Do not use [`std::time::Instant`]: on Linux it stops while the machine sleeps, but the lease at the store goes on. This clock
-/// continues (`CLOCK_BOOTTIME`), and nobody can set it. In a test with paused time, it follows tokio's clock.
+/// Do not use [`std::time::Instant`]: on Linux it stops while the machine sleeps, but the lease at the store goes on.
+/// This clock continues (`CLOCK_BOOTTIME`), and nobody can set it. In a test with paused time, it follows tokio's
+/// clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Clock(Source);
 
@@ -89,14 +92,14 @@ enum Source {
     Tokio,
 }
 
-/// The zero point of tokio's clock. Every reading adds an hour: a runtime may have paused its time before the zero point was
-/// taken, and must not read a negative time.
+/// The zero point of tokio's clock. Every reading adds an hour: a runtime may have paused its time before the zero
+/// point was taken, and must not read a negative time.
 static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 const HEAD_START: Duration = Duration::from_secs(3600);
 
 impl Clock {
-    /// Returns the clock for the current runtime: tokio's clock if time is paused, otherwise the clock of the machine. Call this at the
-    /// first request, not when you construct the backend.
+    /// Returns the clock for the current runtime: tokio's clock if time is paused, otherwise the clock of the machine.
+    /// Call this at the first request, not when you construct the backend.
     #[must_use]
     pub fn current() -> Self {
         let origin = *ORIGIN;
@@ -153,7 +156,8 @@ pub(crate) fn boot_time() -> Duration {
     monotonic(rustix::time::ClockId::Boottime)
 }
 
-/// Uses `CLOCK_MONOTONIC`, because other Unix systems have no better clock. On Apple's systems, it keeps running during sleep.
+/// Uses `CLOCK_MONOTONIC`, because other Unix systems have no better clock. On Apple's systems, it keeps running during
+/// sleep.
 #[cfg(all(unix, not(any(target_os = "linux", target_os = "android"))))]
 pub(crate) fn boot_time() -> Duration {
     monotonic(rustix::time::ClockId::Monotonic)
@@ -170,8 +174,8 @@ pub(crate) fn boot_time() -> Duration {
     (Instant::now() + HEAD_START).saturating_duration_since(*ORIGIN)
 }
 
-/// Returns the wall-clock time in microseconds since 1970. Backends use it as a lower limit for new fencing tokens, so that
-/// tokens rise even if the store has lost the last one.
+/// Returns the wall-clock time in microseconds since 1970. Backends use it as a lower limit for new fencing tokens, so
+/// that tokens rise even if the store has lost the last one.
 #[must_use]
 pub fn wall_micros() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| u64::try_from(d.as_micros()).unwrap_or(u64::MAX))

@@ -8,8 +8,9 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use crate::{Demand, Guard, Lease, LockError, Locker, LossReason, Reach, Ttl, backend, blocking, inspect};
 
-// Moved items are re-exported, although a re-export cannot cause a deprecation warning. An alias would be a distinct item, and so ambiguous
-// in a program with both `use tasklock::*` and `use tasklock::locks::*`. Traits cannot have an alias at all.
+// Moved items are re-exported, although a re-export cannot cause a deprecation warning. An alias would be a distinct
+// item, and so ambiguous in a program with both `use tasklock::*` and `use tasklock::locks::*`. Traits cannot have an
+// alias at all.
 #[doc(hidden)]
 pub use crate::{
     backend::{

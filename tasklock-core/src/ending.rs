@@ -9,8 +9,8 @@ pub enum ReleaseOutcome {
     Released,
     /// The lock was lost before the release.
     AlreadyLost,
-    /// The [minimum hold](crate::LockerBuilder::min_hold) is not over. The lock stays taken until then, and is released in the
-    /// background.
+    /// The [minimum hold](crate::LockerBuilder::min_hold) is not over. The lock stays taken until then, and is released
+    /// in the background.
     Deferred,
 }
 
@@ -19,7 +19,8 @@ pub enum ReleaseOutcome {
 #[non_exhaustive]
 #[repr(u8)]
 pub enum LossReason {
-    /// The lease expired: renewal is off, the process was paused, or all workers of the runtime were blocked for too long.
+    /// The lease expired: renewal is off, the process was paused, or all workers of the runtime were blocked for too
+    /// long.
     Expired,
     /// An operator broke the lock, or the store lost it, for example in a restart without data.
     Revoked,

@@ -47,7 +47,8 @@ fn alternative_to(what: &str) -> &'static str {
     }
 }
 
-/// Returns a clearer name of the feature, for the message. The field `what` keeps its own text, because programs may compare it.
+/// Returns a clearer name of the feature, for the message. The field `what` keeps its own text, because programs may
+/// compare it.
 fn plain_name(what: &str) -> &str {
     match what {
         missing::SIGNS_OF_LIFE => "detecting stale holders",
@@ -85,7 +86,8 @@ pub enum LockError {
     Lost {
         /// The lock.
         key: Key,
-        /// The fencing token of the lease. A database that checks tokens rejects it as soon as the next holder has written.
+        /// The fencing token of the lease. A database that checks tokens rejects it as soon as the next holder has
+        /// written.
         token: FencingToken,
         /// The reason of the loss.
         reason: LossReason,
@@ -96,7 +98,8 @@ pub enum LockError {
         /// The lock.
         key: Key,
     },
-    /// Bodies wait for each other's locks, and this call was chosen to break the cycle: see [`OnDeadlock::Fail`](crate::OnDeadlock::Fail).
+    /// Bodies wait for each other's locks, and this call was chosen to break the cycle: see
+    /// [`OnDeadlock::Fail`](crate::OnDeadlock::Fail).
     ///
     /// Return from the calling body, so that its locks are released. A retry inside that body deadlocks again.
     #[error("{}", describe(cycle, Key::to_string))]
@@ -115,8 +118,8 @@ pub enum LockError {
         /// The name of the missing member.
         member: Arc<str>,
     },
-    /// The store failed or did not answer, or this process [is overloaded](LockError::is_overloaded). Another holder is never the
-    /// cause.
+    /// The store failed or did not answer, or this process [is overloaded](LockError::is_overloaded). Another holder is
+    /// never the cause.
     #[error(transparent)]
     Backend(#[from] BackendError),
     /// The key is invalid.
@@ -141,8 +144,8 @@ pub enum LockError {
         "no locker is configured: call `tasklock::install_default`, wrap the call in `tasklock::scope`, or write `lock = …`"
     )]
     NoLocker,
-    /// [`install_default`](crate::install_default) was called twice, and the runtime of the first locker still runs. Parallel tests can
-    /// share one locker: copy `shared_locker` from the manual's page "Locks".
+    /// [`install_default`](crate::install_default) was called twice, and the runtime of the first locker still runs.
+    /// Parallel tests can share one locker: copy `shared_locker` from the manual's page "Locks".
     #[error(
         "a default locker is already installed; only the application should install one, and only once; for tests, copy \
          `shared_locker` from the manual's page \"Locks\""
@@ -151,12 +154,12 @@ pub enum LockError {
     /// The locker was shut down, or its runtime has ended.
     #[error("the locker is shut down")]
     ShutDown,
-    /// There is no tokio runtime, or it has no timers. Also the error of a call in the destructor of a thread-local value, if
-    /// tokio's own values are already destroyed.
+    /// There is no tokio runtime, or it has no timers. Also the error of a call in the destructor of a thread-local
+    /// value, if tokio's own values are already destroyed.
     #[error("a locker needs a tokio runtime with timers (`enable_time`); in synchronous code use `tasklock::blocking`")]
     NoRuntime,
-    /// A blocking call was made on a thread that runs tokio tasks. **This error never means that the lock is held**: test for that with
-    /// [`is_contended`](LockError::is_contended).
+    /// A blocking call was made on a thread that runs tokio tasks. **This error never means that the lock is held**:
+    /// test for that with [`is_contended`](LockError::is_contended).
     #[error(
         "a blocking call here would stall other tasks: await `{instead}`, or make the call in `tokio::task::spawn_blocking`"
     )]
@@ -183,8 +186,8 @@ impl LockError {
         matches!(self, LockError::Held { .. } | LockError::Timeout { .. })
     }
 
-    /// Returns whether the call timed out because this process has too many concurrent calls to the store. The lock may be free. See
-    /// [`max_in_flight`](crate::LockerBuilder::max_in_flight).
+    /// Returns whether the call timed out because this process has too many concurrent calls to the store. The lock may
+    /// be free. See [`max_in_flight`](crate::LockerBuilder::max_in_flight).
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
         matches!(self, LockError::Backend(error) if error.is_overload())
@@ -214,15 +217,15 @@ impl LockError {
 
     /// Returns the time until the holder's lease expires without a renewal, if it is known.
     ///
-    /// The lock of a dead holder is free by then. A living holder releases it much earlier, or renews its lease. So cap this time
-    /// at a few seconds for the HTTP header `Retry-After`.
+    /// The lock of a dead holder is free by then. A living holder releases it much earlier, or renews its lease. So cap
+    /// this time at a few seconds for the HTTP header `Retry-After`.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.holder().and_then(|h| h.remaining)
     }
 
-    /// Marks a backend error as having an unknown outcome, and prefixes its message with `what`. Used if a step fails after an earlier step
-    /// of the same call may have taken effect.
+    /// Marks a backend error as having an unknown outcome, and prefixes its message with `what`. Used if a step fails
+    /// after an earlier step of the same call may have taken effect.
     pub(crate) fn in_doubt(mut self, what: &str) -> Self {
         if let LockError::Backend(BackendError(details)) = &mut self {
             (details.message, details.applied) = (format!("{what}: {}", details.message), Applied::Unknown);
@@ -254,7 +257,8 @@ pub struct InvalidUrl {
     pub reason: String,
 }
 
-/// The placeholder for an address that may contain a password. The `reason` then continues the sentence: "the address is empty".
+/// The placeholder for an address that may contain a password. The `reason` then continues the sentence: "the address
+/// is empty".
 pub(crate) const HIDDEN_ADDRESS: &str = "the address";
 
 impl fmt::Display for InvalidUrl {
@@ -276,7 +280,8 @@ impl InvalidUrl {
     }
 }
 
-/// The string is not a valid [`Ticket`](crate::Ticket). The message omits the string, which may be a real ticket with a typo.
+/// The string is not a valid [`Ticket`](crate::Ticket). The message omits the string, which may be a real ticket with a
+/// typo.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct InvalidTicket {
     pub(crate) bytes: usize,
@@ -296,8 +301,8 @@ impl fmt::Display for InvalidTicket {
     }
 }
 
-/// The error of a failed call to the store. Core uses [`is_retryable`](BackendError::is_retryable) and [`applied`](BackendError::applied)
-/// to decide whether to retry the call.
+/// The error of a failed call to the store. Core uses [`is_retryable`](BackendError::is_retryable) and
+/// [`applied`](BackendError::applied) to decide whether to retry the call.
 #[derive(Clone)]
 pub struct BackendError(Box<Details>);
 
@@ -379,8 +384,9 @@ impl BackendError {
         self.0.is_own_timeout
     }
 
-    /// Returns the store's `earlier` error if `self` is only a timeout of the core, and `self` otherwise. The last retries before a
-    /// deadline often have too little time to receive the store's error again. A timeout's outcome stays unknown.
+    /// Returns the store's `earlier` error if `self` is only a timeout of the core, and `self` otherwise. The last
+    /// retries before a deadline often have too little time to receive the store's error again. A timeout's outcome
+    /// stays unknown.
     pub(crate) fn or_cause_of(self, earlier: Option<BackendError>) -> Self {
         let cause = earlier.filter(|earlier| self.0.is_own_timeout && !earlier.0.is_own_timeout);
         cause.map_or(self, |cause| {
@@ -404,7 +410,8 @@ impl BackendError {
         error
     }
 
-    /// Creates a permanent error with an unknown outcome: a write may have taken effect, and a retry would hide that from the caller.
+    /// Creates a permanent error with an unknown outcome: a write may have taken effect, and a retry would hide that
+    /// from the caller.
     pub(crate) fn abandoned(message: String) -> Self {
         Self::new(message, false, Applied::Unknown)
     }
@@ -460,7 +467,8 @@ impl BackendError {
         self
     }
 
-    /// Returns the flag set by [`throttled_if`](BackendError::throttled_if). `tasklock doctor` does not report a throttled store as broken.
+    /// Returns the flag set by [`throttled_if`](BackendError::throttled_if). `tasklock doctor` does not report a
+    /// throttled store as broken.
     #[doc(hidden)]
     #[must_use]
     pub fn is_throttled(&self) -> bool {

@@ -2,8 +2,8 @@
 
 use std::fmt::{self, Write as _};
 
-/// Displays a text, and escapes the characters that control a terminal, begin a line, or reverse the direction of writing. The escapes are
-/// those of JSON, such as `\n` and `\u001b`, so an escaped JSON text keeps its meaning.
+/// Displays a text, and escapes the characters that control a terminal, begin a line, or reverse the direction of
+/// writing. The escapes are those of JSON, such as `\n` and `\u001b`, so an escaped JSON text keeps its meaning.
 #[derive(Clone, Copy, Debug)]
 pub struct Escaped<T>(pub T);
 

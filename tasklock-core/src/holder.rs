@@ -10,8 +10,8 @@ use crate::{escape::Escaped, key::name::Key, lease_id::LeaseId, token::FencingTo
 
 /// The name of a holder, for errors and logs. By default it is `application@host:pid`.
 ///
-/// Each locker has an owner: see [`LockerBuilder::owner_name`](crate::LockerBuilder::owner_name). The store keeps it with the
-/// lease.
+/// Each locker has an owner: see [`LockerBuilder::owner_name`](crate::LockerBuilder::owner_name). The store keeps it
+/// with the lease.
 #[derive(Clone)]
 pub struct Owner(
     /// `None` is this process.
@@ -26,8 +26,8 @@ struct Details {
     application: String,
 }
 
-/// The `application` of a ticket's lease is one of these prefixes, followed by the ticket. Clients of older versions show it like any other
-/// application name.
+/// The `application` of a ticket's lease is one of these prefixes, followed by the ticket. Clients of older versions
+/// show it like any other application name.
 pub(crate) const PARKED: &str = "ticket:parked:";
 pub(crate) const RESUMED: &str = "ticket:resumed:";
 /// The suffix of a ticket that never expires.
@@ -99,8 +99,8 @@ impl Owner {
         &self.details().application
     }
 
-    /// Whether the lock is [parked](crate::Guard::park), so that no process renews it. `name` then returns the message passed to `park`,
-    /// or the previous holder's name if that message was empty.
+    /// Whether the lock is [parked](crate::Guard::park), so that no process renews it. `name` then returns the message
+    /// passed to `park`, or the previous holder's name if that message was empty.
     #[must_use]
     pub fn is_parked(&self) -> bool {
         self.application().starts_with(PARKED)
@@ -171,7 +171,8 @@ pub struct Holder {
     pub owner: Owner,
     /// The time since the grant.
     pub held: Option<Duration>,
-    /// The time until the lease expires without a renewal. `None`: the lease does not expire, or the store does not know.
+    /// The time until the lease expires without a renewal. `None`: the lease does not expire, or the store does not
+    /// know.
     pub remaining: Option<Duration>,
     /// The fencing token of the lease.
     pub token: Option<FencingToken>,
@@ -179,9 +180,9 @@ pub struct Holder {
     pub lease_id: Option<LeaseId>,
     /// The time since the last sign of life: the grant or the last renewal.
     pub silent: Option<Duration>,
-    /// Whether the holder seems dead: its lease has expired, judging by the wall clocks of two machines. The store does not expire leases
-    /// itself, so this process must still observe the holder for `remaining` before replacing it. See the option
-    /// [`take_over`](crate::LockerBuilder::take_over).
+    /// Whether the holder seems dead: its lease has expired, judging by the wall clocks of two machines. The store does
+    /// not expire leases itself, so this process must still observe the holder for `remaining` before replacing it. See
+    /// the option [`take_over`](crate::LockerBuilder::take_over).
     pub overdue: bool,
 }
 

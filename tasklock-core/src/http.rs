@@ -18,8 +18,8 @@ use crate::error::LockError;
 /// | 410 Gone | the ticket has ended | no |
 /// | 500 Internal Server Error | a programming or configuration error; the log has the error | no |
 ///
-/// `Retry-After` is one second, because most locks are released long before their leases would expire. The body contains neither
-/// the key nor the holder.
+/// `Retry-After` is one second, because most locks are released long before their leases would expire. The body
+/// contains neither the key nor the holder.
 #[cfg(feature = "axum")]
 impl axum_core::response::IntoResponse for LockError {
     fn into_response(self) -> axum_core::response::Response {
@@ -40,7 +40,8 @@ pub(crate) fn response(status: StatusCode, text: &str) -> Response<String> {
     response
 }
 
-/// Returns the response for a gRPC client. It has its status in the headers and no body: gRPC calls this form "Trailers-Only".
+/// Returns the response for a gRPC client. It has its status in the headers and no body: gRPC calls this form
+/// "Trailers-Only".
 #[cfg(feature = "tower")]
 pub(crate) fn grpc_response(status: StatusCode, text: &'static str) -> Response<String> {
     const INVALID_ARGUMENT: u16 = 3;
@@ -66,8 +67,8 @@ pub(crate) fn grpc_response(status: StatusCode, text: &'static str) -> Response<
     response
 }
 
-/// Returns the status and the text that a client receives for `error`. Logs programming and configuration errors, because the client sees
-/// no details that it could report.
+/// Returns the status and the text that a client receives for `error`. Logs programming and configuration errors,
+/// because the client sees no details that it could report.
 pub(crate) fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
     match error {
         LockError::Held { .. } => (StatusCode::CONFLICT, "locked"),

@@ -8,8 +8,9 @@ use std::{
 
 /// Identifies one acquisition at the store: 128 bits that are never used twice. It is not a secret.
 ///
-/// Core chooses the lease ID before it sends the first request. The store keeps it with the lease, or with the waiter. A
-/// renewal or release takes effect only for this lease ID. So core can safely repeat these calls if the reply is lost.
+/// Core chooses the lease ID before it sends the first request. The store keeps it with the lease, or with the waiter.
+/// A renewal or release takes effect only for this lease ID. So core can safely repeat these calls if the reply is
+/// lost.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(Rust, packed(8))] // An alignment of 16 bytes would fill the structs around it with padding.
 pub struct LeaseId(u128);
@@ -34,8 +35,8 @@ impl LeaseId {
         LeaseId(random())
     }
 
-    /// Returns a new ID from a thread-local counter, without a system call. The ID must not leave this process, because a fork or a
-    /// snapshot of the process generates the same IDs.
+    /// Returns a new ID from a thread-local counter, without a system call. The ID must not leave this process, because
+    /// a fork or a snapshot of the process generates the same IDs.
     pub(crate) fn counted() -> Self {
         let next = NEXT.try_with(|next| {
             let n = next.get();
@@ -75,8 +76,8 @@ impl LeaseId {
     }
 }
 
-/// Makes the lease IDs, the retry pauses and the paused clock of this thread reproducible. Only for a test that does not share its store.
-/// Call this first in the test's runtime.
+/// Makes the lease IDs, the retry pauses and the paused clock of this thread reproducible. Only for a test that does
+/// not share its store. Call this first in the test's runtime.
 #[cfg(feature = "testing")]
 pub fn seed_this_thread(seed: u64) {
     NEXT.set(u128::from(seed) << 64);

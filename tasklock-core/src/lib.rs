@@ -1,7 +1,7 @@
 //! The core of tasklock: the API for users, the interface for backends, and everything in between.
 //!
-//! To use tasklock, depend on the `tasklock` crate instead. It re-exports this crate, and adds the `#[synchronized]` macro and
-//! addresses such as `redis://host`. Its package also has the manual, in the folder `docs`.
+//! To use tasklock, depend on the `tasklock` crate instead. It re-exports this crate, and adds the `#[synchronized]`
+//! macro and addresses such as `redis://host`. Its package also has the manual, in the folder `docs`.
 //!
 //! ```text
 //! users      #[synchronized]   synchronized(key, body)   guards
@@ -20,8 +20,8 @@
 //! | write a backend | [`backend::AsyncLock`] |
 //! | test a backend, or a service with a failing store | the module `testing` (feature `testing`) |
 //!
-//! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
-//! The manual's page "Guarantees" describes what happens under each fault.
+//! A paused process may still write after its lease has expired. Only your database can reject that write, by its
+//! [`FencingToken`]. The manual's page "Guarantees" describes what happens under each fault.
 
 // On docs.rs, each item shows the features that it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]

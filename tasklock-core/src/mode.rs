@@ -2,7 +2,8 @@
 
 use std::{num::NonZeroU32, sync::Arc};
 
-/// Whether a lock has one holder or several. Holders of one key all have the same mode; a request in another mode must wait.
+/// Whether a lock has one holder or several. Holders of one key all have the same mode; a request in another mode must
+/// wait.
 ///
 /// Every backend supports `Exclusive`. [`Capabilities`](crate::backend::Capabilities) declare `Shared` and `Permit`,
 /// [`Extensions`](crate::backend::Extensions) declare `Member`. For an undeclared mode, return
@@ -16,12 +17,12 @@ pub enum Mode {
     Shared,
     /// A limited number of holders: the permits of a semaphore.
     Permit {
-        /// The number of permits, at least 1. Grant the request if fewer than `of` permits are held. Other requests for this key
-        /// may state another number; only the number in this request counts.
+        /// The number of permits, at least 1. Grant the request if fewer than `of` permits are held. Other requests for
+        /// this key may state another number; only the number in this request counts.
         of: NonZeroU32,
     },
-    /// One free member of the pool that the key names. [`Request::choice`](crate::backend::Request::choice) says which member. See
-    /// [`PoolStore`](crate::backend::PoolStore).
+    /// One free member of the pool that the key names. [`Request::choice`](crate::backend::Request::choice) says which
+    /// member. See [`PoolStore`](crate::backend::PoolStore).
     Member,
 }
 
@@ -46,8 +47,8 @@ pub enum Choice {
     /// Any free member. Grant the one that has been free for the longest time.
     #[default]
     Any,
-    /// If it is free, the member that was last granted to a request with this text. Otherwise any free member. The text names
-    /// the user of the member, for example a tenant. The store remembers it for a day.
+    /// If it is free, the member that was last granted to a request with this text. Otherwise any free member. The text
+    /// names the user of the member, for example a tenant. The store remembers it for a day.
     Last(Arc<str>),
     /// The member with this name, and no other. If the pool has no such member, reply
     /// [`AcquireReply::NoMember`](crate::backend::AcquireReply::NoMember).

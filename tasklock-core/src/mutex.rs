@@ -7,8 +7,8 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     unpoisoned(mutex.lock())
 }
 
-/// Returns the guard of a mutex or a read-write lock, ignoring poisoning. A critical section must therefore leave its data consistent if it
-/// panics.
+/// Returns the guard of a mutex or a read-write lock, ignoring poisoning. A critical section must therefore leave its
+/// data consistent if it panics.
 pub(crate) fn unpoisoned<G>(guard: LockResult<G>) -> G {
     guard.unwrap_or_else(PoisonError::into_inner)
 }

@@ -7,8 +7,8 @@ thread_local! {
     static IS_ACTIVE: Cell<bool> = const { Cell::new(false) };
 }
 
-/// While this value exists, dropping a blocking guard on this thread does not wait for the release, because the release may depend on the
-/// code that the thread is running.
+/// While this value exists, dropping a blocking guard on this thread does not wait for the release, because the release
+/// may depend on the code that the thread is running.
 pub(crate) struct NoWait {
     was_active: bool,
 }

@@ -114,18 +114,19 @@ pub enum ReleaseMode {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum Fairness {
-    /// The default. A process may serve several of its own waiters before other processes. This needs few calls to the store,
-    /// so a contended lock has many times the throughput.
+    /// The default. A process may serve several of its own waiters before other processes. This needs few calls to the
+    /// store, so a contended lock has many times the throughput.
     ///
-    /// Other processes wait at most 10 ms, plus the current task, plus one round of 64 local waiters. Then the processes take
-    /// turns: each has one waiter in the store's queue, or up to 64 readers.
+    /// Other processes wait at most 10 ms, plus the current task, plus one round of 64 local waiters. Then the
+    /// processes take turns: each has one waiter in the store's queue, or up to 64 readers.
     #[default]
     Bounded,
-    /// FIFO order across all tasks of all processes. Every task joins the store's queue, so every acquisition and every release
-    /// is a call to the store.
+    /// FIFO order across all tasks of all processes. Every task joins the store's queue, so every acquisition and every
+    /// release is a call to the store.
     ///
-    /// This works on `memory:` and Redis, and on Kubernetes, S3, MySQL and etcd. It has no effect on other stores, on Redis without
-    /// notifications, or with `queue=off`, because the backend must declare both [`fair`](crate::backend::Capabilities::fair) and
+    /// This works on `memory:` and Redis, and on Kubernetes, S3, MySQL and etcd. It has no effect on other stores, on
+    /// Redis without notifications, or with `queue=off`, because the backend must declare both
+    /// [`fair`](crate::backend::Capabilities::fair) and
     /// [`reserves_tokens`](crate::backend::Capabilities::reserves_tokens).
     Strict,
 }
@@ -136,14 +137,16 @@ pub enum Fairness {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum OnDeadlock {
-    /// The default. tasklock logs an error and reports [`Observed::Deadlock`](crate::Observed::Deadlock). All tasks continue to wait.
+    /// The default. tasklock logs an error and reports [`Observed::Deadlock`](crate::Observed::Deadlock). All tasks
+    /// continue to wait.
     #[default]
     Log,
-    /// As `Log`, and one waiting call in the cycle fails with [`LockError::Deadlock`](crate::LockError::Deadlock). The other tasks continue
-    /// when the body that made this call has ended.
+    /// As `Log`, and one waiting call in the cycle fails with [`LockError::Deadlock`](crate::LockError::Deadlock). The
+    /// other tasks continue when the body that made this call has ended.
     ///
-    /// If the cycle has time limits, the earliest limit decides which call fails. For a `max_hold`, the call inside that lock's body fails.
-    /// For the limit of a waiting call, that call fails early with its usual [`LockError::Timeout`](crate::LockError::Timeout).
+    /// If the cycle has time limits, the earliest limit decides which call fails. For a `max_hold`, the call inside
+    /// that lock's body fails. For the limit of a waiting call, that call fails early with its usual
+    /// [`LockError::Timeout`](crate::LockError::Timeout).
     Fail,
 }
 
@@ -233,8 +236,8 @@ impl Options {
         if self.is_try() { started.after(self.patience) } else { self.end_of_wait(started) }
     }
 
-    /// Returns the key of the wait queue in this process. Waiters for a specific member of a pool have their own queue, so that they do not
-    /// delay other waiters.
+    /// Returns the key of the wait queue in this process. Waiters for a specific member of a pool have their own queue,
+    /// so that they do not delay other waiters.
     pub(crate) fn queue_key<'a>(&self, key: &'a Key) -> Cow<'a, Key> {
         self.choice.named().map_or(Cow::Borrowed(key), |member| Cow::Owned(key.of_member(member)))
     }
@@ -296,8 +299,8 @@ impl Options {
     }
 }
 
-/// The option methods of a locker's builder and of every lock. The type needs a method `set`. If a lock has an invalid option,
-/// its next acquisition returns the error.
+/// The option methods of a locker's builder and of every lock. The type needs a method `set`. If a lock has an invalid
+/// option, its next acquisition returns the error.
 macro_rules! setters {
     () => {
         /// How long a lease lasts without a renewal: 30 s by default, and 50 ms to 24 h or `Ttl::Never`.
@@ -312,11 +315,11 @@ macro_rules! setters {
             self.set(|options| options.wait = wait)
         }
 
-        /// Whether to take over the lock of a holder that seems dead, instead of giving up: off by default. The call first observes the
-        /// holder, so it can exceed its `wait` by one ttl of that holder.
+        /// Whether to take over the lock of a holder that seems dead, instead of giving up: off by default. The call
+        /// first observes the holder, so it can exceed its `wait` by one ttl of that holder.
         ///
-        /// This option is only needed for leases that do not record their expiry, such as those of clients before 0.1.3 on DynamoDB. The
-        /// manual's page "Limits and timings" lists these cases.
+        /// This option is only needed for leases that do not record their expiry, such as those of clients before 0.1.3
+        /// on DynamoDB. The manual's page "Limits and timings" lists these cases.
         pub fn take_over(self, take_over: bool) -> Self {
             self.set(|options| options.take_over = take_over)
         }
@@ -331,18 +334,18 @@ macro_rules! setters {
             self.set(|options| options.renew = renew)
         }
 
-        /// The longest time a lock stays taken, even with renewals: at least 50 ms. There is no limit by default. After that
-        /// time, its holder loses the lock.
+        /// The longest time a lock stays taken, even with renewals: at least 50 ms. There is no limit by default. After
+        /// that time, its holder loses the lock.
         ///
-        /// The next waiter gets the lock at most 100 ms later, even if the guard still exists. A holder that ignores the loss
-        /// then runs concurrently with the next holder.
+        /// The next waiter gets the lock at most 100 ms later, even if the guard still exists. A holder that ignores
+        /// the loss then runs concurrently with the next holder.
         pub fn max_hold(self, max: std::time::Duration) -> Self {
             self.set(|options| options.max_hold = Some(max))
         }
 
-        /// The shortest time a lock stays taken: none by default. An earlier release is deferred in the background. For work
-        /// that shall run once per interval, use [`Locker::once`](crate::Locker::once): it remembers what is done, and needs no
-        /// minimum hold.
+        /// The shortest time a lock stays taken: none by default. An earlier release is deferred in the background. For
+        /// work that shall run once per interval, use [`Locker::once`](crate::Locker::once): it remembers what is done,
+        /// and needs no minimum hold.
         ///
         /// The limit is 24 h, or `max_hold` if that is shorter. Without renewal, the ttl is also a limit.
         pub fn min_hold(self, min: std::time::Duration) -> Self {
@@ -359,25 +362,27 @@ macro_rules! setters {
             self.set(|options| options.release = mode)
         }
 
-        /// The runtime in which [detached bodies](crate::Locker::synchronized_detached) run: that of their caller by default.
+        /// The runtime in which [detached bodies](crate::Locker::synchronized_detached) run: that of their caller by
+        /// default.
         ///
-        /// Set it if the caller's runtime can end before the body does. For example, each worker of actix-web has a runtime that
-        /// ends when the server stops. Pass `Handle::current()` from `main`.
+        /// Set it if the caller's runtime can end before the body does. For example, each worker of actix-web has a
+        /// runtime that ends when the server stops. Pass `Handle::current()` from `main`.
         pub fn detach_on(self, runtime: tokio::runtime::Handle) -> Self {
             self.set(|options| options.detach_on = Some(runtime.clone()))
         }
 
-        /// How long an acquisition retries while the store does not answer: 10 s by default, and at most 30 days. If a call to
-        /// the store hangs, the acquisition takes at least 5 s. If it waits behind another task of this process, the failures of
-        /// that task count, too.
+        /// How long an acquisition retries while the store does not answer: 10 s by default, and at most 30 days. If a
+        /// call to the store hangs, the acquisition takes at least 5 s. If it waits behind another task of this
+        /// process, the failures of that task count, too.
         ///
-        /// It also limits how long a call such as `try_acquire` is queued while this process has too many calls in flight.
+        /// It also limits how long a call such as `try_acquire` is queued while this process has too many calls in
+        /// flight.
         pub fn patience(self, patience: std::time::Duration) -> Self {
             self.set(|options| options.patience = patience)
         }
 
-        /// How long a task waits before a warning with the holder's name is logged: 30 s by default. Further warnings follow, each after
-        /// twice the time.
+        /// How long a task waits before a warning with the holder's name is logged: 30 s by default. Further warnings
+        /// follow, each after twice the time.
         pub fn warn_after(self, after: std::time::Duration) -> Self {
             self.set(|options| options.warn_after = after)
         }

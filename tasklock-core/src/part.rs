@@ -6,7 +6,8 @@ use crate::options::Options;
 
 /// The role of one acquisition within a call of `any`, `all` or a job.
 ///
-/// Such a call consists of several acquisitions, all with the user's options. The default value describes a standalone acquisition.
+/// Such a call consists of several acquisitions, all with the user's options. The default value describes a standalone
+/// acquisition.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Part {
     /// This part does not wait for a held lock, even if the call may. The call's `wait` and `patience` still apply.
@@ -19,8 +20,8 @@ pub struct Part {
     pub max_hold_left: Option<Millis>,
 }
 
-/// A duration from 1 ms to 49 days, in 32 bits. This keeps a [`Part`] within one machine word, which matters because each lock future
-/// contains several copies.
+/// A duration from 1 ms to 49 days, in 32 bits. This keeps a [`Part`] within one machine word, which matters because
+/// each lock future contains several copies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Millis(NonZeroU32);
 

@@ -1,4 +1,5 @@
-//! Makes a test with paused time reproducible. Its seed replaces the core's random numbers and readings of the real clock.
+//! Makes a test with paused time reproducible. Its seed replaces the core's random numbers and readings of the real
+//! clock.
 
 use std::{cell::Cell, time::Instant};
 

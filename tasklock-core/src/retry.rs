@@ -14,11 +14,12 @@ pub(crate) const TRY_ATTEMPTS: u32 = 3;
 
 /// The pauses between the attempts of a waiter, if its store does not notify waiters.
 ///
-/// A longer pause means fewer calls to the store, and a longer wait after a release. While the store does not answer, tasklock
-/// uses its own pauses.
+/// A longer pause means fewer calls to the store, and a longer wait after a release. While the store does not answer,
+/// tasklock uses its own pauses.
 ///
-/// If the option [`wait`](crate::LockerBuilder::wait) would end the last waiter of a key during a pause, that waiter makes one more attempt
-/// shortly before its timeout. It skips this attempt if the remaining time is too short for several round trips to the store.
+/// If the option [`wait`](crate::LockerBuilder::wait) would end the last waiter of a key during a pause, that waiter
+/// makes one more attempt shortly before its timeout. It skips this attempt if the remaining time is too short for
+/// several round trips to the store.
 ///
 /// # Examples
 ///
@@ -48,8 +49,8 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// Pauses that begin with `first` and grow by half each time, up to `cap`. Each pause varies at random by up to a half, so
-    /// that waiters do not all try at once.
+    /// Pauses that begin with `first` and grow by half each time, up to `cap`. Each pause varies at random by up to a
+    /// half, so that waiters do not all try at once.
     #[must_use]
     pub const fn exponential(first: Duration, cap: Duration) -> Self {
         RetryPolicy { first, cap, factor: 1.5, jitter: 0.5, attempts: None }
@@ -77,9 +78,9 @@ impl RetryPolicy {
 
     /// Ends the wait with a timeout after this many attempts that found the lock held. There is no limit by default.
     ///
-    /// **To limit the time, use the option [`wait`](crate::LockerBuilder::wait) instead.** A store that notifies waiters ignores the pauses
-    /// of this policy, so 10 attempts take over 80 s on Redis and PostgreSQL, even if their pauses add up to 1.5 s. tasklock also makes no
-    /// attempts while a task of the same process holds the lock.
+    /// **To limit the time, use the option [`wait`](crate::LockerBuilder::wait) instead.** A store that notifies
+    /// waiters ignores the pauses of this policy, so 10 attempts take over 80 s on Redis and PostgreSQL, even if their
+    /// pauses add up to 1.5 s. tasklock also makes no attempts while a task of the same process holds the lock.
     #[must_use]
     pub const fn max_attempts(mut self, attempts: u32) -> Self {
         self.attempts = Some(attempts);

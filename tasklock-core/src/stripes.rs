@@ -24,7 +24,8 @@ impl<T> Stripes<T> {
 
     /// Locks the stripe that `key` belongs to.
     pub(crate) fn of(&self, key: &Key) -> MutexGuard<'_, T> {
-        // Use bits of the hash that the hash tables need neither for the bucket (the lowest) nor for its tag (the highest).
+        // Use bits of the hash that the hash tables need neither for the bucket (the lowest) nor for its tag (the
+        // highest).
         self.at((key.hash64() >> 48) as usize)
     }
 

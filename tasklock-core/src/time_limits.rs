@@ -1,4 +1,5 @@
-//! When a call to the store times out, and whether the store or this process is to blame. Pure: the caller supplies all times.
+//! When a call to the store times out, and whether the store or this process is to blame. Pure: the caller supplies all
+//! times.
 //!
 //! # The limit of a call
 //!
@@ -14,11 +15,12 @@
 //! | `inspect` and other queries | 10 s | no extra time |
 //! | one request of a backend, within any of these calls | its own timeout, such as 3 s on Redis | on Redis and RabbitMQ no extra time; elsewhere [the limit of the call](#the-limits-of-backends) |
 //!
-//! A call's limit starts when the call is sent, so it excludes the wait for admission. If the caller's `wait` ends earlier, the caller
-//! fails, but the call continues, and its lease is withdrawn. A call that times out has an unknown outcome.
+//! A call's limit starts when the call is sent, so it excludes the wait for admission. If the caller's `wait` ends
+//! earlier, the caller fails, but the call continues, and its lease is withdrawn. A call that times out has an unknown
+//! outcome.
 //!
-//! A renewal that times out is retried, but a late reply is still accepted within the time in the last column. For all other calls,
-//! [`CallTimer`] restarts the limit whenever the store shows that it is only slow.
+//! A renewal that times out is retried, but a late reply is still accepted within the time in the last column. For all
+//! other calls, [`CallTimer`] restarts the limit whenever the store shows that it is only slow.
 //!
 //! # The state of the store
 //!
@@ -29,17 +31,18 @@
 //! | failing | Every admitted call since the last success has failed. | An outage, with the error of the store. |
 //! | overloaded | Neither unresponsive nor failing, and the caller's time has gone into this process's queue or backlog. | `is_overloaded()`. |
 //!
-//! This process has a *backlog* if one of its timers was 20 ms late during the caller's wait. Answers may then be unread, so the store
-//! counts as unresponsive only after a longer time.
+//! This process has a *backlog* if one of its timers was 20 ms late during the caller's wait. Answers may then be
+//! unread, so the store counts as unresponsive only after a longer time.
 //!
-//! [`StoreHealth`] keeps all that evidence, and `driver/diagnosis.rs` chooses the error from it. A backlog is overload only if calls wait
-//! for admission, or if a timer was late by a tenth of the caller's wait.
+//! [`StoreHealth`] keeps all that evidence, and `driver/diagnosis.rs` chooses the error from it. A backlog is overload
+//! only if calls wait for admission, or if a timer was late by a tenth of the caller's wait.
 //!
 //! # The limits of backends
 //!
-//! A backend limits each request, too, such as by `timeout` in its address. That limit usually ends the call first, so that the next
-//! call replaces a dead connection. If the store is known to be slow, the core is *patient*, and a backend that uses `reply_within` keeps
-//! waiting instead. [`CallContext`](crate::connect::CallContext) only carries that decision to the backend.
+//! A backend limits each request, too, such as by `timeout` in its address. That limit usually ends the call first, so
+//! that the next call replaces a dead connection. If the store is known to be slow, the core is *patient*, and a
+//! backend that uses `reply_within` keeps waiting instead. [`CallContext`](crate::connect::CallContext) only carries
+//! that decision to the backend.
 
 use std::time::Duration;
 
@@ -66,18 +69,19 @@ const SLOWEST_WRITE: Duration = Duration::from_secs(60);
 /// The longest wait for an overdue renewal, which only a very long lease reaches.
 const SLOWEST_RENEWAL: Duration = Duration::from_secs(600);
 
-/// How often a call without a reply is checked. If the user's task hangs while polling its own call, a background task has taken over the
-/// call before the first check.
+/// How often a call without a reply is checked. If the user's task hangs while polling its own call, a background task
+/// has taken over the call before the first check.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1_250);
 /// If an attempt is unanswered for this long, the caller's failure is not blamed on contention.
 const LONG_ATTEMPT: Duration = Duration::from_secs(2);
-/// Bounds on how long the store must be unresponsive to be blamed for a caller's failure. Between them, the threshold is the length of the
-/// caller's wait.
+/// Bounds on how long the store must be unresponsive to be blamed for a caller's failure. Between them, the threshold
+/// is the length of the caller's wait.
 const SHORTEST_SILENCE: Duration = Duration::from_millis(500);
 const LONGEST_SILENCE: Duration = Duration::from_secs(2);
 /// The timer lag from which this process counts as having a backlog.
 pub(crate) const BACKLOG: Duration = Duration::from_millis(20);
-/// A backlog ends when no timer has been late for this long. One punctual timer is not enough: even an overloaded process has some.
+/// A backlog ends when no timer has been late for this long. One punctual timer is not enough: even an overloaded
+/// process has some.
 const BACKLOG_COOLDOWN: Duration = Duration::from_secs(1);
 
 // ── The limit of a call ─────────────────────────────────────────────────────────────────────────────────────────────
@@ -97,7 +101,8 @@ impl TimeLimit {
         TimeLimit { within, longest: within }
     }
 
-    /// Returns the limit of an attempt. `patience_left` is less than `patience` if the attempt was queued during an outage.
+    /// Returns the limit of an attempt. `patience_left` is less than `patience` if the attempt was queued during an
+    /// outage.
     pub(crate) fn attempt(patience: Duration, patience_left: Duration, ttl: Duration) -> Self {
         Self::write(attempt_limit(patience).min(patience_left), ttl)
     }
@@ -109,7 +114,8 @@ impl TimeLimit {
 
     /// Returns the limit of a renewal: a quarter of the time that the lease has `left`, which leaves time for a retry.
     ///
-    /// If the last renewal was `slow`, the limit grows to 1.5 times its duration, because retries would only compete with this renewal.
+    /// If the last renewal was `slow`, the limit grows to 1.5 times its duration, because retries would only compete
+    /// with this renewal.
     pub(crate) fn renewal(left: Duration, slow: Option<Duration>) -> Self {
         let usual = (left / 4).clamp(SHORTEST_RENEWAL, LONGEST_RENEWAL);
         let after_slow_one = slow.map_or(Duration::ZERO, |last| (last * 3 / 2).min(left / 5 * 4));
@@ -153,7 +159,8 @@ pub(crate) struct CallTimer {
     limit: TimeLimit,
     /// Answers to other calls restart the limit, too.
     tolerates_slow_writes: bool,
-    /// An earlier try of this call got no reply. The backend has replaced that connection, so another delay means a slow store.
+    /// An earlier try of this call got no reply. The backend has replaced that connection, so another delay means a
+    /// slow store.
     is_retry: bool,
     /// The time of the current check. Like `ends_at`, it is measured from when the call was sent.
     checked_at: Duration,
@@ -189,7 +196,8 @@ impl CallTimer {
         }
     }
 
-    /// Tolerates slow writes if the lease's `ttl` is above the default, because a user who chooses a long ttl expects a slow store.
+    /// Tolerates slow writes if the lease's `ttl` is above the default, because a user who chooses a long ttl expects a
+    /// slow store.
     pub(crate) fn with_ttl(self, ttl: Ttl) -> Self {
         let tolerates_slow_writes = ttl.length() > DEFAULT_TTL && self.limit.longest > self.limit.within;
         CallTimer { tolerates_slow_writes, ..self }
@@ -205,16 +213,16 @@ impl CallTimer {
         self.checked_at
     }
 
-    /// Whether replies to this call's requests count as progress. Replies before the first check do not, because they say nothing about the
-    /// request that is slow.
+    /// Whether replies to this call's requests count as progress. Replies before the first check do not, because they
+    /// say nothing about the request that is slow.
     pub(crate) fn counts_replies(&self) -> bool {
         self.checked_at > CHECK_INTERVAL
     }
 
     /// Decides whether the call has timed out or keeps waiting.
     ///
-    /// `last_answer` is the time of the store's latest answer, measured from when the call was sent. `has_own_reply` says that a request of
-    /// this call was answered since the last check.
+    /// `last_answer` is the time of the store's latest answer, measured from when the call was sent. `has_own_reply`
+    /// says that a request of this call was answered since the last check.
     pub(crate) fn check(&mut self, last_answer: Duration, has_own_reply: bool) -> TimerCheck {
         // Ignore answers before the first check: they may already have been in flight when the store failed.
         let store_answers = last_answer >= CHECK_INTERVAL;
@@ -229,7 +237,8 @@ impl CallTimer {
             return TimerCheck::TimedOut { after: self.ends_at };
         }
 
-        // Early in a call that is not a retry, let the backend's own timeout fire, so that the retry replaces a dead connection.
+        // Early in a call that is not a retry, let the backend's own timeout fire, so that the retry replaces a dead
+        // connection.
         let is_late = self.checked_at + CHECK_INTERVAL >= self.limit.within;
         let is_patient = store_answers && (self.is_retry || is_late);
         let needs_ping = self.tolerates_slow_writes || (self.is_retry && self.priority != Priority::Held);
@@ -239,7 +248,8 @@ impl CallTimer {
 
 // ── The state of the store ──────────────────────────────────────────────────────────────────────────────────────────
 
-/// Whether an attempt has been `unanswered` for too long to blame the caller's failure on contention. `waited` is the caller's total wait.
+/// Whether an attempt has been `unanswered` for too long to blame the caller's failure on contention. `waited` is the
+/// caller's total wait.
 pub(crate) fn is_long_attempt(unanswered: Duration, waited: Duration) -> bool {
     unanswered >= LONG_ATTEMPT.min(waited / 2)
 }
@@ -298,7 +308,8 @@ impl StoreHealth {
         self.silent_since = None;
     }
 
-    /// Records the outcome of an admitted call. A permanent error counts as a success here, because the store has answered.
+    /// Records the outcome of an admitted call. A permanent error counts as a success here, because the store has
+    /// answered.
     pub(crate) fn ended(&mut self, sent: Mono, now: Mono, error: Option<&BackendError>) {
         match error.filter(|error| error.is_retryable()) {
             Some(error) => {
@@ -366,8 +377,8 @@ impl StoreHealth {
         self.silent_for(silence, now).map(|_| BackendError::transient("the store did not answer in time"))
     }
 
-    /// Returns the error for a caller that gives up before the store answers. The wait may be too short to receive the store's error, so
-    /// the message includes the error of the last failed call.
+    /// Returns the error for a caller that gives up before the store answers. The wait may be too short to receive the
+    /// store's error, so the message includes the error of the last failed call.
     pub(crate) fn no_answer(&self) -> BackendError {
         let cause = self.failing.as_ref().map(|(_, error)| error).filter(|error| !error.is_own_timeout());
         let cause = cause.map(|cause| format!("; an earlier call has failed: {cause}")).unwrap_or_default();

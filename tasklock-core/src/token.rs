@@ -7,11 +7,12 @@ use std::{
 
 /// A number that rises with every grant of a key. With it, your database can reject the writes of former holders.
 ///
-/// A process may pause for longer than its lease, and then write concurrently with the next holder. No lock can prevent that. Send the
-/// token with every write, and let the database reject a token that is lower than the highest one so far: see [`Fence`].
+/// A process may pause for longer than its lease, and then write concurrently with the next holder. No lock can prevent
+/// that. Send the token with every write, and let the database reject a token that is lower than the highest one so
+/// far: see [`Fence`].
 ///
-/// Holders that share a lock, such as readers, get their tokens in any order. Each has a higher token than all earlier exclusive
-/// holders, and a lower one than all later exclusive holders.
+/// Holders that share a lock, such as readers, get their tokens in any order. Each has a higher token than all earlier
+/// exclusive holders, and a lower one than all later exclusive holders.
 ///
 /// How reliably tokens rise depends on the store: see [`Fencing`](crate::Fencing).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -85,8 +86,8 @@ impl Fence {
 
     /// Accepts a write with this token, unless there was a higher one.
     ///
-    /// Call `admit` and write under one mutex. Otherwise the writer may pause between the two, and overwrite the data of the next
-    /// holder.
+    /// Call `admit` and write under one mutex. Otherwise the writer may pause between the two, and overwrite the data
+    /// of the next holder.
     ///
     /// # Errors
     ///

@@ -1,13 +1,14 @@
 //! Makes sure that any worker of the runtime can steal tasklock's tasks.
 //!
-//! Each tokio worker keeps tasks in two places that other workers cannot steal from: its LIFO slot, and its list of yielded tasks. If the
-//! user's code blocks that worker, these tasks stall, although other workers are idle.
+//! Each tokio worker keeps tasks in two places that other workers cannot steal from: its LIFO slot, and its list of
+//! yielded tasks. If the user's code blocks that worker, these tasks stall, although other workers are idle.
 
 use std::{future::poll_fn, mem::replace, task::Poll};
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Lets other workers steal the task that was most recently woken or spawned on this worker. Call this before returning to user code.
+/// Lets other workers steal the task that was most recently woken or spawned on this worker. Call this before returning
+/// to user code.
 ///
 /// Tokio keeps that task in the worker's private LIFO slot. Spawning an empty task pushes it out.
 pub(crate) fn share_woken_task(runtime: &Handle) {

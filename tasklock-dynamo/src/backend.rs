@@ -59,8 +59,8 @@ impl DynamoBuilder {
         DynamoLock::new(client::build(self.settings()?).await?, self.table)
     }
 
-    /// Creates the client, checks the table, and returns a builder for the locker. Retries the check after a temporary error.
-    /// Warns if the credentials only allow reads, or if this machine's clock is wrong by more than 5 minutes.
+    /// Creates the client, checks the table, and returns a builder for the locker. Retries the check after a temporary
+    /// error. Warns if the credentials only allow reads, or if this machine's clock is wrong by more than 5 minutes.
     ///
     /// # Errors
     ///
@@ -109,8 +109,8 @@ impl DynamoLock {
 
     /// Uses your own client, with its region, endpoint, credentials, timeouts and retries.
     ///
-    /// Prefer a client with retries disabled. A delayed retry can acquire a lock again after its release, which blocks the lock for one ttl
-    /// although no task holds it.
+    /// Prefer a client with retries disabled. A delayed retry can acquire a lock again after its release, which blocks
+    /// the lock for one ttl although no task holds it.
     ///
     /// # Errors
     ///
@@ -160,8 +160,8 @@ impl AsyncLock for DynamoLock {
     async fn renew(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let renew =
             |claim: Claim| async move { self.locks.renew(&claim).await.map_err(|error| self.backend_error(error)) };
-        // A batch gets a fresh context, so that its time limits always apply and one slow item cannot delay the other replies. After
-        // failures, the core renews each lease separately.
+        // A batch gets a fresh context, so that its time limits always apply and one slow item cannot delay the other
+        // replies. After failures, the core renews each lease separately.
         let context = if claims.len() == 1 { CallContext::current() } else { CallContext::new(Priority::Held) };
         context.scope(stream::iter(claims.to_vec()).map(renew).buffered(MAX_CONCURRENT).collect()).await
     }

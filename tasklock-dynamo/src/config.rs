@@ -95,7 +95,8 @@ impl DynamoBuilder {
         self
     }
 
-    /// Sets the timeout for one request, from 50 ms to 60 s. The default is 3 s. After a timeout, tasklock retries the request.
+    /// Sets the timeout for one request, from 50 ms to 60 s. The default is 3 s. After a timeout, tasklock retries the
+    /// request.
     pub fn call_timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout;
         self

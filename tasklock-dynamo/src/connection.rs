@@ -44,8 +44,8 @@ const PAGE: i32 = 500;
 /// A table, and the client that reaches it.
 pub(crate) struct Connection {
     pub(crate) client: Client,
-    /// The client for writes, and the timeout that this crate applies in place of the SDK's. The SDK's timeout would also abort a slow
-    /// renewal.
+    /// The client for writes, and the timeout that this crate applies in place of the SDK's. The SDK's timeout would
+    /// also abort a slow renewal.
     writer: (Client, Duration),
     pub(crate) table: String,
     /// Whether the SDK client retries failed requests. If so, a reply may belong to a retry.
@@ -242,8 +242,8 @@ impl Connection {
         }
     }
 
-    /// Converts an error to a `BackendError`. If the SDK client retries, the error only describes the last request, and an earlier request
-    /// may have taken effect.
+    /// Converts an error to a `BackendError`. If the SDK client retries, the error only describes the last request, and
+    /// an earlier request may have taken effect.
     pub(crate) fn backend_error(&self, error: DynamoError) -> BackendError {
         if self.repeats && error.is_retryable() {
             return BackendError::unknown(error.to_string()).with_source(error);
@@ -254,8 +254,8 @@ impl Connection {
         error.into()
     }
 
-    /// Whether a retry may succeed. Rejected credentials count as temporary once AWS has accepted this client, because new credentials take
-    /// a few seconds to reach all AWS servers.
+    /// Whether a retry may succeed. Rejected credentials count as temporary once AWS has accepted this client, because
+    /// new credentials take a few seconds to reach all AWS servers.
     fn is_temporary(&self, error: &DynamoError) -> bool {
         error.is_retryable()
             || matches!(error, DynamoError::Credentials { .. }) && self.was_accepted.load(Ordering::Relaxed)

@@ -35,7 +35,8 @@ pub enum DynamoError {
         /// Name of the table.
         table: String,
     },
-    /// The credentials do not allow the operation. The message of the [`BackendError`] also has the reason that AWS gives.
+    /// The credentials do not allow the operation. The message of the [`BackendError`] also has the reason that AWS
+    /// gives.
     #[error(
         "not allowed to {action} on table `{table}` ({code}): allow dynamodb:{action}, as the policy on \
          the manual's page \"DynamoDB\" does, and any other action that AWS names"
@@ -190,8 +191,8 @@ impl DynamoError {
 
     /// Strips the reason from the `code` of a `Denied` error.
     ///
-    /// This crate appends AWS's reason to `code`, because the public variant cannot gain a field. Programs may compare `code`, so every
-    /// error passes through this method before a program can match on it.
+    /// This crate appends AWS's reason to `code`, because the public variant cannot gain a field. Programs may compare
+    /// `code`, so every error passes through this method before a program can match on it.
     pub(crate) fn with_bare_code(mut self) -> Self {
         if let Self::Denied { code, .. } = &mut self {
             code.truncate(code.find(':').unwrap_or(code.len()));
@@ -199,8 +200,8 @@ impl DynamoError {
         self
     }
 
-    /// Adds a hint about the check's key to a `Denied` error. AWS does not name that key, and a policy may allow only the keys of locks.
-    /// The hint names a pattern, because AWS rejects the key's first character in a policy.
+    /// Adds a hint about the check's key to a `Denied` error. AWS does not name that key, and a policy may allow only
+    /// the keys of locks. The hint names a pattern, because AWS rejects the key's first character in a policy.
     pub(crate) fn with_check_key_hint(mut self) -> Self {
         if let Self::Denied { code, .. } = &mut self {
             code.push_str(

@@ -18,8 +18,8 @@
 //! | `fmt` (N) | format: 1 |
 //! | `purge_at` (N) | time of deletion by DynamoDB: 30 days after the last use; the year 9999 if the lease never expires |
 //!
-//! The readers or permit holders of a lock are the *members* of a *group*. Older clients without group support see one holder, and leave
-//! these attributes unchanged:
+//! The readers or permit holders of a lock are the *members* of a *group*. Older clients without group support see one
+//! holder, and leave these attributes unchanged:
 //!
 //! | attribute | content |
 //! |---|---|
@@ -48,13 +48,14 @@
 //! 1. *Acquire.* Condition: there is no `own`, and the lease ID is not withdrawn. The write sets `own` and raises `hb`
 //!    and `tok`.
 //! 2. *Wait.* DynamoDB cannot notify waiters, so they poll with consistent reads.
-//! 3. *Replace a dead holder.* A holder is dead if its [stamp](#stamps) has expired, or if a waiter has seen `own` and `hb` unchanged
-//!    for the holder's ttl, by its own clock. The write of step 1 then requires that both are still unchanged. If `purge_at` shows that
-//!    the last renewal is older than the ttl, the holder is *overdue*. This is only a hint that the holder is worth watching.
-//! 4. *Renew.* Condition: `own` is the lease ID, and `tok` is the token of the grant. The write raises `hb` and the stamp. The ID alone
-//!    is not enough, because a late copy of an attempt can get the lock again after other holders.
-//! 5. *Release.* The condition is that of step 4, and the write removes `own`. If the lease ID has a later grant, a second write ends
-//!    that grant, and the release reports a lost lock.
+//! 3. *Replace a dead holder.* A holder is dead if its [stamp](#stamps) has expired, or if a waiter has seen `own` and
+//!    `hb` unchanged for the holder's ttl, by its own clock. The write of step 1 then requires that both are still
+//!    unchanged. If `purge_at` shows that the last renewal is older than the ttl, the holder is *overdue*. This is only
+//!    a hint that the holder is worth watching.
+//! 4. *Renew.* Condition: `own` is the lease ID, and `tok` is the token of the grant. The write raises `hb` and the
+//!    stamp. The ID alone is not enough, because a late copy of an attempt can get the lock again after other holders.
+//! 5. *Release.* The condition is that of step 4, and the write removes `own`. If the lease ID has a later grant, a
+//!    second write ends that grant, and the release reports a lost lock.
 //! 6. *Retry after a lost reply.* The condition fails, and the reply shows the caller's own lease ID. The lease counts
 //!    from before the first attempt.
 //! 7. *Withdraw an attempt that may still arrive.* The first write adds its lease ID to `gone`. It fails if the
@@ -66,12 +67,13 @@
 //!    write requires that `rev` has not changed since the read. Otherwise, the client repeats both.
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
-//! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are unchanged. The write sets
-//!     `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp, and for version 0.1.2 a note with the new `hb` as `b`.
-//!     Earlier clients ignore both, and observe a parked lock for its whole ttl.
+//! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are
+//!     unchanged. The write sets `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp, and for
+//!     version 0.1.2 a note with the new `hb` as `b`. Earlier clients ignore both, and observe a parked lock for its
+//!     whole ttl.
 //!
-//! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB returns the current
-//! item, and the member chooses again.
+//! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB
+//! returns the current item, and the member chooses again.
 //!
 //! | step | condition | change |
 //! |---|---|---|
@@ -83,24 +85,27 @@
 //! | wait as a writer | the group exists | sets `ww` to 4 s from now |
 //! | note | the group exists; `b` and the token of each member that gets a note are unchanged | sets `nt` for up to 25 members; `hb` stays |
 //!
-//! `ld` never decreases while a group exists. A member is dead if its stamp has expired, or if a client has seen its `b` and its token
-//! unchanged for its ttl. A join or a renewal also removes dead members, on condition that they are still unchanged. If all members are
-//! dead, step 3 replaces the group.
+//! `ld` never decreases while a group exists. A member is dead if its stamp has expired, or if a client has seen its
+//! `b` and its token unchanged for its ttl. A join or a renewal also removes dead members, on condition that they are
+//! still unchanged. If all members are dead, step 3 replaces the group.
 //!
 //! ## Stamps
 //!
-//! A short-lived process cannot observe a holder for a whole ttl, so each grant and renewal stores a timestamp, the *stamp*:
+//! A short-lived process cannot observe a holder for a whole ttl, so each grant and renewal stores a timestamp, the
+//! *stamp*:
 //!
-//! 1. `st` is the last header `Date`, plus 1 s for its resolution, that reply's round trip, and the time since. Before the first reply,
-//!    the wall clock is used instead. After an idle hour, a grant uses the earlier of this estimate and the wall clock.
-//! 2. A holder is dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since `st`, and the
-//!    client's clock since `wt`. In a group, only the stamps of the members count.
-//! 3. A renewal or downgrade requires that neither stored time is later than its own, because it may arrive late. If that check fails,
-//!    the holder writes again with at least the stored times.
-//! 4. The holder checks the stamp against the reply, as its clocks may have stopped. If `Date` + 1 s is later than `st`, the lease is
-//!    shorter by that lag. The holder writes again if the lag exceeds 30 % of the ttl, or the round trip plus 1 s. Until then, a grant is
-//!    provisional.
-//! 5. A reply without a `Date` confirms no stamp. The holder then writes the year 9999 as `st`, so no stamp ends this lease.
+//! 1. `st` is the last header `Date`, plus 1 s for its resolution, that reply's round trip, and the time since. Before
+//!    the first reply, the wall clock is used instead. After an idle hour, a grant uses the earlier of this estimate
+//!    and the wall clock.
+//! 2. A holder is dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since
+//!    `st`, and the client's clock since `wt`. In a group, only the stamps of the members count.
+//! 3. A renewal or downgrade requires that neither stored time is later than its own, because it may arrive late. If
+//!    that check fails, the holder writes again with at least the stored times.
+//! 4. The holder checks the stamp against the reply, as its clocks may have stopped. If `Date` + 1 s is later than
+//!    `st`, the lease is shorter by that lag. The holder writes again if the lag exceeds 30 % of the ttl, or the round
+//!    trip plus 1 s. Until then, a grant is provisional.
+//! 5. A reply without a `Date` confirms no stamp. The holder then writes the year 9999 as `st`, so no stamp ends this
+//!    lease.
 //!
 //! Clients before 0.1.3 neither read nor write stamps. Their grants replace `holder`, so they never inherit a stamp.
 //!
@@ -108,17 +113,20 @@
 //!
 //! For members without a usable stamp, and for older clients, processes share their observations through *notes*:
 //!
-//! 1. An attempt writes a note for each member whose `wt` differs from the client's clock by more than half the member's ttl plus 1 s.
-//!    `s` is the header `Date` of the reply that has shown `b`, plus 1 s for its resolution, plus the round trip.
-//! 2. A note is valid only while its `b` equals the member's. It is part of the entry, so every version removes it with its member.
-//! 3. The member is also dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply since `s`, and the
-//!    client's clock since `c` or `wt`, whichever is earlier. So a single wrong clock ends no lease.
-//! 4. A client neither writes nor uses notes after a reply without a `Date`. It replaces a note whose `s` is in the future.
+//! 1. An attempt writes a note for each member whose `wt` differs from the client's clock by more than half the
+//!    member's ttl plus 1 s. `s` is the header `Date` of the reply that has shown `b`, plus 1 s for its resolution,
+//!    plus the round trip.
+//! 2. A note is valid only while its `b` equals the member's. It is part of the entry, so every version removes it with
+//!    its member.
+//! 3. The member is also dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply
+//!    since `s`, and the client's clock since `c` or `wt`, whichever is earlier. So a single wrong clock ends no lease.
+//! 4. A client neither writes nor uses notes after a reply without a `Date`. It replaces a note whose `s` is in the
+//!    future.
 //!
 //! # Cost
 //!
-//! Prices are per million operations, on demand in us-east-1 as of November 2024. Each additional KB of key or value costs one more
-//! write.
+//! Prices are per million operations, on demand in us-east-1 as of November 2024. Each additional KB of key or value
+//! costs one more write.
 //!
 //! | operation | requests | US$ |
 //! |---|---|---|
@@ -140,40 +148,44 @@
 //! | list the held locks | 1 read per 4 KB of the table, and per held lock | 0.13 per read |
 //! | `ping` | 1 read | 0.06 |
 //!
-//! A waiter polls within 50 ms after the holder changes, and then backs off. Waiters poll even for a permit that their own process
-//! holds, so for many short calls within one process, add a `tokio::sync::Semaphore`.
+//! A waiter polls within 50 ms after the holder changes, and then backs off. Waiters poll even for a permit that their
+//! own process holds, so for many short calls within one process, add a `tokio::sync::Semaphore`.
 //!
-//! Each member of a group adds about 180 bytes to the item, and each write is billed for all of it. If 100 members renew every 10 s,
-//! they use a fifth of an item's limit of 1,000 units per second.
+//! Each member of a group adds about 180 bytes to the item, and each write is billed for all of it. If 100 members
+//! renew every 10 s, they use a fifth of an item's limit of 1,000 units per second.
 //!
-//! An item also keeps the lease IDs that were withdrawn during an incident, which can make each write cost more. They stay until
-//! withdrawals in two later quarter-hours replace them, or until the unused item is deleted.
+//! An item also keeps the lease IDs that were withdrawn during an incident, which can make each write cost more. They
+//! stay until withdrawals in two later quarter-hours replace them, or until the unused item is deleted.
 //!
 //! # Failure modes
 //!
 //! The manual's page "DynamoDB" has the main ones.
 //!
-//! - *A renewal gets no answer*: the client retries it after an eighth of the ttl, at most 4 s. `connect` and reads make four attempts.
-//! - *A connection is dead*: after a request without a reply, the client drops all idle connections, unless you supplied the client.
-//! - *AWS rejects the date of a signature*: the client signs the request again, up to three times. Then the error names the clock.
-//! - *A holder dies*: from 8 s after its ttl, the first attempt of any process replaces it. Until then, `inspect` sets `Holder::overdue`,
-//!   and `remaining` has the rest of that time. Slow round trips of the holder, clock skew between clients, or up to 5 s between
-//!   DynamoDB's servers, delay the takeover by the same amount.
-//! - *A holder without a stamp dies*: a process must watch it for its ttl, for which `take_over` extends a shorter `wait`. A member is also
-//!   freed by the first attempt at least one ttl plus 8 s after its note. `inspect` writes no note. With skewed clients, each renewal of
-//!   a live member may cost a note.
-//! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead holder may stay until a process has watched it for its ttl.
-//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a stamp or a note can end any lease before
-//!   its deadline, also an exclusive one. The next holder has a higher token.
+//! - *A renewal gets no answer*: the client retries it after an eighth of the ttl, at most 4 s. `connect` and reads
+//!   make four attempts.
+//! - *A connection is dead*: after a request without a reply, the client drops all idle connections, unless you
+//!   supplied the client.
+//! - *AWS rejects the date of a signature*: the client signs the request again, up to three times. Then the error names
+//!   the clock.
+//! - *A holder dies*: from 8 s after its ttl, the first attempt of any process replaces it. Until then, `inspect` sets
+//!   `Holder::overdue`, and `remaining` has the rest of that time. Slow round trips of the holder, clock skew between
+//!   clients, or up to 5 s between DynamoDB's servers, delay the takeover by the same amount.
+//! - *A holder without a stamp dies*: a process must watch it for its ttl, for which `take_over` extends a shorter
+//!   `wait`. A member is also freed by the first attempt at least one ttl plus 8 s after its note. `inspect` writes no
+//!   note. With skewed clients, each renewal of a live member may cost a note.
+//! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead holder may stay until a process has watched it for
+//!   its ttl.
+//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a stamp or a note can end
+//!   any lease before its deadline, also an exclusive one. The next holder has a higher token.
 //! - *A process dies while its attempt is in flight*: the lock may stay taken for one ttl, without a holder.
 //! - *An item is deleted*: its holder loses the lock at the next renewal.
-//! - *The table is deleted*: holders lose their locks at their deadline. New tokens start at the clock and are higher, unless the clock
-//!   is wrong by more than the age of the table.
-//! - *Clocks differ*: a value expires earlier or later by the difference between the clocks of its writer and its reader. A skew of 30
-//!   days could lower a token or delete a held lock. Newer versions of the SDK correct the date of a signature, so AWS does not reject such
-//!   a client. `connect` and `doctor` warn of a skew of more than 5 minutes.
-//! - *A refresh of credentials fails*: newer versions of the SDK keep the old credentials, and try again only after a minute or more. If
-//!   those have expired, that time is an outage.
+//! - *The table is deleted*: holders lose their locks at their deadline. New tokens start at the clock and are higher,
+//!   unless the clock is wrong by more than the age of the table.
+//! - *Clocks differ*: a value expires earlier or later by the difference between the clocks of its writer and its
+//!   reader. A skew of 30 days could lower a token or delete a held lock. Newer versions of the SDK correct the date of
+//!   a signature, so AWS does not reject such a client. `connect` and `doctor` warn of a skew of more than 5 minutes.
+//! - *A refresh of credentials fails*: newer versions of the SDK keep the old credentials, and try again only after a
+//!   minute or more. If those have expired, that time is an outage.
 
 mod backend;
 mod config;

@@ -33,8 +33,8 @@ use self::observations::{Observation, Observations};
 pub(crate) const MAX_TRANSACTION: usize = 100;
 /// The number of requests that one call sends at the same time.
 pub(crate) const MAX_CONCURRENT: usize = 64;
-/// The maximum number of conditional writes in one step. Each write is based on the last item seen. If its condition fails, the step
-/// retries with the current item.
+/// The maximum number of conditional writes in one step. Each write is based on the last item seen. If its condition
+/// fails, the step retries with the current item.
 const MAX_WRITES: usize = 8;
 const CONFLICT: DynamoError = DynamoError::Conflict { action: "UpdateItem" };
 
@@ -55,8 +55,8 @@ impl Locks {
         self.observations.len()
     }
 
-    /// Records and returns the item after a write for `claim` failed its condition. Returns `None` if this version cannot parse the item,
-    /// which therefore holds no lease of this version.
+    /// Records and returns the item after a write for `claim` failed its condition. Returns `None` if this version
+    /// cannot parse the item, which therefore holds no lease of this version.
     async fn refusal(&self, claim: &Claim, item: Option<Snapshot>) -> Result<Option<Arc<Observation>>, DynamoError> {
         let item = match item {
             // Some emulators do not return the item.
@@ -106,8 +106,8 @@ impl Locks {
         if lock.writer.is_some_and(|writer| writer.lease_id == claim.lease_id) {
             self.connection.write(claim.key.as_str(), Change::unmark_writer(claim.lease_id), ReturnValue::None).await?;
         }
-        // The SDK may have sent the release twice. Assume that the first request succeeded, unless a later holder or group has taken the
-        // lock.
+        // The SDK may have sent the release twice. Assume that the first request succeeded, unless a later holder or
+        // group has taken the lock.
         let is_last = |token: FencingToken| match &lock.group {
             Some(group) => group.existed_at_token(token.get()),
             None => lock.lease.is_none() && (token == lock.token() || claim.mode != Mode::Exclusive),

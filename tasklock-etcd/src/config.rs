@@ -21,8 +21,8 @@ const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_millis(10), Duration
 
 /// Address and connection settings of an etcd cluster.
 ///
-/// `etcd://user:password@a:2379,b,c/folder` names members of **one** cluster. Only one host is required. The path is the folder of
-/// the keys, by default `/tasklock/`. `etcds://` uses TLS.
+/// `etcd://user:password@a:2379,b,c/folder` names members of **one** cluster. Only one host is required. The path is
+/// the folder of the keys, by default `/tasklock/`. `etcds://` uses TLS.
 ///
 /// | parameter | default | effect |
 /// |---|---|---|

@@ -62,7 +62,8 @@ impl Cluster {
         self.run(M::WRITES, |link| async move { link.call(message).await }).await
     }
 
-    /// Runs a request, and repeats it on a new connection where that is safe. A write that may have taken effect is not repeated.
+    /// Runs a request, and repeats it on a new connection where that is safe. A write that may have taken effect is not
+    /// repeated.
     pub(crate) async fn run<T, F>(&self, writes: bool, request: impl Fn(Arc<Link>) -> F) -> Result<T, Failure>
     where
         F: Future<Output = Result<T, Failure>>,

@@ -7,7 +7,8 @@ use tasklock_core::{
     backend::BackendError,
 };
 
-/// The codes of gRPC for a request that no member will accept: `INVALID_ARGUMENT`, `RESOURCE_EXHAUSTED` and `UNIMPLEMENTED`.
+/// The codes of gRPC for a request that no member will accept: `INVALID_ARGUMENT`, `RESOURCE_EXHAUSTED` and
+/// `UNIMPLEMENTED`.
 const PERMANENT_CODES: [&str; 3] = ["3", "8", "12"];
 
 pub(crate) const COMPACT_HINT: &str =
@@ -52,7 +53,8 @@ impl Failure {
         Failure { kind, text: format!("etcd at {member}: {text}") }
     }
 
-    /// Reads a status of gRPC. etcd uses one code for errors with different outcomes, so its own client compares texts, too.
+    /// Reads a status of gRPC. etcd uses one code for errors with different outcomes, so its own client compares texts,
+    /// too.
     pub(crate) fn of_status(member: &Shown, code: &str, message: &str) -> Self {
         let (kind, text) = match message.rsplit("etcdserver: ").next().unwrap_or(message) {
             "no leader" => (

@@ -47,15 +47,16 @@ pub struct KubernetesStore {
 }
 
 impl KubernetesConfig {
-    /// Connects, and checks that the namespace exists. If the server answers reads and no writes, the user gets a warning.
+    /// Connects, and checks that the namespace exists. If the server answers reads and no writes, the user gets a
+    /// warning.
     ///
     /// If the program has installed no default provider for `rustls`, this call installs `ring`.
     ///
     /// # Errors
     ///
-    /// [`LockError::InvalidOption`] if a name is invalid. [`LockError::Backend`] if no cluster is found, the server cannot be
-    /// reached, the namespace is missing, or the user may not read Leases. Also if the kubeconfig's login program fails, or takes
-    /// more than 25 s without a terminal.
+    /// [`LockError::InvalidOption`] if a name is invalid. [`LockError::Backend`] if no cluster is found, the server
+    /// cannot be reached, the namespace is missing, or the user may not read Leases. Also if the kubeconfig's login
+    /// program fails, or takes more than 25 s without a terminal.
     pub async fn connect(self) -> Result<KubernetesLock, LockError> {
         self.check()?;
         let leases = Arc::new(Leases::new(Connection::new(&self).await?));

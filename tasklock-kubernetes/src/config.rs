@@ -114,10 +114,11 @@ impl KubernetesConfig {
         self
     }
 
-    /// Keeps the lock with this name in the Lease with this name, for example to share it with client-go. Call it once for each
-    /// name. The locker's prefix is no part of the name, and tasklock never deletes this Lease.
+    /// Keeps the lock with this name in the Lease with this name, for example to share it with client-go. Call it once
+    /// for each name. The locker's prefix is no part of the name, and tasklock never deletes this Lease.
     ///
-    /// All processes that use this lock must set its name. Otherwise they use two Leases, and do not exclude each other.
+    /// All processes that use this lock must set its name. Otherwise they use two Leases, and do not exclude each
+    /// other.
     pub fn exact_name(mut self, name: impl Into<String>) -> Self {
         self.exact_names.push(name.into());
         self

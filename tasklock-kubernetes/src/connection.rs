@@ -92,8 +92,8 @@ impl Connection {
         })
     }
 
-    /// Notes that the server has accepted the settings. A later failure of login or TLS is then temporary: the files may be in
-    /// the middle of a rotation, and the server refuses valid tokens while its etcd is down.
+    /// Notes that the server has accepted the settings. A later failure of login or TLS is then temporary: the files
+    /// may be in the middle of a rotation, and the server refuses valid tokens while its etcd is down.
     pub(crate) fn trust_settings(&self) {
         self.settings_have_worked.store(true, Relaxed);
     }
@@ -173,8 +173,9 @@ impl Connection {
         reply.map_err(|error| self.downgrade_auth_error(self.place.failed(verb, &error)))
     }
 
-    /// Sends a slow request of a release once more, on a new connection. A process that stops has no time to find out that its
-    /// connection is dead. At most one copy can match the version, and the backend recognizes its own write after a conflict.
+    /// Sends a slow request of a release once more, on a new connection. A process that stops has no time to find out
+    /// that its connection is dead. At most one copy can match the version, and the backend recognizes its own write
+    /// after a conflict.
     async fn send_copy(&self, verb: Verb, path: &str, body: Option<&Value>) -> Option<Response<Body>> {
         sleep(HEDGE_DELAY).await;
         let spare = self.clients.spare().await?;

@@ -1,6 +1,7 @@
 //! Converts errors for the backend: whether a retry may succeed, and whether the request may have taken effect.
 //!
-//! Several errors of `kube` quote a kubeconfig, a proxy's password or the output of a login program. None becomes a `source`.
+//! Several errors of `kube` quote a kubeconfig, a proxy's password or the output of a login program. None becomes a
+//! `source`.
 
 use std::{error::Error, iter, time::Duration};
 

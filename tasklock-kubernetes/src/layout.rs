@@ -81,7 +81,8 @@ fn identity(holders: &[Lease]) -> Option<String> {
     holders.first().filter(|first| !first.is_foreign()).map(|first| format!("{}_{}", first.owner_name(), first.id()))
 }
 
-/// A Lease as the API server has sent it. It stays JSON, so that a write keeps the fields of newer versions of Kubernetes.
+/// A Lease as the API server has sent it. It stays JSON, so that a write keeps the fields of newer versions of
+/// Kubernetes.
 #[derive(Clone, Debug)]
 pub struct Object(Arc<Value>);
 

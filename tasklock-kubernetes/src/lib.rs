@@ -24,8 +24,9 @@
 //! 4. *Delete.* A DELETE with both as preconditions. Only Leases with the label `hashed` are deleted.
 //! 5. *Wait.* A watch of one name. If the server no longer has the version, the watch begins at the present. After 4 s
 //!    without an event, a read checks that the watch has missed nothing.
-//! 6. *Share with client-go.* If `holderIdentity` does not match the record, another program has written it, and it overrides
-//!    the holders of the record. The spec stays untouched until that holder has released the Lease, or is removed.
+//! 6. *Share with client-go.* If `holderIdentity` does not match the record, another program has written it, and it
+//!    overrides the holders of the record. The spec stays untouched until that holder has released the Lease, or is
+//!    removed.
 //!
 //! # Cost
 //!
@@ -37,11 +38,12 @@
 //!
 //! - *The namespace does not exist*: `connect` fails.
 //! - *An admission webhook rejects or delays writes*: `connect` warns, and the client can still inspect locks.
-//! - *The API server starts*: it refuses all users until it has read the Roles. The error is temporary unless `/readyz` succeeds.
-//! - *Credentials expire*: the client reads the kubeconfig again, and runs its login program in the background. It stays with its first
-//!   context and server, because another cluster has other locks.
-//! - *Connections go silent*: a waiter notices within 6 s. The client opens new connections, with the credentials that it has. It sends
-//!   a release a second time after 500 ms, on a new connection.
+//! - *The API server starts*: it refuses all users until it has read the Roles. The error is temporary unless `/readyz`
+//!   succeeds.
+//! - *Credentials expire*: the client reads the kubeconfig again, and runs its login program in the background. It
+//!   stays with its first context and server, because another cluster has other locks.
+//! - *Connections go silent*: a waiter notices within 6 s. The client opens new connections, with the credentials that
+//!   it has. It sends a release a second time after 500 ms, on a new connection.
 //! - *The server throttles*: the client pauses as `Retry-After` demands. Renewals and releases pause for at most 3 s.
 
 mod backend;

@@ -67,8 +67,8 @@ impl LocalConfig {
 
     /// Uses this directory.
     ///
-    /// tasklock creates it with mode 0700. A directory that another user owns or can write to is rejected. On Windows, the
-    /// directory inherits the permissions of its parent, and tasklock does not check them.
+    /// tasklock creates it with mode 0700. A directory that another user owns or can write to is rejected. On Windows,
+    /// the directory inherits the permissions of its parent, and tasklock does not check them.
     #[must_use]
     pub fn directory(mut self, path: impl Into<PathBuf>) -> Self {
         self.directory = Some(path.into());

@@ -55,20 +55,20 @@
 //!
 //! # Cost
 //!
-//! Acquiring and releasing a lock takes eleven system calls and no `fsync`, and a renewal three; a read lock takes a few more.
-//! `lock.all` acquires up to 256 keys in one step.
+//! Acquiring and releasing a lock takes eleven system calls and no `fsync`, and a renewal three; a read lock takes a
+//! few more. `lock.all` acquires up to 256 keys in one step.
 //!
-//! Each attempt at a permit reads the directory, so semaphores are slow if it holds thousands of locks or values. Opening the directory
-//! reads all values, which takes about 20 ms for a thousand.
+//! Each attempt at a permit reads the directory, so semaphores are slow if it holds thousands of locks or values.
+//! Opening the directory reads all values, which takes about 20 ms for a thousand.
 //!
 //! # Failure modes
 //!
-//! The manual's page "Files and sockets" has the main ones. The code compiles for all Unix systems, but only Linux and macOS detect
-//! network file systems.
+//! The manual's page "Files and sockets" has the main ones. The code compiles for all Unix systems, but only Linux and
+//! macOS detect network file systems.
 //!
-//! - *A process stops between two steps*: the lock stays busy until the process continues or dies. After its death, other processes
-//!   remove its files: each removes up to 1024 when it opens the directory. It removes expired values, too, and does so again after
-//!   every 1024 changes of values.
+//! - *A process stops between two steps*: the lock stays busy until the process continues or dies. After its death,
+//!   other processes remove its files: each removes up to 1024 when it opens the directory. It removes expired values,
+//!   too, and does so again after every 1024 changes of values.
 //! - *A forked child* keeps the locks that its parent held at the fork, or acquired within 1 s afterwards.
 //! - *The clock jumps while no process runs*: a value with a time limit may expire early, or up to 24 h late.
 //! - *The machine crashes*: the last changes of values may be missing, or the whole value. Half a value is never read.
@@ -77,7 +77,8 @@
 //!
 //! # Windows
 //!
-//! Windows has only `file:`, without readers, permits and breaks. This code has run under wine, but not on a real Windows system.
+//! Windows has only `file:`, without readers, permits and breaks. This code has run under wine, but not on a real
+//! Windows system.
 //!
 //! | file | content | exists |
 //! |---|---|---|
@@ -87,24 +88,27 @@
 //! | `_prefix#key.draft` | the next value | while a process sets the value |
 //! | `floor` | the highest token of all removed `.lock` files | from the first release on |
 //!
-//! Names and contents are those of Unix, except that a name begins with `_` and has `#` for `:`. So it is never that of a device or a
-//! stream. Processes of Windows and of WSL do not exclude each other.
+//! Names and contents are those of Unix, except that a name begins with `_` and has `#` for `:`. So it is never that of
+//! a device or a stream. Processes of Windows and of WSL do not exclude each other.
 //!
-//! A lock is held while a process has its file open for writing, and shares it only with readers. Windows then rejects other writers,
-//! and the removal of the file. `File::lock` is not used, because on Windows it would keep waiters from reading the holder's name.
+//! A lock is held while a process has its file open for writing, and shares it only with readers. Windows then rejects
+//! other writers, and the removal of the file. `File::lock` is not used, because on Windows it would keep waiters from
+//! reading the holder's name.
 //!
-//! 1. *Acquire.* The process opens the gate without sharing. If the `.lock` file has no writer, it opens the file, and writes the holder
-//!    and a token. The token is the wall clock in microseconds, but exceeds the file's earlier token and the floor.
+//! 1. *Acquire.* The process opens the gate without sharing. If the `.lock` file has no writer, it opens the file, and
+//!    writes the holder and a token. The token is the wall clock in microseconds, but exceeds the file's earlier token
+//!    and the floor.
 //! 2. *Renew.* The holder writes its record again.
-//! 3. *Release.* The holder closes the file, which frees the lock. If the gate and the floor are not in use, it then raises the floor
-//!    and removes the file.
-//! 4. *Values.* Under the gate, a process checks the condition, writes the `.draft` file, and renames it. Values expire by the wall clock.
-//! 5. *Sweep.* A process removes expired values and the files of free locks when it opens the directory. It does so again after every
-//!    1024 changes of values or disturbed releases.
+//! 3. *Release.* The holder closes the file, which frees the lock. If the gate and the floor are not in use, it then
+//!    raises the floor and removes the file.
+//! 4. *Values.* Under the gate, a process checks the condition, writes the `.draft` file, and renames it. Values expire
+//!    by the wall clock.
+//! 5. *Sweep.* A process removes expired values and the files of free locks when it opens the directory. It does so
+//!    again after every 1024 changes of values or disturbed releases.
 //!
-//! Virus scanners and indexers open files, too, and can delay their deletion. So a step is retried for about 1 s after a sharing
-//! violation (error 32) or denied access (error 5). After that, the error is permanent if every try was denied, and else retryable.
-//! A process that is paused at a gate causes that retryable error for this key only.
+//! Virus scanners and indexers open files, too, and can delay their deletion. So a step is retried for about 1 s after
+//! a sharing violation (error 32) or denied access (error 5). After that, the error is permanent if every try was
+//! denied, and else retryable. A process that is paused at a gate causes that retryable error for this key only.
 
 mod backend;
 mod config;

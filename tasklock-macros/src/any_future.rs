@@ -1,7 +1,7 @@
 //! Generates the body of a function that returns a future but does not end with an async block.
 //!
-//! The original body runs in a closure, which yields the future from every return path. The function returns a wrapper that runs this
-//! future under the lock.
+//! The original body runs in a closure, which yields the future from every return path. The function returns a wrapper
+//! that runs this future under the lock.
 
 use proc_macro2::TokenStream;
 use quote::{quote, quote_spanned};
@@ -12,7 +12,8 @@ use crate::locked::Expansion;
 use crate::names::hidden;
 
 impl Expansion {
-    /// Generates the new body of an `AnyFutureFn`. The key and options are evaluated from the arguments, as in an `async fn`.
+    /// Generates the new body of an `AnyFutureFn`. The key and options are evaluated from the arguments, as in an
+    /// `async fn`.
     pub(crate) fn any_future(&self, function: &AnyFutureFn) -> TokenStream {
         let AnyFutureFn { body, returns, is_boxed } = function;
         let krate = &self.krate;
@@ -42,8 +43,8 @@ impl Expansion {
         }
     }
 
-    /// With `blocking`, the function makes its future under the lock, and the future acquires the lock again. Returns the
-    /// statements that make the future, and the future that the function returns.
+    /// With `blocking`, the function makes its future under the lock, and the future acquires the lock again. Returns
+    /// the statements that make the future, and the future that the function returns.
     fn blocking_future(&self, AnyFutureFn { body, returns, .. }: &AnyFutureFn) -> (TokenStream, TokenStream) {
         let lock = &self.lock;
         let future = hidden("future");

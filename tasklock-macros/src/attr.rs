@@ -77,7 +77,8 @@ pub(crate) enum EarlyReturn {
     Unlocked,
 }
 
-/// The error for a missing key. It suggests no parameter, because the first parameter is often an amount or a connection.
+/// The error for a missing key. It suggests no parameter, because the first parameter is often an amount or a
+/// connection.
 const MISSING_KEY: &str = "what is locked? Name the kind of value and the parameter that identifies it, as in \
     `#[synchronized(\"account:{id}\")]`, or write `key = …`";
 
@@ -379,7 +380,8 @@ fn duration(input: ParseStream<'_>, option: &str) -> syn::Result<Expr> {
     Ok(value)
 }
 
-/// Parses the value of `key = …`. Rejects a literal with braces: placeholders are not expanded here, so all calls would share one lock.
+/// Parses the value of `key = …`. Rejects a literal with braces: placeholders are not expanded here, so all calls would
+/// share one lock.
 fn expression(input: ParseStream<'_>) -> syn::Result<Expr> {
     let value: Expr = input.parse()?;
     if let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = &value {

@@ -1,20 +1,23 @@
 //! Moves parameters into a detached body that would not capture them: those named `_`, and those that the body shadows.
 //!
-//! Such a parameter may be a guard, which must live as long as the body. But it may also be a value that cannot move into a task, and
-//! then the function must still compile. Only the compiler knows whether a type is `Send`, so the type decides:
+//! Such a parameter may be a guard, which must live as long as the body. But it may also be a value that cannot move
+//! into a task, and then the function must still compile. Only the compiler knows whether a type is `Send`, so the type
+//! decides:
 //!
 //! ```text
 //! let permit = probe.carry(permit);      // a `Box` if the type is `Send`, and otherwise the plain value
 //! move |_| async move { permit.number }  // captures a `Box` as a whole, and of a plain value only the field
 //! ```
 //!
-//! No such test exists for `'static`, so a parameter stays with the caller if its type has a visible lifetime or may contain a generic
-//! parameter. A macro cannot see the generic parameters of the enclosing `impl`. To detect them, the probe also requires `Unpin` of each
-//! plain name in the type: nearly all concrete types are `Unpin`, but a generic parameter is only `Unpin` if a bound says so.
+//! No such test exists for `'static`, so a parameter stays with the caller if its type has a visible lifetime or may
+//! contain a generic parameter. A macro cannot see the generic parameters of the enclosing `impl`. To detect them, the
+//! probe also requires `Unpin` of each plain name in the type: nearly all concrete types are `Unpin`, but a generic
+//! parameter is only `Unpin` if a bound says so.
 //!
-//! **Every function that compiles without this module must compile with it.** So in doubt, a parameter is left alone: if an unknown
-//! attribute would see its new name, or if a closure, an async block or a macro could capture the `Box` in place of a field. The
-//! generated code has no `#[allow]`, because a crate may forbid that lint. `cargo xtask stress macros` searches for further cases.
+//! **Every function that compiles without this module must compile with it.** So in doubt, a parameter is left alone:
+//! if an unknown attribute would see its new name, or if a closure, an async block or a macro could capture the `Box`
+//! in place of a field. The generated code has no `#[allow]`, because a crate may forbid that lint.
+//! `cargo xtask stress macros` searches for further cases.
 
 use proc_macro2::{Ident, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -31,7 +34,8 @@ use crate::function::{Function, Kind};
 use crate::moved::{is_shadowed, is_taken_whole, mentions};
 use crate::names::{Names, hidden};
 
-/// Attributes that are unaffected if a `_` parameter gets a name: built-in attributes, tool attributes, and two common macros.
+/// Attributes that are unaffected if a `_` parameter gets a name: built-in attributes, tool attributes, and two common
+/// macros.
 const HARMLESS_ATTRIBUTES: [&str; 15] = [
     "allow",
     "cfg",
@@ -57,7 +61,8 @@ pub(crate) struct Carried {
     pub(crate) before_the_call: TokenStream,
     /// The statements that make the body capture a value, each with the number of named parameters before it.
     pub(crate) captures: Vec<(usize, TokenStream)>,
-    /// Parameters that need an added `mut`. A published version made them mutable, so existing functions may assign to their fields.
+    /// Parameters that need an added `mut`. A published version made them mutable, so existing functions may assign to
+    /// their fields.
     lacking_mut: Vec<Ident>,
 }
 
@@ -103,7 +108,8 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
             carried.add(&name, None, &probe, Usage::Nowhere, named_before);
             continue;
         }
-        // Under `#[async_trait]`, a parameter `_` has the name `__arg0`, and only a `let` brings a parameter into the future.
+        // Under `#[async_trait]`, a parameter `_` has the name `__arg0`, and only a `let` brings a parameter into the
+        // future.
         let Some(binding) = binding_of(&parameter.pat, rebound) else { continue };
         let name = &binding.ident;
         let is_unnamed = rebound.is_some() && name.to_string().starts_with("__arg");
@@ -121,7 +127,8 @@ pub(crate) fn carry(function: &mut Function, args: &Args) -> Carried {
     carried
 }
 
-/// Adds `mut` to the last declaration of `name`. A new `let` would change the order in which the parameters are dropped.
+/// Adds `mut` to the last declaration of `name`. A new `let` would change the order in which the parameters are
+/// dropped.
 fn make_mutable(function: &mut Function, name: &Ident) {
     let mut patterns = Vec::new();
     for input in &mut function.sig.inputs {
@@ -165,7 +172,8 @@ fn is_harmless(attribute: &Attribute) -> bool {
     attribute.path().segments.iter().any(|segment| HARMLESS_ATTRIBUTES.iter().any(|name| segment.ident == name))
 }
 
-/// Returns the plain variable of a parameter. If `rebound` is given, that variable must come from a statement `let name = name;`.
+/// Returns the plain variable of a parameter. If `rebound` is given, that variable must come from a statement
+/// `let name = name;`.
 fn binding_of<'a>(pattern: &'a Pat, rebound: Option<&'a Vec<Stmt>>) -> Option<&'a syn::PatIdent> {
     let plain = |pattern: &'a Pat| match pattern {
         Pat::Ident(binding) if binding.by_ref.is_none() && binding.subpat.is_none() => Some(binding),
@@ -180,7 +188,8 @@ fn binding_of<'a>(pattern: &'a Pat, rebound: Option<&'a Vec<Stmt>>) -> Option<&'
     bindings.rev().find(|binding| binding.ident == parameter.ident)
 }
 
-/// Returns the names in the type that may be generic parameters of an `impl`. Returns `None` if the type may borrow in another way.
+/// Returns the names in the type that may be generic parameters of an `impl`. Returns `None` if the type may borrow in
+/// another way.
 fn plain_names(ty: &Type, signature: &Signature) -> Option<Vec<Ident>> {
     fn is_plain(tokens: TokenStream, signature: &Signature) -> bool {
         tokens.into_iter().all(|token| match token {
@@ -233,8 +242,8 @@ fn usage(name: &Ident, body: &Block) -> Usage {
 
 /// A visitor that determines how a body uses `name`.
 ///
-/// It skips the scopes in which a `let`, a closure, a `match` or a `for` shadows the name. It searches all other code, and so errs towards
-/// [`Usage::Whole`].
+/// It skips the scopes in which a `let`, a closure, a `match` or a `for` shadows the name. It searches all other code,
+/// and so errs towards [`Usage::Whole`].
 struct Search<'a> {
     name: &'a Ident,
     usage: Usage,
@@ -251,8 +260,8 @@ impl Search<'_> {
         bound.params.contains(self.name)
     }
 
-    /// Searches a closure or async block. A field access there counts as `Captured`, because it would capture a whole `Box`, but only the
-    /// field of an unboxed value.
+    /// Searches a closure or async block. A field access there counts as `Captured`, because it would capture a whole
+    /// `Box`, but only the field of an unboxed value.
     fn search_capturing(&mut self, search: impl FnOnce(&mut Self)) {
         let mut inner = Search { name: self.name, usage: Usage::Nowhere };
         search(&mut inner);
@@ -264,7 +273,8 @@ impl<'ast> Visit<'ast> for Search<'_> {
     fn visit_block(&mut self, block: &'ast Block) {
         for statement in &block.stmts {
             self.visit_stmt(statement);
-            // Stop at a `let` that shadows the name, unless it has an attribute, which could be a `cfg` that removes it.
+            // Stop at a `let` that shadows the name, unless it has an attribute, which could be a `cfg` that removes
+            // it.
             if matches!(statement, Stmt::Local(local) if local.attrs.is_empty() && self.is_bound_by(&local.pat)) {
                 return;
             }

@@ -1,8 +1,8 @@
 //! Generates the body of a function that ends with an async block.
 //!
-//! The lock is acquired inside that block, as in an `async fn`, so keys and options can use variables declared before the block. If an
-//! earlier statement returns a future, that *early future* is wrapped to run under the lock. Its key and options (the `Terms`) use the
-//! values from before that statement.
+//! The lock is acquired inside that block, as in an `async fn`, so keys and options can use variables declared before
+//! the block. If an earlier statement returns a future, that *early future* is wrapped to run under the lock. Its key
+//! and options (the `Terms`) use the values from before that statement.
 
 use proc_macro2::{Ident, TokenStream};
 use quote::{ToTokens, quote, quote_spanned};
@@ -61,8 +61,8 @@ impl Expansion {
         if settle.is_none() {
             return quote!(#cell #body);
         }
-        // Run the body in a closure to catch a `return` hidden in another macro. While such a macro runs, `pending` holds the terms, so
-        // `Some` afterwards means that the returned future still needs the lock.
+        // Run the body in a closure to catch a `return` hidden in another macro. While such a macro runs, `pending`
+        // holds the terms, so `Some` afterwards means that the returned future still needs the lock.
         let wrapped = self.wrap(&self.terms(), early.passes_lease);
         let either = match early.is_opaque() {
             true => {
@@ -100,8 +100,8 @@ impl Statements<'_> {
         let pending = hidden("pending");
         let hides = self.hides_a_return(index);
         let copy = quote!(let #copies = (#(::core::clone::Clone::clone(&#shared),)*););
-        // Evaluate the terms before the statement, which may move a variable before it returns. If an option itself may move a variable,
-        // evaluate them at the `return` instead.
+        // Evaluate the terms before the statement, which may move a variable before it returns. If an option itself may
+        // move a variable, evaluate them at the `return` instead.
         if (wraps || hides) && !self.may_move() {
             first[moved::insertion_index(self.all, index, &evaluate)].extend(quote!(let #early = #evaluate;));
             first[index].extend(wraps.then(|| copy.clone()));
@@ -138,8 +138,8 @@ impl Statements<'_> {
 
     /// Returns the terms that apply before statement `index`, and an expression that evaluates them to an `Option`.
     ///
-    /// The expression is `None` if a value in the key only gets a usable type from a later `let`. `method` names the method to call on
-    /// `__private::Early`.
+    /// The expression is `None` if a value in the key only gets a usable type from a later `let`. `method` names the
+    /// method to call on `__private::Early`.
     fn evaluate(&self, index: usize, method: &str) -> (Terms, TokenStream) {
         let Statements { expansion, .. } = self;
         let krate = &expansion.krate;
@@ -179,8 +179,8 @@ impl Statements<'_> {
             && !exits::returned(self.all).iter().any(|value| self.calls_itself(value))
     }
 
-    /// Whether `value` is a recursive call in a function that returns `impl Future`. Its opaque type cannot be wrapped, but the called
-    /// function acquires the lock itself.
+    /// Whether `value` is a recursive call in a function that returns `impl Future`. Its opaque type cannot be wrapped,
+    /// but the called function acquires the lock itself.
     fn calls_itself(&self, value: &Expr) -> bool {
         self.is_opaque() && exits::calls(value, &self.expansion.name)
     }

@@ -5,8 +5,8 @@ use syn::visit::{self, Visit};
 use syn::visit_mut::{self, VisitMut};
 use syn::{Block, Expr, Item, Macro, Stmt};
 
-/// Macros of the standard library, `log` and `tracing` that never expand to a `return`. `error!` is omitted, because users may define their
-/// own.
+/// Macros of the standard library, `log` and `tracing` that never expand to a `return`. `error!` is omitted, because
+/// users may define their own.
 const NEVER_RETURN: &str = "assert assert_eq assert_ne cfg concat dbg debug debug_assert debug_assert_eq debug_assert_ne debug_span \
     env eprint eprintln error_span event format format_args info info_span log matches panic print println span stringify \
     todo trace trace_span unimplemented unreachable vec warn warn_span write writeln";

@@ -114,7 +114,8 @@ fn check(function: &Function, args: &Args, answer: &Answer, cx: &mut Ctxt) {
     }
 }
 
-/// Reports borrowed parameters, which cannot move into a detached body. The compiler reports borrows that the signature hides.
+/// Reports borrowed parameters, which cannot move into a detached body. The compiler reports borrows that the signature
+/// hides.
 fn check_owned(function: &Function, cx: &mut Ctxt) {
     let (body, replaced) = match &function.kind {
         Kind::Async(body) => (body, Vec::new()),
@@ -143,7 +144,8 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) 
             -> ::core::result::Result<(), #krate::LockError>
         };
     }
-    // Statements before the async block run in the function itself, so coverage needs the span of the user's braces there, too.
+    // Statements before the async block run in the function itself, so coverage needs the span of the user's braces
+    // there, too.
     let has_own_statements = matches!(&kind, Kind::Future(function) if !function.before.is_empty());
     let items = if warnings.is_empty() { Vec::new() } else { take_leading_items(&mut kind) };
     let body = match kind {
@@ -161,16 +163,16 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) 
     quote!(#(#attrs)* #head { #content })
 }
 
-/// Removes and returns the items at the start of the function body. If they followed a generated warning statement, they would trigger
-/// `clippy::items_after_statements`.
+/// Removes and returns the items at the start of the function body. If they followed a generated warning statement,
+/// they would trigger `clippy::items_after_statements`.
 fn take_leading_items(kind: &mut Kind) -> Vec<syn::Stmt> {
     let Kind::Future(function) = kind else { return Vec::new() };
     let count = function.before.iter().take_while(|statement| matches!(statement, syn::Stmt::Item(_))).count();
     function.before.drain(..count).collect()
 }
 
-/// Gives the first token the macro's span. Lints such as `dead_code` skip a function whose first or last token is the macro's, and
-/// programs with `deny(warnings)` rely on that.
+/// Gives the first token the macro's span. Lints such as `dead_code` skip a function whose first or last token is the
+/// macro's, and programs with `deny(warnings)` rely on that.
 fn respan_first_token(head: TokenStream) -> TokenStream {
     let mut tokens = head.into_iter();
     match tokens.next() {

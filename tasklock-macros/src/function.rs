@@ -100,7 +100,8 @@ impl Parse for Function {
             ));
         }
 
-        // This also works within the invisible group around a `$body:block`. Inner attributes must stay first in the function.
+        // This also works within the invisible group around a `$body:block`. Inner attributes must stay first in the
+        // function.
         let content;
         let braces = braced!(content in input);
         let inner_attrs = content.call(Attribute::parse_inner)?;
@@ -207,7 +208,8 @@ fn instrumented(block: &mut Block) -> Option<&mut Block> {
     let Expr::Async(future) = future else {
         return None;
     };
-    // With `#[instrument(err)]` or `#[instrument(ret)]`, the future is `async move { match async move { … }.await { … } }`.
+    // With `#[instrument(err)]` or `#[instrument(ret)]`, the future is
+    // `async move { match async move { … }.await { … } }`.
     let nested = matches!(
         future.block.stmts.as_slice(),
         [Stmt::Expr(Expr::Match(matched), None)]
@@ -228,8 +230,8 @@ fn instrumented(block: &mut Block) -> Option<&mut Block> {
     }
 }
 
-/// Whether the statement only rebinds an argument, as in `let Path(id) = __arg1;`, `let Path(id) = { let __arg1 = __arg1; __arg1 };`, or
-/// `let id = id;`
+/// Whether the statement only rebinds an argument, as in `let Path(id) = __arg1;`,
+/// `let Path(id) = { let __arg1 = __arg1; __arg1 };`, or `let id = id;`
 fn rebinds_argument(statement: &Stmt, names: &Names) -> bool {
     let Stmt::Local(local) = statement else {
         return false;

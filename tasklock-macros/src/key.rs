@@ -1,7 +1,7 @@
 //! Parses keys: `"param"`, `"param.field.sub"`, `"self.field"`, `"team:{team}:{req.id}"`.
 //!
-//! Rejects keys that unrelated calls would share: literals without a parameter, and templates without text between two values.
-//! With `{a}{b}`, the values `1`, `23` and the values `12`, `3` would share a lock.
+//! Rejects keys that unrelated calls would share: literals without a parameter, and templates without text between two
+//! values. With `{a}{b}`, the values `1`, `23` and the values `12`, `3` would share a lock.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, quote_spanned};
@@ -85,7 +85,8 @@ impl Access {
     fn parse(text: &str, span: Span, names: &Names) -> Result<Self, Fault> {
         let mut segments = text.split('.');
         let first = segments.next().unwrap_or_default();
-        // Use the parameter's hygiene so that the name resolves, and the literal's location so that errors point at the key.
+        // Use the parameter's hygiene so that the name resolves, and the literal's location so that errors point at the
+        // key.
         let root = if first == "self" {
             let receiver = names.receiver.ok_or(Fault::NoReceiver)?;
             Ident::new("self", span.resolved_at(receiver))
@@ -144,8 +145,8 @@ impl Access {
         if references == 0 && !generic {
             return quote_spanned!(self.span=> #place.as_lock_key());
         }
-        // The compiler names the missing trait only if no reference surrounds the type. For a generic type, it does so only
-        // without the method call.
+        // The compiler names the missing trait only if no reference surrounds the type. For a generic type, it does so
+        // only without the method call.
         if generic {
             return self.reference(krate);
         }

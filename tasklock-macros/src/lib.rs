@@ -2,8 +2,8 @@
 //!
 //! Use them through the crate `tasklock`. The generated code needs that crate.
 
-// The examples need `tasklock`, so `tests/macros` runs them. If `tasklock` were a dev-dependency here, cargo would build it a second time,
-// for the host.
+// The examples need `tasklock`, so `tests/macros` runs them. If `tasklock` were a dev-dependency here, cargo would
+// build it a second time, for the host.
 
 mod any_future;
 mod attr;

@@ -35,7 +35,8 @@ pub(crate) struct Expansion {
     pub(crate) answer: Answer,
     pub(crate) names: Names,
     pub(crate) carried: Carried,
-    /// The user's braces around the body. Coverage counts the lines of a closure or an async block only if it has these braces.
+    /// The user's braces around the body. Coverage counts the lines of a closure or an async block only if it has these
+    /// braces.
     pub(crate) braces: Span,
 }
 
@@ -249,7 +250,8 @@ impl Expansion {
         })
     }
 
-    /// Generates a `return` that never runs. It fixes the type of the body, so that a type error points at the line of the user.
+    /// Generates a `return` that never runs. It fixes the type of the body, so that a type error points at the line of
+    /// the user.
     pub(crate) fn return_edge(&self, ty: Option<&Type>) -> TokenStream {
         if matches!(ty, Some(Type::Never(_))) {
             return TokenStream::new();

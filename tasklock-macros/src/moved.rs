@@ -1,7 +1,8 @@
 //! Finds out which variables a piece of code uses or moves, such as arguments that both the body and `on_error` use.
 //!
-//! The body moves these arguments, so `on_error` can use them only if they are `Copy`. The compiler's own error would point at
-//! generated code. Therefore, the expansion requires `Copy` of each argument found here, with a clear message. Ambiguous uses are ignored.
+//! The body moves these arguments, so `on_error` can use them only if they are `Copy`. The compiler's own error would
+//! point at generated code. Therefore, the expansion requires `Copy` of each argument found here, with a clear message.
+//! Ambiguous uses are ignored.
 
 use proc_macro2::{Group, Ident, Span, TokenStream, TokenTree};
 use quote::{ToTokens, quote};
@@ -72,10 +73,11 @@ pub(crate) fn borrowed<'a>(sig: &'a Signature, body: &Block) -> Vec<(Ident, &'a 
     sig.inputs.iter().filter_map(used_name).collect()
 }
 
-/// Generates statements that move whole parameters into a detached body. A closure would take only the fields that it uses, and
-/// leave a permit or a guard to the caller.
+/// Generates statements that move whole parameters into a detached body. A closure would take only the fields that it
+/// uses, and leave a permit or a guard to the caller.
 ///
-/// `others` are additional capture statements, each with the number of named parameters before the parameter that it captures.
+/// `others` are additional capture statements, each with the number of named parameters before the parameter that it
+/// captures.
 pub(crate) fn whole(names: &Names, body: &Group, others: &[(usize, TokenStream)]) -> TokenStream {
     let Ok(body) = syn::parse2(body.to_token_stream()) else { return TokenStream::new() };
     let capture = |name: &Ident| is_taken_whole(name, names, &body).then(|| capture_of(name, names));
@@ -115,7 +117,8 @@ fn is_used(name: &Ident, body: &Block) -> bool {
     uses.found().is_some()
 }
 
-/// Generates clones of the owned parameters that `key` passes to a function, as in `key_of(raw)`, and that `value` needs later.
+/// Generates clones of the owned parameters that `key` passes to a function, as in `key_of(raw)`, and that `value`
+/// needs later.
 pub(crate) fn spare(key: Option<&Expr>, value: &Expr, names: &Names) -> TokenStream {
     let Some(Expr::Call(call)) = key else { return TokenStream::new() };
     let is_passed =

@@ -59,7 +59,8 @@ impl Names {
         names
     }
 
-    /// Returns the `#[cfg]` attributes under which the first statement of the function can use this name, or `None` if that is unclear.
+    /// Returns the `#[cfg]` attributes under which the first statement of the function can use this name, or `None` if
+    /// that is unclear.
     pub(crate) fn condition_of(&self, name: &Ident) -> Option<TokenStream> {
         let bindings = self.params[..self.in_signature].iter().filter(|param| *param == name).count();
         let conditions = self.conditions.iter().filter(|(param, _)| param == name);

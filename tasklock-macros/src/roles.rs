@@ -1,5 +1,5 @@
-//! Recognizes two values of one kind by their names, such as `from_account` and `to_account`. Each of them needs its own lock, and
-//! the *role* (`from`, `to`) must not be part of its key.
+//! Recognizes two values of one kind by their names, such as `from_account` and `to_account`. Each of them needs its
+//! own lock, and the *role* (`from`, `to`) must not be part of its key.
 
 use crate::key::{Access, Key};
 

@@ -1,8 +1,8 @@
 //! Warns of attributes that compile, but almost certainly do not lock what their author means.
 //!
-//! Users build with `-D warnings`, so a rule does not warn in ambiguous cases. Each message offers a fix, and a *silent* spelling that
-//! keeps the current key but suppresses the warning, usually a raw string. If the fix would split one lock into many, the silent spelling
-//! comes first, because users follow the first suggestion.
+//! Users build with `-D warnings`, so a rule does not warn in ambiguous cases. Each message offers a fix, and a
+//! *silent* spelling that keeps the current key but suppresses the warning, usually a raw string. If the fix would
+//! split one lock into many, the silent spelling comes first, because users follow the first suggestion.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, quote};
@@ -17,12 +17,14 @@ use crate::names::Names;
 use crate::roles::{self, words};
 use crate::warning::{warn, warn_if_key};
 
-/// A quoted path counts as a field access if it ends in one of these words. Others, such as `"db.migrate"`, are probably plain text.
+/// A quoted path counts as a field access if it ends in one of these words. Others, such as `"db.migrate"`, are
+/// probably plain text.
 const FIELDS: [&str; 8] = ["id", "uuid", "key", "name", "account", "team", "tenant", "user"];
-/// Words that mark a pair as a range or a conversion, such as `from_date` and `to_date`. One lock is correct for such a pair.
+/// Words that mark a pair as a range or a conversion, such as `from_date` and `to_date`. One lock is correct for such a
+/// pair.
 const RANGES: [&str; 9] = ["currency", "date", "day", "format", "lang", "language", "month", "time", "version"];
-/// Words that mark a pair of plain names as two separate resources. Other pairs, such as `"source_format", "target_format"`, may describe a
-/// single resource.
+/// Words that mark a pair of plain names as two separate resources. Other pairs, such as
+/// `"source_format", "target_format"`, may describe a single resource.
 const TRANSFERS: [&str; 4] = ["account", "accounts", "payer", "wallet"];
 
 const ALIKE: &str =
@@ -43,7 +45,8 @@ impl Attribute<'_> {
         found.into_iter().flatten().collect()
     }
 
-    /// Warns if all calls for a key have the same owner: `reentrant = true`, `reentrant = "request"`, or `"account:{id}", reentrant = id`.
+    /// Warns if all calls for a key have the same owner: `reentrant = true`, `reentrant = "request"`, or
+    /// `"account:{id}", reentrant = id`.
     fn one_owner(&self) -> Option<TokenStream> {
         let owner = self.args.reentrant.get()?;
         let example = || "request_id".to_owned();
@@ -86,8 +89,8 @@ impl Attribute<'_> {
             text.value()
         );
         match quoted {
-            // `key = "config"` is sound if that parameter could not be a key anyway. A field's type is not tested, because the field may
-            // not exist.
+            // `key = "config"` is sound if that parameter could not be a key anyway. A field's type is not tested,
+            // because the field may not exist.
             Key::Param(value) if !value.text.contains('.') => {
                 let condition = self.names.condition_of(value.root())?;
                 let probe =

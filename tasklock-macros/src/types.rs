@@ -46,7 +46,8 @@ pub(crate) fn borrows(parameter: &FnArg) -> bool {
                 Type::Path(_) | Type::Reference(_) | Type::Tuple(_) | Type::Group(_) | Type::Paren(_) => {
                     visit::visit_type(self, ty)
                 }
-                // Skip other types: a lifetime in a trait object or function pointer may only apply to that type's own arguments.
+                // Skip other types: a lifetime in a trait object or function pointer may only apply to that type's own
+                // arguments.
                 _ => {}
             }
         }

@@ -1,7 +1,8 @@
 //! Rejects keys that do not say what is locked.
 //!
-//! With the key `"id"`, `rebuild_teamspace(id)` and `send_invoice(id)` would share a lock. If one function calls the other, the
-//! call fails or deadlocks for some IDs. With `all("from", "to")`, account 7 would have two locks: `from=7` and `to=7`.
+//! With the key `"id"`, `rebuild_teamspace(id)` and `send_invoice(id)` would share a lock. If one function calls the
+//! other, the call fails or deadlocks for some IDs. With `all("from", "to")`, account 7 would have two locks: `from=7`
+//! and `to=7`.
 
 use crate::ctxt::Ctxt;
 use crate::key::Key;
@@ -35,8 +36,8 @@ fn is_vague(path: &str) -> bool {
     path.split('.').all(|part| VAGUE.contains(&part) || part.chars().count() == 1 || part.parse::<u32>().is_ok())
 }
 
-/// Returns the suggested key, such as `"thing:{id}"`. Its prefix must not depend on the function, or two functions that follow the advice
-/// would not exclude each other.
+/// Returns the suggested key, such as `"thing:{id}"`. Its prefix must not depend on the function, or two functions that
+/// follow the advice would not exclude each other.
 fn template<'a>(values: impl IntoIterator<Item = &'a str>) -> String {
     let values: String = values.into_iter().map(|value| format!(":{{{value}}}")).collect();
     format!("\"thing{values}\"")

@@ -13,8 +13,8 @@ pub(crate) fn warn(at: Span, message: &str) -> TokenStream {
     })
 }
 
-/// Like [`warn`], but only warns if the target of `reference` implements `LockKey`. Otherwise, the generated call resolves to a trait
-/// method that is not deprecated.
+/// Like [`warn`], but only warns if the target of `reference` implements `LockKey`. Otherwise, the generated call
+/// resolves to a trait method that is not deprecated.
 pub(crate) fn warn_if_key(at: Span, message: &str, reference: &TokenStream, krate: &TokenStream) -> TokenStream {
     let name = name_at(at);
     quote!({

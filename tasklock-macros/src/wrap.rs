@@ -22,7 +22,8 @@ impl Expansion {
         self.names.params.iter().cloned().chain(receiver).chain(Names::declared_by(statements)).collect()
     }
 
-    /// Generates a tuple with the owned values of the terms. It omits the default locker, because a locker's `scope` may begin later.
+    /// Generates a tuple with the owned values of the terms. It omits the default locker, because a locker's `scope`
+    /// may begin later.
     pub(crate) fn evaluate(&self, terms: &Terms) -> TokenStream {
         let krate = &self.krate;
         let Terms { keys, locker, ttl, wait, max_hold, permits, owner } = terms;
@@ -38,8 +39,8 @@ impl Expansion {
         quote!((#keys, #(#values),*))
     }
 
-    /// Generates an expression that runs the hidden variable `future` under the lock, and is a `Result<_, LockError>`. The hidden
-    /// variable `terms` must hold the tuple that [`evaluate`](Self::evaluate) generated from `written`.
+    /// Generates an expression that runs the hidden variable `future` under the lock, and is a `Result<_, LockError>`.
+    /// The hidden variable `terms` must hold the tuple that [`evaluate`](Self::evaluate) generated from `written`.
     pub(crate) fn run_future(&self, written: &Terms, passes_lease: bool) -> TokenStream {
         let terms = hidden("terms");
         let future = hidden("future");
@@ -76,8 +77,9 @@ impl Expansion {
         }
     }
 
-    /// With `guard = name`, declares that name in each async block that uses it. The block exists before the lease does, so
-    /// the lease comes through a cell. Returns the statements that declare and clone the cell, if a block needs it.
+    /// With `guard = name`, declares that name in each async block that uses it. The block exists before the lease
+    /// does, so the lease comes through a cell. Returns the statements that declare and clone the cell, if a block
+    /// needs it.
     pub(crate) fn pass_lease(&self, statements: &mut [Stmt]) -> (TokenStream, TokenStream) {
         struct Blocks<'a> {
             name: &'a Ident,
@@ -91,7 +93,8 @@ impl Expansion {
                 let name = self.name;
                 let cell = hidden("cell");
                 if mentions(future, name) {
-                    // Mark the variable as used, in case the block only shadows it. `#[allow]` would fail in a crate that forbids the lint.
+                    // Mark the variable as used, in case the block only shadows it. `#[allow]` would fail in a crate
+                    // that forbids the lint.
                     let declaration: Vec<Stmt> = syn::parse_quote!(let #name = #cell.get().await; let _ = &#name;);
                     future.block.stmts.splice(0..0, declaration);
                     *expr = Expr::Verbatim(quote!({ let #cell = ::core::clone::Clone::clone(&#cell); #future }));

@@ -39,7 +39,8 @@ impl MySqlConfig {
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if the server cannot be reached, is read-only, or lacks the table. The message says what to do.
+    /// - [`LockError::Backend`] if the server cannot be reached, is read-only, or lacks the table. The message says
+    ///   what to do.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///
     /// # Cancel safety
@@ -60,7 +61,8 @@ impl MySqlConfig {
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the server cannot be reached, refuses to create the table, or has another table of this name.
+    /// [`LockError::Backend`] if the server cannot be reached, refuses to create the table, or has another table of
+    /// this name.
     ///
     /// # Cancel safety
     ///

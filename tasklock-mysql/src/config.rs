@@ -139,7 +139,8 @@ impl MySqlConfig {
         self
     }
 
-    /// Returns the SQL script that creates the table, for the migrations of your service. A comment in it has the `GRANT`.
+    /// Returns the SQL script that creates the table, for the migrations of your service. A comment in it has the
+    /// `GRANT`.
     #[must_use]
     pub fn schema(&self) -> String {
         format!(

@@ -1,6 +1,7 @@
 //! Locks in a table of MySQL or MariaDB: the feature `mysql` of the crate `tasklock`.
 //!
-//! This crate is an adapter. The crate `tasklock-record` chooses the holder of a lock, and this crate stores its records.
+//! This crate is an adapter. The crate `tasklock-record` chooses the holder of a lock, and this crate stores its
+//! records.
 //!
 //! # Layout
 //!
@@ -14,19 +15,22 @@
 //!
 //! # Protocol
 //!
-//! 1. *Session.* Each connection sets autocommit, the isolation level, `sql_mode` and time limits for row and table locks. So the
-//!    server's defaults do not matter, and a statement that its client has abandoned does not wait for long.
-//! 2. *Read.* One `SELECT` returns the row, the server's time, and whether the server is read-only. It also does so for a missing row.
+//! 1. *Session.* Each connection sets autocommit, the isolation level, `sql_mode` and time limits for row and table
+//!    locks. So the server's defaults do not matter, and a statement that its client has abandoned does not wait for
+//!    long.
+//! 2. *Read.* One `SELECT` returns the row, the server's time, and whether the server is read-only. It also does so for
+//!    a missing row.
 //! 3. *Write.* An `INSERT`, or an `UPDATE` or `DELETE` on condition of the version. A read follows in the same packet.
-//! 4. *Primary.* A read-only server may be a replica. The client discards the reply, closes its connections, and connects again.
-//! 5. *Closed connections.* If a used connection fails, the client sends the request again on a new one. The version lets at most
-//!    one of the two writes succeed. If the row then shows neither of them, the outcome is unknown.
+//! 4. *Primary.* A read-only server may be a replica. The client discards the reply, closes its connections, and
+//!    connects again.
+//! 5. *Closed connections.* If a used connection fails, the client sends the request again on a new one. The version
+//!    lets at most one of the two writes succeed. If the row then shows neither of them, the outcome is unknown.
 //! 6. *Dropped requests.* A request owns its connection. If the request is dropped, the connection is closed.
 //!
 //! # Cost
 //!
-//! One round trip for each request. Waiters poll. A process opens more than one connection only if its requests overlap. If the server
-//! has no TLS, `PREFERRED` costs one aborted connection per client.
+//! One round trip for each request. Waiters poll. A process opens more than one connection only if its requests
+//! overlap. If the server has no TLS, `PREFERRED` costs one aborted connection per client.
 //!
 //! # Failure modes
 //!
@@ -35,8 +39,8 @@
 //! - *The table is locked*: the server aborts each blocked statement after 5 s.
 //! - *Failed logins have blocked the account*: `connect` fails, and the error gives the statement that unblocks it.
 //!
-//! A client needs `SELECT` to connect, inspect and list, `INSERT` and `UPDATE` for locks and values, and `DELETE` to remove unused
-//! rows. `tasklock doctor` detects these problems:
+//! A client needs `SELECT` to connect, inspect and list, `INSERT` and `UPDATE` for locks and values, and `DELETE` to
+//! remove unused rows. `tasklock doctor` detects these problems:
 //!
 //! | finding | risk |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! The statements, and their rows. Values are hexadecimal literals: these need no prepared statement and no character set.
+//! The statements, and their rows. Values are hexadecimal literals: these need no prepared statement and no character
+//! set.
 
 use std::{fmt, time::Duration};
 

@@ -171,7 +171,8 @@ fn tls_failure(_: &Error) -> Option<String> {
     None
 }
 
-/// Returns the message of the server. The text of any other error names only the phase, and its causes say what happened.
+/// Returns the message of the server. The text of any other error names only the phase, and its causes say what
+/// happened.
 pub(crate) fn error_text(error: &Error) -> String {
     if let Some(answer) = error.as_db_error() {
         return answer.message().to_owned();

@@ -11,37 +11,41 @@
 //! | `value` | texts beside locks | when they expire |
 //! | `token` | one sequence for the fencing tokens of all locks | never |
 //!
-//! The sequence follows the server's clock in microseconds. Tokens therefore rise even after a failover has lost the latest ones.
+//! The sequence follows the server's clock in microseconds. Tokens therefore rise even after a failover has lost the
+//! latest ones.
 //!
-//! The schema has a *format*, `tasklock.version()`, and a *revision*, `tasklock.revision()`. A client refuses another format, and
-//! works on every revision. [`SCHEMA`] upgrades older revisions.
+//! The schema has a *format*, `tasklock.version()`, and a *revision*, `tasklock.revision()`. A client refuses another
+//! format, and works on every revision. [`SCHEMA`] upgrades older revisions.
 //!
 //! # Protocol
 //!
-//! 1. *Step.* Each change of a lock takes an advisory lock on the hash of its key, until the statement commits. Queries after it
-//!    see everything that earlier steps have committed.
-//! 2. *Acquire.* The first client gets the lock. Later clients enter the queue, or return at once if they only try. The same lease
-//!    ID always receives the same grant.
-//! 3. *Release.* The release grants the lock to the first waiter for 1 s, and notifies this waiter. A renewal confirms the grant
-//!    before the task starts. Some clients of 0.1.0 start without the confirmation. For those, the notification has the
-//!    server's time of the grant, and the release waits for the disk.
-//! 4. *Dead waiters.* Each client keeps an advisory lock on the connection that receives its notifications. If nobody holds this
-//!    lock, the next step removes the waiters of that client.
-//! 5. *Hanging waiters.* A release also notifies the second waiter. It calls `acquire` after 1 s, in case the first one hangs.
-//! 6. *Polling.* Behind a connection pooler there are no notifications, nor while the server's queue for them is full. Waiters
-//!    then poll, and keep their order.
-//! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. Renewals and the release pass this row lock. The next
-//!    grant does not, so the first waiter polls until the commit. A waiter for a permit counts the holders to notice that case.
-//! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous standbys. Most
-//!    other commits do not, because their loss only costs time.
-//! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts, confirmations, and
-//!    releases. The batch skips each key that is busy, and the client sends that step alone.
-//! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token that it has
-//!     ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the tokens, and `all`
-//!     acquires one key at a time. There, only two things remain: a renewal can extend a second grant of its lease ID until the
-//!     release, and a late try can cost a waiter its position.
-//! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. Like a grant, it does not pass the row lock
-//!     of a check. It then keeps the old lease for 5 s, and the client tries again. This step needs revision 5.
+//! 1. *Step.* Each change of a lock takes an advisory lock on the hash of its key, until the statement commits. Queries
+//!    after it see everything that earlier steps have committed.
+//! 2. *Acquire.* The first client gets the lock. Later clients enter the queue, or return at once if they only try. The
+//!    same lease ID always receives the same grant.
+//! 3. *Release.* The release grants the lock to the first waiter for 1 s, and notifies this waiter. A renewal confirms
+//!    the grant before the task starts. Some clients of 0.1.0 start without the confirmation. For those, the
+//!    notification has the server's time of the grant, and the release waits for the disk.
+//! 4. *Dead waiters.* Each client keeps an advisory lock on the connection that receives its notifications. If nobody
+//!    holds this lock, the next step removes the waiters of that client.
+//! 5. *Hanging waiters.* A release also notifies the second waiter. It calls `acquire` after 1 s, in case the first one
+//!    hangs.
+//! 6. *Polling.* Behind a connection pooler there are no notifications, nor while the server's queue for them is full.
+//!    Waiters then poll, and keep their order.
+//! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. Renewals and the release pass this row
+//!    lock. The next grant does not, so the first waiter polls until the commit. A waiter for a permit counts the
+//!    holders to notice that case.
+//! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous
+//!    standbys. Most other commits do not, because their loss only costs time.
+//! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts,
+//!    confirmations, and releases. The batch skips each key that is busy, and the client sends that step alone.
+//! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token
+//!     that it has ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the
+//!     tokens, and `all` acquires one key at a time. There, only two things remain: a renewal can extend a second grant
+//!     of its lease ID until the release, and a late try can cost a waiter its position.
+//! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. Like a grant, it does
+//!     not pass the row lock of a check. It then keeps the old lease for 5 s, and the client tries again. This step
+//!     needs revision 5.
 //!
 //! # Cost
 //!
@@ -55,24 +59,27 @@
 //!
 //! A server crash can undo a release that did not wait for the disk. The lock then stays taken until it expires.
 //!
-//! On a contended lock, each change of holder waits for the disk. There is no hand-off, because `tasklock.check` must be able to reject
-//! the previous task's token.
+//! On a contended lock, each change of holder waits for the disk. There is no hand-off, because `tasklock.check` must
+//! be able to reject the previous task's token.
 //!
-//! An idle process keeps one connection, or at least two with `direct=`. It opens more while calls overlap, and closes them 30 s later.
-//! An abandoned connection lingers until the server ends its statement, so a slow server can see twice as many.
+//! An idle process keeps one connection, or at least two with `direct=`. It opens more while calls overlap, and closes
+//! them 30 s later. An abandoned connection lingers until the server ends its statement, so a slow server can see twice
+//! as many.
 //!
-//! When all connections are in use, tasklock batches up to 64 waiting steps into one commit: acquisitions of free locks, confirmations,
-//! or releases without waiters. So you need few connections, even if a distant standby makes commits slow.
+//! When all connections are in use, tasklock batches up to 64 waiting steps into one commit: acquisitions of free
+//! locks, confirmations, or releases without waiters. So you need few connections, even if a distant standby makes
+//! commits slow.
 //!
-//! Clients delete unused rows once a minute. Long transactions and backups do not slow down locks, with two exceptions. A
-//! reader's open transaction that has called `tasklock.check` slightly slows further readers of that key. And each wait that times out
-//! behind one long holder leaves a row, which later steps must skip.
+//! Clients delete unused rows once a minute. Long transactions and backups do not slow down locks, with two exceptions.
+//! A reader's open transaction that has called `tasklock.check` slightly slows further readers of that key. And each
+//! wait that times out behind one long holder leaves a row, which later steps must skip.
 //!
 //! # Failure modes
 //!
 //! The manual's page "PostgreSQL" has the main ones.
 //!
-//! - *One of several hosts is unresponsive*: the client also tries the next after 2 s, or half of `timeout` if that is shorter.
+//! - *One of several hosts is unresponsive*: the client also tries the next after 2 s, or half of `timeout` if that is
+//!   shorter.
 //! - *The server's clock jumps*: tokens still rise, and `tasklock.check` still rejects late writes.
 //! - *The server's notification queue is full*: waiters poll until it has room.
 //!

@@ -88,8 +88,8 @@ impl RabbitConfig {
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if the broker cannot be reached, rejects the credentials, has no such virtual host, or has
-    ///   locks of a later format.
+    /// - [`LockError::Backend`] if the broker cannot be reached, rejects the credentials, has no such virtual host, or
+    ///   has locks of a later format.
     /// - [`LockError::InvalidUrl`] if certificates cannot be read, or the settings of TLS are incomplete.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///

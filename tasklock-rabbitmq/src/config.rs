@@ -160,8 +160,8 @@ impl RabbitConfig {
 
     /// Gets user and password from this provider for each connection, instead of from the address.
     ///
-    /// If the credentials have a [`valid_for`](tasklock_core::auth::Credentials::valid_for), the open connection gets each new
-    /// password before the old one expires. The broker needs this for OAuth 2 tokens.
+    /// If the credentials have a [`valid_for`](tasklock_core::auth::Credentials::valid_for), the open connection gets
+    /// each new password before the old one expires. The broker needs this for OAuth 2 tokens.
     #[must_use]
     pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {
         self.login.set_provider(provider);

@@ -286,7 +286,8 @@ impl fmt::Debug for Session {
     }
 }
 
-/// A channel for one lock or one check. If it is dropped in use, it is closed, and the broker puts its message back into the queue.
+/// A channel for one lock or one check. If it is dropped in use, it is closed, and the broker puts its message back
+/// into the queue.
 pub(crate) struct LockChannel {
     channel: Channel,
     session: Arc<Session>,

@@ -138,8 +138,8 @@ pub(crate) fn is_consumer_timeout(error: &lapin::Error) -> bool {
             && reply.get_message().as_str().contains("delivery acknowledgement"))
 }
 
-/// Returns whether the broker has ended the connection because of a limit on channels or connections. Other clients may free some.
-/// A missing virtual host has the same code, so only the message distinguishes the two.
+/// Returns whether the broker has ended the connection because of a limit on channels or connections. Other clients may
+/// free some. A missing virtual host has the same code, so only the message distinguishes the two.
 fn is_over_a_limit(error: &lapin::Error) -> bool {
     let ErrorKind::ProtocolError(reply) = error.kind() else { return false };
     let names_a_limit = |words| reply.get_message().as_str().contains(words);

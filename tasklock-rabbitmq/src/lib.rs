@@ -3,8 +3,8 @@
 //! # Layout
 //!
 //! Each lock is one quorum queue with a single active consumer, `tasklock.1:prefix:key`. It contains one message, the
-//! *lock message*. Its header `tasklock-base` begins at the clock of the client that created it, in µs. Names that are too
-//! long for a queue are cut and get a hash. The broker removes queues that have had no consumer for ten minutes.
+//! *lock message*. Its header `tasklock-base` begins at the clock of the client that created it, in µs. Names that are
+//! too long for a queue are cut and get a hash. The broker removes queues that have had no consumer for ten minutes.
 //!
 //! The holder has received the lock message and does not acknowledge it. Each waiter is a consumer, and the broker
 //! serves consumers in order. Every holder and every waiter has its own channel, so that a refusal by the broker ends
@@ -24,10 +24,10 @@
 //!    when it subscribed. If there is another message, the client clears the queue, publishes a lock message with a
 //!    higher header, and removes the message that it received.
 //! 4. *Release.* The client cancels its consumer, then returns the lock message with `nack`. In the other order, the
-//!    client could receive the message again. It then closes the channel, and opens another one for the next lock. If the
-//!    leader of a queue fails during a subscription, RabbitMQ 3 may register that consumer twice. Only the end of its channel
-//!    removes the second one, which would keep the lock. No reply shows whether that has happened, and a former leader may
-//!    answer a count of the consumers. So only a channel that has never subscribed is used again.
+//!    client could receive the message again. It then closes the channel, and opens another one for the next lock. If
+//!    the leader of a queue fails during a subscription, RabbitMQ 3 may register that consumer twice. Only the end of
+//!    its channel removes the second one, which would keep the lock. No reply shows whether that has happened, and a
+//!    former leader may answer a count of the consumers. So only a channel that has never subscribed is used again.
 //! 5. *Try.* The broker does not report whether a lock is held. So the client subscribes to the queue. If the lock
 //!    message does not arrive within `grace` after the broker's reply, the lock counts as held, and the client cancels
 //!    its subscription.
@@ -39,10 +39,10 @@
 //! 7. *Late grants.* A client returns a lock message that no task has accepted within 3 s. If an acquisition is dropped
 //!    or times out, its channel is closed, and the broker puts the message back into the queue.
 //! 8. *Long leases.* The broker takes a message from a consumer that keeps it for `consumer_timeout`. So every 30 s,
-//!    or after a shorter `recheck`, a holder returns the lock message, but does not cancel its consumer. That consumer is the
-//!    only active one, and receives the message again. The holder keeps its fencing token.
-//! 9. *Old lock messages.* The broker keeps the log of a queue from its oldest message on. So a client that receives the
-//!    lock message after 128 deliveries replaces it, as in step 3. The new header is the next fencing token.
+//!    or after a shorter `recheck`, a holder returns the lock message, but does not cancel its consumer. That consumer
+//!    is the only active one, and receives the message again. The holder keeps its fencing token.
+//! 9. *Old lock messages.* The broker keeps the log of a queue from its oldest message on. So a client that receives
+//!    the lock message after 128 deliveries replaces it, as in step 3. The new header is the next fencing token.
 //! 10. *Session.* The client sends a request every half heartbeat. If no request is answered for two heartbeats, all
 //!     locks of the connection are lost. The broker waits at least as long before it grants them again.
 //!
@@ -58,8 +58,8 @@
 //! | hold a lock for 30 s | 1 | 1 |
 //! | replace a lock's message, after 128 grants or an hour of holding | 3 | 3 |
 //!
-//! After a release or a try, the client replaces the channel in the background. An acquisition that follows at once may wait for these
-//! three round trips. `lock.all` acquires its locks one by one.
+//! After a release or a try, the client replaces the channel in the background. An acquisition that follows at once may
+//! wait for these three round trips. `lock.all` acquires its locks one by one.
 //!
 //! Each grant grows the queue's log, which RabbitMQ 3.10 to 3.13 truncate only after 2,048 replacements of the message.
 //!
@@ -69,19 +69,19 @@
 //!
 //! - *The connection ends*: its locks are lost, and its waiters start at the end of the queue.
 //! - *A grant takes longer than `timeout`*: the acquisition fails, and the next waiter gets the lock.
-//! - *The broker's consumer timeout* is shorter than the time in step 8: the broker takes the lock message from a live holder. The
-//!   lease ends at once.
-//! - *A node is cut off*: the other nodes may grant the lock again before the holder's node notices. The new holder has the higher
-//!   fencing token.
-//! - *The queue is removed*: the holder loses the lock. If a client creates the queue again within milliseconds, RabbitMQ 3 does not
-//!   notify the holder, so two clients may hold the lock, and waiters may hang.
+//! - *The broker's consumer timeout* is shorter than the time in step 8: the broker takes the lock message from a live
+//!   holder. The lease ends at once.
+//! - *A node is cut off*: the other nodes may grant the lock again before the holder's node notices. The new holder has
+//!   the higher fencing token.
+//! - *The queue is removed*: the holder loses the lock. If a client creates the queue again within milliseconds,
+//!   RabbitMQ 3 does not notify the holder, so two clients may hold the lock, and waiters may hang.
 //! - *A machine whose clock is behind creates the queue again*: tokens can fall.
-//! - *Memory or disk alarm*: the broker stops reading from connections that publish. Steps 2, 6 and 9 publish. Each may then cost the
-//!   connection's locks.
-//! - *The user has too few channels*: the broker still counts a closed channel for a moment, while the client opens the next. Calls
-//!   that may wait are retried.
-//! - *RabbitMQ 3.10.8 crashes within a second of creating a queue*: every use of that key may fail with "no answer" until you delete
-//!   the queue.
+//! - *Memory or disk alarm*: the broker stops reading from connections that publish. Steps 2, 6 and 9 publish. Each may
+//!   then cost the connection's locks.
+//! - *The user has too few channels*: the broker still counts a closed channel for a moment, while the client opens the
+//!   next. Calls that may wait are retried.
+//! - *RabbitMQ 3.10.8 crashes within a second of creating a queue*: every use of that key may fail with "no answer"
+//!   until you delete the queue.
 
 mod backend;
 mod config;

@@ -96,8 +96,9 @@ impl<S: RecordStore> RecordLock<S> {
         probe::check_conditions(&self.writer.client).await
     }
 
-    /// Deletes the records that have had no holder, waiter or value for an hour, and returns their number. The clients that
-    /// acquire locks do this once an hour by themselves. It does nothing on a store without [`DELETES`](RecordStore::DELETES).
+    /// Deletes the records that have had no holder, waiter or value for an hour, and returns their number. The clients
+    /// that acquire locks do this once an hour by themselves. It does nothing on a store without
+    /// [`DELETES`](RecordStore::DELETES).
     ///
     /// # Errors
     ///

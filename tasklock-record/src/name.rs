@@ -5,8 +5,8 @@ use sha2::{Digest, Sha256};
 /// The most bytes of a key that a name shows.
 const MAX_READABLE_LEN: usize = 60;
 
-/// Returns the name for a key: a readable part, `-`, and 128 bits of the key's SHA-256. A name has at most 93 characters of
-/// `a-z0-9-`, and no `-` at either end.
+/// Returns the name for a key: a readable part, `-`, and 128 bits of the key's SHA-256. A name has at most 93
+/// characters of `a-z0-9-`, and no `-` at either end.
 ///
 /// # Examples
 ///

@@ -48,16 +48,17 @@ impl RecordOptions {
     /// Sets how long after a lease's expiry, by the store's clock, a process may replace the lease without first
     /// observing its holder.
     ///
-    /// The margin must exceed the difference between the clocks of the store's servers and proxies, and any jump of these clocks.
-    /// Otherwise two processes can hold a lock. A process that has observed the holder for a whole ttl needs no margin.
+    /// The margin must exceed the difference between the clocks of the store's servers and proxies, and any jump of
+    /// these clocks. Otherwise two processes can hold a lock. A process that has observed the holder for a whole ttl
+    /// needs no margin.
     #[must_use]
     pub fn clock_margin(mut self, margin: Duration) -> Self {
         self.clock_margin = margin;
         self
     }
 
-    /// Sets whether waiters enter the wait queue. Without it, they only read, and get the lock in any order. Switch it off for
-    /// stores that limit the writes to one record.
+    /// Sets whether waiters enter the wait queue. Without it, they only read, and get the lock in any order. Switch it
+    /// off for stores that limit the writes to one record.
     #[must_use]
     pub fn queue(mut self, queue: bool) -> Self {
         self.queue = queue;

@@ -1,5 +1,5 @@
-//! The steps of the protocol, as pure functions: each changes a record in memory, and returns the reply that holds once this
-//! record is stored.
+//! The steps of the protocol, as pure functions: each changes a record in memory, and returns the reply that holds once
+//! this record is stored.
 
 mod draft;
 pub(crate) mod locks;

@@ -16,9 +16,11 @@ pub(crate) const PROBE_KEY: &str = "tasklock\nprobe";
 /// The key whose value says that a client has swept the store lately.
 pub(crate) const SWEEP_MARKER_KEY: &str = "tasklock\nsweep";
 
-/// The holders, the wait queue, the last fencing token and the value of one key. An adapter stores [`encode`](Record::encode).
+/// The holders, the wait queue, the last fencing token and the value of one key. An adapter stores
+/// [`encode`](Record::encode).
 ///
-/// The text is one line of JSON, and usually has less than 1 kB. With the most holders and waiters, it has about 200 kB.
+/// The text is one line of JSON, and usually has less than 1 kB. With the most holders and waiters, it has about
+/// 200 kB.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Record {
     format: u32,

@@ -9,19 +9,20 @@ use tasklock_core::backend::{Advice, BackendError, Findings, StepResult};
 
 use crate::record::Record;
 
-/// A store that keeps one [`Record`] for each key, and writes on condition of a version. Implement the four methods without a
-/// default, and pass the store to [`RecordLock::new`](crate::RecordLock::new).
+/// A store that keeps one [`Record`] for each key, and writes on condition of a version. Implement the four methods
+/// without a default, and pass the store to [`RecordLock::new`](crate::RecordLock::new).
 ///
 /// # Rules
 ///
 /// 1. **Reads are never stale.** Read from the primary, and never from a cache or a replica.
 /// 2. **Of several writes with one version, at most one succeeds.** So does one of several creates.
-/// 3. **Send each write once.** Switch off the retries of the driver. Without a reply, return [`BackendError::unknown`].
-///    If the write certainly had no effect, return [`BackendError::transient`], or [`BackendError::fatal`] if a retry cannot help.
+/// 3. **Send each write once.** Switch off the retries of the driver. Without a reply, return
+///    [`BackendError::unknown`]. If the write certainly had no effect, return [`BackendError::transient`], or
+///    [`BackendError::fatal`] if a retry cannot help.
 /// 4. **Keys are arbitrary text** of up to 1,200 bytes, and may contain a line break. If the store limits names, use
 ///    [`name_of`](crate::name_of).
-/// 5. **Any future may be dropped.** The backend drops a request when its callers have gone, and usually after 10 s. It may wait
-///    for a renewal until the lease ends, so a request without a reply must not block further requests.
+/// 5. **Any future may be dropped.** The backend drops a request when its callers have gone, and usually after 10 s. It
+///    may wait for a renewal until the lease ends, so a request without a reply must not block further requests.
 ///
 /// No two records that the backend writes are equal. So a hash of the content can serve as the version.
 pub trait RecordStore: Send + Sync + 'static {
@@ -32,7 +33,8 @@ pub trait RecordStore: Send + Sync + 'static {
     const NAME: &'static str = "record";
     /// Whether the store has [`watch`](RecordStore::watch). Otherwise waiters poll.
     const WATCHES: bool = false;
-    /// Whether the store has [`delete`](RecordStore::delete), and reports its time. Otherwise each record stays for ever.
+    /// Whether the store has [`delete`](RecordStore::delete), and reports its time. Otherwise each record stays for
+    /// ever.
     const DELETES: bool = false;
 
     /// Returns how many acquisitions a process may have in flight: see
@@ -65,10 +67,11 @@ pub trait RecordStore: Send + Sync + 'static {
         ready(Err(BackendError::fatal("this store does not delete records")))
     }
 
-    /// Calls `changed` with each state of the record after the version `since`. The store may leave out all but the last state.
+    /// Calls `changed` with each state of the record after the version `since`. The store may leave out all but the
+    /// last state.
     ///
-    /// Return when the watch ends: the record is deleted, the version is too old, or the connection is closed. The backend then
-    /// reads the record. After a `fatal` error, such as a missing right, waiters poll.
+    /// Return when the watch ends: the record is deleted, the version is too old, or the connection is closed. The
+    /// backend then reads the record. After a `fatal` error, such as a missing right, waiters poll.
     fn watch(
         &self,
         key: &str,
@@ -79,9 +82,11 @@ pub trait RecordStore: Send + Sync + 'static {
         ready(Ok(()))
     }
 
-    /// Returns the store's time, if replies do not carry it. The backend calls this method about once a minute while it is in use.
+    /// Returns the store's time, if replies do not carry it. The backend calls this method about once a minute while it
+    /// is in use.
     ///
-    /// Without any time of the store, a process must observe a dead holder for a whole ttl before it can replace the holder.
+    /// Without any time of the store, a process must observe a dead holder for a whole ttl before it can replace the
+    /// holder.
     fn time(&self) -> impl Future<Output = StepResult<Option<StoreTime>>> + Send {
         ready(Ok(None))
     }

@@ -1,5 +1,5 @@
-//! The test suite for adapters. An adapter passes when [`run_all`] returns. Also run `tasklock::testing::conformance::run_all` on
-//! the [`RecordLock`](crate::RecordLock).
+//! The test suite for adapters. An adapter passes when [`run_all`] returns. Also run
+//! `tasklock::testing::conformance::run_all` on the [`RecordLock`](crate::RecordLock).
 
 // The futures of `make` need not be `Send`.
 #![allow(clippy::future_not_send)]

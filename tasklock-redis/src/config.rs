@@ -37,8 +37,8 @@ const SERVICE: &str = "mymaster";
 /// | `redis-sentinel://user:password@s1:26379,s2,s3/0` | the master that these sentinels name, with the credentials and the database of the master |
 /// | `redis-cluster://user:password@n1:6379,n2,n3` | the cluster of these nodes |
 ///
-/// `rediss` instead of `redis` uses TLS, also to the sentinels. It needs the feature `tls`, which is `redis-tls` in the crate
-/// `tasklock`. You can write `valkey` for `redis`, and `valkeys` for `rediss`.
+/// `rediss` instead of `redis` uses TLS, also to the sentinels. It needs the feature `tls`, which is `redis-tls` in the
+/// crate `tasklock`. You can write `valkey` for `redis`, and `valkeys` for `rediss`.
 ///
 /// | parameter | default | effect |
 /// |---|---|---|
@@ -51,8 +51,8 @@ const SERVICE: &str = "mymaster";
 /// | `service=mymaster` | `mymaster` | Sentinel: name of the master |
 /// | `sentinel_user=…`, `sentinel_pass=…`, `sentinel_password_file=/path` | none | Sentinel: credentials for the sentinels |
 ///
-/// Each new connection reads the files again, so you can replace them while clients run. The spellings of redis-cli, the crate
-/// `redis` and redis-py also work: `redis://password@host`, `#insecure`, `ssl_cert_reqs=none` and others.
+/// Each new connection reads the files again, so you can replace them while clients run. The spellings of redis-cli,
+/// the crate `redis` and redis-py also work: `redis://password@host`, `#insecure`, `ssl_cert_reqs=none` and others.
 ///
 /// # Examples
 ///
@@ -118,8 +118,8 @@ impl RedisConfig {
         Self::from_hosts(url, &[])
     }
 
-    /// Reads an address with several hosts, without its parameters. `url` contains the first host, and `others` the rest, as
-    /// written.
+    /// Reads an address with several hosts, without its parameters. `url` contains the first host, and `others` the
+    /// rest, as written.
     ///
     /// # Errors
     ///
@@ -162,8 +162,8 @@ impl RedisConfig {
         Ok(RedisConfig { tls, login, database, ..Self::new(source, address.shown().clone()) })
     }
 
-    /// Uses the master that these sentinels call `service`. Name each sentinel as `host` or `host:port`. The default port is
-    /// 26379.
+    /// Uses the master that these sentinels call `service`. Name each sentinel as `host` or `host:port`. The default
+    /// port is 26379.
     ///
     /// # Errors
     ///
@@ -186,8 +186,8 @@ impl RedisConfig {
         Self::of_hosts("redis-sentinel", sentinels)?.parameter("service", service.as_ref())
     }
 
-    /// Uses the cluster of these nodes. A subset is enough, because the client discovers the rest. Name each node as `host` or
-    /// `host:port`. The default port is 6379.
+    /// Uses the cluster of these nodes. A subset is enough, because the client discovers the rest. Name each node as
+    /// `host` or `host:port`. The default port is 6379.
     ///
     /// # Errors
     ///
@@ -218,8 +218,8 @@ impl RedisConfig {
         Self::from_url(&format!("{scheme}://{}", hosts.join(",")))
     }
 
-    /// Sets user and password. An empty user means the default user of Redis. This does not change a client that you made
-    /// yourself.
+    /// Sets user and password. An empty user means the default user of Redis. This does not change a client that you
+    /// made yourself.
     #[must_use]
     pub fn credentials(mut self, user: &str, password: &str) -> Self {
         if matches!(self.source, Source::Sentinel(_) | Source::Cluster(_)) {
@@ -235,10 +235,11 @@ impl RedisConfig {
         self
     }
 
-    /// Gets user and password from this provider whenever tasklock connects to a server. This replaces the password of the address.
-    /// It changes neither the credentials for sentinels nor a client that you made yourself.
+    /// Gets user and password from this provider whenever tasklock connects to a server. This replaces the password of
+    /// the address. It changes neither the credentials for sentinels nor a client that you made yourself.
     ///
-    /// If the credentials [expire](tasklock_core::auth::Credentials::valid_for), open connections log in again before that.
+    /// If the credentials [expire](tasklock_core::auth::Credentials::valid_for), open connections log in again before
+    /// that.
     #[must_use]
     pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {
         self.login.set_provider(provider);
@@ -254,12 +255,13 @@ impl RedisConfig {
 
     /// Uses your open connection for commands, and the client that made it for further connections.
     ///
-    /// - You can use the connection for other commands, too. Its own response timeout applies: half a second, unless you have set
-    ///   another one.
+    /// - You can use the connection for other commands, too. Its own response timeout applies: half a second, unless
+    ///   you have set another one.
     /// - tasklock opens a second connection for notifications, because your connection would deliver them to you.
-    /// - If one of the two connections ends, the client replaces both, with the timeout set here. tasklock does not use yours
-    ///   again.
-    /// - With [`replicas`](RedisConfig::replicas), tasklock uses only the client, because `WAIT` would block your commands.
+    /// - If one of the two connections ends, the client replaces both, with the timeout set here. tasklock does not use
+    ///   yours again.
+    /// - With [`replicas`](RedisConfig::replicas), tasklock uses only the client, because `WAIT` would block your
+    ///   commands.
     #[must_use]
     pub fn from_connection(client: Client, commands: MultiplexedConnection) -> Self {
         let shown = Shown::harmless(client.get_connection_info().addr().to_string());
@@ -337,14 +339,15 @@ impl RedisConfig {
 
     /// Sets how many replicas must confirm an operation before the caller relies on it. The default is 0.
     ///
-    /// This covers grants, renewals, breaking a lock, changing a pool, and reading or writing a value. In a cluster, the number applies to
-    /// each master.
+    /// This covers grants, renewals, breaking a lock, changing a pool, and reading or writing a value. In a cluster,
+    /// the number applies to each master.
     ///
-    /// If `count` is the number of all replicas, no failover gives a lock two holders, but a missing replica is an outage. The
-    /// manual's page "Redis with replicas" says what a lower number covers. The user needs the ACL rule `+wait`.
+    /// If `count` is the number of all replicas, no failover gives a lock two holders, but a missing replica is an
+    /// outage. The manual's page "Redis with replicas" says what a lower number covers. The user needs the ACL rule
+    /// `+wait`.
     ///
-    /// Replicas have a tenth of the [`timeout`](RedisConfig::timeout) to confirm, and at most 1 s. With this setting, a timeout
-    /// below 500 ms counts as 500 ms.
+    /// Replicas have a tenth of the [`timeout`](RedisConfig::timeout) to confirm, and at most 1 s. With this setting, a
+    /// timeout below 500 ms counts as 500 ms.
     ///
     /// # Examples
     ///

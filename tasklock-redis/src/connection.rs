@@ -1,8 +1,8 @@
 //! Connections to servers: how they are opened, watched and replaced, and how steps share them.
 //!
-//! A [`Session`](session::Session) has two connections, or one if the server sends no notifications. A [`Link`](link::Link) replaces the session when it ends.
-//! [`Calls`](calls::Calls) sends steps over the link. [`Nodes`](nodes::Nodes) finds the server that has a lock: the only one, or
-//! a master of a cluster.
+//! A [`Session`](session::Session) has two connections, or one if the server sends no notifications. A
+//! [`Link`](link::Link) replaces the session when it ends. [`Calls`](calls::Calls) sends steps over the link.
+//! [`Nodes`](nodes::Nodes) finds the server that has a lock: the only one, or a master of a cluster.
 
 mod balancer;
 pub(crate) mod calls;

@@ -85,7 +85,8 @@ pub(crate) fn bars_client(error: &RedisError) -> bool {
     matches!(error.code(), None | Some("NOAUTH" | "DENIED")) || error.to_string().contains(TOO_MANY_CLIENTS)
 }
 
-/// Removes the password from an error. A server that does not know `AUTH` or `HELLO` echoes some or all of their arguments.
+/// Removes the password from an error. A server that does not know `AUTH` or `HELLO` echoes some or all of their
+/// arguments.
 pub(crate) fn without_password(error: RedisError, password: Option<&str>) -> RedisError {
     let (Some(code), Some(detail)) = (error.code(), error.detail()) else { return error };
     let detail = detail.split(", with args").next().unwrap_or_default();

@@ -32,13 +32,15 @@ pub type S3Lock = RecordLock<S3Store>;
 pub struct S3Store(Arc<Connection>);
 
 impl S3Config {
-    /// Connects, and checks that the server obeys the conditions of writes. A client that may only read gets a warning instead.
+    /// Connects, and checks that the server obeys the conditions of writes. A client that may only read gets a warning
+    /// instead.
     ///
     /// # Errors
     ///
     /// - [`LockError::InvalidOption`] if the region is unknown, or if region or endpoint is invalid.
-    /// - [`LockError::Backend`] if the server cannot be reached, ignores conditions or is known to be unsafe, or if credentials,
-    ///   bucket or permissions are missing. Also if the endpoint is the bucket's own host, and other clients use the endpoint of the server.
+    /// - [`LockError::Backend`] if the server cannot be reached, ignores conditions or is known to be unsafe, or if
+    ///   credentials, bucket or permissions are missing. Also if the endpoint is the bucket's own host, and other
+    ///   clients use the endpoint of the server.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     pub async fn connect(self) -> Result<S3Lock, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;

@@ -176,8 +176,8 @@ impl S3Config {
         self
     }
 
-    /// Takes the keys from this profile in `~/.aws`, if no earlier source has any. The profile then also gives the default region.
-    /// Needs the feature `s3-profiles` of the crate `tasklock`.
+    /// Takes the keys from this profile in `~/.aws`, if no earlier source has any. The profile then also gives the
+    /// default region. Needs the feature `s3-profiles` of the crate `tasklock`.
     pub fn profile(mut self, name: impl Into<String>) -> Self {
         self.profile = Some(name.into());
         self

@@ -13,8 +13,8 @@ use tasklock_record::StoreTime;
 pub(crate) const WRITE_RIGHTS: &str = "s3:PutObject and s3:GetObject on its objects. If a policy demands encryption, add \
     `sse=AES256`, `sse=aws:kms` or `kms_key=…` to the address";
 
-/// Why a request has failed. It passes through `object_store` as a source, because the errors of that crate lack the code and the
-/// headers of a reply.
+/// Why a request has failed. It passes through `object_store` as a source, because the errors of that crate lack the
+/// code and the headers of a reply.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Failure {
     #[error("status {} {}", .0.status.as_u16(), .0.code)]

@@ -1,7 +1,8 @@
 //! Locks for synchronous code.
 //!
 //! Start with [`connect`]. The calls block their thread. On a thread that runs tokio tasks, they fail with
-//! [`LockError::WouldBlock`]. The module [`tasklock_core::blocking`] describes two mistakes that tasklock cannot detect.
+//! [`LockError::WouldBlock`]. The module [`tasklock_core::blocking`] describes two mistakes that tasklock cannot
+//! detect.
 
 use tasklock_core::LockError;
 #[doc(inline)]
@@ -9,8 +10,8 @@ pub use tasklock_core::blocking::*;
 
 /// Connects to the store with this address: see [`tasklock::connect`](crate::connect()).
 ///
-/// The locker has a background thread, which renews its locks. The thread ends with the last clone of the locker and the last
-/// guard.
+/// The locker has a background thread, which renews its locks. The thread ends with the last clone of the locker and
+/// the last guard.
 ///
 /// # Errors
 ///

@@ -59,18 +59,21 @@ use self::schemes::{Connecting, StartOptions};
 /// | `shutdown_timeout` | longest time that [`Locker::shutdown`] takes |
 /// | `start_offline` | `true` or `false`: see [below](#start-while-the-store-is-down) |
 ///
-/// `RedisConfig`, `QuorumConfig`, `PostgresConfig` and `RabbitConfig` list the parameters of their stores. `socket:` and `file:`
-/// reject directories on network file systems, unless you add `network=allow`.
+/// `RedisConfig`, `QuorumConfig`, `PostgresConfig` and `RabbitConfig` list the parameters of their stores. `socket:`
+/// and `file:` reject directories on network file systems, unless you add `network=allow`.
 ///
 /// # Start while the store is down
 ///
-/// With `start_offline=true`, this function still tries once, and a permanent error such as a wrong password still fails it. After an
-/// outage, it logs a warning and returns a locker, which keeps connecting with pauses of up to 2 s until it is shut down or dropped.
+/// With `start_offline=true`, this function still tries once, and a permanent error such as a wrong password still
+/// fails it. After an outage, it logs a warning and returns a locker, which keeps connecting with pauses of up to 2 s
+/// until it is shut down or dropped.
 ///
 /// - Until then, each call behaves as in any outage, and its error names the cause of the last attempt.
 /// - A later permanent error, or an unmet [`demand`](LockerBuilder::demand), is logged, and calls return it as a
-///   [`LockError::Backend`] that is not retryable. That also ends leaders, schedules and shards. The attempts continue, up to 10 s apart.
-/// - Local stores and the CLI ignore the parameter. A [registered scheme](register_scheme) rejects it, unless its backend takes it.
+///   [`LockError::Backend`] that is not retryable. That also ends leaders, schedules and shards. The attempts continue,
+///   up to 10 s apart.
+/// - Local stores and the CLI ignore the parameter. A [registered scheme](register_scheme) rejects it, unless its
+///   backend takes it.
 ///
 /// # Errors
 ///
@@ -101,7 +104,8 @@ pub async fn connect(url: impl AsRef<str>) -> Result<Locker, LockError> {
     connect_with_defaults(url.as_ref(), Caller::Connect, |builder| builder).await?.build()
 }
 
-/// Connects as [`connect`] does, and returns the builder. Use it for options that an address cannot set, such as an observer.
+/// Connects as [`connect`] does, and returns the builder. Use it for options that an address cannot set, such as an
+/// observer.
 ///
 /// # Errors
 ///
@@ -183,10 +187,11 @@ fn registered() -> MutexGuard<'static, HashMap<String, BackendFactory>> {
 
 /// Adds a scheme for a backend of your own to [`connect`] and [`from_env`](crate::from_env), in the whole process.
 ///
-/// `make` must take its parameters out of the [`Address`] before it returns its future. If any parameter is left, the call
-/// fails with an error that names it, and the future never runs.
+/// `make` must take its parameters out of the [`Address`] before it returns its future. If any parameter is left, the
+/// call fails with an error that names it, and the future never runs.
 ///
-/// You may register `kubernetes`, `s3`, `mysql`, `mariadb`, `etcd` and `etcds`. Your backend then replaces that of tasklock.
+/// You may register `kubernetes`, `s3`, `mysql`, `mariadb`, `etcd` and `etcds`. Your backend then replaces that of
+/// tasklock.
 ///
 /// # Errors
 ///

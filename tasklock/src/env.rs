@@ -29,17 +29,19 @@ use crate::connect::{Caller, connect_with_defaults};
 ///
 /// - Options in the address override these variables.
 /// - An empty variable counts as not set. Only an empty `TASKLOCK_URL` is an error.
-/// - If no variable names a store, the locks are files on this machine, as with `file:`. This needs the feature `local`. A warning
-///   in the log names a variable that suggests a shared store, such as `REDIS_URL`, or that changes the directory.
-/// - This function does not read `/etc/tasklock/url`, which names the store of the CLI. It warns if it uses files although that
-///   file exists.
+/// - If no variable names a store, the locks are files on this machine, as with `file:`. This needs the feature
+///   `local`. A warning in the log names a variable that suggests a shared store, such as `REDIS_URL`, or that changes
+///   the directory.
+/// - This function does not read `/etc/tasklock/url`, which names the store of the CLI. It warns if it uses files
+///   although that file exists.
 ///
 /// # Errors
 ///
-/// As [`connect`](crate::connect()). [`LockError::InvalidOption`] names a variable with an invalid value, and its limits.
+/// As [`connect`](crate::connect()). [`LockError::InvalidOption`] names a variable with an invalid value, and its
+/// limits.
 ///
-/// [`LockError::InvalidUrl`] if no variable names a store and the feature `local` is off. There is no default in memory,
-/// because instances of a service would then not exclude each other.
+/// [`LockError::InvalidUrl`] if no variable names a store and the feature `local` is off. There is no default in
+/// memory, because instances of a service would then not exclude each other.
 ///
 /// # Cancel safety
 ///
@@ -48,7 +50,8 @@ pub async fn from_env() -> Result<Locker, LockError> {
     connect_as_in_environment(Caller::Connect, None).await?.build()
 }
 
-/// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an observer.
+/// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an
+/// observer.
 ///
 /// # Errors
 ///
@@ -82,7 +85,8 @@ pub fn address_in_environment() -> Result<(String, Origin), LockError> {
     store::address(&Variables::of(env::vars_os()))
 }
 
-/// Returns whether no variable names a host, and `REDIS_PORT` is the one that Kubernetes sets for a Service called `redis`.
+/// Returns whether no variable names a host, and `REDIS_PORT` is the one that Kubernetes sets for a Service called
+/// `redis`.
 pub fn has_only_service_link() -> bool {
     store::has_only_service_link(&Variables::of(env::vars_os()))
 }

@@ -1,4 +1,5 @@
-//! Distributed locks for tokio services: only one task at a time works on a tenant, job or document, on any number of machines.
+//! Distributed locks for tokio services: only one task at a time works on a tenant, job or document, on any number of
+//! machines.
 //!
 //! ```
 //! use tasklock::prelude::*;
@@ -15,15 +16,15 @@
 //! # Ok(()) }
 //! ```
 //!
-//! [`#[synchronized]`](macro@synchronized) acquires a lock for `acme`, runs the function and releases the lock. Calls for other
-//! teamspaces run in parallel.
+//! [`#[synchronized]`](macro@synchronized) acquires a lock for `acme`, runs the function and releases the lock. Calls
+//! for other teamspaces run in parallel.
 //!
-//! Each lock is a [`Lease`] that tasklock renews in the background, so a crashed process cannot keep it. If renewals fail, tasklock
-//! cancels the function before the lease expires.
+//! Each lock is a [`Lease`] that tasklock renews in the background, so a crashed process cannot keep it. If renewals
+//! fail, tasklock cancels the function before the lease expires.
 //!
-//! These pages are the API reference. They cite the manual by the titles of its pages, which `docs/SUMMARY.md` lists. The folder `docs`
-//! is part of this crate's package, so you find it under "Source" on docs.rs, and in `~/.cargo/registry/src`. The CLI's `.deb` installs
-//! it in `/usr/share/doc/tasklock`.
+//! These pages are the API reference. They cite the manual by the titles of its pages, which `docs/SUMMARY.md` lists.
+//! The folder `docs` is part of this crate's package, so you find it under "Source" on docs.rs, and in
+//! `~/.cargo/registry/src`. The CLI's `.deb` installs it in `/usr/share/doc/tasklock`.
 //!
 //! # Three ways to lock
 //!
@@ -54,13 +55,13 @@
 //! | [`Locker::synchronized_detached`] | lets the block finish even if its caller is dropped, as in an HTTP handler that writes |
 //! | [`Locker::acquire`] | returns a guard |
 //!
-//! Every [kind of lock](locks) names its methods the same way: `try_` does not wait, `_detached` outlives the caller, and
-//! `_with` passes the [`Lease`] to a closure.
+//! Every [kind of lock](locks) names its methods the same way: `try_` does not wait, `_detached` outlives the caller,
+//! and `_with` passes the [`Lease`] to a closure.
 //!
 //! # Choose a store
 //!
-//! All instances of a service must use the same store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and call [`from_env`].
-//! The manual's page "Choose a store" compares the stores.
+//! All instances of a service must use the same store. Pass its address to [`connect()`], or set `TASKLOCK_URL` and
+//! call [`from_env`]. The manual's page "Choose a store" compares the stores.
 //!
 //! | where your service runs | address | feature |
 //! |---|---|---|
@@ -98,8 +99,8 @@
 //!
 //! # Late writes
 //!
-//! A paused process may still write after its lease has expired. Only your database can reject that write, by its [`FencingToken`].
-//! The manual's page "Guarantees" describes what happens under each fault.
+//! A paused process may still write after its lease has expired. Only your database can reject that write, by its
+//! [`FencingToken`]. The manual's page "Guarantees" describes what happens under each fault.
 //!
 //! # Features
 //!

@@ -2,8 +2,8 @@
 //!
 //! Either process can be stopped at any time, so neither ever blocks on the socket.
 //!
-//! The watcher has its end of the socket as its standard input, which the command therefore cannot inherit. The real input travels
-//! through the socket, with the first byte.
+//! The watcher has its end of the socket as its standard input, which the command therefore cannot inherit. The real
+//! input travels through the socket, with the first byte.
 
 use std::{
     collections::VecDeque,
@@ -104,7 +104,8 @@ impl Channel {
         self.is_closed
     }
 
-    /// Waits until a message may have arrived, and sends waiting bytes meanwhile. Call `receive` until it returns `None` first.
+    /// Waits until a message may have arrived, and sends waiting bytes meanwhile. Call `receive` until it returns
+    /// `None` first.
     ///
     /// # Cancel safety
     ///

@@ -1,8 +1,8 @@
 //! [`Descendants`]: a command and the processes that it has started, as its watcher sees them.
 //!
-//! On Linux, the watcher is a *child subreaper*: a descendant whose parent ends becomes a child of the watcher. So no process can
-//! leave the tree, whatever it does to its environment, session or user. A descendant that `/proc` hides becomes visible at the
-//! latest as the watcher's own child, and when the watcher has no child left, all have ended.
+//! On Linux, the watcher is a *child subreaper*: a descendant whose parent ends becomes a child of the watcher. So no
+//! process can leave the tree, whatever it does to its environment, session or user. A descendant that `/proc` hides
+//! becomes visible at the latest as the watcher's own child, and when the watcher has no child left, all have ended.
 //!
 //! Other systems have no subreapers. There, only the command and its process group are known.
 
@@ -97,7 +97,8 @@ impl Descendants {
         self.is_subreaper
     }
 
-    /// Returns the processes that remain after the command, if no signal can end them because they belong to another user.
+    /// Returns the processes that remain after the command, if no signal can end them because they belong to another
+    /// user.
     ///
     /// Only the watcher's direct children count. Their descendants may include zombies, or ever new processes, that
     /// accept KILL for ever.
@@ -136,7 +137,8 @@ impl Descendants {
         self.signal(Signal::SIGTERM, &[KEEPER])
     }
 
-    /// As `terminate`, for a signal that `tasklock` has received. A nested `tasklock` decides itself when its command receives it.
+    /// As `terminate`, for a signal that `tasklock` has received. A nested `tasklock` decides itself when its command
+    /// receives it.
     pub(super) fn pass_on(&self, signal: Signal) -> Signalled {
         self.signal(signal, &[KEEPER, WATCHER])
     }

@@ -27,7 +27,8 @@ pub(super) struct Kills {
     first: Option<Instant>,
     /// When each process had its first KILL.
     known: HashMap<Pid, Instant>,
-    /// The processes that the log has yet to name: the killed ones, and those that do not end, with the result of their KILL.
+    /// The processes that the log has yet to name: the killed ones, and those that do not end, with the result of their
+    /// KILL.
     killed: Vec<Process>,
     survivors: Vec<(Process, nix::Result<()>)>,
     named_survivors: HashSet<Pid>,
@@ -64,8 +65,8 @@ impl Kills {
         }
     }
 
-    /// Ends a round after which processes may remain, and returns the pause until the next one. The first rounds log nothing,
-    /// because a full log would delay them.
+    /// Ends a round after which processes may remain, and returns the pause until the next one. The first rounds log
+    /// nothing, because a full log would delay them.
     pub(super) fn end_round(&mut self, cause: &str) -> Duration {
         let elapsed = self.first.get_or_insert_with(Instant::now).elapsed();
         if elapsed >= KILL_TIMEOUT {

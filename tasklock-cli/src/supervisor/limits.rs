@@ -50,8 +50,9 @@ impl Limits {
         }
     }
 
-    /// The ttl with which a command outlasts this outage, if it has the default `--grace`. The outage may begin just before a renewal,
-    /// when two thirds of the ttl are left, and the command is ended one grace period before the deadline.
+    /// The ttl with which a command outlasts this outage, if it has the default `--grace`. The outage may begin just
+    /// before a renewal, when two thirds of the ttl are left, and the command is ended one grace period before the
+    /// deadline.
     pub(crate) fn ttl_to_outlast(outage: Duration) -> Duration {
         let longest_grace = DEFAULT_TTL / 3;
         (outage + outage.min(longest_grace)) * 3 / 2

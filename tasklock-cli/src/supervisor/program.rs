@@ -136,7 +136,8 @@ impl Program {
     /// No event is lost if this future is dropped.
     pub(super) async fn next(&mut self) -> Event {
         loop {
-            // The reports come first: a command that has ended by itself while `tasklock` was stopped has done its work.
+            // The reports come first: a command that has ended by itself while `tasklock` was stopped has done its
+            // work.
             while let Some(report) = self.watcher.receive() {
                 match report {
                     Report::Started(id) => self.command = Some((Pid::from_raw(id), self.clock.now())),
@@ -348,7 +349,8 @@ impl Program {
         None
     }
 
-    /// Sends the present deadline to the watcher. Returns `false` if the lease is lost, or if the renewal has come too late.
+    /// Sends the present deadline to the watcher. Returns `false` if the lease is lost, or if the renewal has come too
+    /// late.
     fn follow_lease(&mut self) -> bool {
         let renewed = self.limits.times_for_lease(&self.lease, self.clock);
         let now = self.clock.now();

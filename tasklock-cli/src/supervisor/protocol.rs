@@ -5,7 +5,8 @@ use std::{ffi::OsString, time::Duration};
 use serde::{Deserialize, Serialize};
 use tasklock::backend::Mono;
 
-/// The first message to a watcher. The command is not among the watcher's arguments, so that `pkill -f job.sh` spares the watcher.
+/// The first message to a watcher. The command is not among the watcher's arguments, so that `pkill -f job.sh` spares
+/// the watcher.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Launch {
     /// The name of the lock, for the log.
@@ -65,7 +66,8 @@ pub(super) enum Report {
     Overdue,
     /// The command has ended. This is its status as `waitpid` returns it.
     Exited(i32),
-    /// Only processes of another user remain. These texts name them. The report comes once, because a script may start many more.
+    /// Only processes of another user remain. These texts name them. The report comes once, because a script may start
+    /// many more.
     Awaits(Vec<String>),
 }
 

@@ -1,7 +1,7 @@
 //! `tasklock spare`: starts a daemon that no watcher ends.
 //!
-//! A daemon can erase or hide every mark, as nginx and `ssh-agent` do with their environment. So a small process, the *keeper*,
-//! stays as its parent and subreaper, and watchers skip all below a process with that name.
+//! A daemon can erase or hide every mark, as nginx and `ssh-agent` do with their environment. So a small process, the
+//! *keeper*, stays as its parent and subreaper, and watchers skip all below a process with that name.
 
 use std::{
     ffi::OsString,
@@ -25,7 +25,8 @@ use super::{
 };
 use crate::{exit::USAGE, messages, nesting::TOKENS};
 
-/// Runs a command under a keeper, and returns its exit status. The keeper stays for the processes that the command leaves behind.
+/// Runs a command under a keeper, and returns its exit status. The keeper stays for the processes that the command
+/// leaves behind.
 pub(crate) fn spare(command: &[OsString]) -> io::Result<u8> {
     // With an inherited SIGCHLD that is ignored, the system would forget the exit status. A handler is not inherited.
     _ = signal(SignalKind::child())?;

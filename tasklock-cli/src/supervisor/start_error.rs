@@ -11,8 +11,8 @@ use std::{
 /// Linux reads this much of a script's first line.
 const FIRST_LINE: u64 = 256;
 
-/// Says why a program has not started, and returns the status that a shell has for it. `for_shell_code` is what to write
-/// if the program looks like a line of a script.
+/// Says why a program has not started, and returns the status that a shell has for it. `for_shell_code` is what to
+/// write if the program looks like a line of a script.
 pub(super) fn cannot_run(program: &OsStr, error: &io::Error, for_shell_code: &str) -> u8 {
     let is_missing = error.kind() == io::ErrorKind::NotFound;
     let is_shell_code = program.to_string_lossy().contains([' ', '\n', '=', '|', ';', '&', '<', '>', '$']);

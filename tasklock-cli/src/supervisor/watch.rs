@@ -3,8 +3,9 @@
 //! The watcher needs no store and no terminal, so it sends TERM and KILL on time even while `tasklock` is stopped or
 //! blocked. If its socket closes, `tasklock` has died, and the watcher kills all processes.
 //!
-//! The lock is held until the watcher exits, so the watcher also waits for processes of another user, which refuse its signals. It
-//! leaves them running only after [`Order::GiveUp`] or the death of `tasklock`. It always waits for the command itself.
+//! The lock is held until the watcher exits, so the watcher also waits for processes of another user, which refuse its
+//! signals. It leaves them running only after [`Order::GiveUp`] or the death of `tasklock`. It always waits for the
+//! command itself.
 
 use std::{io, mem::replace, time::Duration};
 
@@ -108,8 +109,9 @@ impl Watch {
         HANDLED.iter().chain([&Signal::SIGCHLD]).for_each(|signal| unhandled.remove(*signal));
         _ = unhandled.thread_block();
         if launch.group == Group::Shared {
-            // Ctrl-Z must not stop the watcher. A group of its own would not do: with a parent in the same session, the command's
-            // group would count as having a shell to continue it. Under `ssh -t` it has none, and Ctrl-Z would stop it for good.
+            // Ctrl-Z must not stop the watcher. A group of its own would not do: with a parent in the same session, the
+            // command's group would count as having a shell to continue it. Under `ssh -t` it has none, and Ctrl-Z
+            // would stop it for good.
             _ = setsid();
         }
         Ok(Some(Watch {
@@ -190,7 +192,8 @@ impl Watch {
         }
     }
 
-    /// Sends the signal that is due, and returns the pause until the next one. Returns `None` if no signal can help any more.
+    /// Sends the signal that is due, and returns the pause until the next one. Returns `None` if no signal can help any
+    /// more.
     fn end_processes(&mut self, now: Mono) -> Option<Duration> {
         let times = self.deadline.earliest(self.end);
         if now >= times.kill {

@@ -8,8 +8,8 @@ use tokio::{process::Child, time::sleep};
 
 use super::{MOMENT, STUBBORN, Shell, ended, gone, status};
 
-/// A server that notes its signals, and continues until the file `go` exists. Its worker notes a signal, and ends. The worker does not
-/// ignore INT and QUIT, as the background jobs of a script would.
+/// A server that notes its signals, and continues until the file `go` exists. Its worker notes a signal, and ends. The
+/// worker does not ignore INT and QUIT, as the background jobs of a script would.
 const SERVER: &str = "\
     env --default-signal sh -c 'for s in TERM INT QUIT; do trap \"echo worker $s >> journal; exit\" $s; done
         echo $$ > worker; while :; do sleep 0.01; done' &

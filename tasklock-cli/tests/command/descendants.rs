@@ -88,7 +88,8 @@ async fn a_job_of_another_user_ends_with_its_lock() {
     }
 }
 
-/// A program that its user cannot read may not dump its core, so `hidepid` hides it. One of its children has a session of its own.
+/// A program that its user cannot read may not dump its core, so `hidepid` hides it. One of its children has a session
+/// of its own.
 #[tokio::test]
 async fn processes_that_proc_hides_end_with_their_lock() {
     let server = RedisServer::start();
@@ -124,8 +125,8 @@ async fn only_a_command_that_ends_by_itself_leaves_a_daemon() {
     }
 }
 
-/// One child has a session of its own and no environment, and one runs under a second lock. The parents of both have ended. A process
-/// of another lock has the same token.
+/// One child has a session of its own and no environment, and one runs under a second lock. The parents of both have
+/// ended. A process of another lock has the same token.
 #[tokio::test]
 async fn all_children_die_with_tasklock_and_no_other_process() {
     let script = format!(

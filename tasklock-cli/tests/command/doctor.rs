@@ -108,7 +108,8 @@ async fn each_client_keeps_one_connection_to_postgres() {
     let sessions = async || server.count("SELECT FROM pg_stat_activity WHERE usename = 'service'").await;
     eventually("the four clients have four connections", async || sessions().await == 4).await;
     interrupt(doctor).await;
-    // Each of five clients needs a second connection while it connects. One reads the revision, and six compare their servers.
+    // Each of five clients needs a second connection while it connects. One reads the revision, and six compare their
+    // servers.
     assert_eq!(proxy.accepted(), 17);
 }
 
@@ -133,7 +134,8 @@ mod long {
         }
     }
 
-    /// The replicas miss the last second of their master. Returns the exit status and the finding, after the store has recovered.
+    /// The replicas miss the last second of their master. Returns the exit status and the finding, after the store has
+    /// recovered.
     #[allow(clippy::future_not_send)] // a test runs on one thread
     async fn drill_with_a_lagging_failover(replicas: u32) -> (i32, Value) {
         let all = RedisSentinels::start().await;

@@ -36,7 +36,8 @@ async fn a_held_lock() {
     holder.kill().await.unwrap();
 }
 
-/// The address also has options for a service. No lease is renewed during the test, and no short wait ends before the reply.
+/// The address also has options for a service. No lease is renewed during the test, and no short wait ends before the
+/// reply.
 #[tokio::test]
 async fn options_on_the_command_line_override_the_address() {
     let server = RedisServer::start();

@@ -93,7 +93,8 @@ async fn readers_and_permits_do_not_wait_for_their_parents() {
         let ended = shell.run(&format!("run k{outer}"), &format!("{TASKLOCK} run k{inner} -- true")).await;
         assert_eq!(status(&ended), expected, "{outer}, {inner}: {ended:?}");
     }
-    // The other permit will be free, so the inner command waits for it. Only files always answer within so short a wait.
+    // The other permit will be free, so the inner command waits for it. Only files always answer within so short a
+    // wait.
     let _other = files.start("run k --permits 2", HOLDS);
     held(&files, 1).await;
     let inner = format!("{TASKLOCK} run k --permits 2 --wait 0.05 true");

@@ -1,6 +1,7 @@
 //! The machine's file with the address, and calls for which nothing names a store.
 //!
-//! Each command sees the test's folder `etc` as `/etc`. Like sudo and cron, the tests remove all variables of their own.
+//! Each command sees the test's folder `etc` as `/etc`. Like sudo and cron, the tests remove all variables of their
+//! own.
 
 use std::{
     env,

@@ -45,7 +45,8 @@ const TASKLOCK: &str = env!("CARGO_BIN_EXE_tasklock");
 /// Its child ignores the signals that end a program, and writes its ID to the file `child`.
 const STUBBORN: &str = "(trap '' TERM INT HUP; sh -c 'echo $PPID > child'; exec sleep 1000) & wait";
 
-/// Runs the script that follows in a new session, with new variables. Only root can also change the user and its limits.
+/// Runs the script that follows in a new session, with new variables. Only root can also change the user and its
+/// limits.
 fn as_other_user() -> &'static str {
     if geteuid().is_root() { "su --login --shell /bin/sh nobody -c" } else { "env -i setsid --wait sh -c" }
 }

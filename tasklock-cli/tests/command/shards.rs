@@ -27,7 +27,8 @@ async fn each_command_knows_its_shard_and_receives_each_signal_once() {
     assert_eq!(text(&shell.show("ls --json").await.stdout), "");
 }
 
-/// Without a watcher, `tasklock` finds the processes of a command by its mark, so it would end two commands with one mark together.
+/// Without a watcher, `tasklock` finds the processes of a command by its mark, so it would end two commands with one
+/// mark together.
 #[tokio::test]
 async fn each_command_has_a_mark_of_its_own() {
     let shell = Shell::of_files();

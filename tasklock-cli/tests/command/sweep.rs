@@ -12,7 +12,8 @@ use super::{MOMENT, Shell, as_other_user, gone};
 
 const SIGNALS: [Signal; 5] = [Signal::TERM, Signal::INT, Signal::HUP, Signal::KILL, Signal::STOP];
 
-/// All processes of a program inherit a locked file. So the next program finds any of them, however short the overlap is.
+/// All processes of a program inherit a locked file. So the next program finds any of them, however short the overlap
+/// is.
 const ENTER: &str = "exec 9>> inside; flock --nonblock 9 || echo overlap >> journal";
 
 /// All programs end with status 0 when the test writes to the pipe `finish`.
@@ -146,7 +147,8 @@ async fn no_overlap(server: RedisServer, task: &str, program: &str, phase: Phase
 
 async fn sweep(task: &str, programs: [&str; 2], phases: &[Phase]) {
     for phase in phases {
-        // Starting a server blocks the thread that all cases share. So all servers start before any case has a call in flight.
+        // Starting a server blocks the thread that all cases share. So all servers start before any case has a call in
+        // flight.
         let case = |program, which| no_overlap(RedisServer::start(), task, program, *phase, which);
         let cases = programs.map(|program| SIGNALS.map(|which| case(program, which)));
         join_all(cases.into_iter().flatten()).await;

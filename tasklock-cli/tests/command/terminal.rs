@@ -89,7 +89,8 @@ async fn a_suspended_command_continues_or_ends_before_its_lease() {
     assert_eq!(["continued", "next"].map(|file| shell.read(file)), ["7\n", "alone\n"]);
 }
 
-/// As under `ssh -t`, no shell could continue a stopped command. So the system ignores Ctrl-Z, as it does without `tasklock`.
+/// As under `ssh -t`, no shell could continue a stopped command. So the system ignores Ctrl-Z, as it does without
+/// `tasklock`.
 #[tokio::test]
 async fn a_command_cannot_be_suspended_if_tasklock_leads_the_session() {
     let shell = Shell::of_files();

@@ -1,4 +1,5 @@
-//! `acquire`, `renew`, `release` and `run --ticket`. The tests of the stores let a ticket pass through these steps on each store.
+//! `acquire`, `renew`, `release` and `run --ticket`. The tests of the stores let a ticket pass through these steps on
+//! each store.
 
 use std::process::Output;
 

@@ -18,8 +18,8 @@ pub enum Fencing {
     None,
     /// Tokens rise in normal operation. After some failures of the store, a token may repeat or be lower.
     Weak,
-    /// For each key, every token is higher than all earlier ones. After a crash or restart of the store, this may depend on
-    /// correct clocks.
+    /// For each key, every token is higher than all earlier ones. After a crash or restart of the store, this may
+    /// depend on correct clocks.
     Strong,
 }
 
@@ -36,7 +36,8 @@ pub enum Fencing {
 pub enum Expiry {
     /// The store, when the ttl is over.
     Server,
-    /// The end of the holder's process, or of its connection. A process that hangs keeps the lock, unless its connection ends.
+    /// The end of the holder's process, or of its connection. A process that hangs keeps the lock, unless its
+    /// connection ends.
     Process,
 }
 
@@ -53,8 +54,8 @@ pub enum Reach {
 
 /// What a backend can do. Begin with [`Capabilities::new`], and add what the store guarantees.
 ///
-/// Core relies on this declaration: it rejects undeclared features, and the conformance suite tests the declared ones. A service
-/// states its requirements with [`Demand`].
+/// Core relies on this declaration: it rejects undeclared features, and the conformance suite tests the declared ones.
+/// A service states its requirements with [`Demand`].
 ///
 /// # Examples
 ///
@@ -74,10 +75,11 @@ pub struct Capabilities {
     pub fencing: Fencing,
     /// What ends the lease of a holder that no longer renews it.
     pub expiry: Expiry,
-    /// Whether a lease ends with the holder's connection to the store: see [`Expiry`]. If a renewal finds no lease, core then
-    /// reports [`LossReason::SessionClosed`](crate::LossReason::SessionClosed) instead of `Revoked`.
+    /// Whether a lease ends with the holder's connection to the store: see [`Expiry`]. If a renewal finds no lease,
+    /// core then reports [`LossReason::SessionClosed`](crate::LossReason::SessionClosed) instead of `Revoked`.
     pub by_session: bool,
-    /// Whether the store notifies waiters: [`AsyncLock::wait`](crate::backend::AsyncLock::wait) returns. Otherwise core polls.
+    /// Whether the store notifies waiters: [`AsyncLock::wait`](crate::backend::AsyncLock::wait) returns. Otherwise core
+    /// polls.
     pub notifies: bool,
     /// Whether the store has a wait queue that all clients share, first in, first out.
     pub fair: bool,
@@ -85,12 +87,13 @@ pub struct Capabilities {
     pub shared: bool,
     /// Whether [`Mode::Permit`] is supported, for semaphores.
     pub permits: bool,
-    /// Whether a renewal can reserve fencing tokens ([`Claim::reserve`](crate::backend::Claim::reserve)) and returns the number
-    /// of waiters. A process can then pass the lock to its next task without a call to the store. Core uses this only if `fair`
-    /// is also set.
+    /// Whether a renewal can reserve fencing tokens ([`Claim::reserve`](crate::backend::Claim::reserve)) and returns
+    /// the number of waiters. A process can then pass the lock to its next task without a call to the store. Core uses
+    /// this only if `fair` is also set.
     pub reserves_tokens: bool,
-    /// Whether [`AsyncLock::inspect`](crate::backend::AsyncLock::inspect) returns the time since a holder's last renewal
-    /// ([`Holder::silent`](crate::inspect::Holder::silent)). [`Locker::break_if_stale`](crate::Locker::break_if_stale) needs it.
+    /// Whether [`AsyncLock::inspect`](crate::backend::AsyncLock::inspect) returns the time since a holder's last
+    /// renewal ([`Holder::silent`](crate::inspect::Holder::silent)).
+    /// [`Locker::break_if_stale`](crate::Locker::break_if_stale) needs it.
     pub signs_of_life: bool,
     /// Whether the end of a call may wake a task that other calls depend on, such as the next user of its connection.
     pub(crate) wakes_tasks: bool,
@@ -106,8 +109,8 @@ pub struct Capabilities {
 }
 
 impl Capabilities {
-    /// The least that a backend can do: exclusive locks within one process, for any ttl, without tokens, expiry, notifications or
-    /// order.
+    /// The least that a backend can do: exclusive locks within one process, for any ttl, without tokens, expiry,
+    /// notifications or order.
     #[must_use]
     pub const fn new(backend: &'static str) -> Self {
         Capabilities {
@@ -191,8 +194,8 @@ impl Capabilities {
         self
     }
 
-    /// Declares that the end of a call wakes no other task. Core then need not spawn an empty task after each call to clear tokio's LIFO
-    /// slot.
+    /// Declares that the end of a call wakes no other task. Core then need not spawn an empty task after each call to
+    /// clear tokio's LIFO slot.
     #[doc(hidden)]
     #[must_use]
     pub const fn wakes_no_tasks(mut self) -> Self {
@@ -255,8 +258,8 @@ impl Capabilities {
     }
 }
 
-/// What a service requires of its store. If the backend cannot do it, [`build`](crate::LockerBuilder::build) fails, and the
-/// service does not start with the wrong store.
+/// What a service requires of its store. If the backend cannot do it, [`build`](crate::LockerBuilder::build) fails, and
+/// the service does not start with the wrong store.
 ///
 /// # Examples
 ///

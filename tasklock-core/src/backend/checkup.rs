@@ -12,7 +12,8 @@ pub trait Checkup: Send + Sync {
     /// Returns what to change. If the store does not show a setting, the backend leaves it out.
     fn advice(&self) -> BoxFuture<'_, StepResult<Vec<Advice>>>;
 
-    /// Returns the advice, and the checks that the store did not permit. The default implementation returns only the advice.
+    /// Returns the advice, and the checks that the store did not permit. The default implementation returns only the
+    /// advice.
     fn findings(&self) -> BoxFuture<'_, StepResult<Findings>> {
         Box::pin(async { self.advice().await.map(Findings::from) })
     }
@@ -83,7 +84,8 @@ impl Findings {
 
     /// Runs `check`, which detects an address that leads to several servers. Run it concurrently with the other checks.
     ///
-    /// A failure is reported as unchecked. The check has its own timeout, so unresponsive hosts cannot use up the time limit of all checks.
+    /// A failure is reported as unchecked. The check has its own timeout, so unresponsive hosts cannot use up the time
+    /// limit of all checks.
     #[doc(hidden)]
     pub async fn of_the_address(check: impl Future<Output = StepResult<Option<Advice>>>) -> Self {
         const SUBJECT: &str = "whether the address leads to one server";

@@ -16,16 +16,19 @@ use crate::{
     options::Ttl,
 };
 
-/// The features that a store may have, judging by its address. The estimate is optimistic, so being offline never makes a call unsupported.
+/// The features that a store may have, judging by its address. The estimate is optimistic, so being offline never makes
+/// a call unsupported.
 #[derive(Clone, Debug)]
 pub struct Expected {
-    /// The expected capabilities. The real backend may lack only `notifies` and `fair`, because locks and the reporter cache the others.
+    /// The expected capabilities. The real backend may lack only `notifies` and `fair`, because locks and the reporter
+    /// cache the others.
     pub capabilities: Capabilities,
     /// Adds the extensions of the real backend, except `acquire_all`.
     pub extensions: fn(&Offline) -> Extensions<'_>,
 }
 
-/// A backend that sends nothing. Each call fails with the error of the last attempt to connect. Clones share that error.
+/// A backend that sends nothing. Each call fails with the error of the last attempt to connect. Clones share that
+/// error.
 #[derive(Clone, Debug)]
 pub struct Offline {
     expected: Expected,
@@ -50,7 +53,8 @@ impl Offline {
     }
 }
 
-/// Converts a connection error to the error that calls return. No call has reached the store, so the outcome is never unknown.
+/// Converts a connection error to the error that calls return. No call has reached the store, so the outcome is never
+/// unknown.
 fn to_call_error(cause: &LockError) -> BackendError {
     match cause {
         LockError::Backend(error) if error.is_retryable() => error.to_transient(),
@@ -70,7 +74,8 @@ impl AsyncLock for Offline {
         usize::MAX
     }
 
-    /// Fails synchronously, so that an attempt admitted while offline cannot reach the real backend and bypass its admission limit.
+    /// Fails synchronously, so that an attempt admitted while offline cannot reach the real backend and bypass its
+    /// admission limit.
     fn try_acquire_now(&self, _: &Request) -> Option<StepResult<AcquireReply>> {
         Some(self.fail())
     }

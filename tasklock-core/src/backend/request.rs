@@ -54,8 +54,8 @@ pub struct Request {
     pub owner: Owner,
     /// When core sent the first request with this lease ID.
     ///
-    /// A repeated request may find that an earlier one was granted. If the store does not say when that lease began, count its
-    /// ttl from here: the lease cannot have begun earlier.
+    /// A repeated request may find that an earlier one was granted. If the store does not say when that lease began,
+    /// count its ttl from here: the lease cannot have begun earlier.
     pub first_sent: Mono,
     /// Which member of a pool to grant. Only for [`Mode::Member`].
     pub choice: Choice,
@@ -75,7 +75,8 @@ impl Request {
     }
 }
 
-/// Names the lease to renew or to release. The key and the lease ID find the lease, and the token says which grant of that ID is meant.
+/// Names the lease to renew or to release. The key and the lease ID find the lease, and the token says which grant of
+/// that ID is meant.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Claim {
@@ -83,21 +84,22 @@ pub struct Claim {
     pub key: Key,
     /// The lease ID of the acquisition.
     pub lease_id: LeaseId,
-    /// The mode of the acquisition. If this is [`Mode::Shared`] and the store has an exclusive lease, the holder becomes a reader:
-    /// the renewal changes the mode of the lease, and lets waiting readers in.
+    /// The mode of the acquisition. If this is [`Mode::Shared`] and the store has an exclusive lease, the holder
+    /// becomes a reader: the renewal changes the mode of the lease, and lets waiting readers in.
     pub mode: Mode,
     /// The new length of the lease, from this renewal on.
     pub ttl: Ttl,
-    /// The fencing token that the store has granted, or `None` before a grant. A hand-off does not change it. If a renewal returns another
-    /// token, core treats the lease as lost.
+    /// The fencing token that the store has granted, or `None` before a grant. A hand-off does not change it. If a
+    /// renewal returns another token, core treats the lease as lost.
     pub token: Option<FencingToken>,
     /// The granted member, if the key names a pool.
     pub member: Option<Arc<str>>,
-    /// Only for a release. An attempt with this lease ID has an unknown outcome and may still reach the store. Remember the
-    /// lease ID for about a minute, and grant it nothing. [`Withdrawn`](crate::backend::Withdrawn) says where to remember it.
+    /// Only for a release. An attempt with this lease ID has an unknown outcome and may still reach the store. Remember
+    /// the lease ID for about a minute, and grant it nothing. [`Withdrawn`](crate::backend::Withdrawn) says where to
+    /// remember it.
     pub in_doubt: bool,
-    /// Only for a renewal: the number of further fencing tokens to reserve. Core needs them to pass the lock to other tasks of
-    /// this process. A backend may reserve fewer, or none. Core sends this field only if the backend declares
+    /// Only for a renewal: the number of further fencing tokens to reserve. Core needs them to pass the lock to other
+    /// tasks of this process. A backend may reserve fewer, or none. Core sends this field only if the backend declares
     /// [`reserves_tokens`](crate::backend::Capabilities::reserves_tokens).
     pub reserve: Option<NonZeroU32>,
 }
@@ -117,28 +119,31 @@ impl Claim {
         Claim { key, lease_id, mode, ttl, token: None, member: None, in_doubt: false, reserve: None }
     }
 
-    /// Returns whether this claim refers to the stored grant. `stored` is the token that the store has for this claim's lease ID.
+    /// Returns whether this claim refers to the stored grant. `stored` is the token that the store has for this claim's
+    /// lease ID.
     ///
-    /// A late copy of an attempt can get a second grant for its lease ID, after other holders. Only the token distinguishes the two
-    /// grants. A claim without a token matches any grant.
+    /// A late copy of an attempt can get a second grant for its lease ID, after other holders. Only the token
+    /// distinguishes the two grants. A claim without a token matches any grant.
     #[must_use]
     pub fn matches_token(&self, stored: FencingToken) -> bool {
         self.token.is_none_or(|token| token == stored)
     }
 }
 
-/// When a lease ends, by the [`Clock`](crate::backend::Clock) of this process. Core subtracts a safety margin of 1 % and 2 ms.
+/// When a lease ends, by the [`Clock`](crate::backend::Clock) of this process. Core subtracts a safety margin of 1 %
+/// and 2 ms.
 ///
-/// Read the clock before you send the request, and return `Validity::Until(request.until(sent))`. If you read it after the
-/// reply, the holder relies on the lock for longer than the store keeps it. If an earlier request got the lease, and this one
-/// did not extend it, count from [`first_sent`](Request::first_sent).
+/// Read the clock before you send the request, and return `Validity::Until(request.until(sent))`. If you read it after
+/// the reply, the holder relies on the lock for longer than the store keeps it. If an earlier request got the lease,
+/// and this one did not extend it, count from [`first_sent`](Request::first_sent).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Validity {
-    /// The store grants the lock to nobody else before this moment. Use this variant if the store expires leases that are not renewed
-    /// ([`Expiry::Server`](crate::backend::Expiry::Server)).
+    /// The store grants the lock to nobody else before this moment. Use this variant if the store expires leases that
+    /// are not renewed ([`Expiry::Server`](crate::backend::Expiry::Server)).
     Until(Mono),
     /// The store ends the lease with the holder's process or connection, and not after a time
-    /// ([`Expiry::Process`](crate::backend::Expiry::Process)). Core still ends it after the ttl, unless a renewal succeeds.
+    /// ([`Expiry::Process`](crate::backend::Expiry::Process)). Core still ends it after the ttl, unless a renewal
+    /// succeeds.
     Session,
 }
 
@@ -146,12 +151,13 @@ pub enum Validity {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Grant {
-    /// The fencing token, made in the granting step. `None` if the backend declares [`Fencing::None`](crate::Fencing::None).
+    /// The fencing token, made in the granting step. `None` if the backend declares
+    /// [`Fencing::None`](crate::Fencing::None).
     pub token: Option<FencingToken>,
     /// How long the lease lasts.
     pub validity: Validity,
-    /// Whether the grant is provisional: shorter than the ttl until the first renewal. Core sends that renewal at once, and no
-    /// task gets the lock before it has succeeded. So no task relies on the `validity` of a provisional grant.
+    /// Whether the grant is provisional: shorter than the ttl until the first renewal. Core sends that renewal at once,
+    /// and no task gets the lock before it has succeeded. So no task relies on the `validity` of a provisional grant.
     pub provisional: bool,
     /// The granted member, if the key names a pool.
     pub member: Option<Arc<str>>,
@@ -166,8 +172,8 @@ impl Grant {
 
     /// Creates a provisional grant for a waiter that learned of its grant through a notification.
     ///
-    /// The notification may be of any age, so this grant has no remaining validity. The renewal that confirms it must return the
-    /// [fencing token](RenewReply::held): the store may have granted the lock to this lease ID again.
+    /// The notification may be of any age, so this grant has no remaining validity. The renewal that confirms it must
+    /// return the [fencing token](RenewReply::held): the store may have granted the lock to this lease ID again.
     #[must_use]
     pub fn notified(token: Option<FencingToken>, request: &Request) -> Self {
         Grant::new(token, Validity::Until(request.first_sent)).provisional()
@@ -192,17 +198,20 @@ impl Grant {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Busy {
-    /// The time after which core tries again, even without a notification. It begins when this attempt was sent. A good value is
-    /// the remaining time of the holder's lease. If the store does not notify waiters, core also tries earlier.
+    /// The time after which core tries again, even without a notification. It begins when this attempt was sent. A good
+    /// value is the remaining time of the holder's lease. If the store does not notify waiters, core also tries
+    /// earlier.
     pub retry_in: Option<Duration>,
     /// The present holder, for errors and logs.
     pub holder: Option<Arc<Holder>>,
     /// The number of waiters before this one, for the observer.
     pub position: Option<u32>,
-    /// Whether core must release the lease ID when this waiter gives up, because the store has a record of the waiter. Set this
-    /// only in a backend that declares neither `notifies` nor `fair`. For all others, core always sends that release.
+    /// Whether core must release the lease ID when this waiter gives up, because the store has a record of the waiter.
+    /// Set this only in a backend that declares neither `notifies` nor `fair`. For all others, core always sends that
+    /// release.
     pub needs_release: bool,
-    /// Whether this attempt was an extra poll that the backend requested to get the lock sooner. `max_attempts` does not count it.
+    /// Whether this attempt was an extra poll that the backend requested to get the lock sooner. `max_attempts` does
+    /// not count it.
     #[doc(hidden)]
     pub is_extra: bool,
 }
@@ -277,15 +286,15 @@ pub enum RenewReply {
     /// The lease ID still has the lock, and the lease is extended. Make this reply with [`RenewReply::held`].
     #[non_exhaustive]
     Held {
-        /// How long the extended lease lasts. Core never relies on a lease for longer than its ttl, counted from before the
-        /// renewal was sent.
+        /// How long the extended lease lasts. Core never relies on a lease for longer than its ttl, counted from before
+        /// the renewal was sent.
         validity: Validity,
         /// The fencing token of the lease, if the store returns it.
         token: Option<FencingToken>,
         /// The number of waiters in the store's queue, if the store returns it.
         waiters: Option<u32>,
-        /// The tokens that [`Claim::reserve`] requested: higher than all earlier tokens of this key, and lower than all later
-        /// ones.
+        /// The tokens that [`Claim::reserve`] requested: higher than all earlier tokens of this key, and lower than all
+        /// later ones.
         reserved: Option<ReservedTokens>,
     },
     /// The claimed grant does not have the lock. Core treats the lease as lost.
@@ -332,7 +341,8 @@ pub enum ReleaseReply {
 }
 
 impl ReleaseReply {
-    /// The reply to the release of `claim`. `removed` is the stored token of the lease that the release has ended, if there was one.
+    /// The reply to the release of `claim`. `removed` is the stored token of the lease that the release has ended, if
+    /// there was one.
     #[must_use]
     pub fn of(claim: &Claim, removed: Option<FencingToken>) -> Self {
         if removed.is_some_and(|token| claim.matches_token(token)) { Self::Released } else { Self::NotHeld }

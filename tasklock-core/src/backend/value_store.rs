@@ -14,16 +14,16 @@ pub trait ValueStore: Send + Sync {
     /// Returns the value of `key`, or `None` if there is none.
     fn value<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<String>>>;
 
-    /// Changes the value if the condition of the change [holds](crate::When::holds), in one atomic step. Returns whether the
-    /// value was changed. Deleting a value that does not exist returns `false`.
+    /// Changes the value if the condition of the change [holds](crate::When::holds), in one atomic step. Returns
+    /// whether the value was changed. Deleting a value that does not exist returns `false`.
     fn change<'a>(&'a self, key: &'a Key, change: &'a ValueChange) -> BoxFuture<'a, StepResult<bool>>;
 
-    /// Renews the lease and sets the value for `keep`, in one atomic step. If the lease ID no longer has the lock, or has it
-    /// with [another token](Claim::matches_token), nothing changes, and the reply is [`RenewReply::NotHeld`].
+    /// Renews the lease and sets the value for `keep`, in one atomic step. If the lease ID no longer has the lock, or
+    /// has it with [another token](Claim::matches_token), nothing changes, and the reply is [`RenewReply::NotHeld`].
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>>;
 
-    /// Whether the store frees the space of a value that has expired or was deleted. If not, core writes no short-lived values of
-    /// its own, and finds no deadlock between processes.
+    /// Whether the store frees the space of a value that has expired or was deleted. If not, core writes no short-lived
+    /// values of its own, and finds no deadlock between processes.
     fn frees_space(&self) -> bool {
         true
     }
@@ -116,7 +116,8 @@ pub(crate) fn check_value(value: &str) -> Result<(), InvalidOption> {
     Ok(())
 }
 
-/// Parses an integer, but only in a form that all stores read alike: no sign except `-`, and a magnitude of at most [`GREATEST`].
+/// Parses an integer, but only in a form that all stores read alike: no sign except `-`, and a magnitude of at most
+/// [`GREATEST`].
 fn number(text: &str) -> Option<i64> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());

@@ -15,8 +15,8 @@ use crate::{clock::Mono, error::BackendError, lease_id::LeaseId, mutex::lock};
 /// Remembers withdrawn lease IDs for a minute, in the memory of this process.
 ///
 /// If the outcome of an attempt is unknown, core releases its lease ID with
-/// [`Claim::in_doubt`](crate::backend::Claim::in_doubt). The attempt may reach the store after that release. It must then get
-/// no lock, because no task would ever release it.
+/// [`Claim::in_doubt`](crate::backend::Claim::in_doubt). The attempt may reach the store after that release. It must
+/// then get no lock, because no task would ever release it.
 ///
 /// | an attempt, after core has given it up | where to remember the lease ID |
 /// |---|---|
@@ -24,8 +24,8 @@ use crate::{clock::Mono, error::BackendError, lease_id::LeaseId, mutex::lock};
 /// | ends with its connection, which the backend closes | here |
 /// | may still be on the network, as with databases | at the store, which checks it in the step that grants the lock |
 ///
-/// Call [`note`](Withdrawn::note) in `release`, and [`check`](Withdrawn::check) in `try_acquire`, each in the same atomic step as
-/// the rest of the call.
+/// Call [`note`](Withdrawn::note) in `release`, and [`check`](Withdrawn::check) in `try_acquire`, each in the same
+/// atomic step as the rest of the call.
 #[derive(Debug, Default)]
 pub struct Withdrawn {
     any: AtomicBool,

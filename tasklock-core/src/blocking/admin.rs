@@ -64,7 +64,8 @@ impl Locker {
         self.block("locker.break_lock(key)", async |locker| locker.break_lock(key).await)
     }
 
-    /// Breaks the lock of `key` if its holder has not renewed it for `silent_for`: see [`crate::Locker::break_if_stale`].
+    /// Breaks the lock of `key` if its holder has not renewed it for `silent_for`: see
+    /// [`crate::Locker::break_if_stale`].
     ///
     /// # Errors
     ///

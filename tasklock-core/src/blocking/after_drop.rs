@@ -1,7 +1,7 @@
 //! [`AfterDrop`]: waits for the release that the drop of a blocking guard has started.
 //!
-//! A synchronous program often exits directly after that drop, and the locker's thread ends with it. The wait enters no runtime and
-//! uses no `Thread`, because both can panic in the destructor of a thread-local.
+//! A synchronous program often exits directly after that drop, and the locker's thread ends with it. The wait enters no
+//! runtime and uses no `Thread`, because both can panic in the destructor of a thread-local.
 
 use std::{
     pin::pin,
@@ -23,12 +23,13 @@ use crate::{
 
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
 
-/// Waits for the release when dropped, and keeps the runtime alive until then. It must be the last field of a blocking guard, so that it is
-/// dropped after the asynchronous guard.
+/// Waits for the release when dropped, and keeps the runtime alive until then. It must be the last field of a blocking
+/// guard, so that it is dropped after the asynchronous guard.
 #[derive(Debug)]
 pub(super) struct AfterDrop {
     leases: Vec<Lease>,
-    /// The locker's own runtime, or `None` on the user's runtime. A drop then never waits, because this thread may have to drive it.
+    /// The locker's own runtime, or `None` on the user's runtime. A drop then never waits, because this thread may have
+    /// to drive it.
     pub(super) runtime: Option<Arc<Background>>,
     waits: Waits,
 }
@@ -46,8 +47,8 @@ impl AfterDrop {
         after_drop
     }
 
-    /// Creates the wait that follows a body. A lock from `blocking()`, as in the macro, has no `runtime`, but its locker may still have its
-    /// own thread. Only a panic waits then, because it usually ends the program.
+    /// Creates the wait that follows a body. A lock from `blocking()`, as in the macro, has no `runtime`, but its
+    /// locker may still have its own thread. Only a panic waits then, because it usually ends the program.
     pub(super) fn of_body(runtime: Option<Arc<Background>>, locker: Option<&Locker>) -> Self {
         if runtime.is_some() {
             return AfterDrop::new(runtime, Vec::new);

@@ -26,16 +26,16 @@ pub(super) fn may_block(instead: &'static str) -> Result<(), LockError> {
     if runs_tasks() { Err(LockError::WouldBlock { instead }) } else { Ok(()) }
 }
 
-/// Returns whether this thread already runs the destructors of thread-local values. Tokio would then abort the process on
-/// entering a runtime.
+/// Returns whether this thread already runs the destructors of thread-local values. Tokio would then abort the process
+/// on entering a runtime.
 fn thread_is_ending() -> bool {
     Handle::try_current().is_err_and(|error| error.is_thread_local_destroyed())
 }
 
 /// Returns whether this thread runs tokio tasks.
 ///
-/// `Handle::try_current` cannot tell, because it succeeds in `spawn_blocking`, too. So this function polls `yield_now`: a thread that runs
-/// tasks defers the wake-up, while any other thread calls the waker at once.
+/// `Handle::try_current` cannot tell, because it succeeds in `spawn_blocking`, too. So this function polls `yield_now`:
+/// a thread that runs tasks defers the wake-up, while any other thread calls the waker at once.
 fn runs_tasks() -> bool {
     let woken = Arc::new(Woken(AtomicBool::new(false)));
     let waker = Waker::from(woken.clone());
@@ -60,7 +60,8 @@ pub(super) fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> 
     let unpark = Arc::new(Unpark { thread: thread::current(), woken: AtomicBool::new(false) });
     let waker = Waker::from(unpark.clone());
     let mut context = Context::from_waker(&waker);
-    // Opt out of tokio's cooperative scheduling: the budget of an enclosing task would run out, because nothing resets it here.
+    // Opt out of tokio's cooperative scheduling: the budget of an enclosing task would run out, because nothing resets
+    // it here.
     let mut future = pin!(unconstrained(future));
     loop {
         match future.as_mut().poll(&mut context) {
@@ -76,7 +77,8 @@ pub(super) fn block_on<T>(runtime: &Handle, future: impl Future<Output = T>) -> 
 
 struct Unpark {
     thread: Thread,
-    /// Whether the waker was called. The park token of [`Thread`] is not enough, because code that parks inside the future consumes it.
+    /// Whether the waker was called. The park token of [`Thread`] is not enough, because code that parks inside the
+    /// future consumes it.
     woken: AtomicBool,
 }
 

@@ -44,7 +44,8 @@ macro_rules! guard {
                 block_on(&self.handle, self.guard.release())
             }
 
-            /// Runs an asynchronous call on the guard, such as [`set_value`](crate::Guard::set_value), and blocks until it ends.
+            /// Runs an asynchronous call on the guard, such as [`set_value`](crate::Guard::set_value), and blocks until
+            /// it ends.
             ///
             /// # Errors
             ///
@@ -90,13 +91,14 @@ guard! {
 }
 
 guard! {
-    /// One of the guards that an owner has on a reentrant lock. The last guard releases the lock. For the other guards, `release` returns
-    /// `None`.
+    /// One of the guards that an owner has on a reentrant lock. The last guard releases the lock. For the other guards,
+    /// `release` returns `None`.
     ReentrantGuard of locks::ReentrantGuard, locks::ReentrantGuard, std::convert::identity, only_lease, Option<ReleaseOutcome>
 }
 
 impl Guard {
-    /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal: see [`Guard::extend`](crate::Guard::extend).
+    /// Renews the lease now. From now on, the lease lasts for `ttl` after every renewal: see
+    /// [`Guard::extend`](crate::Guard::extend).
     ///
     /// # Errors
     ///
@@ -110,8 +112,8 @@ impl Guard {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the lock is released
-    /// in the background.
+    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
+    /// lock is released in the background.
     pub fn park(self, ticket: &Ticket, message: impl Into<String> + Send) -> Result<(), LockError> {
         may_block("guard.park(ticket, message)")?;
         let _until_done = self.after_drop.into_runtime();

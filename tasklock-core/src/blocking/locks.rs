@@ -68,8 +68,9 @@ macro_rules! lock {
 
             /// Runs `body` under the lock, and returns its result.
             ///
-            /// tasklock cannot stop synchronous code. If the lock is lost, `body` runs to its end, and the call then returns
-            /// [`LockError::Lost`]. The option [`OnLost::Finish`](crate::OnLost::Finish) returns the result instead.
+            /// tasklock cannot stop synchronous code. If the lock is lost, `body` runs to its end, and the call then
+            /// returns [`LockError::Lost`]. The option [`OnLost::Finish`](crate::OnLost::Finish) returns the result
+            /// instead.
             ///
             /// # Errors
             ///
@@ -101,7 +102,8 @@ macro_rules! lock {
                 self.try_synchronized_with(|_| body())
             }
 
-            /// Runs `body` under the lock if the lock is free, and passes it the lease: see [`try_synchronized`](Self::try_synchronized).
+            /// Runs `body` under the lock if the lock is free, and passes it the lease: see
+            /// [`try_synchronized`](Self::try_synchronized).
             ///
             /// # Errors
             ///
@@ -151,7 +153,8 @@ impl locks::KeyLock {
 }
 
 lock! {
-    /// A lock on one key. Made by [`Locker::key`](super::Locker::key) and [`Locker::semaphore`](super::Locker::semaphore).
+    /// A lock on one key. Made by [`Locker::key`](super::Locker::key) and
+    /// [`Locker::semaphore`](super::Locker::semaphore).
     KeyLock { made: "locker.key(key)", guard: Guard, into: identity, lease: Lease }
 }
 
@@ -268,13 +271,14 @@ impl RwKey {
         self.writer.try_acquire()
     }
 
-    /// Returns the lock that readers share, to set options or to run a body. Unlike [`read`](Self::read), this call acquires nothing.
+    /// Returns the lock that readers share, to set options or to run a body. Unlike [`read`](Self::read), this call
+    /// acquires nothing.
     pub fn reader(&self) -> &KeyLock {
         &self.reader
     }
 
-    /// Returns the lock that a writer holds alone, to set options or to run a body. Unlike [`write`](Self::write), this call acquires
-    /// nothing.
+    /// Returns the lock that a writer holds alone, to set options or to run a body. Unlike [`write`](Self::write), this
+    /// call acquires nothing.
     pub fn writer(&self) -> &KeyLock {
         &self.writer
     }
@@ -282,7 +286,8 @@ impl RwKey {
 
 /// The value stored with a key. Made by [`Locker::value`](super::Locker::value).
 ///
-/// Each method has the errors of its asynchronous counterpart, and [`LockError::WouldBlock`] on a thread that runs tokio tasks.
+/// Each method has the errors of its asynchronous counterpart, and [`LockError::WouldBlock`] on a thread that runs
+/// tokio tasks.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is read or changed until you call one of its methods"]
 pub struct LockValue {
@@ -327,7 +332,8 @@ impl LockValue {
     }
 }
 
-/// A panic of the body drops `held` inside `block_on`, where nothing may wait. So `after_panic` waits for that release outside.
+/// A panic of the body drops `held` inside `block_on`, where nothing may wait. So `after_panic` waits for that release
+/// outside.
 async fn run<L: Leases, R>(
     held: Held<'_>,
     ending: BodyOptions,

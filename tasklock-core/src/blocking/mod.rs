@@ -3,28 +3,31 @@
 //! Use them on threads that run no tokio tasks: a plain thread, a thread of a thread pool, or inside
 //! `tokio::task::spawn_blocking` and `block_in_place`.
 //!
-//! On a thread that runs tokio tasks, a blocking call would stop these tasks. The call fails with [`LockError::WouldBlock`]
-//! instead, which names the call to await. **Two mistakes are not detected, and can block the thread forever:**
+//! On a thread that runs tokio tasks, a blocking call would stop these tasks. The call fails with
+//! [`LockError::WouldBlock`] instead, which names the call to await. **Two mistakes are not detected, and can block the
+//! thread forever:**
 //!
-//! - A task of a `LocalSet` makes a blocking call while another task of this `LocalSet` holds the lock. This is possible on the
-//!   thread that called `block_on` of a multi-thread runtime.
-//! - The locker comes from [`crate::Locker::blocking`], and no thread runs its current-thread runtime. [`Locker::start`] brings
-//!   a runtime that always runs.
+//! - A task of a `LocalSet` makes a blocking call while another task of this `LocalSet` holds the lock. This is
+//!   possible on the thread that called `block_on` of a multi-thread runtime.
+//! - The locker comes from [`crate::Locker::blocking`], and no thread runs its current-thread runtime.
+//!   [`Locker::start`] brings a runtime that always runs.
 //!
 //! # Dropping a guard
 //!
-//! If the locker has its own thread, as after `blocking::connect` or [`Locker::start`], a dropped guard waits up to 2 s for its
-//! release. So the program can exit directly afterwards. In these cases the release only runs in the background, and an exit can leave
-//! the lock taken until its ttl is over:
+//! If the locker has its own thread, as after `blocking::connect` or [`Locker::start`], a dropped guard waits up to 2 s
+//! for its release. So the program can exit directly afterwards. In these cases the release only runs in the
+//! background, and an exit can leave the lock taken until its ttl is over:
 //!
 //! - The lock has [`ReleaseMode::Background`](crate::ReleaseMode::Background), or its `min_hold` is not over.
-//! - The guard is dropped inside `synchronized`, `call` or an observer. Inside `synchronized`, call [`Guard::release`] instead.
+//! - The guard is dropped inside `synchronized`, `call` or an observer. Inside `synchronized`, call [`Guard::release`]
+//!   instead.
 //! - The guard comes from [`Locker::as_async`], even through [`blocking`](crate::Locker::blocking).
 //! - The thread runs tokio tasks, or is ending and has destroyed tokio's thread-locals.
-//! - The wait of an earlier drop has timed out, and its release is still in progress. So an outage delays only one drop per ttl.
+//! - The wait of an earlier drop has timed out, and its release is still in progress. So an outage delays only one drop
+//!   per ttl.
 //!
-//! A panic in a body or in a `#[synchronized]` function waits for the release in the same way. [`std::process::exit`] drops no guard, so
-//! the lock can stay taken until its ttl is over.
+//! A panic in a body or in a `#[synchronized]` function waits for the release in the same way. [`std::process::exit`]
+//! drops no guard, so the lock can stay taken until its ttl is over.
 
 mod admin;
 mod after_drop;
@@ -77,8 +80,8 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// The error of `make`. [`LockError::WouldBlock`] on a thread that runs tokio tasks. [`LockError::NoRuntime`] if the thread
-    /// cannot start.
+    /// The error of `make`. [`LockError::WouldBlock`] on a thread that runs tokio tasks. [`LockError::NoRuntime`] if
+    /// the thread cannot start.
     pub fn start(
         make: impl Future<Output = Result<crate::locker::locker::Locker, LockError>>,
     ) -> Result<Self, LockError> {
@@ -99,7 +102,8 @@ impl Locker {
         self.key(key).acquire()
     }
 
-    /// Acquires the lock of `key` if it is free. Returns `None` if the lock is held: see [`crate::Locker::try_acquire`].
+    /// Acquires the lock of `key` if it is free. Returns `None` if the lock is held: see
+    /// [`crate::Locker::try_acquire`].
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///

@@ -108,8 +108,8 @@ impl ResumedGuard {
     ///
     /// # Errors
     ///
-    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the lock is parked in
-    /// the background.
+    /// As the asynchronous call. On a thread that runs tokio tasks, the call returns [`LockError::WouldBlock`], and the
+    /// lock is parked in the background.
     pub fn park(self) -> Result<(), LockError> {
         may_block("guard.park()")?;
         let _until_done = self.after_drop.into_runtime();

@@ -32,7 +32,8 @@ pub struct Address {
     shown: Shown,
     /// What to write instead, if the scheme turns out to be unknown.
     hint: Option<String>,
-    /// Why the built-in backend rejects this address. A custom backend that is registered for the scheme may still accept it.
+    /// Why the built-in backend rejects this address. A custom backend that is registered for the scheme may still
+    /// accept it.
     refusal: Option<String>,
     is_keywords: bool,
 }
@@ -44,14 +45,15 @@ impl Address {
         &self.url
     }
 
-    /// Takes the hosts after the first one: `b:2` in `scheme://a:1,b:2`. If a backend does not take them, `connect` rejects
-    /// the address.
+    /// Takes the hosts after the first one: `b:2` in `scheme://a:1,b:2`. If a backend does not take them, `connect`
+    /// rejects the address.
     #[must_use]
     pub fn take_others(&mut self) -> Vec<String> {
         mem::take(&mut self.others)
     }
 
-    /// Removes the parameter `name` and returns its value, if present. Error messages then list `name` among the known parameters.
+    /// Removes the parameter `name` and returns its value, if present. Error messages then list `name` among the known
+    /// parameters.
     pub fn take(&mut self, name: &'static str) -> Option<String> {
         if !self.known.contains(&name) {
             self.known.push(name);
@@ -71,8 +73,8 @@ impl Address {
 
     /// Makes an error about this address. The message shows the address without user, password and parameters.
     ///
-    /// If another part of the address might contain a password, the message shows neither the address nor `reason`. It explains how to
-    /// write the address instead.
+    /// If another part of the address might contain a password, the message shows neither the address nor `reason`. It
+    /// explains how to write the address instead.
     #[must_use]
     pub fn wrong(&self, reason: impl Into<String>) -> InvalidUrl {
         self.shown.wrong(reason)
@@ -116,7 +118,8 @@ impl Address {
         Ok(Address { parameters: Vec::new(), ..Self::of_parts(parts)? })
     }
 
-    /// Parses `text` and builds a backend's configuration with `make`. Fails if `make` leaves a parameter or an extra host unused.
+    /// Parses `text` and builds a backend's configuration with `make`. Fails if `make` leaves a parameter or an extra
+    /// host unused.
     pub fn read<C>(text: &str, make: impl FnOnce(&mut Self) -> Result<C, LockError>) -> Result<C, LockError> {
         let mut address = Self::parse(text)?;
         let config = make(&mut address)?;
@@ -159,7 +162,8 @@ impl Address {
         Ok(Address { parts, url, others, parameters, known: Vec::new(), shown, hint: None, refusal, is_keywords })
     }
 
-    /// Returns the scheme if it is built in. For a keyword string, returns the scheme of the store that accepts this format.
+    /// Returns the scheme if it is built in. For a keyword string, returns the scheme of the store that accepts this
+    /// format.
     #[must_use]
     pub fn scheme(&self) -> Option<Scheme> {
         Scheme::named(&self.parts.scheme)

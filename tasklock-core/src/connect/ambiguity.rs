@@ -1,4 +1,5 @@
-//! Detects addresses whose password may have ended up in another part, such as the path, where messages would reveal it.
+//! Detects addresses whose password may have ended up in another part, such as the path, where messages would reveal
+//! it.
 
 use super::{
     parameters::Parameter,

@@ -1,6 +1,7 @@
 //! [`CallContext`]: what the connections of a backend need to know about the call that they serve.
 //!
-//! The context is a task-local value, because it has to pass through traits that users implement, such as `RecordStore`.
+//! The context is a task-local value, because it has to pass through traits that users implement, such as
+//! `RecordStore`.
 
 use std::{
     future::{Future, pending},
@@ -23,7 +24,8 @@ tokio::task_local! {
 pub enum Priority {
     /// Renewals and confirmations. A delay can cost a holder its lock.
     Held,
-    /// Calls that continue work in progress: a waiter's later attempts, the remaining keys of `all`, and value calls under a lock.
+    /// Calls that continue work in progress: a waiter's later attempts, the remaining keys of `all`, and value calls
+    /// under a lock.
     #[default]
     Begun,
     /// Releases and withdrawals. They alternate with `Begun` calls, because thousands of either kind may be queued.
@@ -42,10 +44,11 @@ struct ContextState {
     is_patient: AtomicBool,
     has_reply: AtomicBool,
     is_idempotent: AtomicBool,
-    /// Whether renewals are known to be slow. If so, exceeding the backend's own time limit does not make the call overdue.
+    /// Whether renewals are known to be slow. If so, exceeding the backend's own time limit does not make the call
+    /// overdue.
     is_slow: bool,
-    /// Cancelled when the call becomes overdue. Set only for renewals, because no other call continues after the core has given up on its
-    /// connection.
+    /// Cancelled when the call becomes overdue. Set only for renewals, because no other call continues after the core
+    /// has given up on its connection.
     overdue: Option<CancellationToken>,
 }
 
@@ -56,7 +59,8 @@ impl CallContext {
         CallContext(Arc::new(ContextState { priority, ..ContextState::default() }))
     }
 
-    /// Creates the context for a renewal that keeps running when it is overdue. Both the core and the backend can cancel `overdue`.
+    /// Creates the context for a renewal that keeps running when it is overdue. Both the core and the backend can
+    /// cancel `overdue`.
     pub(crate) fn of_renewal(overdue: CancellationToken, is_slow: bool) -> Self {
         let priority = Priority::Held;
         let is_patient = AtomicBool::new(true);
@@ -92,7 +96,8 @@ impl CallContext {
         self.0.is_patient.load(Relaxed)
     }
 
-    /// Declares that this call is safe to execute twice. An acquisition is idempotent, but a swap or breaking a lock is not.
+    /// Declares that this call is safe to execute twice. An acquisition is idempotent, but a swap or breaking a lock is
+    /// not.
     pub fn set_idempotent(&self) {
         self.0.is_idempotent.store(true, Relaxed);
     }
@@ -103,7 +108,8 @@ impl CallContext {
         self.0.is_idempotent.load(Relaxed)
     }
 
-    /// Returns whether this renewal is overdue: the core treats its connection as dead, but still waits in case the store is only slow.
+    /// Returns whether this renewal is overdue: the core treats its connection as dead, but still waits in case the
+    /// store is only slow.
     #[must_use]
     pub fn is_overdue(&self) -> bool {
         self.0.overdue.as_ref().is_some_and(CancellationToken::is_cancelled)
@@ -121,18 +127,21 @@ impl CallContext {
         self.0.is_patient.store(is_patient, Relaxed);
     }
 
-    /// Returns whether a request has succeeded since this method was last called. One backend call may send several requests.
+    /// Returns whether a request has succeeded since this method was last called. One backend call may send several
+    /// requests.
     pub(crate) fn take_reply(&self) -> bool {
         self.0.has_reply.swap(false, Relaxed)
     }
 }
 
-/// Waits for the reply to one request. Returns `None` after `limit`, unless the core [is patient](CallContext::is_patient).
+/// Waits for the reply to one request. Returns `None` after `limit`, unless the core [is
+/// patient](CallContext::is_patient).
 pub fn reply_within<T, E>(
     limit: Duration,
     request: impl Future<Output = Result<T, E>>,
 ) -> impl Future<Output = Option<Result<T, E>>> {
-    // Box the client library's large future. Each async layer would double its size, until a debug build overflows its stack.
+    // Box the client library's large future. Each async layer would double its size, until a debug build overflows its
+    // stack.
     let mut request = Box::pin(request);
     async move {
         let context = CallContext::current();
@@ -151,8 +160,8 @@ pub fn reply_within<T, E>(
 
 /// Waits for `request`, and calls `give_up_connection` if the request becomes overdue meanwhile.
 ///
-/// The core retries an overdue renewal, but does not drop the first request, because it cannot tell a slow store from a dead connection. So
-/// `give_up_connection` must have the same effect on the connections as dropping the request.
+/// The core retries an overdue renewal, but does not drop the first request, because it cannot tell a slow store from a
+/// dead connection. So `give_up_connection` must have the same effect on the connections as dropping the request.
 pub fn when_overdue<T>(request: impl Future<Output = T>, give_up_connection: impl FnOnce()) -> impl Future<Output = T> {
     // On the heap for the same reason as in `reply_within`.
     let mut request = Box::pin(request);
@@ -161,7 +170,8 @@ pub fn when_overdue<T>(request: impl Future<Output = T>, give_up_connection: imp
         tokio::select! {
             biased;
             reply = &mut request => return reply,
-            // If the call was already overdue, keep the connection: this request is new, and has not waited long for its reply.
+            // If the call was already overdue, keep the connection: this request is new, and has not waited long for
+            // its reply.
             () = context.overdue(), if !context.is_overdue() => give_up_connection(),
         }
         request.await

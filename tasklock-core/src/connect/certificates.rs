@@ -24,8 +24,8 @@ use super::{
 
 /// Returns the algorithms of `ring`, which every backend uses.
 ///
-/// rustls 0.23.48 deprecates them, because they have no post-quantum key exchange. But if we turned on `aws-lc-rs`, rustls would
-/// panic in programs that use `ring` and install no default provider.
+/// rustls 0.23.48 deprecates them, because they have no post-quantum key exchange. But if we turned on `aws-lc-rs`,
+/// rustls would panic in programs that use `ring` and install no default provider.
 #[allow(deprecated, reason = "`expect` would warn with an older rustls")]
 pub fn crypto_provider() -> CryptoProvider {
     rustls::crypto::ring::default_provider()
@@ -90,7 +90,8 @@ pub fn system_authorities() -> Vec<CertificateDer<'static>> {
     authorities
 }
 
-/// Returns an explanation if the system has no CAs, as in a minimal container. No public certificate can be verified then.
+/// Returns an explanation if the system has no CAs, as in a minimal container. No public certificate can be verified
+/// then.
 #[must_use]
 pub fn missing_authorities() -> Option<String> {
     if !system_authorities().is_empty() {
@@ -101,7 +102,8 @@ pub fn missing_authorities() -> Option<String> {
     Some(format!("this machine has no CAs ({}install the package `ca-certificates`)", correction.unwrap_or_default()))
 }
 
-/// Returns the CAs of `SSL_CERT_FILE` in PEM format, if a client library would skip some of them because of a BOM or UTF-16.
+/// Returns the CAs of `SSL_CERT_FILE` in PEM format, if a client library would skip some of them because of a BOM or
+/// UTF-16.
 #[must_use]
 pub fn skipped_system_authorities() -> Option<String> {
     let path = env::var_os("SSL_CERT_FILE").map(PathBuf::from).filter(|path| path.is_file())?;
@@ -109,7 +111,8 @@ pub fn skipped_system_authorities() -> Option<String> {
     if tidy(&content) == content { None } else { authorities_as_pem(&path).ok() }
 }
 
-/// Reads the certificates of a PEM file. Fails if there are none, because a file may be empty while it is being replaced.
+/// Reads the certificates of a PEM file. Fails if there are none, because a file may be empty while it is being
+/// replaced.
 pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     // Discard the parser's error: it quotes the file, which may contain a private key.
     match CertificateDer::pem_slice_iter(&tidy(&read_file(path, CERTIFICATE_LIMIT)?)).collect::<Result<Vec<_>, _>>() {
@@ -119,8 +122,8 @@ pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, Stri
     }
 }
 
-/// Loads the client's certificate and private key, and checks that they match. The public keys are compared here, because the check in
-/// `rustls` rejects X.509 version 1 certificates.
+/// Loads the client's certificate and private key, and checks that they match. The public keys are compared here,
+/// because the check in `rustls` rejects X.509 version 1 certificates.
 fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
     let chain = certificates_in(certificate)?;
     let private = private_key(key)?;
@@ -156,7 +159,8 @@ fn tidy(content: &[u8]) -> Vec<u8> {
     let content = decoded(content);
     // A bundle that was concatenated with `cat` may contain a BOM from each source file.
     let lines = content.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_prefix(BOM).unwrap_or(line));
-    // PEM copied from YAML is indented. If the file also has an unindented block, indented blocks are ignored, as in OpenSSL.
+    // PEM copied from YAML is indented. If the file also has an unindented block, indented blocks are ignored, as in
+    // OpenSSL.
     let is_indented = !lines.clone().any(|line| line.starts_with(b"-----BEGIN"));
     lines.flat_map(|line| if is_indented { line.trim_ascii_start() } else { line }).copied().collect()
 }

@@ -1,4 +1,5 @@
-//! Checks the common name (CN) of a certificate. `rustls` ignores the CN, and so does not apply a CA's name constraints to it.
+//! Checks the common name (CN) of a certificate. `rustls` ignores the CN, and so does not apply a CA's name constraints
+//! to it.
 
 use std::net::IpAddr;
 
@@ -9,8 +10,8 @@ use x509_cert::{
     ext::pkix::{NameConstraints, SubjectAltName, name::GeneralName},
 };
 
-/// Returns whether the common name matches `name`. The common name is ignored if the certificate has a subject alternative name of the same
-/// type as `name` (DNS name or IP address).
+/// Returns whether the common name matches `name`. The common name is ignored if the certificate has a subject
+/// alternative name of the same type as `name` (DNS name or IP address).
 pub(super) fn is_common_name(certificate: &Certificate, name: &ServerName<'_>) -> bool {
     let Ok(others) = certificate.tbs_certificate.get::<SubjectAltName>() else { return false };
     let is_ip_address = matches!(name, ServerName::IpAddress(_));

@@ -22,8 +22,8 @@ impl Credentials {
 
     /// Sets how long these credentials are valid. Use it if the server closes connections whose login has expired.
     ///
-    /// On Redis and RabbitMQ, tasklock then calls the provider after two thirds of the time, and renews the login of open
-    /// connections. PostgreSQL checks a password only when a connection opens.
+    /// On Redis and RabbitMQ, tasklock then calls the provider after two thirds of the time, and renews the login of
+    /// open connections. PostgreSQL checks a password only when a connection opens.
     #[must_use]
     pub fn valid_for(mut self, time: Duration) -> Self {
         self.valid_for = Some(time);
@@ -61,8 +61,9 @@ type CredentialsFuture = Pin<Box<dyn Future<Output = Result<Credentials, Box<dyn
 
 /// An async function that returns the current [`Credentials`], for example a token of a cloud provider.
 ///
-/// Pass it to `credentials_from` of a store's configuration. tasklock calls the function for each new connection, so let it
-/// cache a token that is expensive to get. An error counts as an outage: its text appears in messages, and tasklock tries again.
+/// Pass it to `credentials_from` of a store's configuration. tasklock calls the function for each new connection, so
+/// let it cache a token that is expensive to get. An error counts as an outage: its text appears in messages, and
+/// tasklock tries again.
 ///
 /// # Examples
 ///

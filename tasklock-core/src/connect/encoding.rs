@@ -1,7 +1,7 @@
 //! Converts text files that editors and shells have saved to plain UTF-8.
 //!
-//! Notepad may begin a file with a byte order mark (BOM), and `>` in Windows PowerShell writes UTF-16. All other bytes stay as they
-//! are, because a password may contain any of them.
+//! Notepad may begin a file with a byte order mark (BOM), and `>` in Windows PowerShell writes UTF-16. All other bytes
+//! stay as they are, because a password may contain any of them.
 
 use std::borrow::Cow;
 
@@ -16,7 +16,8 @@ pub fn decoded(content: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
-/// Decodes a configuration file to a string whose lines end with LF or CRLF. Bytes in unsupported encodings become U+FFFD.
+/// Decodes a configuration file to a string whose lines end with LF or CRLF. Bytes in unsupported encodings become
+/// U+FFFD.
 #[must_use]
 pub fn as_text(content: &[u8]) -> String {
     let text = String::from_utf8_lossy(&decoded(content)).into_owned();
@@ -25,7 +26,8 @@ pub fn as_text(content: &[u8]) -> String {
 
 /// Returns `None` unless the content is valid UTF-16.
 fn from_utf16(content: &[u8]) -> Option<String> {
-    // Each ASCII character in UTF-16 has a zero byte. If there is no zero byte, an apparent BOM may be the start of a password.
+    // Each ASCII character in UTF-16 has a zero byte. If there is no zero byte, an apparent BOM may be the start of a
+    // password.
     if !content.contains(&0) || content.len() % 2 != 0 {
         return None;
     }

@@ -1,7 +1,8 @@
-//! Reads the files that users provide: passwords, tokens, certificates and settings. The files may be replaced while the program runs.
+//! Reads the files that users provide: passwords, tokens, certificates and settings. The files may be replaced while
+//! the program runs.
 //!
-//! Errors name the file and the cause, but never the content. If a client library accepts content instead of a path, the backend reads the
-//! file here, because those libraries reject or skip text with a byte order mark or in UTF-16.
+//! Errors name the file and the cause, but never the content. If a client library accepts content instead of a path,
+//! the backend reads the file here, because those libraries reject or skip text with a byte order mark or in UTF-16.
 
 use std::{
     fs::{self, File},
@@ -42,7 +43,8 @@ pub fn read_text(path: &Path, limit: u64) -> Result<String, String> {
     Ok(text)
 }
 
-/// Warns if [`as_text`] could not decode a character of `line` outside a comment. This is not an error, because the line may be unused.
+/// Warns if [`as_text`] could not decode a character of `line` outside a comment. This is not an error, because the
+/// line may be unused.
 pub fn warn_of_other_encoding(path: &Path, line: &str, number: usize) {
     let is_comment = |before: &str| before.trim_start().starts_with('#') || before.contains(" #");
     if line.split_once(char::REPLACEMENT_CHARACTER).is_some_and(|(before, _)| !is_comment(before)) {
@@ -71,7 +73,8 @@ pub fn token_in(content: &[u8], path: &Path) -> Result<String, String> {
     }
 }
 
-/// Reads a file with one password. Spaces and bytes of any encoding are part of the password, but blank lines after it are not.
+/// Reads a file with one password. Spaces and bytes of any encoding are part of the password, but blank lines after it
+/// are not.
 pub(super) fn read_password(path: &Path) -> Result<Vec<u8>, String> {
     let content = read_file(path, PASSWORD_LIMIT)?;
     let content = decoded(&content);
@@ -100,7 +103,8 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, String> {
     }
 }
 
-/// Returns the client's certificate and key files if both are set, and fails if only one is. `names` describes them in the error.
+/// Returns the client's certificate and key files if both are set, and fails if only one is. `names` describes them in
+/// the error.
 pub fn certificate_and_key<T>(certificate: Option<T>, key: Option<T>, names: &str) -> Result<Option<(T, T)>, String> {
     if certificate.is_some() != key.is_some() {
         return Err(format!("{names} must be used together: specify both files"));
@@ -135,8 +139,8 @@ fn open(path: &Path) -> io::Result<File> {
 pub(super) struct LastValid<K, T>(Arc<Mutex<Option<(K, T)>>>);
 
 impl<K: PartialEq, T: Clone> LastValid<K, T> {
-    /// Caches and returns `read` if it is `Ok`. Otherwise falls back to the last valid content of the same `files`, with a warning that
-    /// calls the content `what`.
+    /// Caches and returns `read` if it is `Ok`. Otherwise falls back to the last valid content of the same `files`,
+    /// with a warning that calls the content `what`.
     pub(super) fn or_last(&self, files: K, read: Result<T, String>, what: &str) -> Result<T, String> {
         let mut last = lock(&self.0);
         match (read, &*last) {

@@ -11,8 +11,8 @@ use super::{
 };
 
 impl Tls {
-    /// Builds the `rustls` configuration for one connection. If a file is invalid, logs a warning and uses the last valid certificates.
-    /// Fails if the files were never valid, which indicates a mistake in the address.
+    /// Builds the `rustls` configuration for one connection. If a file is invalid, logs a warning and uses the last
+    /// valid certificates. Fails if the files were never valid, which indicates a mistake in the address.
     pub fn client_config(&self) -> Result<ClientConfig, String> {
         let read = Certificates::read(self.authorities.as_deref(), self.certificate.as_deref(), self.key.as_deref());
         let files = [self.authorities.clone(), self.certificate.clone(), self.key.clone()];
@@ -48,7 +48,8 @@ enum Cause {
 }
 
 impl TlsFailure {
-    /// Suggests a fix, for backends that support `ca=`, `cert=`, `key=` and `#insecure`. `plain_scheme` is their scheme without TLS.
+    /// Suggests a fix, for backends that support `ca=`, `cert=`, `key=` and `#insecure`. `plain_scheme` is their scheme
+    /// without TLS.
     #[must_use]
     pub fn advice(&self, plain_scheme: &str) -> String {
         match self.cause {
@@ -66,7 +67,8 @@ impl fmt::Display for TlsFailure {
     }
 }
 
-/// Searches `error` and its sources for a permanent TLS failure. The backend adds advice that names its own address parameters.
+/// Searches `error` and its sources for a permanent TLS failure. The backend adds advice that names its own address
+/// parameters.
 pub fn tls_failure(error: &(dyn Error + 'static)) -> Option<TlsFailure> {
     use AlertDescription as Alert;
 

@@ -80,8 +80,8 @@ impl Login {
         self.source = Source::Provider(provider);
     }
 
-    /// Returns the credentials for a new connection. A file that was never valid is a fatal error, and the failure of a provider
-    /// is a transient one.
+    /// Returns the credentials for a new connection. A file that was never valid is a fatal error, and the failure of a
+    /// provider is a transient one.
     pub async fn credentials(&self) -> Result<Credentials, BackendError> {
         let password = match &self.source {
             Source::None => None,
@@ -97,8 +97,9 @@ impl Login {
         Ok(Credentials { user: self.user.clone(), password, valid_for: None })
     }
 
-    /// Waits until an open connection should log in again, and returns the new credentials. Call this as soon as the connection has logged
-    /// in with `present`. Never completes for a fixed password, or if a provider does not set [`Credentials::valid_for`].
+    /// Waits until an open connection should log in again, and returns the new credentials. Call this as soon as the
+    /// connection has logged in with `present`. Never completes for a fixed password, or if a provider does not set
+    /// [`Credentials::valid_for`].
     pub async fn renewal(&self, present: &Credentials) -> Credentials {
         let mut valid_for = present.valid_for;
         loop {

@@ -74,7 +74,8 @@ pub(super) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
     nearest_word(word, known).map_or_else(String::new, |near| format!(", did you mean `{near}`?"))
 }
 
-/// Returns the known word closest to `word`, if the edit distance is at most 2 and at most half of the known word's length.
+/// Returns the known word closest to `word`, if the edit distance is at most 2 and at most half of the known word's
+/// length.
 pub fn nearest_word<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let near = known.into_iter().map(|known| (strsim::osa_distance(word, known), known)).min();
     near.filter(|(distance, near)| *distance <= 2 && *distance * 2 <= near.len()).map(|(_, near)| near)

@@ -6,7 +6,8 @@ tokio::task_local! {
     static PATIENCE: Duration;
 }
 
-/// Runs `connecting` with a time limit for the backend to apply. Unlike an outer timeout, the backend can report which step was slow.
+/// Runs `connecting` with a time limit for the backend to apply. Unlike an outer timeout, the backend can report which
+/// step was slow.
 pub fn with_patience<F: Future>(patience: Duration, connecting: F) -> impl Future<Output = F::Output> {
     PATIENCE.scope(patience, connecting)
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::retry::RetryPolicy;
 
-/// Pauses that double up to a cap. Each is shortened at random by up to a half, so that the clients of a restarted server do
-/// not all return at once.
+/// Pauses that double up to a cap. Each is shortened at random by up to a half, so that the clients of a restarted
+/// server do not all return at once.
 #[derive(Clone, Debug)]
 pub struct Pauses {
     policy: RetryPolicy,

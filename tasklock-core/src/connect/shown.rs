@@ -5,8 +5,8 @@ use std::{fmt, sync::Arc, time::Duration};
 use super::parameters::nearest;
 use crate::error::{HIDDEN_ADDRESS, InvalidUrl};
 
-/// The parts of an address that are safe to log: scheme, hosts, ports and database. If any of them might contain a password, the address is
-/// hidden, and displays as "the address".
+/// The parts of an address that are safe to log: scheme, hosts, ports and database. If any of them might contain a
+/// password, the address is hidden, and displays as "the address".
 #[derive(Clone, PartialEq, Eq)]
 pub struct Shown {
     text: Arc<str>,
@@ -31,14 +31,15 @@ impl Shown {
         if self.is_hidden() { self.clone() } else { Self::harmless(text) }
     }
 
-    /// Returns whether no part of the address may be shown. If so, do not expose a client library's error as a `source`.
+    /// Returns whether no part of the address may be shown. If so, do not expose a client library's error as a
+    /// `source`.
     #[must_use]
     pub fn is_hidden(&self) -> bool {
         self.advice.is_some()
     }
 
-    /// Returns error text from a client library or server, for use in a message. That text may include the host or database, so if the
-    /// address is hidden, returns advice on how to write the address instead.
+    /// Returns error text from a client library or server, for use in a message. That text may include the host or
+    /// database, so if the address is hidden, returns advice on how to write the address instead.
     #[must_use]
     pub fn quote(&self, text: impl fmt::Display) -> String {
         self.advice.map_or_else(|| text.to_string(), |advice| format!("it {advice}"))

@@ -1,7 +1,7 @@
 //! The table of built-in stores, used by the address parser, its error hints and the CLI.
 //!
-//! The rows are defined here rather than in each store's crate, because a program built without that crate must still recognize the
-//! address, to hide the password and name the missing Cargo feature.
+//! The rows are defined here rather than in each store's crate, because a program built without that crate must still
+//! recognize the address, to hide the password and name the missing Cargo feature.
 
 /// What the shared code must know about a kind of store.
 #[derive(Debug)]
@@ -19,14 +19,15 @@ pub struct Description {
     pub(super) tls_advice: &'static str,
     /// Whether an address begins with `scheme://host`.
     pub(super) has_host: bool,
-    /// Whether custom backends are barred from registering these schemes. A newly added store does not reserve its schemes, because
-    /// existing programs may already have registered them.
+    /// Whether custom backends are barred from registering these schemes. A newly added store does not reserve its
+    /// schemes, because existing programs may already have registered them.
     pub(super) is_reserved: bool,
     /// Whether an address may be a keyword string, such as `host=db dbname=shop`. Only one store may set this.
     pub(super) has_keywords: bool,
     /// Whether a password may contain `?` and `#`, because only the `@` ends it.
     pub(super) has_lax_password: bool,
-    /// The prefix of an identifier that replaces the host, such as `arn:`. Colons in that identifier do not introduce a port.
+    /// The prefix of an identifier that replaces the host, such as `arn:`. Colons in that identifier do not introduce a
+    /// port.
     pub(super) opaque_host: Option<&'static str>,
     /// The parameters that say where the store is. Messages show them.
     pub(super) place: &'static [&'static str],

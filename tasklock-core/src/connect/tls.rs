@@ -8,7 +8,8 @@ use super::{shown::Shown, warning::warn};
 
 /// What a client checks in the certificate of a server.
 ///
-/// The host name is always checked if the certificate comes from a system CA, because those CAs sign certificates for anybody.
+/// The host name is always checked if the certificate comes from a system CA, because those CAs sign certificates for
+/// anybody.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Verify {
     /// Nothing. The connection is encrypted, but the server may be an impostor.

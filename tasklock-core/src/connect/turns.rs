@@ -10,12 +10,12 @@ use tokio::sync::oneshot;
 use super::call::Priority;
 use crate::mutex::lock;
 
-/// How many `Begun` or `Ending` calls in a row may overtake a waiting `New` call. Without this limit, polls for contended keys could starve
-/// first attempts on free keys.
+/// How many `Begun` or `Ending` calls in a row may overtake a waiting `New` call. Without this limit, polls for
+/// contended keys could starve first attempts on free keys.
 const MAX_OVERTAKES: u32 = 8;
 
-/// A priority semaphore that limits the requests in flight. `New` calls cannot take all turns (permits): one is reserved for other
-/// priorities, unless there is only one in total. Clones share their turns.
+/// A priority semaphore that limits the requests in flight. `New` calls cannot take all turns (permits): one is
+/// reserved for other priorities, unless there is only one in total. Clones share their turns.
 #[derive(Clone, Debug)]
 pub struct Turns(Arc<Mutex<State>>);
 
@@ -131,7 +131,8 @@ impl Drop for Turn {
             ended.into_iter().for_each(|priority| state.put_back(priority));
             let Some((priority, to)) = state.next() else { return };
             drop(state);
-            // If the waiter was cancelled, the next iteration reassigns its turn. Dropping the turn would recurse once per such waiter.
+            // If the waiter was cancelled, the next iteration reassigns its turn. Dropping the turn would recurse once
+            // per such waiter.
             ended = to.send(turns.turn(priority)).err().and_then(|mut turn| turn.0.take()).map(|_| priority);
         }
     }

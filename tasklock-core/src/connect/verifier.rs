@@ -1,8 +1,9 @@
 //! Checks the certificate of a server, as psql and redis-cli do.
 //!
-//! `rustls` follows the Web PKI rules. OpenSSL also accepts three kinds of certificates that server manuals tell users to create: X.509
-//! version 1, self-signed, and with the host name only in the common name. This module accepts them too, but only if the user's CA file
-//! makes them trusted. `x509-cert` parses the certificates, and `rustls` checks each signature.
+//! `rustls` follows the Web PKI rules. OpenSSL also accepts three kinds of certificates that server manuals tell users
+//! to create: X.509 version 1, self-signed, and with the host name only in the common name. This module accepts them
+//! too, but only if the user's CA file makes them trusted. `x509-cert` parses the certificates, and `rustls` checks
+//! each signature.
 
 use std::sync::Arc;
 
@@ -100,7 +101,8 @@ impl ServerCertVerifier for Verifier {
         let is_self_issued = parsed.as_ref().is_some_and(|c| c.tbs_certificate.subject == c.tbs_certificate.issuer);
         let is_pinned = is_self_issued && self.authorities.iter().any(|known| known == server);
         let is_version_1 = parsed.as_ref().is_some_and(|parsed| parsed.tbs_certificate.version == Version::V1);
-        // Verifies the certificate against the user's CA file, using only the CAs and intermediates for which `counts` is true.
+        // Verifies the certificate against the user's CA file, using only the CAs and intermediates for which `counts`
+        // is true.
         let by_file = |counts: &dyn Fn(&[u8]) -> bool| {
             let authorities: Vec<_> =
                 self.authorities.iter().filter(|der| may_sign(der) && counts(der)).cloned().collect();
@@ -168,7 +170,8 @@ fn version_1(certificate: &CertificateDer<'_>) -> Option<Certificate> {
     Certificate::from_der(certificate).ok().filter(|parsed| parsed.tbs_certificate.version == Version::V1)
 }
 
-/// Returns `false` if the certificate's extensions forbid signing certificates. Listing it in the CA file then only pins it.
+/// Returns `false` if the certificate's extensions forbid signing certificates. Listing it in the CA file then only
+/// pins it.
 fn may_sign(certificate: &[u8]) -> bool {
     let Ok(Certificate { tbs_certificate: content, .. }) = Certificate::from_der(certificate) else { return true };
     !matches!(content.get::<BasicConstraints>(), Ok(Some((_, limits))) if !limits.ca)
@@ -187,7 +190,8 @@ fn signs(
         && algorithm.verify_signature(key.subject_public_key.raw_bytes(), message, signature).is_ok()
 }
 
-/// Returns whether `algorithm` equals `known`, a `rustls` algorithm identifier, which omits the two DER bytes for tag and length.
+/// Returns whether `algorithm` equals `known`, a `rustls` algorithm identifier, which omits the two DER bytes for tag
+/// and length.
 fn is_same_algorithm(algorithm: &AlgorithmIdentifierOwned, known: &[u8]) -> bool {
     algorithm.to_der().is_ok_and(|encoded| encoded.get(2..) == Some(known))
 }
@@ -201,7 +205,8 @@ fn check_validity_period(certificate: &Certificate, now: UnixTime) -> Result<(),
     }
 }
 
-/// Verifies `der` as a server certificate. It is also the only trusted CA, so that the fuzzer reaches the host name checks.
+/// Verifies `der` as a server certificate. It is also the only trusted CA, so that the fuzzer reaches the host name
+/// checks.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(der: &[u8]) {
     let server = CertificateDer::from(der.to_vec());

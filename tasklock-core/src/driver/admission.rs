@@ -1,4 +1,5 @@
-//! [`Admission`]: limits the calls that a locker has in flight at its store. Further calls wait in this process, first in, first out.
+//! [`Admission`]: limits the calls that a locker has in flight at its store. Further calls wait in this process, first
+//! in, first out.
 //!
 //! Calls of each kind have a limit and a queue of their own, so that no kind waits behind another one:
 //!
@@ -9,15 +10,15 @@
 //! | releases and withdrawals | twice `max_in_flight` |
 //! | renewals, confirmations, and the wait for a notification | none |
 //!
-//! New calls also wait while releases are queued. Otherwise a store that grants faster than it releases would accumulate locks that no task
-//! holds.
+//! New calls also wait while releases are queued. Otherwise a store that grants faster than it releases would
+//! accumulate locks that no task holds.
 //!
-//! A process has a *backlog* if its timers are late. Each call in flight then lengthens the runtime's queue, until replies are read
-//! only after their callers have given up. So each new call that ends lowers the limit by one during a backlog, and otherwise raises it by
-//! one, up to `max_in_flight`.
+//! A process has a *backlog* if its timers are late. Each call in flight then lengthens the runtime's queue, until
+//! replies are read only after their callers have given up. So each new call that ends lowers the limit by one during a
+//! backlog, and otherwise raises it by one, up to `max_in_flight`.
 //!
-//! [`Admission::wait`] is the only wait in a queue. A caller that gives up there gets an error for overload, unless [`StoreHealth`]
-//! shows an outage.
+//! [`Admission::wait`] is the only wait in a queue. A caller that gives up there gets an error for overload, unless
+//! [`StoreHealth`] shows an outage.
 
 use std::{
     future::{Future, ready},
@@ -108,7 +109,8 @@ pub(super) struct EndOfWait {
 pub(super) struct Queued {
     admitted: BoxFuture<'static, Admitted>,
     queued: Arc<AtomicUsize>,
-    /// Counts this call in the metrics. Set later, because metrics are foreign code, which must not run under the mutex of a stripe.
+    /// Counts this call in the metrics. Set later, because metrics are foreign code, which must not run under the mutex
+    /// of a stripe.
     pub(super) gauge: Option<QueueGauge>,
 }
 
@@ -151,8 +153,8 @@ impl Admission {
         }
     }
 
-    /// Waits until a queued call is admitted. Once a second, `check` receives the time since which an outage has delayed the call, if any,
-    /// and can end the wait by returning an error.
+    /// Waits until a queued call is admitted. Once a second, `check` receives the time since which an outage has
+    /// delayed the call, if any, and can end the wait by returning an error.
     pub(super) async fn wait<E>(
         &self,
         mut queued: Queued,
@@ -189,7 +191,8 @@ impl Admission {
         })
     }
 
-    /// Returns the error for a caller that has `waited` this long, mostly because the timers of this process were late by `lag`.
+    /// Returns the error for a caller that has `waited` this long, mostly because the timers of this process were late
+    /// by `lag`.
     pub(super) fn too_late(&self, lag: Duration, waited: Duration) -> BackendError {
         let outage = self.health().outage_error(waited, self.clock.now());
         outage.unwrap_or_else(|| {
@@ -251,10 +254,11 @@ impl Admission {
         self.average_latency.store(average, Relaxed);
     }
 
-    /// Returns the time that a call must have left, so that admitting it is worthwhile. Half of its wait is always enough.
+    /// Returns the time that a call must have left, so that admitting it is worthwhile. Half of its wait is always
+    /// enough.
     ///
-    /// In a long traffic spike, the first queued call is always about to give up. Without this minimum, the store would only grant locks
-    /// that nobody uses.
+    /// In a long traffic spike, the first queued call is always about to give up. Without this minimum, the store would
+    /// only grant locks that nobody uses.
     fn time_needed(&self, priority: Priority) -> Duration {
         let others_wait = self.lanes.as_ref().is_some_and(|lanes| lanes.new.queued() > 0);
         let usual = if priority == Priority::New && others_wait { self.average_latency.load(Relaxed) } else { 0 };

@@ -74,7 +74,8 @@ impl Alarm {
         self.moved.notified().await;
     }
 
-    /// Registers a renewal in flight. Until the result is dropped, the watchdog regularly wakes a worker, which can read the reply.
+    /// Registers a renewal in flight. Until the result is dropped, the watchdog regularly wakes a worker, which can
+    /// read the reply.
     pub(super) fn renewing(self: &Arc<Self>) -> Renewing {
         self.renewals.fetch_add(1, Ordering::SeqCst);
         self.check_by(self.clock.now().after(PROBE_PAUSE));
@@ -89,8 +90,8 @@ impl Alarm {
 }
 
 impl Watched for Alarm {
-    /// Spawns a probe if a timer is overdue or a renewal is in flight. Spawning from outside the runtime wakes a sleeping worker, which
-    /// then drives the timers and sockets.
+    /// Spawns a probe if a timer is overdue or a renewal is in flight. Spawning from outside the runtime wakes a
+    /// sleeping worker, which then drives the timers and sockets.
     fn check(self: Arc<Self>, now: Mono) -> Mono {
         let overdue_at = self.at().after(GRACE);
         if now < overdue_at && self.renewals.load(Ordering::SeqCst) == 0 {

@@ -13,8 +13,8 @@ use crate::error::LockError;
 /// A current-thread runtime in its own thread.
 pub(crate) struct Background {
     handle: Handle,
-    /// The release for which a drop's wait has timed out. Until it ends, other drops do not wait, so an outage delays the program only
-    /// once.
+    /// The release for which a drop's wait has timed out. Until it ends, other drops do not wait, so an outage delays
+    /// the program only once.
     pub(crate) overdue_release: Mutex<Option<CancellationToken>>,
     _end: oneshot::Sender<()>,
 }
@@ -40,7 +40,8 @@ impl Background {
     }
 }
 
-/// Tokio has no signal for the end of its last task, so this function polls. The pauses grow, because a task may run for hours.
+/// Tokio has no signal for the end of its last task, so this function polls. The pauses grow, because a task may run
+/// for hours.
 async fn until_idle() {
     let mut pause = Duration::from_millis(2);
     while Handle::current().metrics().num_alive_tasks() > 0 {

@@ -28,7 +28,8 @@ impl Services {
             Symptom::Held => catch_unwind(AssertUnwindSafe(|| self.store.backend.known_outage(key))).ok()?,
             Symptom::Queued => Some(admission.not_admitted(waited)),
             Symptom::Unanswered => {
-                // A process whose timers are late may not have read the answer yet. But any process is a little late sometimes.
+                // A process whose timers are late may not have read the answer yet. But any process is a little late
+                // sometimes.
                 let lag = admission.health().backlog_during(waited, self.clock.now());
                 Some(match lag {
                     Some(_) if admission.queued() > 0 => admission.not_admitted(waited),

@@ -103,7 +103,8 @@ impl Driver {
         self.finish(&mut followup);
     }
 
-    /// Lets `prepare` change the slot, and passes its input to the engine under the same mutex. Does nothing if the slot has gone.
+    /// Lets `prepare` change the slot, and passes its input to the engine under the same mutex. Does nothing if the
+    /// slot has gone.
     pub(super) fn input_with(
         self: &Arc<Self>,
         place: Place,
@@ -150,7 +151,8 @@ impl Driver {
         }
     }
 
-    /// Waits until a queued attempt is admitted. Meanwhile, reports any outage to the engine, which decides when the waiters give up.
+    /// Waits until a queued attempt is admitted. Meanwhile, reports any outage to the engine, which decides when the
+    /// waiters give up.
     async fn admit_attempt(self: Arc<Self>, QueuedAttempt { place, id, priority, queued, stopped }: QueuedAttempt) {
         let report_outage = |outage_since| {
             if let Some(since) = outage_since {
@@ -277,7 +279,8 @@ fn run(driver: &Arc<Driver>, call: PendingCall, polled_by: PolledBy) -> CallFutu
         };
         in_flight.answer_last(reply);
 
-        // This call may just have woken another call, by freeing its connection or permit. The user's code must not block that call.
+        // This call may just have woken another call, by freeing its connection or permit. The user's code must not
+        // block that call.
         let Services { store, admission, runtime, .. } = &in_flight.driver.services;
         // A lone call skips this step, because waking another worker would add two fifths to its latency on PostgreSQL.
         let may_have_woken =

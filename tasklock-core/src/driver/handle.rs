@@ -32,7 +32,8 @@ use crate::{
     stripes::Stripes,
 };
 
-/// Keeps a driver running. Lockers and guards share the handle, and the background task ends after all of them are dropped.
+/// Keeps a driver running. Lockers and guards share the handle, and the background task ends after all of them are
+/// dropped.
 pub(crate) struct DriverHandle {
     driver: Arc<Driver>,
     _alive: oneshot::Sender<Infallible>,

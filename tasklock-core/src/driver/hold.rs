@@ -49,7 +49,8 @@ pub(crate) struct Hold {
     pub(super) ended: AtomicBool,
     /// A detached body runs under this lock, so a shutdown ends the lease later.
     pub(super) is_detached: AtomicBool,
-    /// The number of guards: more than one only if a body shares its lease with a nested call. The last guard releases the lock.
+    /// The number of guards: more than one only if a body shares its lease with a nested call. The last guard releases
+    /// the lock.
     pub(super) guards: AtomicU32,
     pub(super) stalls: Option<Arc<Stalls>>,
     pub(super) end: Mutex<End>,
@@ -124,7 +125,8 @@ impl Hold {
         self.options.ends_by_itself()
     }
 
-    /// Returns whether the lock is held, by the clock. A lock that was found lost stays lost, even if a late renewal succeeds.
+    /// Returns whether the lock is held, by the clock. A lock that was found lost stays lost, even if a late renewal
+    /// succeeds.
     pub(crate) fn is_held(&self) -> bool {
         if !self.is_before_deadline() {
             self.ended.store(true, Ordering::Release);
@@ -140,7 +142,8 @@ impl Hold {
         self.is_detached.load(Ordering::Acquire)
     }
 
-    /// Counts one more guard, unless there are more than `most`, or the last one is gone. Returns whether it was counted.
+    /// Counts one more guard, unless there are more than `most`, or the last one is gone. Returns whether it was
+    /// counted.
     pub(crate) fn add_guard(&self, most: u32) -> bool {
         let added = |count| (1..=most).contains(&count).then(|| count + 1);
         self.guards.fetch_update(Ordering::AcqRel, Ordering::Acquire, added).is_ok()
@@ -239,7 +242,8 @@ impl Hold {
         self.end().cleanup = Some(mark.ended.clone());
     }
 
-    /// Returns a signal for the end of the background release or parking, unless the user has chosen not to wait for releases.
+    /// Returns a signal for the end of the background release or parking, unless the user has chosen not to wait for
+    /// releases.
     pub(crate) fn awaited_cleanup(&self) -> Option<CancellationToken> {
         self.end().cleanup.clone().filter(|_| self.options.release == ReleaseMode::Await)
     }

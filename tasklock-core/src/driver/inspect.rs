@@ -95,7 +95,7 @@ pub struct Stats {
     pub queued_keys: usize,
     /// The number of calls that run in the background: releases, and calls whose futures were dropped.
     pub background: usize,
-    /// The number of calls that wait because of [`max_in_flight`](crate::LockerBuilder::max_in_flight). The tasks of one key
-    /// share a call.
+    /// The number of calls that wait because of [`max_in_flight`](crate::LockerBuilder::max_in_flight). The tasks of
+    /// one key share a call.
     pub queued_calls: usize,
 }

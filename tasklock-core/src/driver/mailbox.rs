@@ -69,7 +69,8 @@ impl Mailbox {
         is_there
     }
 
-    /// Checks that the task was polled since the last check, and takes its waker. Otherwise marks it as unresponsive, and returns `None`.
+    /// Checks that the task was polled since the last check, and takes its waker. Otherwise marks it as unresponsive,
+    /// and returns `None`.
     pub(super) fn check(&self) -> Option<Option<Waker>> {
         let mut state = lock(&self.0);
         state.silent = !std::mem::take(&mut state.polled);

@@ -132,7 +132,8 @@ impl Tasks {
         })
     }
 
-    /// Reports the waiters of a held lock to the observer. A key can have very many tasks, so this visits only the new ones.
+    /// Reports the waiters of a held lock to the observer. A key can have very many tasks, so this visits only the new
+    /// ones.
     fn observe_waiters(&mut self, position: Option<u32>, followup: &mut Followup) {
         let newest = self.tasks.back().map(|task| task.id);
         let observed_until = replace(&mut self.extras_mut().observed_until, newest);

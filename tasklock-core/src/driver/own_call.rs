@@ -14,10 +14,11 @@ use tokio::runtime::Handle;
 use super::mailbox::wake;
 use crate::mutex::lock;
 
-/// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an acquisition.
+/// A call to the store that a task makes itself, because switching to another task takes longer than the rest of an
+/// acquisition.
 ///
-/// The call moves to the locker's runtime if the task is dropped, and as soon as anything else happens to the lock. So no other
-/// task ever depends on this one.
+/// The call moves to the locker's runtime if the task is dropped, and as soon as anything else happens to the lock. So
+/// no other task ever depends on this one.
 pub(super) struct OwnCall {
     runtime: Handle,
     state: Mutex<OwnCallState>,

@@ -82,9 +82,9 @@ impl Driver {
         releasing
     }
 
-    /// Returns the releases of dropped guards that a try for these keys could overtake. If that try finds the lock held, it must
-    /// [wait for them](Self::until_released) and try once more. Waiting before the first attempt would delay every try on a key whose
-    /// readers release often.
+    /// Returns the releases of dropped guards that a try for these keys could overtake. If that try finds the lock
+    /// held, it must [wait for them](Self::until_released) and try once more. Waiting before the first attempt would
+    /// delay every try on a key whose readers release often.
     pub(crate) fn releases_before_try(&self, keys: &[Key], options: &Options) -> Option<Preceding> {
         if !options.is_try() {
             return None;

@@ -1,8 +1,9 @@
-//! [`Renewer`]: the background task of a locker. It wakes the engine on time, sends the renewals that are due, and receives what the
-//! store reports.
+//! [`Renewer`]: the background task of a locker. It wakes the engine on time, sends the renewals that are due, and
+//! receives what the store reports.
 //!
-//! One call renews many leases. A renewal without a reply at its time limit is *overdue*. Its connection may be dead, so the engine
-//! sends further renewals. But the store may only be slow, so the renewer keeps waiting for one overdue renewal of each lease.
+//! One call renews many leases. A renewal without a reply at its time limit is *overdue*. Its connection may be dead,
+//! so the engine sends further renewals. But the store may only be slow, so the renewer keeps waiting for one overdue
+//! renewal of each lease.
 
 use std::{cmp::Reverse, collections::HashMap, convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
@@ -28,12 +29,14 @@ use crate::{
     workers::let_others_run,
 };
 
-/// The background task of a locker. It is dropped when its work is done or the runtime ends, and that closes the locker.
+/// The background task of a locker. It is dropped when its work is done or the runtime ends, and that closes the
+/// locker.
 pub(super) struct Renewer {
     driver: Arc<Driver>,
 }
 
-/// The renewer's longest sleep while a timer is set. Timers stop while the machine is suspended, but leases keep expiring.
+/// The renewer's longest sleep while a timer is set. Timers stop while the machine is suspended, but leases keep
+/// expiring.
 const MAX_SLEEP: Duration = Duration::from_secs(1);
 /// How many reports of the store are handled together.
 const EVENT_BATCH_SIZE: usize = 4096;
@@ -43,7 +46,8 @@ impl Renewer {
         Renewer { driver }
     }
 
-    /// Runs until the last locker and guard are dropped, and all releases are done. Then cancels `connected` if it is still connecting.
+    /// Runs until the last locker and guard are dropped, and all releases are done. Then cancels `connected` if it is
+    /// still connecting.
     pub(super) async fn run(
         self,
         connected: impl Future<Output = Arc<dyn DynLock>> + Send + 'static,
@@ -167,8 +171,8 @@ impl Driver {
 
 // ── Renewals ────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-/// The batch size for renewals, indexed by their number of consecutive failures. Batches shrink, so that one lease that hangs at the store
-/// cannot keep other leases from being renewed.
+/// The batch size for renewals, indexed by their number of consecutive failures. Batches shrink, so that one lease that
+/// hangs at the store cannot keep other leases from being renewed.
 const BATCHES: [usize; 3] = [512, 8, 1];
 
 type Replies = Vec<StepResult<RenewReply>>;
@@ -233,7 +237,8 @@ async fn renew_together(mut in_flight: CallsInFlight) {
         return answer(&mut in_flight, &claims, replies, within);
     }
 
-    // The engine learns of the timeout now, and may retry. The call continues, because a late reply still extends the leases.
+    // The engine learns of the timeout now, and may retry. The call continues, because a late reply still extends the
+    // leases.
     overdue.cancel();
     let late: Vec<_> = calls.iter().filter(|_| is_kept).map(|call| (call.place, call.call.clone())).collect();
     let stopped: Vec<_> = late.iter().map(|(place, call)| driver.keep_overdue(*place, call)).collect();

@@ -31,7 +31,8 @@ impl Services {
     }
 }
 
-/// A part that a locker replaces once, if it has started offline. References to the first value stay valid, so a read needs no mutex.
+/// A part that a locker replaces once, if it has started offline. References to the first value stay valid, so a read
+/// needs no mutex.
 pub(super) struct Replaceable<T> {
     first: T,
     second: OnceLock<T>,

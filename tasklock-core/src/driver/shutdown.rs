@@ -8,7 +8,8 @@
 //! | 9/10 | the store has confirmed the releases and the parked locks; other calls are abandoned |
 //! | all | the backend is closed |
 //!
-//! If a locker is dropped without a shutdown, there is no time limit. tasklock retries each release until its lease expires.
+//! If a locker is dropped without a shutdown, there is no time limit. tasklock retries each release until its lease
+//! expires.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -30,22 +31,25 @@ use crate::{
     time_limits::QUERY_TIMEOUT,
 };
 
-/// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers are 0.
+/// What [`Locker::shutdown`](crate::Locker::shutdown) could not finish cleanly. After a clean shutdown, all numbers
+/// are 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Drained {
     /// The number of locks that were still held. Their holders have lost them.
     pub lost: usize,
-    /// How many of the `lost` locks had a guard that was not dropped in time. They stay taken until the lease expires, or until
-    /// this process ends if the store has no expiry ([`Expiry::Process`](crate::backend::Expiry::Process)).
+    /// How many of the `lost` locks had a guard that was not dropped in time. They stay taken until the lease expires,
+    /// or until this process ends if the store has no expiry ([`Expiry::Process`](crate::backend::Expiry::Process)).
     pub left: usize,
-    /// How many of the `lost` locks belonged to a [detached body](crate::Locker::synchronized_detached) whose runtime has ended
-    /// before it, at any time since this locker was built. The option [`detach_on`](crate::LockerBuilder::detach_on) prevents that.
+    /// How many of the `lost` locks belonged to a [detached body](crate::Locker::synchronized_detached) whose runtime
+    /// has ended before it, at any time since this locker was built. The option
+    /// [`detach_on`](crate::LockerBuilder::detach_on) prevents that.
     pub dropped: usize,
     /// The number of locks that were released before their minimum hold was over, because they end with this process.
     pub cut_short: usize,
-    /// The number of calls that the store had not confirmed at the time limit: releases, withdrawn attempts, minimum holds
-    /// left to the store, and locks that were to be parked. Each of these locks may stay taken until its lease expires.
+    /// The number of calls that the store had not confirmed at the time limit: releases, withdrawn attempts, minimum
+    /// holds left to the store, and locks that were to be parked. Each of these locks may stay taken until its lease
+    /// expires.
     pub unconfirmed: usize,
 }
 
@@ -111,7 +115,8 @@ impl Driver {
     /// Ends all acquisitions, and all leases that are not spared. Minimum holds that end with this process are cut at
     /// `cut_at`. Returns how many holders have lost their locks.
     pub(super) fn close(self: &Arc<Self>, cut_at: Mono, is_spared: fn(&Hold) -> bool) -> usize {
-        // An acquisition reads this flag under the mutex of its stripe. So it is either rejected, or found by the loop below.
+        // An acquisition reads this flag under the mutex of its stripe. So it is either rejected, or found by the loop
+        // below.
         self.services.closing.close();
         let now = self.now();
         let mut lost = 0;

@@ -24,7 +24,8 @@ pub(super) struct SlotTable {
     /// The slot number of each key. Empty with `Fairness::Strict`, where each task has its own slot.
     by_key: HashTable<u32>,
     slots: Slab<Box<KeySlot>>,
-    /// Unused slots, kept so that new keys can reuse their memory and timers. The old key may return until a new key takes its slot.
+    /// Unused slots, kept so that new keys can reuse their memory and timers. The old key may return until a new key
+    /// takes its slot.
     spares: Vec<u32>,
     /// Wake-up times with their slot numbers, at most one for each slot.
     timers: BTreeSet<(Mono, u32)>,
@@ -137,8 +138,8 @@ impl SlotTable {
 
     // ── Timers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    /// Sets the timer of a slot, unless an earlier timer is set. A slot keeps its timer after a release, so most acquisitions need not set
-    /// a new timer.
+    /// Sets the timer of a slot, unless an earlier timer is set. A slot keeps its timer after a release, so most
+    /// acquisitions need not set a new timer.
     pub(super) fn schedule(&mut self, services: &Services, number: u32) {
         let Some(slot) = self.slot(number) else { return };
         let wake_at = slot.state.wake_at().min(slot.tasks.check_at);

@@ -7,7 +7,8 @@ use crate::{clock::Mono, mutex::lock};
 /// The shortest delay that counts as a stall. A busy machine is enough to cause shorter delays.
 const SHORTEST: Duration = Duration::from_millis(25);
 
-/// Measures stalls with *probes*: empty tasks that the watchdog spawns. The runtime counts as stalled until the probe runs.
+/// Measures stalls with *probes*: empty tasks that the watchdog spawns. The runtime counts as stalled until the probe
+/// runs.
 #[derive(Debug, Default)]
 pub(super) struct Stalls(Mutex<Probes>);
 
@@ -20,7 +21,8 @@ struct Probes {
 }
 
 impl Stalls {
-    /// Records the start of a probe. Returns `false` if the last probe has not run yet, because a second probe would not run either.
+    /// Records the start of a probe. Returns `false` if the last probe has not run yet, because a second probe would
+    /// not run either.
     pub(super) fn begin_probe(&self, now: Mono) -> bool {
         let mut probes = lock(&self.0);
         let is_first = probes.waits_since.is_none();

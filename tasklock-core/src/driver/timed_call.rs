@@ -1,5 +1,5 @@
-//! Runs a call with its [`CallTimer`], and reports the outcome to `StoreHealth`. Those two types make the decisions; this file only runs
-//! the timers.
+//! Runs a call with its [`CallTimer`], and reports the outcome to `StoreHealth`. Those two types make the decisions;
+//! this file only runs the timers.
 
 use std::{
     future::Future,
@@ -19,8 +19,8 @@ use crate::{
 };
 
 impl Driver {
-    /// Runs a call to the backend. After a timeout, the error is the time waited. Whenever the time limit is extended, `on_extension`
-    /// receives the time left.
+    /// Runs a call to the backend. After a timeout, the error is the time waited. Whenever the time limit is extended,
+    /// `on_extension` receives the time left.
     pub(crate) async fn timed<T>(
         self: &Arc<Self>,
         mut timer: CallTimer,

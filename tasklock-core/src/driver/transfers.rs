@@ -23,8 +23,9 @@ use crate::{
 };
 
 impl Driver {
-    /// Ends a hold, and returns its grant. The engine forgets the lease, so the caller must transfer it, release it or let it expire.
-    /// The caller must also [report the outcome](Driver::report_transfer). After an error, nothing has changed.
+    /// Ends a hold, and returns its grant. The engine forgets the lease, so the caller must transfer it, release it or
+    /// let it expire. The caller must also [report the outcome](Driver::report_transfer). After an error, nothing has
+    /// changed.
     pub(crate) fn disown(self: &Arc<Self>, hold: &Hold) -> Result<Claim, LockError> {
         let now = self.now();
         let mut followup = Followup::default();
@@ -67,8 +68,8 @@ impl Driver {
         self.report(&hold.key, report);
     }
 
-    /// Gives the engine the lease that a transfer has granted to this request. Returns `None` if the locker is shut down or the lease is
-    /// nearly over. The lease is then still the caller's.
+    /// Gives the engine the lease that a transfer has granted to this request. Returns `None` if the locker is shut
+    /// down or the lease is nearly over. The lease is then still the caller's.
     pub(crate) fn adopt(
         self: &Arc<Self>,
         request: &Request,

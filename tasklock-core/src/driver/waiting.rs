@@ -86,7 +86,8 @@ impl Driver {
             return Enqueued::Ended(Acquired::Failed(LockError::ShutDown.into()));
         }
         let place = Place { stripe: number as u16, slot: stripe.slot_for(&queue, key, self.services.store.strict) };
-        // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still in flight.
+        // A task that waits again keeps its ID, and so its position. It needs a new ID if its release is still in
+        // flight.
         let task = task.filter(|task| stripe.slot(place.slot).is_some_and(|slot| slot.tasks.get(*task).is_none()));
         let task = task.unwrap_or_else(|| stripe.new_task());
         let waiter = Waiter { task, since, options: options.clone(), part };
@@ -170,7 +171,8 @@ mod tests {
     use super::*;
     use crate::{Locker, MemoryLock};
 
-    /// A task finds its deadline in the past, just before the engine receives a renewal. The task releases, and waits again.
+    /// A task finds its deadline in the past, just before the engine receives a renewal. The task releases, and waits
+    /// again.
     #[tokio::test(start_paused = true)]
     async fn a_task_can_wait_again_before_its_release_has_ended() {
         let locker = Locker::new(MemoryLock::new()).expect("a locker");

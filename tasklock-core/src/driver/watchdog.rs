@@ -1,7 +1,7 @@
 //! The watchdog: one plain thread for the whole process, which notices timers that tokio does not fire.
 //!
-//! In an idle runtime, one worker waits for timers and sockets. If that worker then runs a task that blocks, the other workers
-//! go on sleeping, and no lease is renewed. Only a thread outside the runtime can wake them.
+//! In an idle runtime, one worker waits for timers and sockets. If that worker then runs a task that blocks, the other
+//! workers go on sleeping, and no lease is renewed. Only a thread outside the runtime can wake them.
 
 use std::{
     sync::{

@@ -54,13 +54,15 @@ impl KeyState {
             (Phase::Requested { .. }, Answer::Failed(failure)) => self.attempt_failed(cx, index, ended.sent, *failure),
             (Phase::Confirming, Answer::Renewed(renewal)) => self.serve(cx, index, ended.sent, renewal.validity, None),
             (Phase::Confirming, Answer::NotHeld) => {
-                // The provisional grant has ended. The store did answer, so this is not an outage. The waiter gets a new request.
+                // The provisional grant has ended. The store did answer, so this is not an outage. The waiter gets a
+                // new request.
                 self.missed_grant = true;
                 self.outage = None;
                 lease.release(cx, None);
             }
             (Phase::Confirming, Answer::Failed(failure)) => {
-                // The next attempt finds the grant, or enters the wait queue again. The waiters' patience begins only now.
+                // The next attempt finds the grant, or enters the wait queue again. The waiters' patience begins only
+                // now.
                 lease.forget_grant();
                 self.attempt_failed(cx, index, cx.now, *failure);
             }
@@ -100,22 +102,26 @@ impl KeyState {
         let lease = &mut self.leases[index];
         let is_notified = matches!(ended.call, Call::Wait { .. });
         if is_notified && grant.provisional && self.missed_grant {
-            // Confirm with an attempt instead of a renewal. If the attempt is too late, it takes a free lock or enqueues again.
+            // Confirm with an attempt instead of a renewal. If the attempt is too late, it takes a free lock or
+            // enqueues again.
             return lease.poll_now(cx.now);
         }
         lease.accept(grant);
-        // Keep `enqueued` after a notification, which may be older than the lease's current position in the store's queue.
+        // Keep `enqueued` after a notification, which may be older than the lease's current position in the store's
+        // queue.
         lease.enqueued &= is_notified;
         if grant.provisional {
             lease.phase = Phase::Confirming;
             return;
         }
-        // For a grant by notification, the backend determines when the lease began. That is never later than its receipt.
+        // For a grant by notification, the backend determines when the lease began. That is never later than its
+        // receipt.
         let sent = if is_notified { cx.now } else { ended.sent };
         self.serve(cx, index, sent, grant.validity, to);
     }
 
-    /// Gives a lease to the task `to`, or to the first waiter. The store has granted the whole ttl to a call that was sent at `sent`.
+    /// Gives a lease to the task `to`, or to the first waiter. The store has granted the whole ttl to a call that was
+    /// sent at `sent`.
     fn serve(&mut self, cx: &mut Context<'_>, index: usize, sent: Mono, until: Validity, to: Option<TaskId>) {
         let lease = &mut self.leases[index];
         lease.begin(sent, until);

@@ -33,10 +33,11 @@ pub struct StoreCall {
     pub extends: Option<TaskId>,
     /// How many renewals or releases in a row have failed before this one.
     pub failures: u32,
-    /// Without an answer within this limit, the answer is [`Failure::Unknown`]. A plain renewal with a later reply is answered twice:
-    /// see [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
+    /// Without an answer within this limit, the answer is [`Failure::Unknown`]. A plain renewal with a later reply is
+    /// answered twice: see [`Input::RenewedLate`](crate::engine::Input::RenewedLate).
     pub limit: TimeLimit,
-    /// The last renewal was overdue, or about as slow. `limit` allows for this latency, but the backend's own timeouts do not.
+    /// The last renewal was overdue, or about as slow. `limit` allows for this latency, but the backend's own timeouts
+    /// do not.
     pub is_slow: bool,
     pub priority: Priority,
 }
@@ -88,7 +89,8 @@ pub enum Answer {
     },
     /// Answers an attempt: the pool has no member with this name.
     NoMember,
-    /// Answers a wait: make the next attempt now. The driver also uses this answer to withdraw an attempt for several keys.
+    /// Answers a wait: make the next attempt now. The driver also uses this answer to withdraw an attempt for several
+    /// keys.
     Retry,
     /// Answers a confirmation or a renewal that succeeded.
     Renewed(Renewal),

@@ -1,7 +1,7 @@
 //! [`Dormant`]: the leases of readers, permits and pool members that a step does not need.
 //!
-//! A step visits all leases of its key, and a process may hold thousands under one key. But a non-exclusive lease affects no other lease
-//! and no waiter. So it is stored here until an input refers to it or its timer is due.
+//! A step visits all leases of its key, and a process may hold thousands under one key. But a non-exclusive lease
+//! affects no other lease and no waiter. So it is stored here until an input refers to it or its timer is due.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -25,8 +25,8 @@ pub struct Context<'a> {
     pub effects: &'a mut dyn Effects,
 }
 
-/// Receives the effects of a step, in the order in which they are to be performed. A driver can perform each effect at once,
-/// and a test can collect them in a list.
+/// Receives the effects of a step, in the order in which they are to be performed. A driver can perform each effect at
+/// once, and a test can collect them in a list.
 pub trait Effects {
     fn push(&mut self, effect: Effect);
 
@@ -87,11 +87,12 @@ pub enum Effect {
     Renewed { task: TaskId, deadline: Mono },
     /// The answer to [`Input::Extend`](crate::engine::Input::Extend): exactly one for each.
     Extended { task: TaskId, result: Result<(), ExtendError> },
-    /// The task has lost the lock. The process does not release the lease before the task is done, except after a maximum hold.
+    /// The task has lost the lock. The process does not release the lease before the task is done, except after a
+    /// maximum hold.
     Lost { task: TaskId, reason: LossReason },
-    /// The answer to [`Input::Done`](crate::engine::Input::Done) and [`Input::Disown`](crate::engine::Input::Disown), and to
-    /// [`Input::Cancelled`](crate::engine::Input::Cancelled) if the task does not wait any more: exactly one for each. After a failure,
-    /// the lease ends with its ttl.
+    /// The answer to [`Input::Done`](crate::engine::Input::Done) and [`Input::Disown`](crate::engine::Input::Disown),
+    /// and to [`Input::Cancelled`](crate::engine::Input::Cancelled) if the task does not wait any more: exactly one for
+    /// each. After a failure, the lease ends with its ttl.
     Released { task: TaskId, outcome: Result<ReleaseOutcome, Failure> },
     /// The store has not confirmed the end of this lease, which expires.
     Abandoned { lease: LeaseId, failure: Failure },

@@ -37,7 +37,8 @@ impl KeyState {
         let slow_until = self.slow_until;
         self.queue.check_due(cx, |waiter| {
             let end = waiter.options.end_of_wait(waiter.since);
-            // For a try within a call that may wait, as in `any`, time spent queued or on earlier keys does not count as an outage.
+            // For a try within a call that may wait, as in `any`, time spent queued or on earlier keys does not count
+            // as an outage.
             let start = match failing_since.filter(|_| !waiter.options.is_try()) {
                 Some(since) => since.max(waiter.since),
                 None => waiter.since,
@@ -70,7 +71,8 @@ impl KeyState {
         });
     }
 
-    /// Handles the admission of an attempt. If all waiters would give up before its answer, fails them instead of sending it.
+    /// Handles the admission of an attempt. If all waiters would give up before its answer, fails them instead of
+    /// sending it.
     pub(super) fn admitted(&mut self, cx: &mut Context<'_>, id: CallId, needs: Duration, outage_since: Option<Mono>) {
         if let Some(since) = outage_since {
             self.handle_outage_while_queued(cx, since);
@@ -99,8 +101,8 @@ impl KeyState {
         }
     }
 
-    /// Fails the waiters that run out of patience while they wait for admission. The attempts for other keys have failed since `since`, and
-    /// that outage counts for this key, too.
+    /// Fails the waiters that run out of patience while they wait for admission. The attempts for other keys have
+    /// failed since `since`, and that outage counts for this key, too.
     pub(super) fn handle_outage_while_queued(&mut self, cx: &mut Context<'_>, since: Mono) {
         if !self.leases.iter().any(|lease| lease.is_queued && !lease.is_early(cx.now)) {
             return;

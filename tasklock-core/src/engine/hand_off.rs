@@ -1,8 +1,8 @@
 //! Hand-off: a lease goes from one task of the process to the next, without a release at the store.
 //!
-//! The store reserves fencing tokens, so that each task has a higher token than the one before. The renewal that reserves
-//! them also returns how many requests of other processes wait. If there are any, this process serves one more round of its
-//! own waiters, and then releases the lease.
+//! The store reserves fencing tokens, so that each task has a higher token than the one before. The renewal that
+//! reserves them also returns how many requests of other processes wait. If there are any, this process serves one more
+//! round of its own waiters, and then releases the lease.
 
 use std::time::Duration;
 
@@ -51,7 +51,8 @@ impl HandOffs {
         }
     }
 
-    /// Stores the tokens that a renewal has reserved, and returns the next task's token. `None` if the process has to release the lease.
+    /// Stores the tokens that a renewal has reserved, and returns the next task's token. `None` if the process has to
+    /// release the lease.
     pub(super) fn refill(&mut self, now: Mono, renewal: &Renewal, waiters: usize) -> Option<FencingToken> {
         let tokens = renewal.reserved.filter(|_| waiters > 0)?;
         self.last_round = match (renewal.waiters, &self.reservation) {

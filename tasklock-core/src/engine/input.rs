@@ -14,8 +14,8 @@ use crate::{
 pub enum Input {
     /// A task acquires the lock.
     Acquire(Waiter),
-    /// A task acquires the lock, and the driver has already made the first attempt, in one call for several keys or by a
-    /// transfer. A grant goes to this task and to no other waiter.
+    /// A task acquires the lock, and the driver has already made the first attempt, in one call for several keys or by
+    /// a transfer. A grant goes to this task and to no other waiter.
     Attempted {
         waiter: Waiter,
         lease: LeaseId,
@@ -44,7 +44,8 @@ pub enum Input {
     Admitted { id: CallId, needs: Duration, outage_since: Option<Mono> },
     /// Attempts wait for admission, and the store has failed since this time.
     Outage { since: Mono },
-    /// The store answers, but slowly. The attempt in flight continues until this time, and so do the tries that wait for it.
+    /// The store answers, but slowly. The attempt in flight continues until this time, and so do the tries that wait
+    /// for it.
     Slow { until: Mono },
     /// The store reports, without being called, that this lease has ended.
     Lost(LeaseId, LossReason),
@@ -52,8 +53,9 @@ pub enum Input {
     Recheck,
     /// The time of [`KeyState::wake_at`](crate::engine::KeyState::wake_at) has come.
     Wake,
-    /// The locker shuts down: no task acquires the lock any more, and holders lose it. Where a lease ends with the process,
-    /// minimum holds are cut at this time. The `spared` holders, which are sorted, keep the lock until this input is repeated.
+    /// The locker shuts down: no task acquires the lock any more, and holders lose it. Where a lease ends with the
+    /// process, minimum holds are cut at this time. The `spared` holders, which are sorted, keep the lock until this
+    /// input is repeated.
     ShutDown { cut_at: Mono, spared: Vec<TaskId> },
     /// The time limit of the shutdown is over: no further call is made. What remains at the store expires.
     Abandon,
@@ -66,7 +68,8 @@ pub enum Change {
     Ttl(Duration),
     /// The driver writes the value that is stored with the lock.
     Value,
-    /// The holder of an exclusive lock becomes a reader. This can't be undone: after a failure, the next renewal repeats it.
+    /// The holder of an exclusive lock becomes a reader. This can't be undone: after a failure, the next renewal
+    /// repeats it.
     Downgrade,
 }
 

@@ -135,7 +135,8 @@ impl KeyState {
         })
     }
 
-    /// The grant under which this task holds the lock, or has lost it. After a hand-off, the task itself has a higher token.
+    /// The grant under which this task holds the lock, or has lost it. After a hand-off, the task itself has a higher
+    /// token.
     pub fn grant_of(&self, task: TaskId) -> Option<StoredGrant> {
         self.all_leases().find(|lease| lease.task() == Some(task)).map(StoreLease::stored_grant)
     }
@@ -395,7 +396,8 @@ impl KeyState {
         }
     }
 
-    /// Whether the queued tries must wait for a release in flight. Otherwise they could find the lock held by the lease being released.
+    /// Whether the queued tries must wait for a release in flight. Otherwise they could find the lock held by the lease
+    /// being released.
     fn waits_for_release(&self) -> bool {
         self.queue.has_only_tries() && self.leases.iter().any(StoreLease::is_being_released)
     }

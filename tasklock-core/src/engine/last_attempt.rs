@@ -1,8 +1,9 @@
-//! The last attempt of a polling request, shortly before its last waiter gives up. Otherwise a wait that ends during a pause would time
-//! out on a lock that has been free for most of that pause.
+//! The last attempt of a polling request, shortly before its last waiter gives up. Otherwise a wait that ends during a
+//! pause would time out on a lock that has been free for most of that pause.
 //!
-//! This attempt is *early*: it precedes the regular poll at `next_call`, and neither moves nor counts as that poll. Unless it is granted or
-//! fails permanently, the waiters fare as if it had not been made. A request has only one, so waits that overlap share it.
+//! This attempt is *early*: it precedes the regular poll at `next_call`, and neither moves nor counts as that poll.
+//! Unless it is granted or fails permanently, the waiters fare as if it had not been made. A request has only one, so
+//! waits that overlap share it.
 
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use crate::clock::Mono;
 const ROUND_TRIPS: u32 = 3;
 /// The timer may be late by this time and one round trip, before the attempt is skipped.
 const TIMER_MARGIN: Duration = Duration::from_millis(50);
-/// A long wait has a margin of a tenth of its length, up to this time. A write may be much slower than the polls, and a program that
-/// exits after its timeout would leave a late grant behind.
+/// A long wait has a margin of a tenth of its length, up to this time. A write may be much slower than the polls, and a
+/// program that exits after its timeout would leave a late grant behind.
 const LONGEST_MARGIN: Duration = Duration::from_millis(500);
 
 impl StoreLease {

@@ -50,11 +50,13 @@ pub(super) struct StoreLease {
     pub(super) enqueued: bool,
     /// The store has prompted the next attempt. It may have a provisional grant for that attempt.
     pub(super) was_notified: bool,
-    /// Poll instead of waiting for notifications. The round trip is so slow that a notified attempt always misses its provisional grant.
+    /// Poll instead of waiting for notifications. The round trip is so slow that a notified attempt always misses its
+    /// provisional grant.
     pub(super) only_polls: bool,
     /// The outcome of an attempt is unknown, and the attempt may still reach the store.
     pub(super) in_doubt: bool,
-    /// A release of this process has ended since the last attempt was sent. That attempt may have reached the store first.
+    /// A release of this process has ended since the last attempt was sent. That attempt may have reached the store
+    /// first.
     pub(super) overlaps_release: bool,
     /// The attempts that found the lock held.
     pub(super) found_held: Option<Box<FoundHeld>>,
@@ -66,7 +68,8 @@ pub(super) struct StoreLease {
     pub(super) is_begun: bool,
     /// The next attempt waits for admission.
     pub(super) is_queued: bool,
-    /// Since when the next attempt, or the one under way, has waited for admission. [`Mono::NEVER`] if it has not waited.
+    /// Since when the next attempt, or the one under way, has waited for admission. [`Mono::NEVER`] if it has not
+    /// waited.
     pub(super) queued_since: Mono,
     /// If the attempt was admitted during an outage: when its waiter's patience ends, which also ends the attempt.
     pub(super) patient_until: Mono,
@@ -108,7 +111,8 @@ pub(super) enum Phase {
         /// Another holder had the lock at the last attempt.
         busy: bool,
     },
-    /// The store has granted the lock for a short time only. No task gets it before a renewal has made it a whole lease.
+    /// The store has granted the lock for a short time only. No task gets it before a renewal has made it a whole
+    /// lease.
     Confirming,
     Held(HeldBy),
     /// The task is done, and the minimum hold is not over.
@@ -251,7 +255,8 @@ impl StoreLease {
         self.is_ours() && self.token.is_some() && (self.options.mode == Mode::Exclusive || mode == Mode::Exclusive)
     }
 
-    /// Whether the store may have the lock, or a position in its wait queue, for a lease that this process no longer needs.
+    /// Whether the store may have the lock, or a position in its wait queue, for a lease that this process no longer
+    /// needs.
     pub(super) fn is_being_released(&self) -> bool {
         self.options.mode == Mode::Exclusive && matches!(self.phase, Phase::Releasing { .. })
     }
@@ -385,12 +390,14 @@ impl StoreLease {
         }
     }
 
-    /// Whether the lease is only kept for a minimum hold, which may be as long as the whole ttl. Nobody relies on its deadline.
+    /// Whether the lease is only kept for a minimum hold, which may be as long as the whole ttl. Nobody relies on its
+    /// deadline.
     pub(super) fn stays_unrenewed(&self) -> bool {
         matches!(self.phase, Phase::Deferred { renew: Renew::Off, .. })
     }
 
-    /// Returns when this lease next needs a step without any input. A call in flight needs no timer, because it always gets an answer.
+    /// Returns when this lease next needs a step without any input. A call in flight needs no timer, because it always
+    /// gets an answer.
     pub(super) fn wake_at(&self) -> Mono {
         let next_call = if self.call.is_some() || self.is_queued { Mono::NEVER } else { self.next_call };
         match self.phase {

@@ -1,4 +1,5 @@
-//! The pauses and counts of the engine. Those of hand-offs are in `hand_off.rs`, and the time limits of calls in `time_limits.rs`.
+//! The pauses and counts of the engine. Those of hand-offs are in `hand_off.rs`, and the time limits of calls in
+//! `time_limits.rs`.
 
 use std::time::Duration;
 
@@ -15,7 +16,8 @@ use crate::{
 pub struct Policy {
     /// The store notifies waiters. Otherwise the process polls.
     pub notifies: bool,
-    /// The store keeps waiters in a queue. Otherwise waiters of this process do not poll while this process holds the lock.
+    /// The store keeps waiters in a queue. Otherwise waiters of this process do not poll while this process holds the
+    /// lock.
     pub queues: bool,
     /// The store reserves tokens, so a lease may go from task to task within the process.
     pub hand_off: bool,
@@ -68,8 +70,8 @@ const LONGEST_POSITION: Duration = Duration::from_secs(30);
 /// A lease without expiry is renewed at this interval, so that its holder learns of a revocation.
 const PERMANENT_LEASE_CHECK: Duration = Duration::from_secs(30);
 
-/// Until when a holder may rely on a lease: at most for the ttl from the sending of the call. The margin of 1 % and 2 ms
-/// covers clocks that run at different speeds.
+/// Until when a holder may rely on a lease: at most for the ttl from the sending of the call. The margin of 1 % and
+/// 2 ms covers clocks that run at different speeds.
 pub(super) fn deadline(ttl: Duration, sent: Mono, validity: Validity) -> Mono {
     let until = match validity {
         Validity::Session => sent.after(ttl),
@@ -88,23 +90,26 @@ pub(super) fn renewal_period(renew: Renew, ttl: Duration) -> Option<Duration> {
     }
 }
 
-/// When to renew a lease again: after one period, or up to 20 ms earlier. The times are multiples of an interval, so that one call
-/// to the store can renew the leases of several keys.
+/// When to renew a lease again: after one period, or up to 20 ms earlier. The times are multiples of an interval, so
+/// that one call to the store can renew the leases of several keys.
 pub(super) fn next_renewal(last: Mono, period: Duration) -> Mono {
     let interval = (nanos(period) / 16).clamp(1, 20_000_000);
     let due = last.after(period);
     due.before(Duration::from_nanos(due.as_nanos() % interval))
 }
 
-/// Returns the backoff step at which a waiter restarts when the holder changes, because the lock may soon be free again.
+/// Returns the backoff step at which a waiter restarts when the holder changes, because the lock may soon be free
+/// again.
 ///
-/// The pause is 50 ms by default. It grows to 256 ms after many changes, because faster polls of a contended lock would only cost more.
+/// The pause is 50 ms by default. It grows to 256 ms after many changes, because faster polls of a contended lock would
+/// only cost more.
 pub(super) fn step_after_new_holder(changes: u32) -> u32 {
     (5 + changes / 4).min(9)
 }
 
-/// Returns the poll intervals for a waiter that has missed a provisional grant, so that a poll reaches the store during the next grant. The
-/// jitter is a large part of the round trip, because otherwise every poll could miss its grant by the same margin.
+/// Returns the poll intervals for a waiter that has missed a provisional grant, so that a poll reaches the store during
+/// the next grant. The jitter is a large part of the round trip, because otherwise every poll could miss its grant by
+/// the same margin.
 pub(super) fn polls_after_miss(round_trip: Duration) -> RetryPolicy {
     RetryPolicy::fixed((round_trip / 3).max(Duration::from_millis(300))).jitter(0.9)
 }

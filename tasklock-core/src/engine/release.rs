@@ -96,7 +96,8 @@ impl StoreLease {
         }
     }
 
-    /// Handles a shutdown: the holder loses the lock unless it is `spared`. A minimum hold outlives this process, or ends at `cut_at`.
+    /// Handles a shutdown: the holder loses the lock unless it is `spared`. A minimum hold outlives this process, or
+    /// ends at `cut_at`.
     pub(super) fn shut_down(&mut self, cx: &mut Context<'_>, cut_at: Mono, spared: &[TaskId]) {
         match &mut self.phase {
             Phase::Held(hold) if spared.binary_search(&hold.task).is_ok() => {}
@@ -157,7 +158,8 @@ impl StoreLease {
         self.failures = 0;
     }
 
-    /// Restarts the retry period of the release, because a call that ended after the release began may have renewed the lease.
+    /// Restarts the retry period of the release, because a call that ended after the release began may have renewed the
+    /// lease.
     pub(super) fn restart_release(&mut self, now: Mono) {
         if let Phase::Releasing { since, .. } = &mut self.phase {
             *since = now;

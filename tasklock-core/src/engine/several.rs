@@ -1,7 +1,7 @@
 //! [`Attempts`]: the rule for acquiring several keys with one call to the store.
 //!
-//! The engine knows single keys only. So the driver makes this call itself, and passes each grant to the state of its key.
-//! After each attempt, this rule says how to go on.
+//! The engine knows single keys only. So the driver makes this call itself, and passes each grant to the state of its
+//! key. After each attempt, this rule says how to go on.
 
 use std::sync::Arc;
 
@@ -75,7 +75,8 @@ impl Attempts {
         self.admitted = now;
     }
 
-    /// Decides what follows an attempt. If the result has `withdraw`, the driver passes the lease IDs to the engine to withdraw them.
+    /// Decides what follows an attempt. If the result has `withdraw`, the driver passes the lease IDs to the engine to
+    /// withdraw them.
     pub fn attempt_ended(&mut self, now: Mono, tried: Tried, need: Need) -> Next {
         let is_granted = matches!(tried, Tried::Granted { .. });
         self.count += 1;

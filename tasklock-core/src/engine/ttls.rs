@@ -1,7 +1,7 @@
 //! The ttls that the store may have for one lease.
 //!
-//! An extension changes the ttl. If its outcome is unknown, the extension may still reach the store, after later renewals.
-//! The holder must then rely on the shortest ttl, and a release must be repeated for the longest.
+//! An extension changes the ttl. If its outcome is unknown, the extension may still reach the store, after later
+//! renewals. The holder must then rely on the shortest ttl, and a release must be repeated for the longest.
 
 use std::time::Duration;
 

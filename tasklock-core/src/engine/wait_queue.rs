@@ -122,7 +122,8 @@ impl WaitQueue {
         }
     }
 
-    /// Checks the waiters that may give up by now. `check` returns the error of a waiter, or a later time for its next check.
+    /// Checks the waiters that may give up by now. `check` returns the error of a waiter, or a later time for its next
+    /// check.
     pub(super) fn check_due(&mut self, cx: &mut Context<'_>, check: impl Fn(&Waiter) -> Result<Mono, AcquireError>) {
         while let Some((_, task)) = self.first_limit().filter(|(check_at, _)| *check_at <= cx.now) {
             let position = self.position(task);

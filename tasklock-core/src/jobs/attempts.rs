@@ -46,8 +46,8 @@ impl<E> Failed<E> {
 /// A failed attempt: `Ok` holds the job's error, and `Err` its panic payload.
 pub(super) type AttemptFailure<E> = Failed<Result<E, Box<dyn Any + Send>>>;
 
-/// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted one.
-/// During each pause, `note` stores the number of failed attempts.
+/// Calls `job` until it succeeds, at most `retries` more times. No attempt begins after `end`, or after an interrupted
+/// one. During each pause, `note` stores the number of failed attempts.
 pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: Future>(
     job: &mut impl FnMut() -> F,
     retries: u32,
@@ -78,8 +78,8 @@ pub(super) async fn attempt<T, E, F: Future<Output = Result<T, Failed<E>>>, N: F
     }
 }
 
-/// Runs `job`, and turns a panic into a failure, so that the history shows it. An uncaught panic would end the schedule in one instance
-/// after another.
+/// Runs `job`, and turns a panic into a failure, so that the history shows it. An uncaught panic would end the schedule
+/// in one instance after another.
 async fn caught<T, E>(job: impl Future<Output = Result<T, Failed<E>>>) -> Result<T, AttemptFailure<E>> {
     let mut job = pin!(job);
     poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| job.as_mut().poll(cx))) {

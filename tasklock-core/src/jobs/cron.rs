@@ -21,7 +21,8 @@ use crate::{connect::warn, error::InvalidOption};
 /// A job that starts up to this many seconds before a tick can still belong to that tick.
 const MAX_EARLY_SECONDS: i64 = 60;
 
-/// A cron expression in a time zone. It calculates ticks. [`Locker::schedule`](crate::Locker::schedule) runs a job for each of them.
+/// A cron expression in a time zone. It calculates ticks. [`Locker::schedule`](crate::Locker::schedule) runs a job for
+/// each of them.
 ///
 /// Needs the feature `cron`.
 ///
@@ -55,21 +56,24 @@ pub struct Cron {
     expression: String,
     pattern: Box<croner::Cron>,
     zone: TimeZone,
-    /// Whether the expression names fixed times. A time that occurs twice when the clocks go back is then only one tick.
+    /// Whether the expression names fixed times. A time that occurs twice when the clocks go back is then only one
+    /// tick.
     is_fixed: bool,
-    /// Whether the job runs in every hour. If so, times that are skipped when the clocks go forward need no replacement tick.
+    /// Whether the job runs in every hour. If so, times that are skipped when the clocks go forward need no replacement
+    /// tick.
     is_hourly: bool,
 }
 
 impl Cron {
-    /// Reads an expression, such as `0 3 * * *`. The `zone` is a name such as `Europe/London` or `UTC`, or `local` for the zone of this
-    /// machine.
+    /// Reads an expression, such as `0 3 * * *`. The `zone` is a name such as `Europe/London` or `UTC`, or `local` for
+    /// the zone of this machine.
     ///
     /// Logs a warning if other schedulers interpret the expression differently.
     ///
     /// # Errors
     ///
-    /// [`InvalidOption`] names the wrong field of the expression, or the unknown zone. An expression without any tick is wrong, too.
+    /// [`InvalidOption`] names the wrong field of the expression, or the unknown zone. An expression without any tick
+    /// is wrong, too.
     pub fn new(expression: &str, zone: &str) -> Result<Self, InvalidOption> {
         let cron = Cron::read(expression, zone)?;
         pitfalls(expression)
@@ -105,8 +109,8 @@ impl Cron {
 
     /// Returns the tick to which a start at `time` belongs: the [latest](Cron::latest) one, however late the start is.
     ///
-    /// A start shortly before a tick belongs to that tick, because the clock may be slow. The limit is 1 minute, or a quarter of the
-    /// time between the two ticks if that is less.
+    /// A start shortly before a tick belongs to that tick, because the clock may be slow. The limit is 1 minute, or a
+    /// quarter of the time between the two ticks if that is less.
     #[must_use]
     pub fn tick_at(&self, time: SystemTime) -> Option<SystemTime> {
         let now = second_of(time)?;
@@ -141,8 +145,9 @@ impl Cron {
 
     /// Returns the first tick after `second`.
     ///
-    /// This method handles daylight saving time itself, and lets `croner` search only in wall-clock time. Given a zone, `croner` would drop
-    /// a skipped time if the expression has a step, or if the gap ends on a day that the expression excludes.
+    /// This method handles daylight saving time itself, and lets `croner` search only in wall-clock time. Given a zone,
+    /// `croner` would drop a skipped time if the expression has a step, or if the gap ends on a day that the expression
+    /// excludes.
     fn after(&self, second: i64) -> Option<i64> {
         let mut now = Timestamp::from_second(second).ok()?;
         let mut first = second + 1;
@@ -178,7 +183,8 @@ impl Cron {
         Some(matches!(offsets, AmbiguousOffset::Fold { after, .. } if after == offset))
     }
 
-    /// Returns the latest tick at or before `second`. Bisects with [`after`](Self::after), so that both directions find the same ticks.
+    /// Returns the latest tick at or before `second`. Bisects with [`after`](Self::after), so that both directions find
+    /// the same ticks.
     fn until(&self, second: i64) -> Option<i64> {
         let due_after = |earlier| self.after(earlier).filter(|tick| *tick <= second);
         let mut tick = (1..8).find_map(|power| due_after((second - 32_i64.pow(power)).max(-1)))?;
@@ -228,7 +234,8 @@ impl fmt::Debug for Cron {
     }
 }
 
-/// Checks that the ticks around a time are in order. The lines of `text` are the expression, the zone, and the Unix time in seconds.
+/// Checks that the ticks around a time are in order. The lines of `text` are the expression, the zone, and the Unix
+/// time in seconds.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     let [expression, zone, seconds, ..] = text.lines().collect::<Vec<_>>()[..] else { return };

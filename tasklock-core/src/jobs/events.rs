@@ -1,4 +1,5 @@
-//! The events of jobs and leaders. Destructors emit the final events, so these are also reported after a cancellation or a panic.
+//! The events of jobs and leaders. Destructors emit the final events, so these are also reported after a cancellation
+//! or a panic.
 
 use std::thread;
 

@@ -112,8 +112,8 @@ pub(super) fn pitfalls(expression: &str) -> Vec<String> {
     either_day(day, weekday).into_iter().chain(quartz).chain(step_to_sunday(weekday)).chain(long_steps).collect()
 }
 
-/// Warns if only one of the two day fields has to match, although the author may expect both. Vixie cron treats a day field that begins
-/// with `*` as unrestricted, and then requires both fields to match.
+/// Warns if only one of the two day fields has to match, although the author may expect both. Vixie cron treats a day
+/// field that begins with `*` as unrestricted, and then requires both fields to match.
 fn either_day(day: &str, weekday: &str) -> Option<String> {
     let is_free = |word| matches!(word, "*" | "?");
     if is_free(day) || is_free(weekday) || weekday.starts_with('+') {
@@ -133,8 +133,8 @@ fn either_day(day: &str, weekday: &str) -> Option<String> {
     })
 }
 
-/// Warns of numeric weekdays in an expression with six fields and `?`. Only Quartz and Spring use that form, and they number the days
-/// differently.
+/// Warns of numeric weekdays in an expression with six fields and `?`. Only Quartz and Spring use that form, and they
+/// number the days differently.
 fn quartz_days(weekday: &str) -> Option<String> {
     let days = weekday.split(',').flat_map(|part| part.split(['/', '#', 'L']).next().unwrap_or_default().split('-'));
     let numbers: Vec<u32> = days.filter_map(|day| day.parse().ok()).collect();
@@ -144,7 +144,8 @@ fn quartz_days(weekday: &str) -> Option<String> {
     })
 }
 
-/// Warns of an open-ended weekday step that reaches 7, which is Sunday again. In Kubernetes, such a step stops at Saturday.
+/// Warns of an open-ended weekday step that reaches 7, which is Sunday again. In Kubernetes, such a step stops at
+/// Saturday.
 fn step_to_sunday(weekday: &str) -> Option<String> {
     weekday.trim_start_matches('+').split(',').find_map(|part| {
         let (start, step) = part.split_once('/')?;
@@ -175,7 +176,8 @@ impl Field {
         part.split_once('-').filter(wraps).map_or(part.to_owned(), |(from, to)| format!("{from}-{last},{first}-{to}"))
     }
 
-    /// Warns of a step that exceeds the range of its field. A step restarts with each hour, day, month or year, and does not carry over.
+    /// Warns of a step that exceeds the range of its field. A step restarts with each hour, day, month or year, and
+    /// does not carry over.
     fn long_step(&self, word: &str) -> Option<String> {
         let count = self.highest - self.lowest + 1;
         let name = self.name;

@@ -117,8 +117,8 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Returns the first tick to run, and whether the store counts as having worked. If it does, a permanent error at that tick is retried
-    /// instead of being treated as a wrong set-up.
+    /// Returns the first tick to run, and whether the store counts as having worked. If it does, a permanent error at
+    /// that tick is retried instead of being treated as a wrong set-up.
     async fn first_tick(&self) -> Result<(Option<SystemTime>, bool), LockError> {
         let Plan { cron, since, catch_up, .. } = self.plan;
         let since = self.without_delay(*since);
@@ -179,7 +179,8 @@ impl<'a> Follower<'a> {
             let job = Box::pin(job(tick));
             async move { job.await.map_err(with_loss) }
         };
-        // Retry in `follow`, not in the run: the follower reports each interruption, and may skip a tick that has become too late.
+        // Retry in `follow`, not in the run: the follower reports each interruption, and may skip a tick that has
+        // become too late.
         match run.perform(Duration::ZERO, RetryRule::fail_fast(), job).await {
             Err(Undone::Job(Failed { error: Ok(Some(lost)), .. })) => Err(lost.into()),
             ended => ended,
@@ -200,7 +201,8 @@ impl<'a> Follower<'a> {
         pending().await
     }
 
-    /// Waits until `tick` is due. Returns the tick to do now, which is another one if the clock was set back or `tick` is too late.
+    /// Waits until `tick` is due. Returns the tick to do now, which is another one if the clock was set back or `tick`
+    /// is too late.
     async fn when_due(&self, mut tick: SystemTime) -> SystemTime {
         if tick > self.now() {
             self.report(&ScheduleEvent::Next(tick));
@@ -210,8 +212,8 @@ impl<'a> Follower<'a> {
             if now >= tick {
                 return self.in_time(tick, now);
             }
-            // If the clock was set back, switch to the earlier tick. Otherwise, a clock that was a year ahead would stop the job for a
-            // year. This is safe because the store knows which ticks are done.
+            // If the clock was set back, switch to the earlier tick. Otherwise, a clock that was a year ahead would
+            // stop the job for a year. This is safe because the store knows which ticks are done.
             match self.plan.cron.next_after(now).filter(|next| *next < tick) {
                 Some(earlier) => {
                     tick = earlier;
@@ -233,7 +235,8 @@ impl<'a> Follower<'a> {
         kept
     }
 
-    /// Returns the time to compare ticks with: the wall clock minus the delay of `jitter`, which shifts the whole schedule.
+    /// Returns the time to compare ticks with: the wall clock minus the delay of `jitter`, which shifts the whole
+    /// schedule.
     fn now(&self) -> SystemTime {
         self.without_delay((self.plan.clock)())
     }

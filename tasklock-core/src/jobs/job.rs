@@ -60,7 +60,8 @@ impl Locker {
         Job(self.key(key))
     }
 
-    /// Lists the jobs whose key begins with this text, sorted, each with its last run. A job appears when its first tick is done.
+    /// Lists the jobs whose key begins with this text, sorted, each with its last run. A job appears when its first
+    /// tick is done.
     ///
     /// # Errors
     ///
@@ -169,8 +170,8 @@ impl Job {
         Ok(Some(run.unwrap_or(JobRun { tick, ended: None, took: None, owner: None, failed: false })))
     }
 
-    /// Removes one tick from the record, so that the next call for this tick runs the job again. Returns `false` if the tick is not
-    /// among the latest 256 ticks that are done.
+    /// Removes one tick from the record, so that the next call for this tick runs the job again. Returns `false` if the
+    /// tick is not among the latest 256 ticks that are done.
     ///
     /// # Errors
     ///
@@ -223,7 +224,8 @@ impl Job {
         times: Option<&Times>,
         period: Option<Duration>,
     ) -> Result<Option<Times>, LockError> {
-        // An older version may have deleted the job but left its status, so a missing record of ticks also marks the job as new.
+        // An older version may have deleted the job but left its status, so a missing record of ticks also marks the
+        // job as new.
         let is_new = !ticks.exist();
         self.change_status(seen, is_new, |status| {
             status.begin(start, ticks.latest());
@@ -271,7 +273,8 @@ impl Job {
         self.change_status(&LastSeen::default(), false, replace).await.map(Option::flatten)
     }
 
-    /// Updates the status in a compare-and-swap loop. `change` must be idempotent, because a write may succeed and still report a conflict.
+    /// Updates the status in a compare-and-swap loop. `change` must be idempotent, because a write may succeed and
+    /// still report a conflict.
     async fn change_status<T>(
         &self,
         seen: &LastSeen,
@@ -325,8 +328,8 @@ impl Job {
         self.value("ticks").map(Record)
     }
 
-    /// Returns the value that describes the last run. It is separate from the record of ticks, because older versions keep only the ticks
-    /// when they rewrite that record.
+    /// Returns the value that describes the last run. It is separate from the record of ticks, because older versions
+    /// keep only the ticks when they rewrite that record.
     fn details(&self) -> Result<LockValue, LockError> {
         self.value("last")
     }
@@ -362,7 +365,8 @@ fn next_due(_: &Times, _: SystemTime) -> Option<SystemTime> {
     None
 }
 
-/// Serializes the details of a run. The format is frozen: one field per line, with times in ms. Later versions may add lines.
+/// Serializes the details of a run. The format is frozen: one field per line, with times in ms. Later versions may add
+/// lines.
 fn write(tick: u64, ended: u64, took: Duration, failed: bool, owner: &Owner) -> String {
     let line = |name: &str| name.chars().take(MAX_NAME).collect::<String>().replace(char::is_control, "\u{fffd}");
     let [name, host, application] = [owner.name(), owner.host(), owner.application()].map(line);
@@ -386,7 +390,8 @@ impl JobRun {
     }
 }
 
-/// Parses `text` as the status, the details and the ticks of a job. Checks that the status and the details survive a round trip.
+/// Parses `text` as the status, the details and the ticks of a job. Checks that the status and the details survive a
+/// round trip.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     // Serialize once before comparing, because that truncates names.

@@ -1,8 +1,9 @@
-//! [`JobIndex`]: the names of all jobs. No store can list its values, so the names are in values, too. The format is frozen.
+//! [`JobIndex`]: the names of all jobs. No store can list its values, so the names are in values, too. The format is
+//! frozen.
 //!
-//! A value has 4096 bytes at most, so the index is a tree of pages. The path of a page is one hexadecimal digit for each level, and
-//! the hash of a name chooses the digits. A page has one name in each line. An empty first line says that the page was full once,
-//! and that pages below it may exist.
+//! A value has 4096 bytes at most, so the index is a tree of pages. The path of a page is one hexadecimal digit for
+//! each level, and the hash of a name chooses the digits. A page has one name in each line. An empty first line says
+//! that the page was full once, and that pages below it may exist.
 
 use std::sync::Arc;
 
@@ -113,7 +114,8 @@ impl Page {
     }
 }
 
-/// Returns the paths of the pages that may contain `name`, top level first. Each path begins with the low bits of the hash.
+/// Returns the paths of the pages that may contain `name`, top level first. Each path begins with the low bits of the
+/// hash.
 fn paths(name: &str) -> impl Iterator<Item = String> + use<> {
     let digits = format!("{:016x}", hash(name));
     (1..=digits.len()).map(move |length| digits.chars().rev().take(length).collect())

@@ -17,7 +17,8 @@ pub struct JobStatus {
     pub running: Option<JobStart>,
     /// The period of the run in progress, if its tick is a period. Older versions of tasklock do not store it.
     pub period: Option<Duration>,
-    /// How many attempts of the run in progress have failed and are retried. Older versions of tasklock do not store it.
+    /// How many attempts of the run in progress have failed and are retried. Older versions of tasklock do not store
+    /// it.
     pub failed_attempts: u32,
     /// The last run that has failed, even if later runs have succeeded.
     pub last_failure: Option<JobFailure>,
@@ -29,8 +30,8 @@ pub struct JobStatus {
 
 /// The run of a job for its latest tick that is done.
 ///
-/// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is also so for
-/// an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
+/// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is
+/// also so for an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct JobRun {
@@ -42,7 +43,8 @@ pub struct JobRun {
     pub took: Option<Duration>,
     /// The process that ran the job.
     pub owner: Option<Owner>,
-    /// Whether the job failed. A failed tick counts as done only with [`at_most_once`](crate::locks::OnceKey::at_most_once).
+    /// Whether the job failed. A failed tick counts as done only with
+    /// [`at_most_once`](crate::locks::OnceKey::at_most_once).
     pub failed: bool,
 }
 
@@ -96,7 +98,8 @@ pub struct JobSchedule {
     pub expression: String,
     /// The name of the time zone, or `local` if the zone of the machine has no name.
     pub zone: String,
-    /// When the first tick after the last run is due, with the delay of `jitter`. If this time is long past, the job has missed a tick.
+    /// When the first tick after the last run is due, with the delay of `jitter`. If this time is long past, the job
+    /// has missed a tick.
     ///
     /// `None` without the feature `cron`, or if this machine does not know the zone.
     pub next_due: Option<SystemTime>,

@@ -6,8 +6,8 @@ use crate::mutex::lock;
 
 /// The text of a value, as this run has last read or written it.
 ///
-/// The text may be stale, so it serves only as the condition of a single write. After a conflict or an error, the run reads the value from
-/// the store again.
+/// The text may be stale, so it serves only as the condition of a single write. After a conflict or an error, the run
+/// reads the value from the store again.
 #[derive(Default)]
 pub(super) struct LastSeen(Mutex<Option<String>>);
 

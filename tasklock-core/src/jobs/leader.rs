@@ -32,8 +32,8 @@ const LEADER_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An election among processes: one of them leads, and the others wait. Made by [`Locker::leader`]. Cheap to clone.
 ///
-/// The leader holds the lock of the key. If it dies, the next candidate leads after the [`ttl`](Leader::ttl): 30 s by default. If
-/// it shuts down cleanly, the next candidate leads at once.
+/// The leader holds the lock of the key. If it dies, the next candidate leads after the [`ttl`](Leader::ttl): 30 s by
+/// default. If it shuts down cleanly, the next candidate leads at once.
 ///
 /// # Examples
 ///
@@ -117,12 +117,13 @@ impl Locker {
 impl Leader {
     setters!();
 
-    /// How long the work may continue after [`step_down`](Leader::step_down), or when the process stops. By default, it is
-    /// cancelled at once. The lock is released when the work has ended.
+    /// How long the work may continue after [`step_down`](Leader::step_down), or when the process stops. By default, it
+    /// is cancelled at once. The lock is released when the work has ended.
     ///
     /// [`Term::cancellation_token`] is cancelled when this grace period begins.
     ///
-    /// With [`max_hold`](Self::max_hold), a grace period also precedes that limit, and takes at most half of `max_hold`.
+    /// With [`max_hold`](Self::max_hold), a grace period also precedes that limit, and takes at most half of
+    /// `max_hold`.
     pub fn grace(mut self, grace: Duration) -> Self {
         self.grace = grace;
         self
@@ -134,8 +135,9 @@ impl Leader {
         self.status.subscribe()
     }
 
-    /// Ends the present term of this process, and waits for its end. Another candidate then leads. This process becomes a candidate
-    /// again after 2 s. Use this before a deployment, or to move the leader. Without a term, nothing happens.
+    /// Ends the present term of this process, and waits for its end. Another candidate then leads. This process becomes
+    /// a candidate again after 2 s. Use this before a deployment, or to move the leader. Without a term, nothing
+    /// happens.
     ///
     /// # Cancel safety
     ///
@@ -232,8 +234,8 @@ impl<S: Future> Campaign<S> {
     /// - The lock is released after `work` has ended. Tasks that `work` has spawned must stop with
     ///   [`Term::cancellation_token`].
     ///
-    /// This process retries for as long as an outage of the store lasts. Once the store has worked, it also retries permanent errors, such
-    /// as missing permissions, for up to two minutes.
+    /// This process retries for as long as an outage of the store lasts. Once the store has worked, it also retries
+    /// permanent errors, such as missing permissions, for up to two minutes.
     ///
     /// # Errors
     ///
@@ -253,7 +255,8 @@ impl<S: Future> Campaign<S> {
     }
 }
 
-/// [`Campaign::run`] for `tasklock leader`, which prints warnings and failures. Outages are retried without a time limit.
+/// [`Campaign::run`] for `tasklock leader`, which prints warnings and failures. Outages are retried without a time
+/// limit.
 ///
 /// # Errors
 ///
@@ -291,7 +294,8 @@ impl Drop for Idle {
 }
 
 impl Leadership {
-    /// Returns whether this process leads at this moment. The answer is right even directly after a pause of the process.
+    /// Returns whether this process leads at this moment. The answer is right even directly after a pause of the
+    /// process.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         matches!(self, Leadership::Leading(term) if term.is_held())

@@ -1,4 +1,5 @@
-//! Jobs that run once, schedules, leaders and shards. They are built on locks and values, and users find them in `locks`.
+//! Jobs that run once, schedules, leaders and shards. They are built on locks and values, and users find them in
+//! `locks`.
 //!
 //! | file | content |
 //! |---|---|

@@ -28,10 +28,11 @@ use crate::{
     report::reporter::Mistake,
 };
 
-/// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made by
-/// [`Locker::once`].
+/// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made
+/// by [`Locker::once`].
 ///
-/// The store remembers the ticks that are done. So a process that starts late, or whose clock is late, does not repeat the job.
+/// The store remembers the ticks that are done. So a process that starts late, or whose clock is late, does not repeat
+/// the job.
 ///
 /// | case | default | [`at_most_once`](OnceKey::at_most_once) |
 /// |---|---|---|
@@ -79,7 +80,8 @@ use crate::{
 pub struct OnceKey {
     lock: KeyLock,
     tick: Tick,
-    /// Whether the tick seems to come from `SystemTime::now()`. Checked when the job is created, because it may run much later.
+    /// Whether the tick seems to come from `SystemTime::now()`. Checked when the job is created, because it may run
+    /// much later.
     tick_was_now: bool,
     rules: Rules,
 }
@@ -90,8 +92,8 @@ pub struct OnceKey {
 pub struct RetriedOnce(OnceKey);
 
 impl Locker {
-    /// Creates a job that one process runs for each tick, such as a nightly report. `due` is a [`Tick`]: the time in the
-    /// schedule, or a period such as an hour.
+    /// Creates a job that one process runs for each tick, such as a nightly report. `due` is a [`Tick`]: the time in
+    /// the schedule, or a period such as an hour.
     ///
     /// The job holds the lock of `key` while it runs. The backend must store values.
     pub fn once(&self, key: impl IntoKey, due: impl Into<Tick>) -> OnceKey {
@@ -113,7 +115,8 @@ impl OnceKey {
         self.wait(Wait::Try)
     }
 
-    /// Records the tick before the job runs. If the process dies or the job fails, nobody repeats the job for this tick.
+    /// Records the tick before the job runs. If the process dies or the job fails, nobody repeats the job for this
+    /// tick.
     pub fn at_most_once(mut self) -> Self {
         self.rules.at_most_once = true;
         self
@@ -121,8 +124,8 @@ impl OnceKey {
 
     /// Delays the job by up to this time, so that many jobs do not start at one moment. The limit is 24 h.
     ///
-    /// The delay is derived from the job's name, so it is the same in all processes. It counts from the tick, or from the call if the tick
-    /// is a period.
+    /// The delay is derived from the job's name, so it is the same in all processes. It counts from the tick, or from
+    /// the call if the tick is a period.
     pub fn jitter(mut self, longest: Duration) -> Self {
         self.rules.jitter = longest;
         self
@@ -130,8 +133,9 @@ impl OnceKey {
 
     /// Runs the job again after an error or a panic, up to this number of times. Set all other options first.
     ///
-    /// The pauses double from 1 s to 1 min. This process keeps the lock meanwhile, so [`max_hold`](OnceKey::max_hold) limits all
-    /// attempts together. Combining this option with [`at_most_once`](OnceKey::at_most_once) makes the call fail.
+    /// The pauses double from 1 s to 1 min. This process keeps the lock meanwhile, so [`max_hold`](OnceKey::max_hold)
+    /// limits all attempts together. Combining this option with [`at_most_once`](OnceKey::at_most_once) makes the call
+    /// fail.
     ///
     /// # Examples
     ///
@@ -153,15 +157,16 @@ impl OnceKey {
 
     /// Runs `job`, unless it is done for this tick. The tick is done when `job` has ended, whatever its result is.
     ///
-    /// With a period, the tick is fixed when you call this method, however late the future is awaited or the store answers.
+    /// With a period, the tick is fixed when you call this method, however late the future is awaited or the store
+    /// answers.
     ///
     /// # Errors
     ///
-    /// As [`Locker::synchronized`], except that contention is [`Once::RunningAt`]. [`LockError::Unsupported`] if the backend
-    /// stores no values. [`LockError::InvalidOption`] for an invalid tick or option.
+    /// As [`Locker::synchronized`], except that contention is [`Once::RunningAt`]. [`LockError::Unsupported`] if the
+    /// backend stores no values. [`LockError::InvalidOption`] for an invalid tick or option.
     ///
-    /// Recording the tick is retried for two minutes. After that, the error has [`Applied::Unknown`](crate::backend::Applied),
-    /// and says whether the job has run.
+    /// Recording the tick is retried for two minutes. After that, the error has
+    /// [`Applied::Unknown`](crate::backend::Applied), and says whether the job has run.
     ///
     /// # Cancel safety
     ///
@@ -171,8 +176,8 @@ impl OnceKey {
         self.run_result(async { Ok(job.await) })
     }
 
-    /// As [`run`](OnceKey::run), for a job that can fail. After an error, the tick is not done: a waiting process runs the job
-    /// again, and so does your next call for this tick.
+    /// As [`run`](OnceKey::run), for a job that can fail. After an error, the tick is not done: a waiting process runs
+    /// the job again, and so does your next call for this tick.
     ///
     /// # Errors
     ///
@@ -264,8 +269,8 @@ impl OnceKey {
         Ok(self.job().ticks().await?.latest().map(time_of))
     }
 
-    /// Deletes the record of all ticks of this job, so that it can run again for the present tick. [`Job::forget`] removes
-    /// only one tick.
+    /// Deletes the record of all ticks of this job, so that it can run again for the present tick. [`Job::forget`]
+    /// removes only one tick.
     ///
     /// # Errors
     ///
@@ -316,9 +321,11 @@ impl RetriedOnce {
     }
 }
 
-/// Runs a job for `tasklock once`, which also supplies a cron expression, a callback for warnings, and the child's exit status.
+/// Runs a job for `tasklock once`, which also supplies a cron expression, a callback for warnings, and the child's exit
+/// status.
 ///
-/// `retries` applies to outages, and to a job that a lost lock has interrupted. No retry begins after `stop` is cancelled.
+/// `retries` applies to outages, and to a job that a lost lock has interrupted. No retry begins after `stop` is
+/// cancelled.
 ///
 /// # Errors
 ///

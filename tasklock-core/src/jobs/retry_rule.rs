@@ -15,10 +15,11 @@ use crate::{
     clock::rounded, error::LockError, locker::guard::Guard, locks::keyed::KeyLock, options::Wait, retry::ERROR_PAUSES,
 };
 
-/// How long to retry permanent errors from a store that has worked before. Permissions can vanish briefly while they are redeployed, and so
-/// can a bucket while its gateway restarts.
+/// How long to retry permanent errors from a store that has worked before. Permissions can vanish briefly while they
+/// are redeployed, and so can a bucket while its gateway restarts.
 pub(super) const REJECTION_TIMEOUT: Duration = Duration::from_secs(120);
-/// The most outage time that one failed call can count for. The call may have spent the rest of its time waiting for a held lock.
+/// The most outage time that one failed call can count for. The call may have spent the rest of its time waiting for a
+/// held lock.
 const OUTAGE_OF_ONE_CALL: Duration = Duration::from_secs(10);
 /// The pause after a failure that the user is shown.
 const ANNOUNCED_PAUSE: Duration = Duration::from_secs(5);
@@ -42,7 +43,8 @@ pub struct RetryRule<'a> {
 }
 
 impl<'a> RetryRule<'a> {
-    /// Creates the rule for the first calls to a store. `warn` is called once for each series of permanent errors that is retried.
+    /// Creates the rule for the first calls to a store. `warn` is called once for each series of permanent errors that
+    /// is retried.
     pub fn at_start(warn: Warn<'a>) -> Self {
         RetryRule {
             has_worked: false,
@@ -58,7 +60,8 @@ impl<'a> RetryRule<'a> {
 
     /// Creates the rule for the first calls of a leader, a schedule or shards.
     ///
-    /// After an offline start, permanent errors are retried too, because the store may come up before its schema or its permissions.
+    /// After an offline start, permanent errors are retried too, because the store may come up before its schema or its
+    /// permissions.
     pub(super) fn at_start_of_service(lock: &KeyLock, warn: Warn<'a>) -> Self {
         RetryRule { has_worked: has_started_offline(lock), ..Self::at_start(warn) }
     }
@@ -80,7 +83,8 @@ impl<'a> RetryRule<'a> {
         RetryRule { outage_left: (time != Duration::MAX).then_some(time), ..self }
     }
 
-    /// Sets how long permanent errors are retried. Use it where such an error probably persists, and giving up loses nothing.
+    /// Sets how long permanent errors are retried. Use it where such an error probably persists, and giving up loses
+    /// nothing.
     pub(super) fn for_rejection(self, rejection_timeout: Duration) -> Self {
         RetryRule { rejection_timeout, ..self }
     }
@@ -165,7 +169,8 @@ impl<'a> RetryRule<'a> {
             LockError::Backend(error) if !error.is_retryable() => return self.may_retry_rejection(error),
             LockError::Backend(error) => {
                 self.rejected_since = None;
-                // Overload is not an outage: the call has already waited for admission for as long as its options allow.
+                // Overload is not an outage: the call has already waited for admission for as long as its options
+                // allow.
                 !error.is_overload()
             }
             _ => false,

@@ -14,9 +14,10 @@
 //! | default | `Recording`: after the job has succeeded, even if the lock is lost after the job's end | not recorded | not recorded, so the job runs again |
 //! | `at_most_once` | `Claiming`: under the lock, before the job begins | stays recorded | stays recorded, so no process finishes the job |
 //!
-//! The record is written with a compare-and-swap, and names this run. So the run recognizes its own write after a lost reply, and a
-//! paused process cannot claim a tick concurrently with the next holder. A claim with an unknown outcome is never dropped in
-//! silence: the run acquires the lock again to settle it, or ends with an error that names the tick.
+//! The record is written with a compare-and-swap, and names this run. So the run recognizes its own write after a lost
+//! reply, and a paused process cannot claim a tick concurrently with the next holder. A claim with an unknown outcome
+//! is never dropped in silence: the run acquires the lock again to settle it, or ends with an error that names the
+//! tick.
 //!
 //! The history of starts, ends and failures is only informational. No decision depends on it.
 //!
@@ -82,8 +83,8 @@ use crate::{
 pub enum Once<T> {
     /// This call ran the job. Here is its result.
     Ran(T),
-    /// The job was done for this tick before. With [`at_most_once`](crate::locks::OnceKey::at_most_once), another process has
-    /// recorded the tick, and its job may still run.
+    /// The job was done for this tick before. With [`at_most_once`](crate::locks::OnceKey::at_most_once), another
+    /// process has recorded the tick, and its job may still run.
     Done,
     /// Another process runs the job, and this call does not wait for it any longer.
     RunningAt(Option<Holder>),
@@ -144,8 +145,8 @@ pub(super) struct Run<'a> {
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
 
-/// The state of a run. A [`Write`] says whether this run may already have *claimed* the tick: recorded it before the job, for
-/// `at_most_once`. No other process runs the job for a claimed tick.
+/// The state of a run. A [`Write`] says whether this run may already have *claimed* the tick: recorded it before the
+/// job, for `at_most_once`. No other process runs the job for a claimed tick.
 enum RunPhase<T, E> {
     Starting {
         delay: Duration,
@@ -207,7 +208,8 @@ impl<'a> Run<'a> {
                 RunPhase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
                 RunPhase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
 
-                // The lock was lost before the job, or a claim is in doubt. Acquire the lock again, regardless of `retries`.
+                // The lock was lost before the job, or a claim is in doubt. Acquire the lock again, regardless of
+                // `retries`.
                 RunPhase::Setback(error, claim) if is_transient_loss(&error) || claim == Write::InDoubt => {
                     let since = *first_setback.get_or_insert_with(Instant::now);
                     if !is_transient(&error) || since.elapsed() >= self.context.record_timeout {
@@ -313,8 +315,8 @@ impl<'a> Run<'a> {
         }
         drop(guard);
         let lost = held.err().unwrap_or(LockError::ShutDown);
-        // Store the failure only after `max_hold`. After any other loss the store may be down, and a start without an end already shows the
-        // failure in the history.
+        // Store the failure only after `max_hold`. After any other loss the store may be down, and a start without an
+        // end already shows the failure in the history.
         if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
             _ = Box::pin(self.conclude(&start, began.elapsed(), Some(FailureCause::MaxHold))).await;
         }
@@ -350,8 +352,8 @@ impl<'a> Run<'a> {
         next
     }
 
-    /// Returns the phase that follows an error under the lock. The failed call has already been retried, so a claim in doubt gets another
-    /// attempt only if the lock was lost.
+    /// Returns the phase that follows an error under the lock. The failed call has already been retried, so a claim in
+    /// doubt gets another attempt only if the lock was lost.
     fn after_error<T, E>(&self, error: LockError, claim: Write) -> RunPhase<T, E> {
         if claim == Write::InDoubt && !is_transient_loss(&error) {
             return RunPhase::Ended(Err(self.undone(error, claim)));
@@ -368,15 +370,16 @@ impl<'a> Run<'a> {
         number_of((self.context.clock)()).unwrap_or(0)
     }
 
-    /// Returns the current time, but at least this run's tick, which must never count as a future tick. For example, the CLI's days begin
-    /// at local midnight.
+    /// Returns the current time, but at least this run's tick, which must never count as a future tick. For example,
+    /// the CLI's days begin at local midnight.
     fn now(&self) -> u64 {
         self.clock().max(self.tick)
     }
 
     /// Returns the time after which the record attributes ticks to a wrong clock, and evicts them first.
     ///
-    /// With `at_most_once` there is no such time, because this process's own clock may be wrong, and an evicted tick can run again.
+    /// With `at_most_once` there is no such time, because this process's own clock may be wrong, and an evicted tick
+    /// can run again.
     fn trusted_now(&self) -> u64 {
         if self.rules.at_most_once { u64::MAX } else { self.now() }
     }

@@ -26,17 +26,18 @@ use crate::{
     options::{Options, Wait, setters},
 };
 
-/// How often to read the wall clock while waiting for a tick. Timers notice neither a clock correction nor a suspended machine.
+/// How often to read the wall clock while waiting for a tick. Timers notice neither a clock correction nor a suspended
+/// machine.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_DELAY: Duration = Duration::from_secs(3600);
 
-/// A job that runs at the times of a cron expression. Every instance of a service has the schedule, and one of them runs each tick.
-/// Made by [`Locker::schedule`].
+/// A job that runs at the times of a cron expression. Every instance of a service has the schedule, and one of them
+/// runs each tick. Made by [`Locker::schedule`].
 ///
 /// Needs the feature `cron`.
 ///
-/// Each tick is a call of [`Locker::once`]. The other instances wait for it to finish, and take over if the instance that runs the job
-/// dies. Two ticks never run concurrently. [`Cron`] describes the effects of daylight saving time.
+/// Each tick is a call of [`Locker::once`]. The other instances wait for it to finish, and take over if the instance
+/// that runs the job dies. Two ticks never run concurrently. [`Cron`] describes the effects of daylight saving time.
 ///
 /// # Examples
 ///
@@ -68,8 +69,8 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// [`LockError::InvalidOption`] names the wrong field of the expression, or the unknown zone. [`LockError::InvalidKey`].
-    /// [`LockError::Unsupported`] if the backend stores no values.
+    /// [`LockError::InvalidOption`] names the wrong field of the expression, or the unknown zone.
+    /// [`LockError::InvalidKey`]. [`LockError::Unsupported`] if the backend stores no values.
     pub fn schedule(&self, key: impl IntoKey, expression: &str, zone: &str) -> Result<Schedule, LockError> {
         let cron = Cron::new(expression, zone)?;
         let since = SystemTime::now();
@@ -94,8 +95,8 @@ impl Locker {
 impl<S> Schedule<S> {
     setters!();
 
-    /// At the start, runs the latest tick that is due, unless it or a later tick is done. So a tick is not lost if no instance ran at
-    /// its time. A new job also runs at once.
+    /// At the start, runs the latest tick that is due, unless it or a later tick is done. So a tick is not lost if no
+    /// instance ran at its time. A new job also runs at once.
     pub fn catch_up(mut self) -> Self {
         self.plan.catch_up = true;
         self
@@ -108,7 +109,8 @@ impl<S> Schedule<S> {
         self
     }
 
-    /// Records each tick before the job runs. If the process dies or the job fails, no instance repeats the job for this tick.
+    /// Records each tick before the job runs. If the process dies or the job fails, no instance repeats the job for
+    /// this tick.
     pub fn at_most_once(mut self) -> Self {
         self.plan.job = self.plan.job.at_most_once();
         self
@@ -124,7 +126,8 @@ impl<S> Schedule<S> {
 
     /// Delays each run by up to this time, so that many jobs do not start at one moment. The limit is 24 h.
     ///
-    /// The delay comes from the job's name, so it is equal in all instances. The job still receives the tick of the expression.
+    /// The delay comes from the job's name, so it is equal in all instances. The job still receives the tick of the
+    /// expression.
     pub fn jitter(mut self, longest: Duration) -> Self {
         self.plan.job = self.plan.job.jitter(longest);
         self
@@ -132,8 +135,8 @@ impl<S> Schedule<S> {
 
     /// How late a tick may begin if a later tick is due, too: 1 hour by default.
     ///
-    /// Ticks that become due during a long run, an outage or a pause of the process run afterwards, in order. Ticks older than `delay` are
-    /// skipped with a warning. If `delay` is zero, only the latest tick runs.
+    /// Ticks that become due during a long run, an outage or a pause of the process run afterwards, in order. Ticks
+    /// older than `delay` are skipped with a warning. If `delay` is zero, only the latest tick runs.
     pub fn max_delay(mut self, delay: Duration) -> Self {
         self.plan.max_delay = delay;
         self
@@ -145,12 +148,14 @@ impl<S> Schedule<S> {
         self
     }
 
-    /// Stops the schedule when `stop` completes, for example `tokio::signal::ctrl_c()`. A job that is already running may finish.
+    /// Stops the schedule when `stop` completes, for example `tokio::signal::ctrl_c()`. A job that is already running
+    /// may finish.
     pub fn until<T: Future>(self, stop: T) -> Schedule<T> {
         Schedule { plan: self.plan, stop: Box::pin(stop) }
     }
 
-    /// Replaces the wall clock by one that follows tokio's clock, for a test with paused time. The clock shows `now` at this call.
+    /// Replaces the wall clock by one that follows tokio's clock, for a test with paused time. The clock shows `now` at
+    /// this call.
     #[cfg(feature = "testing")]
     pub fn starting_at(mut self, now: SystemTime) -> Self {
         let start = tokio::time::Instant::now();
@@ -177,8 +182,8 @@ impl<S: Future> Schedule<S> {
     /// Calls `job` for each tick that no other instance does, and passes it the tick. Returns when the locker
     /// [shuts down](Locker::shutdown), which cancels the job, or at the time of [`until`](Schedule::until).
     ///
-    /// This process retries for as long as an outage of the store lasts. Once the store has worked, it also retries permanent errors, such
-    /// as missing permissions, for up to two minutes.
+    /// This process retries for as long as an outage of the store lasts. Once the store has worked, it also retries
+    /// permanent errors, such as missing permissions, for up to two minutes.
     ///
     /// The option `wait` has no effect. A panic of the job counts as an error of [`run_result`](Schedule::run_result).
     ///
@@ -199,8 +204,8 @@ impl<S: Future> Schedule<S> {
         self.run_result(move |tick| succeed(job(tick))).await
     }
 
-    /// As [`run`](Schedule::run), for a job that can fail. After an error, the tick is not done: each waiting instance tries it once.
-    /// The error goes to the log and to [`on_event`](Schedule::on_event), and the schedule continues.
+    /// As [`run`](Schedule::run), for a job that can fail. After an error, the tick is not done: each waiting instance
+    /// tries it once. The error goes to the log and to [`on_event`](Schedule::on_event), and the schedule continues.
     ///
     /// # Errors
     ///
@@ -230,7 +235,8 @@ async fn succeed(job: impl Future<Output = ()>) -> Result<(), Infallible> {
     Ok(())
 }
 
-/// Runs a schedule whose job supplies its own failure cause. `tasklock schedule` uses this to store the child's exit status.
+/// Runs a schedule whose job supplies its own failure cause. `tasklock schedule` uses this to store the child's exit
+/// status.
 ///
 /// # Errors
 ///

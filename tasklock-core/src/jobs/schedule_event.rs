@@ -33,7 +33,8 @@ pub enum ScheduleEvent {
         /// The cause.
         error: LockError,
     },
-    /// This process leaves out some ticks, because they are later than [`max_delay`](crate::locks::Schedule::max_delay) allows.
+    /// This process leaves out some ticks, because they are later than [`max_delay`](crate::locks::Schedule::max_delay)
+    /// allows.
     #[non_exhaustive]
     LeftOut {
         /// The first tick that is left out.
@@ -41,7 +42,8 @@ pub enum ScheduleEvent {
         /// The last tick that is left out.
         last: SystemTime,
     },
-    /// A tick is due, but the job for an earlier tick has not ended, here or in another instance. Reported at most once a minute.
+    /// A tick is due, but the job for an earlier tick has not ended, here or in another instance. Reported at most once
+    /// a minute.
     #[non_exhaustive]
     Overdue {
         /// The tick that cannot begin.
@@ -49,7 +51,8 @@ pub enum ScheduleEvent {
         /// The tick whose job has not ended.
         behind: SystemTime,
     },
-    /// The schedule continues, but something needs attention: a wrong clock, a mismatched time zone, a retry, or a rejected store call.
+    /// The schedule continues, but something needs attention: a wrong clock, a mismatched time zone, a retry, or a
+    /// rejected store call.
     #[non_exhaustive]
     Warning {
         /// What has happened, and what to do.

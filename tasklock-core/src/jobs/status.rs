@@ -1,7 +1,8 @@
 //! [`Status`]: the run in progress, the last failure and the schedule of a job, as one value at the store.
 //!
-//! The format is frozen. Each line has a kind and its fields, with tabs between them and times in ms. Readers ignore unknown lines, and
-//! extra fields. Older versions do not know this value, so their runs show only in the record of ticks.
+//! The format is frozen. Each line has a kind and its fields, with tabs between them and times in ms. Readers ignore
+//! unknown lines, and extra fields. Older versions do not know this value, so their runs show only in the record of
+//! ticks.
 
 use std::{
     fmt,
@@ -35,7 +36,8 @@ pub(super) struct Start {
     pub(super) run: u64,
     pub(super) tick: u64,
     pub(super) began: u64,
-    /// The latest tick that counts as done even if this run fails. A later tick in the record proves that a run has succeeded since.
+    /// The latest tick that counts as done even if this run fails. A later tick in the record proves that a run has
+    /// succeeded since.
     pub(super) done: u64,
     pub(super) owner: Owner,
 }
@@ -63,7 +65,8 @@ pub(super) struct FailedRun {
 pub struct Times {
     pub(super) expression: String,
     pub(super) zone: String,
-    /// The zone's UTC offsets in January and July, in seconds. Used to compare zones, because a zone may have several names, or none.
+    /// The zone's UTC offsets in January and July, in seconds. Used to compare zones, because a zone may have several
+    /// names, or none.
     pub(super) offsets: (i32, i32),
     /// The delay of `jitter`.
     pub(super) delay: u64,

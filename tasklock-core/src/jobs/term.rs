@@ -35,8 +35,8 @@ impl Term {
     }
 
     /// Returns a token that is cancelled when the work must end: after a loss of the lock, after
-    /// [`step_down`](crate::locks::Leader::step_down), when a shard moves to another process, when the process stops, or one
-    /// grace period before `max_hold`.
+    /// [`step_down`](crate::locks::Leader::step_down), when a shard moves to another process, when the process stops,
+    /// or one grace period before `max_hold`.
     #[must_use]
     pub fn cancellation_token(&self) -> CancellationToken {
         self.end.clone()
@@ -110,13 +110,14 @@ impl InstantEnds {
     }
 }
 
-/// Clears the `max_hold` that a new lock has from its locker, so that [`inherit_max_hold`] can tell whether the user has set the option.
+/// Clears the `max_hold` that a new lock has from its locker, so that [`inherit_max_hold`] can tell whether the user
+/// has set the option.
 pub(super) fn without_max_hold(lock: KeyLock) -> KeyLock {
     lock.set(|options| options.max_hold = None)
 }
 
-/// Applies the locker's `max_hold` to a lock that has none. Logs a warning, because that limit is meant for ordinary bodies, and also ends
-/// the healthy work of a leader or shard.
+/// Applies the locker's `max_hold` to a lock that has none. Logs a warning, because that limit is meant for ordinary
+/// bodies, and also ends the healthy work of a leader or shard.
 pub(super) fn inherit_max_hold(lock: KeyLock) -> KeyLock {
     let has_own = lock.options().is_ok_and(|options| options.max_hold.is_some());
     let of_locker = lock.locker().ok().and_then(|locker| locker.options().max_hold);

@@ -6,11 +6,13 @@ use crate::error::InvalidOption;
 
 const LONGEST_JITTER: Duration = Duration::from_secs(24 * 3600);
 
-/// The moment at which a job is due, to the millisecond. It identifies one run, so all processes must have the same tick.
+/// The moment at which a job is due, to the millisecond. It identifies one run, so all processes must have the same
+/// tick.
 ///
 /// - A [`SystemTime`] is the time in the schedule, not the time of the call.
-/// - A [`Duration`] means once in each such period. Periods count from 1970-01-01 00:00 UTC, so a day begins at midnight UTC. For a
-///   daily job at a local time, pass the time in the schedule: with daylight saving time, two runs could fall on one day in UTC.
+/// - A [`Duration`] means once in each such period. Periods count from 1970-01-01 00:00 UTC, so a day begins at
+///   midnight UTC. For a daily job at a local time, pass the time in the schedule: with daylight saving time, two runs
+///   could fall on one day in UTC.
 #[derive(Clone, Copy, Debug)]
 pub struct Tick(Due);
 
@@ -70,7 +72,8 @@ impl Tick {
         }
     }
 
-    /// Returns the remaining part of `delay`. For a period, the delay counts from the call, because calls can come at any time within it.
+    /// Returns the remaining part of `delay`. For a period, the delay counts from the call, because calls can come at
+    /// any time within it.
     pub(super) fn rest_of(self, delay: Duration) -> Duration {
         match self.0 {
             Due::At(due) => delay.saturating_sub(due.elapsed().unwrap_or_default()),

@@ -1,7 +1,8 @@
 //! [`Record`]: the ticks of a job that are done.
 //!
-//! The format is frozen: numbers with spaces between them, each a tick in ms since 1970. Readers ignore all other words, and older
-//! versions drop them with their next write. A *mark*, `TICK@RUN`, says which run has added one of the latest ticks.
+//! The format is frozen: numbers with spaces between them, each a tick in ms since 1970. Readers ignore all other
+//! words, and older versions drop them with their next write. A *mark*, `TICK@RUN`, says which run has added one of the
+//! latest ticks.
 
 use std::{fmt, mem, ops::RangeInclusive};
 
@@ -28,7 +29,8 @@ pub(super) struct Record(pub(super) LockValue);
 #[derive(Default)]
 pub(super) struct Ticks {
     sorted: Vec<u64>,
-    /// Pairs of tick and run ID, in write order. A mark survives even if a process with a wrong clock evicts its tick from `sorted`.
+    /// Pairs of tick and run ID, in write order. A mark survives even if a process with a wrong clock evicts its tick
+    /// from `sorted`.
     marks: Vec<(u64, u64)>,
     /// `None`: the store has no record.
     text: Option<String>,
@@ -38,7 +40,8 @@ pub(super) struct Ticks {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Known {
     Missing,
-    /// The tick is done. Holds the ID of the run that added it, if its mark remains. Older versions drop the marks when they write.
+    /// The tick is done. Holds the ID of the run that added it, if its mark remains. Older versions drop the marks when
+    /// they write.
     Done(Option<u64>),
     /// The tick is earlier than all ticks of a full record.
     Overtaken,
@@ -56,13 +59,14 @@ impl Record {
         self.0.get().await.map(Ticks::read)
     }
 
-    /// Creates the record unless it exists, and returns its ticks. Called before the job, because a store may allow updates but reject new
-    /// values.
+    /// Creates the record unless it exists, and returns its ticks. Called before the job, because a store may allow
+    /// updates but reject new values.
     pub(super) async fn create(&self) -> Result<Ticks, LockError> {
         if self.0.set_if(When::Absent, EMPTY, Ttl::Never).await? { Ok(Ticks::default()) } else { self.read().await }
     }
 
-    /// Adds a tick unless it is done, and returns what the record then says. `write` says whether a write may have taken effect.
+    /// Adds a tick unless it is done, and returns what the record then says. `write` says whether a write may have
+    /// taken effect.
     ///
     /// The mark lets a run recognize its own write, whatever the reply to that write was.
     pub(super) async fn add(
@@ -98,7 +102,8 @@ impl Record {
         let mut ticks = self.read().await?;
         let was_done = ticks.remove(tick);
         let mut is_left = was_done;
-        // After a conflict, read again but keep `was_done`: the write may have been sent twice, and succeeded the first time.
+        // After a conflict, read again but keep `was_done`: the write may have been sent twice, and succeeded the first
+        // time.
         while is_left && !self.replace(&ticks).await? {
             ticks = self.read().await.map_err(|error| error.in_doubt("the tick may have been forgotten"))?;
             is_left = ticks.remove(tick);

@@ -1,16 +1,17 @@
-//! How `#[synchronized]` and `#[derive(LockKey)]` write values into a key. The format must never change: two versions of a
-//! service with different formats would not exclude each other.
+//! How `#[synchronized]` and `#[derive(LockKey)]` write values into a key. The format must never change: two versions
+//! of a service with different formats would not exclude each other.
 //!
-//! - A value is written as `Display` writes it, so that `format!` gives the key of a `#[synchronized]` function. Nothing is
-//!   escaped: if values contain a separator, two calls may share a lock and one of them waits. Escaping would be worse: the
-//!   function and a caller of `acquire` could get different keys, and would then run concurrently.
+//! - A value is written as `Display` writes it, so that `format!` gives the key of a `#[synchronized]` function.
+//!   Nothing is escaped: if values contain a separator, two calls may share a lock and one of them waits. Escaping
+//!   would be worse: the function and a caller of `acquire` could get different keys, and would then run concurrently.
 //! - A struct is its chosen fields in parentheses: `(tenant=acme;doc=7)`. Several values are joined by `;`.
 
 use std::fmt::{Display, Write};
 
 use super::name::{InvalidKey, Key};
 
-/// A value that can be part of a key. Every type with [`Display`] has this trait. For a struct, write `#[derive(LockKey)]`.
+/// A value that can be part of a key. Every type with [`Display`] has this trait. For a struct, write
+/// `#[derive(LockKey)]`.
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be used in a lock key",
     label = "neither `Display` nor `LockKey`",

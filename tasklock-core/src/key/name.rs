@@ -18,7 +18,8 @@ const JOIN: char = ':';
 /// The hasher of keys. Its seed is random for each process, so that an attacker cannot choose keys that collide.
 #[cfg(not(feature = "testing"))]
 type Hashes = hashbrown::DefaultHashBuilder;
-/// A deterministic hasher. The hash decides the order in which the driver visits keys, and a seeded test must reproduce that order.
+/// A deterministic hasher. The hash decides the order in which the driver visits keys, and a seeded test must reproduce
+/// that order.
 #[cfg(feature = "testing")]
 type Hashes = std::hash::BuildHasherDefault<std::hash::DefaultHasher>;
 
@@ -26,8 +27,8 @@ static HASHER: LazyLock<Hashes> = LazyLock::new(Hashes::default);
 
 /// The text that names a lock: 1 to 512 bytes without control characters. Cheap to clone.
 ///
-/// A backend receives the key with the prefix of its locker: `prefix:name`. A key may contain any other character, such as `/`,
-/// `..`, `{`, `*` or quotes. The backend must escape what has a meaning at its store.
+/// A backend receives the key with the prefix of its locker: `prefix:name`. A key may contain any other character, such
+/// as `/`, `..`, `{`, `*` or quotes. The backend must escape what has a meaning at its store.
 #[derive(Clone)]
 pub struct Key(Arc<Parts>);
 
@@ -36,8 +37,8 @@ struct Parts {
     text: Box<str>,
     name_at: u32,
     pool: bool,
-    /// Why the lease was lost. Only set in the key of a `LockError::Lost`, for its message: a new field in that variant would break users'
-    /// `match` patterns.
+    /// Why the lease was lost. Only set in the key of a `LockError::Lost`, for its message: a new field in that variant
+    /// would break users' `match` patterns.
     loss: Option<Arc<LossCause>>,
     /// Calculated once, because every acquisition needs it several times. The seed is random for each process.
     hash: u64,
@@ -82,8 +83,8 @@ impl Key {
         self
     }
 
-    /// Returns whether this key names a pool. A store must keep pools and locks apart, because [`as_str`](Key::as_str) is equal
-    /// for both.
+    /// Returns whether this key names a pool. A store must keep pools and locks apart, because [`as_str`](Key::as_str)
+    /// is equal for both.
     #[must_use]
     pub fn is_pool(&self) -> bool {
         self.0.pool
@@ -180,7 +181,8 @@ impl Prefix {
         &self.0
     }
 
-    /// Returns a key for tasklock's own data under this prefix. It contains a line break, so no user can create an equal key.
+    /// Returns a key for tasklock's own data under this prefix. It contains a line break, so no user can create an
+    /// equal key.
     pub(crate) fn own_key(&self, name: &str) -> Key {
         Key::joined(self, &format!("\n{name}"))
     }
@@ -204,8 +206,8 @@ pub trait IntoKey {
     /// [`InvalidKey`] if the text cannot be a key.
     fn into_key(self) -> Result<Key, InvalidKey>;
 
-    /// Converts this value to the key of a lock with a prefix. Every operation on a lock calls this method, which rejects keys of
-    /// pools.
+    /// Converts this value to the key of a lock with a prefix. Every operation on a lock calls this method, which
+    /// rejects keys of pools.
     #[doc(hidden)]
     #[allow(private_interfaces)]
     fn into_key_in(self, prefix: &Prefix) -> Result<Key, InvalidKey>
@@ -318,8 +320,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), InvalidKey> {
     Ok(())
 }
 
-/// Returns whether `name` has a byte outside printable ASCII, which is rare. The loop has no early exit, so that the compiler can vectorize
-/// it.
+/// Returns whether `name` has a byte outside printable ASCII, which is rare. The loop has no early exit, so that the
+/// compiler can vectorize it.
 fn may_have_controls(name: &[u8]) -> bool {
     name.iter().fold(false, |odd, b| odd | !matches!(b, b' '..=b'~'))
 }
@@ -332,7 +334,8 @@ fn excerpt(value: &str) -> String {
     if chars.next().is_some() { format!("{start:?}…") } else { format!("{start:?}") }
 }
 
-/// Checks that a prefixed key keeps its name, and that errors contain no control characters. The first line of `text` is the prefix.
+/// Checks that a prefixed key keeps its name, and that errors contain no control characters. The first line of `text`
+/// is the prefix.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(text: &str) {
     let (prefix, name) = text.split_once('\n').unwrap_or(("", text));

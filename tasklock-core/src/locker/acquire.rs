@@ -20,7 +20,8 @@ use crate::{
 };
 
 impl Locker {
-    /// Acquires the lock of `key`. By default, the call waits until the lock is free. After 30 s, the log names the holder.
+    /// Acquires the lock of `key`. By default, the call waits until the lock is free. After 30 s, the log names the
+    /// holder.
     ///
     /// # Errors
     ///
@@ -44,7 +45,8 @@ impl Locker {
     }
 }
 
-/// Acquires `key` for a task that has waited since `since`, or that begins to wait now. The caller reports the acquisition.
+/// Acquires `key` for a task that has waited since `since`, or that begins to wait now. The caller reports the
+/// acquisition.
 pub(crate) async fn acquire(
     locker: &Locker,
     key: &Key,
@@ -86,7 +88,8 @@ pub(crate) async fn acquire(
     Box::pin(take_over(locker, wanted, error)).await
 }
 
-/// Fails during a shutdown. For a detached body, that is also logged, because its caller may have gone and would not see the error.
+/// Fails during a shutdown. For a detached body, that is also logged, because its caller may have gone and would not
+/// see the error.
 fn check_open(driver: &Driver, key: &Key) -> Result<(), LockError> {
     driver.check_open().inspect_err(|_| {
         if current::is_detached() {
@@ -110,8 +113,9 @@ fn check_self_deadlock(driver: &Arc<Driver>, wanted: Wanted<'_>) -> Result<(), L
     Ok(())
 }
 
-/// Returns the lease of the enclosing body if a reader runs inside a reader of the same key. The inner one must not wait, because a
-/// waiting writer would block it while waiting for the outer reader. So the inner reader tries once, and otherwise shares this lease.
+/// Returns the lease of the enclosing body if a reader runs inside a reader of the same key. The inner one must not
+/// wait, because a waiting writer would block it while waiting for the outer reader. So the inner reader tries once,
+/// and otherwise shares this lease.
 fn enclosing_reader(driver: &Arc<Driver>, wanted: Wanted<'_>) -> Option<Lease> {
     let is_waiting_reader = wanted.options.mode == Mode::Shared && !wanted.is_try();
     if is_waiting_reader { current::reading(driver, wanted.key) } else { None }
@@ -123,7 +127,8 @@ fn share_lease(locker: &Locker, Lease(hold): Lease) -> Option<Guard> {
     is_shared.then(|| locker.guard(hold))
 }
 
-/// Tries once. If the lock is held, waits for `releases` and tries again, because the first attempt may have overtaken them.
+/// Tries once. If the lock is held, waits for `releases` and tries again, because the first attempt may have overtaken
+/// them.
 async fn try_after_drop(locker: &Locker, wanted: Wanted<'_>, releases: Preceding) -> Result<Guard, LockError> {
     let driver = locker.driver();
     match wait(locker, wanted, driver.now()).await {
@@ -135,8 +140,8 @@ async fn try_after_drop(locker: &Locker, wanted: Wanted<'_>, releases: Preceding
     wait(locker, Wanted { part, since: now, ..wanted }, now).await
 }
 
-/// Repeats an attempt until the backend has observed an overdue holder for its whole ttl. Gives up as soon as the holder renews its
-/// lease, or the lock has another holder.
+/// Repeats an attempt until the backend has observed an overdue holder for its whole ttl. Gives up as soon as the
+/// holder renews its lease, or the lock has another holder.
 async fn take_over(locker: &Locker, wanted: Wanted<'_>, mut error: LockError) -> Result<Guard, LockError> {
     const PAUSE: Duration = Duration::from_secs(1);
     let driver = locker.driver();

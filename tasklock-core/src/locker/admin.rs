@@ -19,7 +19,8 @@ use crate::{
 /// The number of keys that are inspected at a time.
 const AT_ONCE: usize = 64;
 
-/// Whether it is worth waiting for a lock: see [`Locker::availability`]. A holder that renews its lease may keep the lock longer.
+/// Whether it is worth waiting for a lock: see [`Locker::availability`]. A holder that renews its lease may keep the
+/// lock longer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Availability {
     /// The lock is free.
@@ -33,8 +34,8 @@ pub enum Availability {
 }
 
 impl LockState {
-    /// Returns whether it is worth waiting for up to `patience`. If several holders share the lock, the last lease to expire
-    /// counts.
+    /// Returns whether it is worth waiting for up to `patience`. If several holders share the lock, the last lease to
+    /// expire counts.
     #[must_use]
     pub fn availability(&self, patience: Duration) -> Availability {
         let left = |holder: &&Arc<Holder>| holder.remaining.unwrap_or(Duration::MAX);
@@ -52,14 +53,14 @@ impl LockState {
 impl Locker {
     /// Returns the holder of `key` and the number of waiters, if the store knows them.
     ///
-    /// Another process may pass the lock between its own tasks: see [`Fairness::Bounded`](crate::Fairness::Bounded). All these
-    /// tasks appear as one holder, with the time and the token of the first task. Tasks that wait in that process are not
-    /// counted.
+    /// Another process may pass the lock between its own tasks: see [`Fairness::Bounded`](crate::Fairness::Bounded).
+    /// All these tasks appear as one holder, with the time and the token of the first task. Tasks that wait in that
+    /// process are not counted.
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::InvalidKey`] if the key is
-    /// invalid. [`LockError::ShutDown`] after a shutdown.
+    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::InvalidKey`] if the key
+    /// is invalid. [`LockError::ShutDown`] after a shutdown.
     ///
     /// # Cancel safety
     ///
@@ -134,16 +135,16 @@ impl Locker {
         Ok(self.inspect(key).await?.availability(patience))
     }
 
-    /// Breaks the lock of `key`: ends its lease, and grants the lock to the next waiter. Returns whether the lock was held. If
-    /// several holders share the lock, all of them lose it.
+    /// Breaks the lock of `key`: ends its lease, and grants the lock to the next waiter. Returns whether the lock was
+    /// held. If several holders share the lock, all of them lose it.
     ///
     /// **The former holder may run concurrently with the next holder** until it notices the loss:
     ///
     /// - at once, if the store notifies it
     /// - otherwise at its next renewal, or at its release if renewal is off
     ///
-    /// tasklock then cancels its body, with the reason [`LossReason::Revoked`](crate::LossReason::Revoked). Until then, only a
-    /// database that checks fencing tokens can reject its writes.
+    /// tasklock then cancels its body, with the reason [`LossReason::Revoked`](crate::LossReason::Revoked). Until then,
+    /// only a database that checks fencing tokens can reject its writes.
     ///
     /// # Errors
     ///
@@ -160,11 +161,11 @@ impl Locker {
         Ok(broken)
     }
 
-    /// Breaks the lock of `key` if its holder has neither acquired nor renewed it within `silent_for`. Returns whether a lock was broken.
-    /// If several holders share the lock, only the stale holders lose it.
+    /// Breaks the lock of `key` if its holder has neither acquired nor renewed it within `silent_for`. Returns whether
+    /// a lock was broken. If several holders share the lock, only the stale holders lose it.
     ///
-    /// A holder with renewal turned off becomes stale even while it works, so choose a longer time than such holders need. A holder that
-    /// renews during this call may still lose its lock.
+    /// A holder with renewal turned off becomes stale even while it works, so choose a longer time than such holders
+    /// need. A holder that renews during this call may still lose its lock.
     ///
     /// # Errors
     ///
@@ -210,7 +211,8 @@ impl Locker {
         Ok(any)
     }
 
-    /// Revokes the lease that has `token` in `seen`, even if a hand-off has passed it to another task. Returns whether it still existed.
+    /// Revokes the lease that has `token` in `seen`, even if a hand-off has passed it to another task. Returns whether
+    /// it still existed.
     pub(crate) async fn break_if_token(
         &self,
         key: &str,

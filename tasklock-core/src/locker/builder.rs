@@ -57,8 +57,8 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// [`LockError::NoRuntime`] outside a tokio runtime with timers. [`LockError::InvalidOption`] if the backend supports no
-    /// lease of 30 s ([`Capabilities::max_ttl`]).
+    /// [`LockError::NoRuntime`] outside a tokio runtime with timers. [`LockError::InvalidOption`] if the backend
+    /// supports no lease of 30 s ([`Capabilities::max_ttl`]).
     pub fn new(backend: impl AsyncLock) -> Result<Self, LockError> {
         Self::builder(backend).build()
     }
@@ -69,7 +69,8 @@ impl Locker {
     }
 }
 
-/// Calls `connect` once. If that fails with a transient error, returns a builder whose locker starts offline and keeps retrying.
+/// Calls `connect` once. If that fails with a transient error, returns a builder whose locker starts offline and keeps
+/// retrying.
 ///
 /// # Errors
 ///
@@ -109,7 +110,8 @@ impl LockerBuilder {
         self.backend
     }
 
-    /// The text before every key at the store: `tasklock` by default. Lockers with different prefixes never share a lock.
+    /// The text before every key at the store: `tasklock` by default. Lockers with different prefixes never share a
+    /// lock.
     ///
     /// At most 64 characters of `A-Z a-z 0-9 - _ . /`, or an empty text for no prefix.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Self {
@@ -130,17 +132,19 @@ impl LockerBuilder {
         self.set(|options| options.on_deadlock = on_deadlock)
     }
 
-    /// The maximum number of acquisitions that this locker has in flight at its store, at least 1. The default depends on the store.
+    /// The maximum number of acquisitions that this locker has in flight at its store, at least 1. The default depends
+    /// on the store.
     ///
-    /// Further acquisitions queue in this process, so that a traffic spike does not delay renewals. If their `wait` ends in that queue,
-    /// they fail with an [overload error](LockError::is_overloaded). A task that waits for a held lock does not count.
+    /// Further acquisitions queue in this process, so that a traffic spike does not delay renewals. If their `wait`
+    /// ends in that queue, they fail with an [overload error](LockError::is_overloaded). A task that waits for a held
+    /// lock does not count.
     pub fn max_in_flight(mut self, acquisitions: usize) -> Self {
         self.max_in_flight = Some(acquisitions);
         self
     }
 
-    /// The longest time that [`Locker::shutdown`] takes: 10 s by default, at most 30 days. Choose a shorter time than your
-    /// platform waits before it kills the process.
+    /// The longest time that [`Locker::shutdown`] takes: 10 s by default, at most 30 days. Choose a shorter time than
+    /// your platform waits before it kills the process.
     pub fn shutdown_timeout(mut self, timeout: Duration) -> Self {
         self.shutdown_timeout = timeout;
         self
@@ -157,15 +161,15 @@ impl LockerBuilder {
         self
     }
 
-    /// What the store must support. Otherwise [`build`](LockerBuilder::build) fails. A locker that has started offline checks again when it
-    /// connects, and stays offline with a permanent error if the store falls short.
+    /// What the store must support. Otherwise [`build`](LockerBuilder::build) fails. A locker that has started offline
+    /// checks again when it connects, and stays offline with a permanent error if the store falls short.
     pub fn demand(mut self, demand: Demand) -> Self {
         self.demand = demand;
         self
     }
 
-    /// A callback for the events of this locker. A second call replaces the observer of the first call: for several observers, use
-    /// [`add_observer`](LockerBuilder::add_observer).
+    /// A callback for the events of this locker. A second call replaces the observer of the first call: for several
+    /// observers, use [`add_observer`](LockerBuilder::add_observer).
     pub fn observer(mut self, observer: impl Observer) -> Self {
         self.reporting.observer = Some(Arc::new(observer));
         self
@@ -177,10 +181,11 @@ impl LockerBuilder {
         self
     }
 
-    /// Sorts keys into a few groups for metrics. Needs the feature `metrics`. `group` must always return the same group for one key.
+    /// Sorts keys into a few groups for metrics. Needs the feature `metrics`. `group` must always return the same group
+    /// for one key.
     ///
-    /// The metrics of acquisitions and held locks get the attribute `group`, which is `other` for `None`. For jobs and leaders,
-    /// the group replaces the key in the attribute `name`.
+    /// The metrics of acquisitions and held locks get the attribute `group`, which is `other` for `None`. For jobs and
+    /// leaders, the group replaces the key in the attribute `name`.
     #[cfg(feature = "metrics")]
     pub fn metric_groups(mut self, group: impl Fn(&Key) -> Option<&'static str> + Send + Sync + 'static) -> Self {
         self.reporting.groups = Some(Box::new(group));
@@ -194,8 +199,8 @@ impl LockerBuilder {
 
     /// Replaces keys by numbers in the log, in spans and in metrics, for keys with personal data.
     ///
-    /// Errors still contain the key, and appear in the log if they are logged. `#[synchronized]` does that for functions without
-    /// a return type, and the feature `axum` does it for errors with the status 500.
+    /// Errors still contain the key, and appear in the log if they are logged. `#[synchronized]` does that for
+    /// functions without a return type, and the feature `axum` does it for errors with the status 500.
     pub fn redact_keys(mut self) -> Self {
         self.reporting.redact = true;
         self

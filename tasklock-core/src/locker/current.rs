@@ -24,8 +24,9 @@ use crate::{
 };
 
 thread_local! {
-    /// The innermost running body. It is empty outside of [`Frame::enter`], so it needs no destructor. Without one, it outlives all
-    /// other values of its thread, among them a runtime that still has bodies to drop. tokio's `task_local!` would panic there.
+    /// The innermost running body. It is empty outside of [`Frame::enter`], so it needs no destructor. Without one, it
+    /// outlives all other values of its thread, among them a runtime that still has bodies to drop. tokio's
+    /// `task_local!` would panic there.
     static RUNNING: ManuallyDrop<RefCell<Option<Arc<Frame>>>> = const { ManuallyDrop::new(RefCell::new(None)) };
 }
 
@@ -121,8 +122,8 @@ impl Frame {
         (lease.key() == key && lease.is_held()).then_some(lease)
     }
 
-    /// Returns the bodies from this one outwards, and whether each waits for the code that runs in `task`. Another task that is
-    /// polled inside a body may wait while that body continues.
+    /// Returns the bodies from this one outwards, and whether each waits for the code that runs in `task`. Another task
+    /// that is polled inside a body may wait while that body continues.
     fn outwards(&self, task: Option<Id>) -> impl Iterator<Item = (&Frame, bool)> + Clone {
         let frames = successors(Some((self, task)), |&(frame, task)| match (&frame.around, &frame.caller) {
             (Some(around), _) => Some((around, task)),
@@ -165,9 +166,9 @@ impl Bodies {
 
     /// Returns the bodies from the innermost one outwards.
     ///
-    /// A body that is cancelled ends the wait of its whole task, and so of that task's callers. It does not end a detached body.
-    /// So each task inherits the earliest cancellation from the tasks inside it. If the cause is a lease without renewal, the
-    /// bodies are left out: that lease is meant to expire, and its holder may extend it.
+    /// A body that is cancelled ends the wait of its whole task, and so of that task's callers. It does not end a
+    /// detached body. So each task inherits the earliest cancellation from the tasks inside it. If the cause is a lease
+    /// without renewal, the bodies are left out: that lease is meant to expire, and its holder may extend it.
     pub(super) fn keepers(&self) -> impl Iterator<Item = Keeper<'_>> {
         let frames: Vec<_> = self.innermost.blocked(self.task).collect();
         let mut keepers = Vec::new();
@@ -177,8 +178,8 @@ impl Bodies {
                 if frame.lease.0.expires() {
                     return keepers.into_iter();
                 }
-                // Keys are acquired in order, so the first lease reaches its maximum hold first. But a borrowed lease may have no maximum
-                // hold, so check the last lease too.
+                // Keys are acquired in order, so the first lease reaches its maximum hold first. But a borrowed lease
+                // may have no maximum hold, so check the last lease too.
                 let max_hold = frame.leases()[0].0.max_until().min(frame.lease.0.max_until());
                 cancelled = cancelled.min(max_hold);
             }
@@ -238,8 +239,8 @@ fn running<R>(read: impl FnOnce(&Arc<Frame>) -> R) -> Option<R> {
     RUNNING.with(|running| running.borrow().as_ref().map(read))
 }
 
-/// Returns the lease of the running `synchronized` body. If bodies are nested, this is the lease of the innermost one. Returns
-/// `None` outside a body, and in tasks that the body has spawned.
+/// Returns the lease of the running `synchronized` body. If bodies are nested, this is the lease of the innermost one.
+/// Returns `None` outside a body, and in tasks that the body has spawned.
 ///
 /// # Examples
 ///
@@ -299,7 +300,8 @@ pub fn lend(leases: &[Lease]) {
     running(|frame| frame.lends.fetch_or(!leases.is_empty(), Ordering::Relaxed));
 }
 
-/// Returns the lease of `key` that the calling body [lends](lend), and the number of bodies around the caller that have it.
+/// Returns the lease of `key` that the calling body [lends](lend), and the number of bodies around the caller that have
+/// it.
 pub(crate) fn lender(driver: &Arc<Driver>, key: &Key, mode: Mode) -> Option<(Lease, u32)> {
     let search = |frame: &Arc<Frame>| {
         let holders = frame.holders(driver, key);

@@ -101,7 +101,8 @@ async fn run_to_its_end(
     outcome
 }
 
-/// Reports a body that its runtime has dropped, also before the first poll. Nobody else would notice, because the caller has gone.
+/// Reports a body that its runtime has dropped, also before the first poll. Nobody else would notice, because the
+/// caller has gone.
 struct Unfinished {
     driver: Arc<Driver>,
     key: Key,

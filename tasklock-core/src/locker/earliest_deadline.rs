@@ -10,8 +10,9 @@ use crate::clock::Mono;
 
 /// A time before which none of some leases reaches its deadline.
 ///
-/// After a pause of the process, a task may run before the renewer has notified it, so each poll must read the clock. But work may be polled
-/// once for each of very many keys. So the deadlines are read again only at this time. A lease lowers it if its own deadline moves earlier.
+/// After a pause of the process, a task may run before the renewer has notified it, so each poll must read the clock.
+/// But work may be polled once for each of very many keys. So the deadlines are read again only at this time. A lease
+/// lowers it if its own deadline moves earlier.
 pub(super) struct EarliestDeadline(Arc<AtomicU64>);
 
 impl EarliestDeadline {
@@ -21,7 +22,8 @@ impl EarliestDeadline {
         EarliestDeadline(bound)
     }
 
-    /// Returns whether one of the leases has reached its deadline. They must be the leases that [`of`](Self::of) has received.
+    /// Returns whether one of the leases has reached its deadline. They must be the leases that [`of`](Self::of) has
+    /// received.
     pub(super) fn has_passed<'a>(&self, leases: impl IntoIterator<Item = &'a Lease>) -> bool {
         let mut leases = leases.into_iter().peekable();
         let Some(now) = leases.peek().map(|Lease(first)| first.clock.now()) else { return false };

@@ -20,15 +20,15 @@ use crate::{
 
 /// A held lock. Dropping the guard releases the lock.
 ///
-/// Until then, tasklock renews the lease. The methods of [`Lease`] show the fencing token, and whether the lock is still held.
-/// You can move the guard to another task.
+/// Until then, tasklock renews the lease. The methods of [`Lease`] show the fencing token, and whether the lock is
+/// still held. You can move the guard to another task.
 ///
 /// You can drop the guard on any thread, also during a panic. The release then runs in the background.
 /// [`release`](Guard::release) waits for it, and returns the outcome.
 ///
-/// If a guard is never dropped, for example after `mem::forget`, its lock stays taken until the locker's runtime ends. The option
-/// [`max_hold`](crate::LockerBuilder::max_hold) sets a limit. [`std::process::exit`] drops no guard, so the lock can stay taken until its
-/// ttl is over.
+/// If a guard is never dropped, for example after `mem::forget`, its lock stays taken until the locker's runtime ends.
+/// The option [`max_hold`](crate::LockerBuilder::max_hold) sets a limit. [`std::process::exit`] drops no guard, so the
+/// lock can stay taken until its ttl is over.
 #[must_use = "without a name the guard is dropped at once, which releases the lock: write `let _guard = …`"]
 pub struct Guard {
     handle: Arc<DriverHandle>,
@@ -63,15 +63,16 @@ impl Guard {
         &self.lease
     }
 
-    /// Releases the lock, and waits until the store has confirmed the release. After 5 s, the call returns an error, and the
-    /// release continues in the background.
+    /// Releases the lock, and waits until the store has confirmed the release. After 5 s, the call returns an error,
+    /// and the release continues in the background.
     ///
-    /// If the [minimum hold](crate::LockerBuilder::min_hold) is not over, the call returns [`ReleaseOutcome::Deferred`] at once.
+    /// If the [minimum hold](crate::LockerBuilder::min_hold) is not over, the call returns [`ReleaseOutcome::Deferred`]
+    /// at once.
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store rejected the release, or did not confirm it within 5 s. [`LockError::ShutDown`] if the runtime
-    /// of the locker has ended.
+    /// [`LockError::Backend`] if the store rejected the release, or did not confirm it within 5 s.
+    /// [`LockError::ShutDown`] if the runtime of the locker has ended.
     ///
     /// # Cancel safety
     ///
@@ -155,11 +156,11 @@ impl Guard {
         self.renew_with(Change::Value, Some((value, keep))).await
     }
 
-    /// Turns a write lock into a read lock. Waiting readers get the lock at once, and no other writer gets it in between. The fencing token
-    /// stays the same.
+    /// Turns a write lock into a read lock. Waiting readers get the lock at once, and no other writer gets it in
+    /// between. The fencing token stays the same.
     ///
-    /// A reader cannot become a writer: two readers that both want to write would wait for each other forever. Release the lock, and
-    /// acquire it as a writer.
+    /// A reader cannot become a writer: two readers that both want to write would wait for each other forever. Release
+    /// the lock, and acquire it as a writer.
     ///
     /// # Errors
     ///

@@ -13,10 +13,11 @@ use crate::{
     token::FencingToken,
 };
 
-/// Several held locks, sorted by key. Dropping the guards releases all of them. Made by [`Locker::all`](crate::Locker::all).
+/// Several held locks, sorted by key. Dropping the guards releases all of them. Made by
+/// [`Locker::all`](crate::Locker::all).
 ///
-/// Each lock has its own [`Guard`] and its own fencing token. To release one lock earlier or later than the others, take its
-/// guard out with [`take`](Guards::take).
+/// Each lock has its own [`Guard`] and its own fencing token. To release one lock earlier or later than the others,
+/// take its guard out with [`take`](Guards::take).
 #[must_use = "dropping the guards releases the locks"]
 pub struct Guards(Vec<Guard>);
 
@@ -25,7 +26,8 @@ impl Guards {
         Guards(Vec::new())
     }
 
-    /// Adds a guard. The caller adds the guards in the order of their keys, and then calls [`complete`](Guards::complete).
+    /// Adds a guard. The caller adds the guards in the order of their keys, and then calls
+    /// [`complete`](Guards::complete).
     pub(crate) fn push(&mut self, mut guard: Guard) {
         guard.set_used(false);
         self.0.push(guard);
@@ -95,8 +97,8 @@ impl Guards {
         self.iter().find(|guard| !guard.is_held()).map_or(Ok(()), |guard| guard.lease().check())
     }
 
-    /// Waits until one of the locks is lost. Returns its key and the reason. If there are no guards, the future never completes.
-    /// Like [`Lease::lost`], the future is ready whenever it is polled after a lease's deadline.
+    /// Waits until one of the locks is lost. Returns its key and the reason. If there are no guards, the future never
+    /// completes. Like [`Lease::lost`], the future is ready whenever it is polled after a lease's deadline.
     ///
     /// # Cancel safety
     ///
@@ -120,11 +122,11 @@ impl Guards {
         .await
     }
 
-    /// Releases all locks, and waits until the store has confirmed the releases. After 5 s, the call returns an error, and the
-    /// releases continue in the background.
+    /// Releases all locks, and waits until the store has confirmed the releases. After 5 s, the call returns an error,
+    /// and the releases continue in the background.
     ///
-    /// One failed release does not prevent the others. The call returns [`ReleaseOutcome::AlreadyLost`] if one lock was lost.
-    /// Otherwise it returns [`ReleaseOutcome::Deferred`] if one release is deferred.
+    /// One failed release does not prevent the others. The call returns [`ReleaseOutcome::AlreadyLost`] if one lock was
+    /// lost. Otherwise it returns [`ReleaseOutcome::Deferred`] if one release is deferred.
     ///
     /// # Errors
     ///

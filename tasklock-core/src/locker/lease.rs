@@ -51,8 +51,8 @@ impl Lease {
         self.0.is_held()
     }
 
-    /// Returns the time until the lease expires without a renewal. This is zero if the lock is not held, and [`Duration::MAX`] if
-    /// the lease does not expire.
+    /// Returns the time until the lease expires without a renewal. This is zero if the lock is not held, and
+    /// [`Duration::MAX`] if the lease does not expire.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         match (self.0.status(), self.0.deadline()) {
@@ -77,12 +77,12 @@ impl Lease {
         if self.is_held() { Ok(()) } else { Err(self.0.lost_error()) }
     }
 
-    /// Waits until the lock is lost, and returns the reason. If the lock is released first, the future never completes: see
-    /// [`ended`](Lease::ended).
+    /// Waits until the lock is lost, and returns the reason. If the lock is released first, the future never completes:
+    /// see [`ended`](Lease::ended).
     ///
-    /// After a pause of the process, or if an operator has broken the lock, the next holder may have the lock before this future
-    /// completes. But the future is ready whenever it is polled after the deadline. So a `biased` `select!` that polls it first never
-    /// resumes your work after the deadline.
+    /// After a pause of the process, or if an operator has broken the lock, the next holder may have the lock before
+    /// this future completes. But the future is ready whenever it is polled after the deadline. So a `biased` `select!`
+    /// that polls it first never resumes your work after the deadline.
     ///
     /// # Cancel safety
     ///
@@ -98,8 +98,8 @@ impl Lease {
         poll_fn(|cx| self.expiry().map_or_else(|| notified.as_mut().poll(cx), Poll::Ready)).await
     }
 
-    /// Returns the reason of the loss if the deadline has passed. After a pause of the process, a task may run before the renewer has
-    /// notified it, so each poll for a loss must read the clock.
+    /// Returns the reason of the loss if the deadline has passed. After a pause of the process, a task may run before
+    /// the renewer has notified it, so each poll for a loss must read the clock.
     pub(super) fn expiry(&self) -> Option<LossReason> {
         if self.0.is_before_deadline() || self.0.status() == HoldStatus::Released {
             return None;

@@ -12,7 +12,8 @@ use crate::{
 
 /// The held locks of a store, page by page. Made by [`Locker::list`].
 ///
-/// A lock that is held during the whole scan appears at least once. A lock that is acquired or released meanwhile may appear or not.
+/// A lock that is held during the whole scan appears at least once. A lock that is acquired or released meanwhile may
+/// appear or not.
 #[derive(Clone, Debug)]
 pub struct LockScan {
     locker: Locker,
@@ -22,7 +23,8 @@ pub struct LockScan {
 }
 
 impl Locker {
-    /// Lists the held locks whose key begins with this text. An empty text lists all locks with the prefix of this locker.
+    /// Lists the held locks whose key begins with this text. An empty text lists all locks with the prefix of this
+    /// locker.
     ///
     /// # Examples
     ///
@@ -51,8 +53,8 @@ impl LockScan {
     ///
     /// # Errors
     ///
-    /// [`LockError::Unsupported`] if the backend cannot list its locks. [`LockError::Backend`] if the store fails. The next call
-    /// then repeats this page.
+    /// [`LockError::Unsupported`] if the backend cannot list its locks. [`LockError::Backend`] if the store fails. The
+    /// next call then repeats this page.
     ///
     /// # Cancel safety
     ///

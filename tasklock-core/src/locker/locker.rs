@@ -23,12 +23,12 @@ const MOST_KEYS: usize = 100_000;
 /// Locks keys, on any backend. Cheap to clone.
 ///
 /// Most code needs only [`synchronized`](Locker::synchronized), [`try_synchronized`](Locker::try_synchronized),
-/// [`synchronized_detached`](Locker::synchronized_detached) or [`acquire`](Locker::acquire). [`key`](Locker::key) sets options for one
-/// call.
+/// [`synchronized_detached`](Locker::synchronized_detached) or [`acquire`](Locker::acquire). [`key`](Locker::key) sets
+/// options for one call.
 ///
-/// A locker belongs to the tokio runtime in which it was built. This runtime renews and releases the locks, so it must keep
-/// running: a current-thread runtime runs only during `block_on`. You can use the locker on any thread and in any runtime. When
-/// its own runtime has ended, every call returns [`LockError::ShutDown`].
+/// A locker belongs to the tokio runtime in which it was built. This runtime renews and releases the locks, so it must
+/// keep running: a current-thread runtime runs only during `block_on`. You can use the locker on any thread and in any
+/// runtime. When its own runtime has ended, every call returns [`LockError::ShutDown`].
 ///
 /// # Examples
 ///
@@ -68,7 +68,8 @@ impl Locker {
 
     /// Returns what the backend can do.
     ///
-    /// Until a locker with `start_offline=true` has connected, the result is the most that a store with its address could support.
+    /// Until a locker with `start_offline=true` has connected, the result is the most that a store with its address
+    /// could support.
     #[must_use]
     pub fn capabilities(&self) -> &Capabilities {
         self.driver().backend().capabilities()
@@ -78,18 +79,21 @@ impl Locker {
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a shutdown.
+    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a
+    /// shutdown.
     ///
     /// # Cancel safety
     ///
     /// This future can be dropped at any time.
     pub async fn ping(&self) -> Result<(), LockError> {
-        // Do not queue behind new calls: a readiness check that fails in a traffic spike would move all load to the other instances.
+        // Do not queue behind new calls: a readiness check that fails in a traffic spike would move all load to the
+        // other instances.
         let asking = QueryOptions::within(Priority::Begun, QUERY_TIMEOUT);
         self.driver().ask_as(asking, |store| async move { store.ping().await }).await
     }
 
-    /// Counts the held locks, the keys with waiters, and the calls in the queue and in the background, for metrics and tests.
+    /// Counts the held locks, the keys with waiters, and the calls in the queue and in the background, for metrics and
+    /// tests.
     #[must_use]
     pub fn stats(&self) -> Stats {
         self.driver().stats()
@@ -101,10 +105,11 @@ impl Locker {
     ///
     /// - New acquisitions and waiters receive [`LockError::ShutDown`].
     /// - Synchronized bodies are cancelled, unless they have the option [`OnLost::Finish`](crate::OnLost::Finish).
-    /// - [Detached bodies](Locker::synchronized_detached) keep their locks for half of the time limit, and are cancelled then.
+    /// - [Detached bodies](Locker::synchronized_detached) keep their locks for half of the time limit, and are
+    ///   cancelled then.
     /// - Drop your guards within half of the time limit. Otherwise their locks stay taken until the leases expire.
-    /// - A lock with a [minimum hold](crate::LockerBuilder::min_hold) stays taken until the minimum is over. If its lease ends
-    ///   only with this process, tasklock releases the lock within the time limit.
+    /// - A lock with a [minimum hold](crate::LockerBuilder::min_hold) stays taken until the minimum is over. If its
+    ///   lease ends only with this process, tasklock releases the lock within the time limit.
     /// - A [resumed guard](crate::locks::ResumedGuard) that you drop in time is parked, and not released.
     /// - Releases that the store has not confirmed in time are abandoned. Their leases expire.
     ///

@@ -1,8 +1,8 @@
 //! `start_offline=true`: a locker that begins without its store, and keeps connecting.
 //!
-//! The locker runs on [`Offline`], so the engine, jobs and metrics see an ordinary outage. Each attempt is a whole `connect`, with all
-//! its checks. The driver then replaces the backend, together with all that it has derived from the capabilities. No lease and no
-//! queued waiter exists before that, so nothing has to move.
+//! The locker runs on [`Offline`], so the engine, jobs and metrics see an ordinary outage. Each attempt is a whole
+//! `connect`, with all its checks. The driver then replaces the backend, together with all that it has derived from the
+//! capabilities. No lease and no queued waiter exists before that, so nothing has to move.
 
 use std::{sync::Arc, time::Duration};
 

@@ -2,10 +2,13 @@
 //!
 //! A service has hundreds of bodies, each with a type of its own. So the work is split in two:
 //!
-//! - [`BodyCall`] is the state machine of all three phases. It is compiled once, and sees the body only as a `dyn` [`ErasedBody`].
-//! - [`Synchronized`] is compiled for each body. It only stores the closure, its future and its output. So it is `Send` if they are.
+//! - [`BodyCall`] is the state machine of all three phases. It is compiled once, and sees the body only as a `dyn`
+//!   [`ErasedBody`].
+//! - [`Synchronized`] is compiled for each body. It only stores the closure, its future and its output. So it is `Send`
+//!   if they are.
 //!
-//! A body is always dropped before its locks are released, and its destructors still see [`current`](super::current::current).
+//! A body is always dropped before its locks are released, and its destructors still see
+//! [`current`](super::current::current).
 
 use std::{
     future::Future,
@@ -95,7 +98,8 @@ trait ErasedBody {
     fn drop_future(&mut self);
 }
 
-/// A call with its body. The type has no bounds, because they would keep the compiler from proving that callers are `Send`.
+/// A call with its body. The type has no bounds, because they would keep the compiler from proving that callers are
+/// `Send`.
 pub(crate) struct Synchronized<'a, 'b, L, F, Fut, T> {
     body: TypedBody<'b, L, F, Fut, T>,
     call: BodyCall<'a>,

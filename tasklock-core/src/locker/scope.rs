@@ -17,11 +17,13 @@ tokio::task_local! {
 ///
 /// A function uses another locker if it names one (`lock = …`), or if it runs in a [`scope`].
 ///
-/// If the runtime of the installed locker has ended, this call replaces that locker. So tests that run one after the other can each
-/// install their own. Tests that run in parallel need a [`scope`] each: the default ends with the test that has installed it. Or they share
-/// a locker with a thread of its own, from [`blocking::Locker`](crate::blocking::Locker): see `shared_locker` on the manual's page "Locks".
+/// If the runtime of the installed locker has ended, this call replaces that locker. So tests that run one after the
+/// other can each install their own. Tests that run in parallel need a [`scope`] each: the default ends with the test
+/// that has installed it. Or they share a locker with a thread of its own, from
+/// [`blocking::Locker`](crate::blocking::Locker): see `shared_locker` on the manual's page "Locks".
 ///
-/// A synchronous program installs `lock.as_async().clone()`. That clone keeps the thread of its blocking locker running.
+/// A synchronous program installs `lock.as_async().clone()`. That clone keeps the thread of its blocking locker
+/// running.
 ///
 /// # Errors
 ///
@@ -32,13 +34,14 @@ pub fn install_default(locker: Locker) -> Result<(), LockError> {
         return Err(LockError::DefaultInstalled);
     }
     let ended = default.replace(locker);
-    // Unlock before dropping the old locker, because the destructors of its backend and observers may use the default locker.
+    // Unlock before dropping the old locker, because the destructors of its backend and observers may use the default
+    // locker.
     drop((default, ended));
     Ok(())
 }
 
-/// Runs `body`, in which `#[synchronized]` functions use `locker`. This helps in parallel tests, and in services with several
-/// stores.
+/// Runs `body`, in which `#[synchronized]` functions use `locker`. This helps in parallel tests, and in services with
+/// several stores.
 ///
 /// Tasks that `body` spawns do not use this locker, but [detached bodies](Locker::synchronized_detached) do.
 ///

@@ -6,21 +6,24 @@ use crate::{ending::LossReason, error::LockError};
 impl Lease {
     /// Returns the SQL statement that lets PostgreSQL reject late writes. The locks must be in the same database.
     ///
-    /// Acquire the lock, begin a transaction, and execute this statement first, outside savepoints. If it succeeds, nobody else gets
-    /// the lock before the transaction ends. If it fails, pass its SQLSTATE to [`check_error`](Lease::check_error).
+    /// Acquire the lock, begin a transaction, and execute this statement first, outside savepoints. If it succeeds,
+    /// nobody else gets the lock before the transaction ends. If it fails, pass its SQLSTATE to
+    /// [`check_error`](Lease::check_error).
     ///
-    /// The statement quotes the key, and has no parameters. The manual's page "Protect your data" has the code for sqlx.
+    /// The statement quotes the key, and has no parameters. The manual's page "Protect your data" has the code for
+    /// sqlx.
     #[must_use]
     pub fn check_statement(&self) -> String {
-        // Use an escape string for backslashes, because only its meaning does not depend on `standard_conforming_strings`.
+        // Use an escape string for backslashes, because only its meaning does not depend on
+        // `standard_conforming_strings`.
         let key = self.key().as_str();
         let escape = if key.contains('\\') { "E" } else { "" };
         let quoted = key.replace('\\', r"\\").replace('\'', "''");
         format!("SELECT tasklock.check({escape}'{quoted}', {})", self.fencing_token())
     }
 
-    /// Returns [`LockError::Lost`] if this SQLSTATE of [`check_statement`](Lease::check_statement) means that another holder may have
-    /// the lock: `TL001` or `40001`. Roll back, and acquire the lock again.
+    /// Returns [`LockError::Lost`] if this SQLSTATE of [`check_statement`](Lease::check_statement) means that another
+    /// holder may have the lock: `TL001` or `40001`. Roll back, and acquire the lock again.
     ///
     /// Returns `None` for every other SQLSTATE. Handle such an error like any error of your database.
     ///

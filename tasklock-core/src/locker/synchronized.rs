@@ -2,15 +2,18 @@
 
 use crate::error::LockError;
 
-/// Defines `synchronized` and its variants on a type with the methods `acquire`, `wait` and `options`. A body receives a `$lease`.
+/// Defines `synchronized` and its variants on a type with the methods `acquire`, `wait` and `options`. A body receives
+/// a `$lease`.
 ///
-/// These methods are compiled for each body of a user. Whatever does not depend on the body belongs into `running` or `detached`.
+/// These methods are compiled for each body of a user. Whatever does not depend on the body belongs into `running` or
+/// `detached`.
 ///
-/// A method that takes a future boxes it first. Each `async fn` that passed it on would keep room for another copy, and nested locks
-/// would multiply those copies until the stack overflows.
+/// A method that takes a future boxes it first. Each `async fn` that passed it on would keep room for another copy, and
+/// nested locks would multiply those copies until the stack overflows.
 macro_rules! synchronized {
     ($this:ident, ($($receiver:tt)+), $lease:ty) => {
-        /// Runs `body` under the lock, and returns what `body` returns: see [`Locker::synchronized`](crate::Locker::synchronized).
+        /// Runs `body` under the lock, and returns what `body` returns: see
+        /// [`Locker::synchronized`](crate::Locker::synchronized).
         ///
         /// Pass an `async` block, so that nothing in `body` starts before the lock is held.
         ///
@@ -26,7 +29,8 @@ macro_rules! synchronized {
             async move { $this.synchronized_with(|_| body).await }
         }
 
-        /// [`synchronized`](Self::synchronized) for a `body` that needs its lease, for example to send the fencing token.
+        /// [`synchronized`](Self::synchronized) for a `body` that needs its lease, for example to send the fencing
+        /// token.
         ///
         /// # Errors
         ///
@@ -44,7 +48,8 @@ macro_rules! synchronized {
             $crate::locker::running::Synchronized::new($this.call(), body, future).await
         }
 
-        /// Runs `body` under the lock, without waiting. Returns `None`, without running `body`, if the lock is not free.
+        /// Runs `body` under the lock, without waiting. Returns `None`, without running `body`, if the lock is not
+        /// free.
         ///
         /// # Errors
         ///
@@ -111,8 +116,8 @@ macro_rules! synchronized {
             $crate::locker::detached::run(held, $this.body_options(), $this.detach_runtime(), body).await
         }
 
-        /// [`synchronized_detached`](Self::synchronized_detached) without waiting. Returns `None`, without running `body`, if the
-        /// lock is not free.
+        /// [`synchronized_detached`](Self::synchronized_detached) without waiting. Returns `None`, without running
+        /// `body`, if the lock is not free.
         ///
         /// # Errors
         ///

@@ -14,12 +14,13 @@ use crate::{
 };
 
 impl Locker {
-    /// Returns which settings of the store endanger locks, and what to change. Settings that cannot be read are skipped here, and listed by
-    /// [`findings`](Locker::findings).
+    /// Returns which settings of the store endanger locks, and what to change. Settings that cannot be read are skipped
+    /// here, and listed by [`findings`](Locker::findings).
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a shutdown.
+    /// [`LockError::Backend`] if the store fails, or does not answer within 10 s. [`LockError::ShutDown`] after a
+    /// shutdown.
     ///
     /// # Cancel safety
     ///
@@ -28,7 +29,8 @@ impl Locker {
         Ok(self.findings().await?.advice)
     }
 
-    /// Returns the [`advice`](Locker::advice), and each check that the store has rejected, with the permission that the check needs.
+    /// Returns the [`advice`](Locker::advice), and each check that the store has rejected, with the permission that the
+    /// check needs.
     ///
     /// # Errors
     ///
@@ -47,8 +49,8 @@ impl Locker {
         self.driver().ask(ask).await
     }
 
-    /// Deletes the records of all locks that are no longer in use, whatever their prefix, and returns their number. Clients
-    /// also do this by themselves, so few services need this call.
+    /// Deletes the records of all locks that are no longer in use, whatever their prefix, and returns their number.
+    /// Clients also do this by themselves, so few services need this call.
     ///
     /// # Errors
     ///

@@ -20,12 +20,12 @@ use crate::{
 
 /// A lock on several keys: all of them, or none. Made by [`Locker::all`].
 ///
-/// It takes up to 100,000 keys. The order of the keys does not matter, and duplicate keys count once. Tasks that lock their keys through `all` never cause a
-/// deadlock with each other. Code that acquires single keys in another order still can: limit the wait with
-/// [`wait`](AllKeys::wait).
+/// It takes up to 100,000 keys. The order of the keys does not matter, and duplicate keys count once. Tasks that lock
+/// their keys through `all` never cause a deadlock with each other. Code that acquires single keys in another order
+/// still can: limit the wait with [`wait`](AllKeys::wait).
 ///
-/// If all keys are free, some backends acquire them in one step. Otherwise tasklock acquires them one by one, in sorted order.
-/// It queues for each key, and holds the keys that it already has.
+/// If all keys are free, some backends acquire them in one step. Otherwise tasklock acquires them one by one, in sorted
+/// order. It queues for each key, and holds the keys that it already has.
 ///
 /// # Examples
 ///
@@ -73,8 +73,8 @@ impl AllKeys {
     ///
     /// # Errors
     ///
-    /// As [`Locker::acquire`], for the key that was not available. [`LockError::Lost`] if one key was lost while the call
-    /// waited for another. After an error, tasklock releases the other keys in the background.
+    /// As [`Locker::acquire`], for the key that was not available. [`LockError::Lost`] if one key was lost while the
+    /// call waited for another. After an error, tasklock releases the other keys in the background.
     ///
     /// # Cancel safety
     ///

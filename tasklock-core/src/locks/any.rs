@@ -22,13 +22,14 @@ use crate::{
     part::Part,
 };
 
-/// A lock on any one of several keys, whichever is free. Made by [`Locker::any`]. Workers can use it to take a job that no
-/// other worker has.
+/// A lock on any one of several keys, whichever is free. Made by [`Locker::any`]. Workers can use it to take a job that
+/// no other worker has.
 ///
-/// [`key`](Lease::key) says which key was locked. If no key is free, the call waits for all of them at once, takes the first one
-/// granted, and leaves the other queues.
+/// [`key`](Lease::key) says which key was locked. If no key is free, the call waits for all of them at once, takes the
+/// first one granted, and leaves the other queues.
 ///
-/// The list has up to 100,000 keys. Each call starts at a random key. So workers with one list do not all compete for its first key.
+/// The list has up to 100,000 keys. Each call starts at a random key. So workers with one list do not all compete for
+/// its first key.
 ///
 /// # Examples
 ///
@@ -67,8 +68,8 @@ impl AnyKey {
     ///
     /// # Errors
     ///
-    /// As [`Locker::acquire`]. [`LockError::Timeout`] names one of the keys and its holder. [`LockError::WouldDeadlock`] means
-    /// that the running body holds all the keys.
+    /// As [`Locker::acquire`]. [`LockError::Timeout`] names one of the keys and its holder.
+    /// [`LockError::WouldDeadlock`] means that the running body holds all the keys.
     ///
     /// # Cancel safety
     ///
@@ -141,7 +142,8 @@ impl Parts<Vec<Key>> {
         }
     }
 
-    /// Tries the keys one by one while they are held. Returns the first guard, or the last error. `held` receives the last known holder.
+    /// Tries the keys one by one while they are held. Returns the first guard, or the last error. `held` receives the
+    /// last known holder.
     async fn try_each(
         &self,
         mut part: Part,

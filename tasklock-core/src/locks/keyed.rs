@@ -36,7 +36,8 @@ use crate::{
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until you call one of its methods"]
 pub struct KeyLock {
-    /// The locker and the key, or the error of an invalid argument. Creating a lock never fails, so every call returns this error instead.
+    /// The locker and the key, or the error of an invalid argument. Creating a lock never fails, so every call returns
+    /// this error instead.
     target: Result<(Locker, Key), LockError>,
     /// `None`: the options of the locker.
     options: Option<Arc<Options>>,
@@ -45,8 +46,8 @@ pub struct KeyLock {
 }
 
 impl Locker {
-    /// Acquires the lock of `key` if it is free. Returns `None`, without waiting, if the lock is held. An outage is an error, not
-    /// `None`.
+    /// Acquires the lock of `key` if it is free. Returns `None`, without waiting, if the lock is held. An outage is an
+    /// error, not `None`.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
@@ -75,13 +76,13 @@ impl Locker {
         self.key(key).try_acquire().await
     }
 
-    /// Runs `body` under the lock of `key`, and returns its result. By default, the lock is released when the call returns: see
-    /// [`ReleaseMode`](crate::ReleaseMode).
+    /// Runs `body` under the lock of `key`, and returns its result. By default, the lock is released when the call
+    /// returns: see [`ReleaseMode`](crate::ReleaseMode).
     ///
     /// If `body` returns a `Result`, `lock.synchronized(key, body).await?` is that `Result`.
     ///
-    /// Pass an `async` block, so that nothing begins before the lock is held. For example, `async { sleep(pause).await }` starts
-    /// its timer under the lock. `sleep(pause)` starts its timer before the call.
+    /// Pass an `async` block, so that nothing begins before the lock is held. For example,
+    /// `async { sleep(pause).await }` starts its timer under the lock. `sleep(pause)` starts its timer before the call.
     ///
     /// # Errors
     ///
@@ -90,8 +91,9 @@ impl Locker {
     ///
     /// # Cancel safety
     ///
-    /// If this future is dropped, tasklock drops `body` and releases the lock in the background. A statement that `body` has sent,
-    /// such as a `COMMIT`, may take effect after that: see [`synchronized_detached`](Locker::synchronized_detached).
+    /// If this future is dropped, tasklock drops `body` and releases the lock in the background. A statement that
+    /// `body` has sent, such as a `COMMIT`, may take effect after that: see
+    /// [`synchronized_detached`](Locker::synchronized_detached).
     pub fn synchronized<F: Future>(
         &self,
         key: impl IntoKey,
@@ -101,17 +103,22 @@ impl Locker {
         async move { self.key(key).synchronized_with(|_| body).await }
     }
 
-    /// Runs `body` under the lock of `key`, in a task of its own. The task keeps the lock until `body` ends, even if the caller is
-    /// dropped. Use it in HTTP handlers that write: a client that disconnects then cannot release the lock during a commit.
+    /// Runs `body` under the lock of `key`, in a task of its own. The task keeps the lock until `body` ends, even if
+    /// the caller is dropped. Use it in HTTP handlers that write: a client that disconnects then cannot release the
+    /// lock during a commit.
     ///
-    /// - `body` has the caller's span and [`scope`](crate::scope), and [`current`](crate::current) returns its lease. Other
-    ///   task-local values stay with the caller.
-    /// - A panic of `body` continues in the caller. If the caller has gone, tasklock logs the panic, and drops any other result.
-    /// - A lost lock still cancels `body`, also after [`max_hold`](crate::LockerBuilder::max_hold). A caller's timeout does not.
-    /// - [`shutdown`](Locker::shutdown) lets `body` keep its locks and guards for half of the time limit. It can still use values,
-    ///   although tasks that it has spawned cannot. Acquiring another lock fails with [`LockError::ShutDown`] and a warning.
-    /// - The task runs in the caller's runtime, unless you set [`detach_on`](crate::LockerBuilder::detach_on). If that runtime ends
-    ///   first, tasklock logs an error, and counts the body in the metric `bodies.dropped` and in the result of `shutdown`.
+    /// - `body` has the caller's span and [`scope`](crate::scope), and [`current`](crate::current) returns its lease.
+    ///   Other task-local values stay with the caller.
+    /// - A panic of `body` continues in the caller. If the caller has gone, tasklock logs the panic, and drops any
+    ///   other result.
+    /// - A lost lock still cancels `body`, also after [`max_hold`](crate::LockerBuilder::max_hold). A caller's timeout
+    ///   does not.
+    /// - [`shutdown`](Locker::shutdown) lets `body` keep its locks and guards for half of the time limit. It can still
+    ///   use values, although tasks that it has spawned cannot. Acquiring another lock fails with
+    ///   [`LockError::ShutDown`] and a warning.
+    /// - The task runs in the caller's runtime, unless you set [`detach_on`](crate::LockerBuilder::detach_on). If that
+    ///   runtime ends first, tasklock logs an error, and counts the body in the metric `bodies.dropped` and in the
+    ///   result of `shutdown`.
     ///
     /// # Errors
     ///
@@ -119,8 +126,8 @@ impl Locker {
     ///
     /// # Cancel safety
     ///
-    /// If this future is dropped while it waits for the lock, `body` never runs, and no waiter remains. After that, `body`
-    /// continues.
+    /// If this future is dropped while it waits for the lock, `body` never runs, and no waiter remains. After that,
+    /// `body` continues.
     ///
     /// # Examples
     ///
@@ -177,8 +184,8 @@ impl Locker {
         async move { self.key(key).try_synchronized_with(|_| body).await }
     }
 
-    /// [`synchronized_detached`](Locker::synchronized_detached) without waiting. Returns `None`, without running `body`, if the lock is
-    /// held.
+    /// [`synchronized_detached`](Locker::synchronized_detached) without waiting. Returns `None`, without running
+    /// `body`, if the lock is held.
     ///
     /// # Errors
     ///
@@ -199,7 +206,8 @@ impl Locker {
         async move { self.key(key).try_synchronized_detached_with(|_| body).await }
     }
 
-    /// Runs `body` under the lock of `key`, and passes it the [`Lease`]: for example, to send the fencing token to a database.
+    /// Runs `body` under the lock of `key`, and passes it the [`Lease`]: for example, to send the fencing token to a
+    /// database.
     ///
     /// # Errors
     ///
@@ -230,16 +238,17 @@ impl Locker {
 
     /// Creates a lock on `key`, to set options or to use the lock several times.
     ///
-    /// Creating a lock never fails, here and in the other methods that create locks. The first call that uses the lock reports an invalid key, an
-    /// invalid option, or a kind of lock that the backend does not support.
+    /// Creating a lock never fails, here and in the other methods that create locks. The first call that uses the lock
+    /// reports an invalid key, an invalid option, or a kind of lock that the backend does not support.
     pub fn key(&self, key: impl IntoKey) -> KeyLock {
         KeyLock::new(Ok(self.clone()), key.into_key_in(self.prefix()))
     }
 
     /// Creates a semaphore on `key`: at most `permits` guards at a time, in all processes together.
     ///
-    /// Each guard has its own lease and its own fencing token. The store grants a permit while fewer than `permits` are held. The
-    /// limit is a parameter of each call, not a setting of the store. A new version of your service can therefore raise it.
+    /// Each guard has its own lease and its own fencing token. The store grants a permit while fewer than `permits` are
+    /// held. The limit is a parameter of each call, not a setting of the store. A new version of your service can
+    /// therefore raise it.
     ///
     /// # Examples
     ///
@@ -272,8 +281,8 @@ impl KeyLock {
     ///
     /// # Errors
     ///
-    /// As [`Locker::acquire`]. [`LockError::InvalidOption`] if an option has an invalid value. [`LockError::Unsupported`] if the
-    /// backend does not support this kind of lock.
+    /// As [`Locker::acquire`]. [`LockError::InvalidOption`] if an option has an invalid value.
+    /// [`LockError::Unsupported`] if the backend does not support this kind of lock.
     ///
     /// # Cancel safety
     ///

@@ -39,8 +39,8 @@ const MAX_MEMBERS_PER_INSPECT: usize = 256;
 /// A set of members, such as licences, accounts, devices or ports. Each member has at most one holder. Made by
 /// [`Locker::pool`].
 ///
-/// Fill the pool with [`assign`](Pool::assign) before you use it. The store keeps the members for all processes, until you
-/// change them.
+/// Fill the pool with [`assign`](Pool::assign) before you use it. The store keeps the members for all processes, until
+/// you change them.
 ///
 /// | you need | call |
 /// |---|---|
@@ -48,8 +48,8 @@ const MAX_MEMBERS_PER_INSPECT: usize = 256;
 /// | a member that you had before | [`affinity`](Pool::affinity) |
 /// | a specific member | [`member`](Pool::member) |
 ///
-/// A member has a lease, as a lock has. So tasklock renews it, and the member of a dead holder is free after the ttl. Fencing
-/// tokens rise with every grant of the pool, and therefore also for each member.
+/// A member has a lease, as a lock has. So tasklock renews it, and the member of a dead holder is free after the ttl.
+/// Fencing tokens rise with every grant of the pool, and therefore also for each member.
 ///
 /// # Examples
 ///
@@ -78,8 +78,8 @@ pub struct Pool {
 }
 
 impl Locker {
-    /// Returns the pool `name`: a set of members, such as licences, each with one holder at a time. A pool and a lock with one
-    /// name are independent.
+    /// Returns the pool `name`: a set of members, such as licences, each with one holder at a time. A pool and a lock
+    /// with one name are independent.
     pub fn pool(&self, name: impl IntoKey) -> Pool {
         Pool::new(self, name)
     }
@@ -97,16 +97,17 @@ impl Pool {
 
     setters!();
 
-    /// Prefers the member that was last granted under `name`. If that member is not free, the pool grants any free member.
+    /// Prefers the member that was last granted under `name`. If that member is not free, the pool grants any free
+    /// member.
     ///
-    /// `name` stands for the user of the member, such as a tenant. The store remembers its last member for a day. An invalid
-    /// name is reported by the next acquisition.
+    /// `name` stands for the user of the member, such as a tenant. The store remembers its last member for a day. An
+    /// invalid name is reported by the next acquisition.
     pub fn affinity(self, name: impl AsRef<str>) -> Self {
         self.choosing(name.as_ref(), Choice::Last)
     }
 
-    /// Acquires a free member. If there is none, the call waits in the queue, for as long as the option [`wait`](Pool::wait)
-    /// allows. It also waits if the pool has no members yet.
+    /// Acquires a free member. If there is none, the call waits in the queue, for as long as the option
+    /// [`wait`](Pool::wait) allows. It also waits if the pool has no members yet.
     ///
     /// # Errors
     ///
@@ -139,8 +140,8 @@ impl Pool {
 
     synchronized!(self, (&self), Lease);
 
-    /// Replaces all members of the pool, in one atomic step. Other clients see either the old members or the new ones, never a
-    /// mixture.
+    /// Replaces all members of the pool, in one atomic step. Other clients see either the old members or the new ones,
+    /// never a mixture.
     ///
     /// - Members that stay in the pool keep their holders.
     /// - If a removed member is held, its holder keeps it until the release.
@@ -150,8 +151,8 @@ impl Pool {
     ///
     /// [`LockError::InvalidKey`] for an invalid name. The pool is then unchanged.
     ///
-    /// [`LockError::Backend`] if the store failed. [`applied()`](crate::backend::BackendError::applied) of this error says what
-    /// happened:
+    /// [`LockError::Backend`] if the store failed. [`applied()`](crate::backend::BackendError::applied) of this error
+    /// says what happened:
     ///
     /// | [`Applied`] | state of the pool |
     /// |---|---|
@@ -204,7 +205,8 @@ impl Pool {
         self.change(PoolChange::Assign(Vec::new())).await
     }
 
-    /// Returns all members, in no particular order. A member that is added or removed during this call may be missing or not.
+    /// Returns all members, in no particular order. A member that is added or removed during this call may be missing
+    /// or not.
     ///
     /// # Errors
     ///
@@ -298,8 +300,8 @@ impl Pool {
         Ok(self.inspect_all([member]).await?.pop().and_then(|(_, state)| state))
     }
 
-    /// Returns the state of each of these members, in this order and without duplicates. The states may be from different
-    /// moments.
+    /// Returns the state of each of these members, in this order and without duplicates. The states may be from
+    /// different moments.
     ///
     /// # Errors
     ///
@@ -363,8 +365,8 @@ impl Pool {
         Pool { target: self.target.checked(argument) }
     }
 
-    /// Applies a change, and retries only if it certainly had no effect. An attempt in doubt may still reach the store after a later
-    /// change. The caller must know that, and a successful retry would hide it.
+    /// Applies a change, and retries only if it certainly had no effect. An attempt in doubt may still reach the store
+    /// after a later change. The caller must know that, and a successful retry would hide it.
     async fn change(&self, change: PoolChange) -> Result<(), LockError> {
         let (driver, key) = self.at_store()?;
         let more = u32::try_from(change.members().len() / MEMBERS_PER_TIMEOUT).unwrap_or(u32::MAX);
@@ -402,8 +404,8 @@ impl Pool {
 
 /// The members of a pool, page by page. Made by [`Pool::scan`].
 ///
-/// A member that stays in the pool during the whole scan appears at least once. A member that is added or removed meanwhile may
-/// appear or not. After an [`assign`](Pool::assign), old and new members may both appear.
+/// A member that stays in the pool during the whole scan appears at least once. A member that is added or removed
+/// meanwhile may appear or not. After an [`assign`](Pool::assign), old and new members may both appear.
 #[derive(Clone, Debug)]
 pub struct Scan {
     pool: Pool,

@@ -11,8 +11,8 @@ use crate::{
     options::{Options, setters},
 };
 
-/// The lock of a specific member of a pool. Made by [`Pool::member`]. While the member is locked, [`Pool::acquire`] does not
-/// grant it, and the other way round.
+/// The lock of a specific member of a pool. Made by [`Pool::member`]. While the member is locked, [`Pool::acquire`]
+/// does not grant it, and the other way round.
 ///
 /// If the pool has no member of this name, every call fails with [`LockError::NoMember`].
 ///
@@ -79,7 +79,8 @@ impl PoolMember {
     ///
     /// # Errors
     ///
-    /// As [`Locker::acquire`]. [`LockError::NoMember`] if the pool has no such member, also if it is removed during the wait.
+    /// As [`Locker::acquire`]. [`LockError::NoMember`] if the pool has no such member, also if it is removed during the
+    /// wait.
     ///
     /// # Cancel safety
     ///

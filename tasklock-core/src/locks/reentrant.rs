@@ -31,11 +31,12 @@ const MAX_OWNER: usize = 512;
 /// An owner is a name that you choose, such as `request 7`. Its first acquisition takes the lock. Further acquisitions
 /// succeed at once, without a call to the store. The owner's last guard releases the lock.
 ///
-/// - **Calls with one owner do not exclude each other**, even in different tasks. So never use a constant, or the ID of a user.
-/// - **An owner belongs to one `Locker` and its clones.** In another process, an owner with an equal name is another owner, and
-///   waits.
-/// - All guards of an owner share one lease and one fencing token. If the lease is lost, all guards have lost the lock. The
-///   owner can acquire the lock again after it has dropped them.
+/// - **Calls with one owner do not exclude each other**, even in different tasks. So never use a constant, or the ID of
+///   a user.
+/// - **An owner belongs to one `Locker` and its clones.** In another process, an owner with an equal name is another
+///   owner, and waits.
+/// - All guards of an owner share one lease and one fencing token. If the lease is lost, all guards have lost the lock.
+///   The owner can acquire the lock again after it has dropped them.
 /// - Errors and logs of other waiters name the owner as the holder.
 ///
 /// # Examples
@@ -97,8 +98,8 @@ impl ReentrantKey {
         locker.driver().acquisition(slice::from_ref(key)).run(call).await
     }
 
-    /// Acquires the lock, without waiting. Returns `None` if another owner has it, or if another task of this owner is about to
-    /// get it.
+    /// Acquires the lock, without waiting. Returns `None` if another owner has it, or if another task of this owner is
+    /// about to get it.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
@@ -198,8 +199,8 @@ impl ReentrantGuard {
         self.guard.set_value(value, keep).await
     }
 
-    /// Drops this guard. The owner's last guard also releases the lock, as [`Guard::release`] does. Returns `None` if the owner
-    /// has other guards.
+    /// Drops this guard. The owner's last guard also releases the lock, as [`Guard::release`] does. Returns `None` if
+    /// the owner has other guards.
     ///
     /// # Errors
     ///

@@ -10,19 +10,21 @@ use crate::{
 
 /// A read-write lock on one key, made by [`Locker::rw`](crate::Locker::rw): many readers, or one writer.
 ///
-/// Each reader has its own lease and its own fencing token. That token is higher than the tokens of all earlier writers, and lower
-/// than those of all later writers. Between two writers, readers get their tokens in any order, even within one task.
+/// Each reader has its own lease and its own fencing token. That token is higher than the tokens of all earlier
+/// writers, and lower than those of all later writers. Between two writers, readers get their tokens in any order, even
+/// within one task.
 ///
-/// If the backend serves waiters in order, a waiting writer blocks later readers. On other backends, a steady stream of readers
-/// can keep a writer waiting.
+/// If the backend serves waiters in order, a waiting writer blocks later readers. On other backends, a steady stream of
+/// readers can keep a writer waiting.
 ///
 /// A writer becomes a reader with [`Guard::downgrade`]. A reader cannot become a writer.
 ///
-/// A `synchronized` body that holds the read lock may acquire it again. If a writer has begun to wait, the second acquisition shares the
-/// lease, the token and the options of the first.
+/// A `synchronized` body that holds the read lock may acquire it again. If a writer has begun to wait, the second
+/// acquisition shares the lease, the token and the options of the first.
 ///
-/// **Do not acquire the read lock again under a plain guard, or in a task that the body has spawned.** tasklock cannot see that you already
-/// hold it. If a writer has begun to wait, your second call waits for the writer, and the writer waits for you.
+/// **Do not acquire the read lock again under a plain guard, or in a task that the body has spawned.** tasklock cannot
+/// see that you already hold it. If a writer has begun to wait, your second call waits for the writer, and the writer
+/// waits for you.
 ///
 /// # Examples
 ///
@@ -105,8 +107,8 @@ impl RwKey {
 
     /// Acquires the lock as a writer. Waits until it is free.
     ///
-    /// A reader cannot become a writer. If the calling task still has its guard as a reader, drop that first: otherwise this call
-    /// waits for it.
+    /// A reader cannot become a writer. If the calling task still has its guard as a reader, drop that first: otherwise
+    /// this call waits for it.
     ///
     /// # Errors
     ///

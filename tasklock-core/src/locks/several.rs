@@ -46,7 +46,8 @@ pub(crate) async fn acquire_all(locker: &Locker, keys: &[Key], options: &Arc<Opt
     let mut part = Part::default();
     let fits_one_step =
         driver.backend().extensions().acquire_all.is_some_and(|power| (2..=power.most()).contains(&keys.len()));
-    // A call that may wait skips the atomic step if a key is in use in this process, because it would overtake the local waiters.
+    // A call that may wait skips the atomic step if a key is in use in this process, because it would overtake the
+    // local waiters.
     if fits_one_step && !keys.iter().any(is_lent) && (options.is_try() || !keys.iter().any(|key| driver.is_in_use(key)))
     {
         let releases = driver.releases_before_try(keys, options);
@@ -140,7 +141,8 @@ impl InOneStep {
         InOneStep { locker: locker.clone(), requests, options: options.clone(), started, attempts }
     }
 
-    /// Runs the attempts in a task. If the caller drops the returned future, that task goes on, and its guards release the locks.
+    /// Runs the attempts in a task. If the caller drops the returned future, that task goes on, and its guards release
+    /// the locks.
     fn spawn(self) -> impl Future<Output = Outcome> + Send {
         let runtime = self.locker.driver().runtime().clone();
         let in_background = InBackground::new(self.locker.driver());
@@ -153,7 +155,8 @@ impl InOneStep {
         async { guards.await.unwrap_or(Err(LockError::ShutDown)) }
     }
 
-    /// Makes attempts until the outcome is final. Returns `None` if some keys are held, and the caller should wait for them one by one.
+    /// Makes attempts until the outcome is final. Returns `None` if some keys are held, and the caller should wait for
+    /// them one by one.
     async fn run(mut self, caller: &mut oneshot::Sender<Outcome>) -> Outcome {
         let driver = self.locker.driver().clone();
         let mut priority = Priority::New;
@@ -170,7 +173,8 @@ impl InOneStep {
                 match self.diagnose_end_of_wait(sent) {
                     Some(cause) if cause.is_own_timeout() => reply = Err(cause),
                     Some(cause) => {
-                        // Delays in this process used up the wait, so the store is not to blame. It may still grant the attempt.
+                        // Delays in this process used up the wait, so the store is not to blame. It may still grant the
+                        // attempt.
                         self.attempts.attempt_ended(driver.now(), Tried::Failed(Failure::Unknown), Need::Cancelled);
                         self.withdraw();
                         return Err(cause.into());
@@ -289,10 +293,11 @@ impl InOneStep {
         }
     }
 
-    /// Passes each grant to the engine, and returns the guards of the keys that the task has got. Also returns the store's error if
-    /// a confirmation has failed.
+    /// Passes each grant to the engine, and returns the guards of the keys that the task has got. Also returns the
+    /// store's error if a confirmation has failed.
     async fn accept(&self, sent: Mono, grants: Vec<Grant>) -> (Guards, Option<BackendError>) {
-        // Wait for confirmations, but never for a held key: the task would hold the other keys out of order, and could deadlock.
+        // Wait for confirmations, but never for a held key: the task would hold the other keys out of order, and could
+        // deadlock.
         let confirms = grants.iter().any(|grant| grant.provisional);
         let part = Part { tries: confirms, ..Part::default() };
         let answers = grants.into_iter().map(Answer::Granted);
@@ -321,8 +326,8 @@ impl InOneStep {
         (guards, failed_confirmation)
     }
 
-    /// Makes sure that no attempt in doubt is granted later. Enqueues a waiter for each key and drops it at once, which makes the engine
-    /// withdraw its lease ID.
+    /// Makes sure that no attempt in doubt is granted later. Enqueues a waiter for each key and drops it at once, which
+    /// makes the engine withdraw its lease ID.
     fn withdraw(&self) {
         drop(self.to_engine(Part::default(), self.locker.driver().now(), repeat(Answer::Retry)));
     }

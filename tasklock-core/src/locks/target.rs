@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::{error::LockError, locker::locker::Locker, options::Options};
 
-/// The locker, keys and options of a lock, or the error of an invalid argument. Creating a lock never fails, so every call on the lock
-/// returns this error instead.
+/// The locker, keys and options of a lock, or the error of an invalid argument. Creating a lock never fails, so every
+/// call on the lock returns this error instead.
 #[derive(Clone, Debug)]
 pub(crate) struct Target<T>(Result<Parts<T>, LockError>);
 

@@ -22,10 +22,11 @@ use crate::{
     time_limits::{CallTimer, TimeLimit},
 };
 
-/// A short text that the store keeps for one key. Made by [`Locker::value`](crate::Locker::value). Every process can read and change it.
+/// A short text that the store keeps for one key. Made by [`Locker::value`](crate::Locker::value). Every process can
+/// read and change it.
 ///
-/// The value is independent of the lock: it needs no holder, and ends at the time that its writer has set. A holder can use
-/// [`Guard::set_value`](crate::Guard::set_value), which changes nothing if the lock was lost.
+/// The value is independent of the lock: it needs no holder, and ends at the time that its writer has set. A holder can
+/// use [`Guard::set_value`](crate::Guard::set_value), which changes nothing if the lock was lost.
 ///
 /// # Examples
 ///
@@ -136,8 +137,8 @@ impl LockValue {
     ///
     /// As [`get`](LockValue::get). If the reply of the store is lost, the value may have been changed or not.
     ///
-    /// [`LockError::InvalidOption`] for a value of more than 4096 bytes, a number beyond the limits of [`When`], or a `keep` that is out of
-    /// range.
+    /// [`LockError::InvalidOption`] for a value of more than 4096 bytes, a number beyond the limits of [`When`], or a
+    /// `keep` that is out of range.
     ///
     /// # Cancel safety
     ///

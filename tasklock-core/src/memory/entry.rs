@@ -122,10 +122,11 @@ impl LockEntry {
         }
     }
 
-    /// Admits waiters from the head of the queue, as many as may hold the lock together, and drops those that no longer poll.
+    /// Admits waiters from the head of the queue, as many as may hold the lock together, and drops those that no longer
+    /// poll.
     ///
-    /// The caller gets its full ttl. Other waiters get a provisional grant. The order is FIFO, except that a pool skips a waiter whose
-    /// requested member is held.
+    /// The caller gets its full ttl. Other waiters get a provisional grant. The order is FIFO, except that a pool skips
+    /// a waiter whose requested member is held.
     pub(super) fn settle(&mut self, token: &mut u64, mut caller: Option<&Request>, now: Mono) -> After {
         let mut after = After::default();
         self.holders.expired(now).into_iter().for_each(|lease_id| _ = self.remove(lease_id));
@@ -158,7 +159,8 @@ impl LockEntry {
         after
     }
 
-    /// Returns whether one more holder may join. A semaphore's limit comes from each request, and is not fixed by the store.
+    /// Returns whether one more holder may join. A semaphore's limit comes from each request, and is not fixed by the
+    /// store.
     fn admits(&self, mode: Mode, choice: &Choice) -> bool {
         if let Some(members) = &self.members {
             return mode == Mode::Member && members.offers(choice);

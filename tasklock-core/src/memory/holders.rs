@@ -22,7 +22,8 @@ pub(super) enum Holders {
     Several(Box<Several>),
 }
 
-/// The leases of a key with several holders. They are indexed, because there may be too many to scan in frequent operations.
+/// The leases of a key with several holders. They are indexed, because there may be too many to scan in frequent
+/// operations.
 pub(super) struct Several {
     /// In the order of their grants.
     by_token: BTreeMap<FencingToken, MemoryLease>,

@@ -2,28 +2,28 @@
 //!
 //! # What the store keeps
 //!
-//! - The keys are spread over stripes. Each stripe has a mutex, a table of keys, and a counter for fencing tokens. Tokens
-//!   therefore rise even if the table forgets a key.
+//! - The keys are spread over stripes. Each stripe has a mutex, a table of keys, and a counter for fencing tokens.
+//!   Tokens therefore rise even if the table forgets a key.
 //! - A key is in the table while it has a holder, a waiter, or members of a pool.
 //! - Stored values are in a separate table.
 //!
 //! # What each step does
 //!
-//! 1. **Acquire.** If the key is free and nobody waits, the caller gets the lock. Otherwise the caller enters the wait queue,
-//!    unless it only tries. If a holder repeats its request, it gets the same grant, and its ttl begins again.
-//! 2. **Release.** The same step grants the lock to the first waiter and wakes its task. This grant is provisional and lasts at
-//!    most 1 s. The next poll of the waiter extends it to the full ttl. So a task that does not run delays the others by at
-//!    most 1 s.
-//! 3. **Readers and permits** use the same queue. The store admits as many waiters from its head as may hold the lock together.
-//!    So a waiting writer blocks later readers.
-//! 4. **Pools** are keys with members. All waiters of a pool share one queue. The store skips a waiter that needs a certain
-//!    member while that member is held.
+//! 1. **Acquire.** If the key is free and nobody waits, the caller gets the lock. Otherwise the caller enters the wait
+//!    queue, unless it only tries. If a holder repeats its request, it gets the same grant, and its ttl begins again.
+//! 2. **Release.** The same step grants the lock to the first waiter and wakes its task. This grant is provisional and
+//!    lasts at most 1 s. The next poll of the waiter extends it to the full ttl. So a task that does not run delays the
+//!    others by at most 1 s.
+//! 3. **Readers and permits** use the same queue. The store admits as many waiters from its head as may hold the lock
+//!    together. So a waiting writer blocks later readers.
+//! 4. **Pools** are keys with members. All waiters of a pool share one queue. The store skips a waiter that needs a
+//!    certain member while that member is held.
 //! 5. **Renew.** A renewal can also reserve fencing tokens, which a locker needs to hand a lock from task to task.
-//! 6. **Expire.** There is no timer. The next call for the key removes an expired lease and admits the next waiter. Waiters
-//!    poll at the end of the holder's lease, and at least every second. A waiter that has not polled for 30 s loses its
-//!    position.
-//! 7. **Break.** The leases of the key end, and the next waiter gets the lock. All clones of the store report the loss to their
-//!    lockers.
+//! 6. **Expire.** There is no timer. The next call for the key removes an expired lease and admits the next waiter.
+//!    Waiters poll at the end of the holder's lease, and at least every second. A waiter that has not polled for 30 s
+//!    loses its position.
+//! 7. **Break.** The leases of the key end, and the next waiter gets the lock. All clones of the store report the loss
+//!    to their lockers.
 //! 8. **Transfer.** A new lease replaces that of the exclusive holder. The queue stays as it is.
 //!
 //! # What it costs
@@ -32,8 +32,8 @@
 //!
 //! # Limits
 //!
-//! The store ends with its process. Its token counters start at the wall clock in microseconds. So tokens rise across restarts,
-//! unless a process grants more than a million locks per second on average.
+//! The store ends with its process. Its token counters start at the wall clock in microseconds. So tokens rise across
+//! restarts, unless a process grants more than a million locks per second on average.
 
 mod entry;
 mod holders;
@@ -79,7 +79,8 @@ use crate::{
     token::FencingToken,
 };
 
-/// Locks between the tasks of one process, without a server. Clones share one store. The [module](self) describes how it works.
+/// Locks between the tasks of one process, without a server. Clones share one store. The [module](self) describes how
+/// it works.
 #[derive(Clone)]
 pub struct MemoryLock {
     store: Arc<MemoryStore>,
@@ -89,7 +90,8 @@ pub struct MemoryLock {
 struct MemoryStore {
     stripes: Stripes<LockTable>,
     clock: OnceLock<Clock>,
-    /// The withdrawn lease IDs. Used only under the mutex of the key's stripe, so that an attempt cannot race with its withdrawal.
+    /// The withdrawn lease IDs. Used only under the mutex of the key's stripe, so that an attempt cannot race with its
+    /// withdrawal.
     withdrawn: Withdrawn,
     values: Mutex<Table>,
     losses: Losses,
@@ -173,8 +175,8 @@ impl MemoryLock {
     }
 
     fn attempt(&self, request: &Request) -> StepResult<AcquireReply> {
-        // A first attempt reuses the time that was read just before it. If the attempt was delayed, its lease is shorter, which is safe.
-        // Only `Wait` is always a first attempt: a try keeps its intent when core retries it.
+        // A first attempt reuses the time that was read just before it. If the attempt was delayed, its lease is
+        // shorter, which is safe. Only `Wait` is always a first attempt: a try keeps its intent when core retries it.
         let now = if request.intent == Intent::Wait { request.first_sent } else { self.now() };
         let mut guard = self.store.stripes.of(&request.key);
         let LockTable { slots, token } = &mut *guard;
@@ -232,7 +234,8 @@ impl MemoryLock {
         ReleaseReply::of(claim, self.free_in(stripe, &claim.key, claim.lease_id))
     }
 
-    /// Removes the lease or the waiter with this ID, and admits the next waiters. Returns the token of the released lease, if any.
+    /// Removes the lease or the waiter with this ID, and admits the next waiters. Returns the token of the released
+    /// lease, if any.
     fn free_in(&self, mut stripe: MutexGuard<'_, LockTable>, key: &Key, lease_id: LeaseId) -> Option<FencingToken> {
         let LockTable { slots, token } = &mut *stripe;
         let mut found = slots.find_entry(key.hash64(), |slot| slot.key == *key).ok()?;
@@ -428,7 +431,8 @@ impl ValueStore for MemoryLock {
 
     fn update<'a>(&'a self, claim: &'a Claim, value: &'a str, keep: Ttl) -> BoxFuture<'a, StepResult<RenewReply>> {
         Box::pin(async move {
-            // Lock the values before checking the lease. Otherwise this call could overwrite the value of a later holder.
+            // Lock the values before checking the lease. Otherwise this call could overwrite the value of a later
+            // holder.
             let mut values = lock(&self.store.values);
             let renewed = self.extend(claim);
             if let RenewReply::Held { .. } = renewed {

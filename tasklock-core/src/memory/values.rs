@@ -4,7 +4,8 @@ use std::collections::HashMap;
 
 use crate::{backend::ValueChange, clock::Mono, key::name::Key, options::Ttl};
 
-/// Values by key, each with its expiry time. Expired values are removed when the table has doubled since the last sweep.
+/// Values by key, each with its expiry time. Expired values are removed when the table has doubled since the last
+/// sweep.
 #[derive(Default)]
 pub(super) struct Table {
     values: HashMap<Key, (String, Mono)>,

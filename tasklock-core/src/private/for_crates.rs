@@ -63,7 +63,8 @@ pub fn check_ticket(locker: &Locker, ticket: &crate::tickets::ticket::Ticket) ->
     crate::tickets::calls::check_store(locker.driver(), ticket)
 }
 
-/// Parks the lock again, and retries for at least `patience` while the store fails. The CLI cannot rely on background retries.
+/// Parks the lock again, and retries for at least `patience` while the store fails. The CLI cannot rely on background
+/// retries.
 pub async fn park_with_patience(
     guard: crate::tickets::resumed::ResumedGuard,
     patience: std::time::Duration,

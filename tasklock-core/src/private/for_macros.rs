@@ -77,8 +77,8 @@ impl<T: Clone + Send + Sync> LeaseCell<T> {
     }
 }
 
-/// A variable that is used in a key, and that a later statement shadows. Its type may not be usable in a key yet, such as an `Option`
-/// before it is unwrapped.
+/// A variable that is used in a key, and that a later statement shadows. Its type may not be usable in a key yet, such
+/// as an `Option` before it is unwrapped.
 ///
 /// `(&&&Early(&value)).value(&mut exists)` selects the first of the three traits below that fits the type.
 #[derive(Debug)]
@@ -128,10 +128,11 @@ early! {
     }
 }
 
-/// A variable in a key that was declared as a reference parameter, but may now be shadowed by a copy, as after `let id = *id;`.
+/// A variable in a key that was declared as a reference parameter, but may now be shadowed by a copy, as after
+/// `let id = *id;`.
 ///
-/// If the type has `Deref`, its target names the lock, because the type itself might give another key than in earlier versions.
-/// Otherwise a call of `target` finds the method of [`NoPointer`].
+/// If the type has `Deref`, its target names the lock, because the type itself might give another key than in earlier
+/// versions. Otherwise a call of `target` finds the method of [`NoPointer`].
 #[derive(Debug)]
 pub struct MaybePointer<'a, T: ?Sized>(NoPointer<'a, T>);
 
@@ -172,8 +173,8 @@ impl<'a, T: ?Sized> NoPointer<'a, T> {
 
 /// Decides by its type `T` whether a parameter moves into a detached body.
 ///
-/// If the bounds of `Probe::carry` do not hold, method resolution falls back to the `carry` of [`Unsendable`]. `Names` are the parts of the
-/// type that may be generic parameters.
+/// If the bounds of `Probe::carry` do not hold, method resolution falls back to the `carry` of [`Unsendable`]. `Names`
+/// are the parts of the type that may be generic parameters.
 #[derive(Debug)]
 pub struct Probe<T, Names>(PhantomData<fn(T, Names)>);
 
@@ -185,7 +186,8 @@ impl<T, Names> Probe<T, Names> {
 }
 
 impl<T: Send, Names: Unpin> Probe<T, Names> {
-    /// Boxes the value, so that the body captures all of it: a closure that uses any field of a box captures the whole box.
+    /// Boxes the value, so that the body captures all of it: a closure that uses any field of a box captures the whole
+    /// box.
     pub fn carry<V>(&self, value: V) -> Box<V> {
         Box::new(value)
     }
@@ -258,8 +260,8 @@ impl<T: IntoLocker, E: Clone + Into<LockError>> IntoLocker for Result<T, E> {
     }
 }
 
-/// Finds the value of a key behind references, boxes and guards. A method call dereferences them, but a generic parameter does
-/// not.
+/// Finds the value of a key behind references, boxes and guards. A method call dereferences them, but a generic
+/// parameter does not.
 pub trait AsLockKey {
     /// Returns the value itself.
     fn as_lock_key(&self) -> &Self {
@@ -349,7 +351,8 @@ impl<S: Skip, E> Skip for Result<S, E> {
     }
 }
 
-/// Logs the error of a function without a return type, because callers often spawn such a function and ignore its result.
+/// Logs the error of a function without a return type, because callers often spawn such a function and ignore its
+/// result.
 pub fn log_refused(function: &str, error: &LockError) {
     tracing::error!(target: "tasklock", function, "the function did not run, or was cancelled: {error}");
 }

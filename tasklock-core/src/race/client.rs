@@ -51,8 +51,8 @@ impl Client {
         self.note(prepared);
     }
 
-    /// Makes one attempt and records its result. Returns no guards if the lock is held or the call fails. `turn` selects the order of the
-    /// keys, and whether to read or write.
+    /// Makes one attempt and records its result. Returns no guards if the lock is held or the call fails. `turn`
+    /// selects the order of the keys, and whether to read or write.
     pub(super) async fn acquire(&self, turn: usize) -> Vec<Guard> {
         let start = Instant::now();
         let acquired = match self.attempt(turn + self.seat.client).await {
@@ -92,7 +92,8 @@ impl Client {
         Ok(vec![guard])
     }
 
-    /// Returns the ttl for leases. It is always finite, because all races use the same keys, and a killed race must not block them.
+    /// Returns the ttl for leases. It is always finite, because all races use the same keys, and a killed race must not
+    /// block them.
     fn ttl(&self) -> Duration {
         self.locker.options().ttl.duration().unwrap_or(DEFAULT_TTL)
     }
@@ -127,8 +128,8 @@ impl Client {
         has_won
     }
 
-    /// Removes the pool's members, which never expire. The value of `Contest::Value` is left to expire, because deleting it could give a
-    /// concurrent race a second winner.
+    /// Removes the pool's members, which never expire. The value of `Contest::Value` is left to expire, because
+    /// deleting it could give a concurrent race a second winner.
     pub(super) async fn tidy_up(&self) {
         if self.seat.contest == Contest::Pool {
             self.note(self.locker.pool(self.seat.key()).clear().await);

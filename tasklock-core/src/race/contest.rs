@@ -12,8 +12,8 @@ pub enum Contest {
     Lock,
     /// All clients write one value at the same moment, on a condition that only the first write can meet.
     Value,
-    /// On each of 16 keys, one client keeps the lock while another tries to get it. This finds a store that forgets a lease. In a
-    /// Redis Cluster, each master has at least four of these keys, so there may be more of them.
+    /// On each of 16 keys, one client keeps the lock while another tries to get it. This finds a store that forgets a
+    /// lease. In a Redis Cluster, each master has at least four of these keys, so there may be more of them.
     Held,
     /// The clients wait for one lock.
     Queue,
@@ -27,8 +27,9 @@ pub enum Contest {
     Any,
     /// The clients share a pool with two members.
     Pool,
-    /// Like [`Held`](Contest::Held), but after about half a second the holder renews its lease once and then releases it. So at any
-    /// failover there are recent leases that a lagging replica lacks, and their holders keep them through the outage.
+    /// Like [`Held`](Contest::Held), but after about half a second the holder renews its lease once and then releases
+    /// it. So at any failover there are recent leases that a lagging replica lacks, and their holders keep them through
+    /// the outage.
     Fresh,
 }
 
@@ -67,7 +68,8 @@ impl Contest {
         }
     }
 
-    /// The pause after each attempt. It limits the load on a production store, and the cost if the store bills per request.
+    /// The pause after each attempt. It limits the load on a production store, and the cost if the store bills per
+    /// request.
     pub(super) fn pause(self) -> Duration {
         Duration::from_millis(if self.has_lanes() { 250 } else { 50 })
     }

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-/// How long the answered attempts of a contest took, including their wait for the lock. Percentiles are rounded up by at most 7 %.
+/// How long the answered attempts of a contest took, including their wait for the lock. Percentiles are rounded up by
+/// at most 7 %.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Latency {

@@ -1,7 +1,8 @@
-//! Checks your own store: several clients compete for locks, and a [`Report`] says whether two of them ever held one lock.
+//! Checks your own store: several clients compete for locks, and a [`Report`] says whether two of them ever held one
+//! lock.
 //!
-//! A server can answer each single request correctly, and still grant a lock twice when requests arrive together. Only a race finds
-//! that. `tasklock doctor` runs this check, and it works with any backend, including your own.
+//! A server can answer each single request correctly, and still grant a lock twice when requests arrive together. Only
+//! a race finds that. `tasklock doctor` runs this check, and it works with any backend, including your own.
 //!
 //! ```
 //! # use tasklock_core as tasklock;
@@ -19,11 +20,11 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A race can prove that a store is unsafe, but never that it is safe: [`Verdict::NoViolation`] covers only the calls and faults of
-//! this run. All clients run in one process, so the check compares no clocks.
+//! A race can prove that a store is unsafe, but never that it is safe: [`Verdict::NoViolation`] covers only the calls
+//! and faults of this run. All clients run in one process, so the check compares no clocks.
 //!
-//! The keys are fixed, and begin with `doctor-race-`. Repeated runs therefore leave no growing number of records, and several runs
-//! can share a store. The clients need only the same permissions as a service that uses locks.
+//! The keys are fixed, and begin with `doctor-race-`. Repeated runs therefore leave no growing number of records, and
+//! several runs can share a store. The clients need only the same permissions as a service that uses locks.
 
 mod client;
 mod contest;

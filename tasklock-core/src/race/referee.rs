@@ -1,8 +1,8 @@
 //! [`Referee`]: compares each grant with the other leases of its lock.
 //!
-//! Scheduling delays must not cause a false violation, so the referee does not compare timestamps. It calls `is_held` on the new lease, and
-//! then on each earlier lease. A lease that has ended is never held again, so all leases that return `true` were valid together at the time
-//! of the first call. A holder calls `leave` before it releases its lock.
+//! Scheduling delays must not cause a false violation, so the referee does not compare timestamps. It calls `is_held`
+//! on the new lease, and then on each earlier lease. A lease that has ended is never held again, so all leases that
+//! return `true` were valid together at the time of the first call. A holder calls `leave` before it releases its lock.
 
 use std::collections::HashMap;
 
@@ -71,7 +71,8 @@ impl Lock {
     fn add(&mut self, client: usize, lease: &Lease) {
         self.holders.insert(client, lease.clone());
         let token = Some(lease.fencing_token());
-        // Overwrite rather than take the maximum, so that a reset of the store's tokens is reported once, not for every later grant.
+        // Overwrite rather than take the maximum, so that a reset of the store's tokens is reported once, not for every
+        // later grant.
         if is_exclusive(lease) {
             self.highest = token;
             self.highest_exclusive = token;

@@ -25,7 +25,8 @@ pub struct Report {
     pub loss_count: u64,
     /// The longest outage, if there was one.
     pub longest_outage: Option<Outage>,
-    /// The longest wait for an answer, even if it was too short to count as an outage. It shows whether a fault affected the race.
+    /// The longest wait for an answer, even if it was too short to count as an outage. It shows whether a fault
+    /// affected the race.
     pub slowest_moment: Option<Stall>,
     /// The reasons why the race is inconclusive, such as failed calls. Must be empty for [`Verdict::NoViolation`].
     pub gaps: Vec<String>,
@@ -94,7 +95,8 @@ pub struct Violation {
 pub enum ViolationKind {
     /// A lock had more valid leases at one moment than it allows.
     SecondHolder,
-    /// A fencing token was not higher than an earlier one. The race checks this only with [`Fencing::Strong`](crate::Fencing::Strong).
+    /// A fencing token was not higher than an earlier one. The race checks this only with
+    /// [`Fencing::Strong`](crate::Fencing::Strong).
     StaleToken,
     /// Several conditional writes succeeded, although each of them excluded the others.
     SecondWriter,

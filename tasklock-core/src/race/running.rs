@@ -1,7 +1,8 @@
 //! [`Race`]: runs the contests.
 //!
-//! A store with a race condition fails only if requests arrive together. So the contests `Lock` and `Value` run in *rounds*, in which
-//! all clients send at the same moment. In the other contests, each client acquires and releases independently, in a loop.
+//! A store with a race condition fails only if requests arrive together. So the contests `Lock` and `Value` run in
+//! *rounds*, in which all clients send at the same moment. In the other contests, each client acquires and releases
+//! independently, in a loop.
 
 use std::{
     fmt,
@@ -34,7 +35,8 @@ use crate::{
 const HOLD: Duration = Duration::from_millis(20);
 /// How long a client in [`Contest::Fresh`] holds its lock before it checks that the store still has the lease.
 const FRESH_HOLD: Duration = Duration::from_millis(500);
-/// How long the calls in flight may take at the end. An attempt waits for up to 5 s, and SeaweedFS takes 8 s for contended writes.
+/// How long the calls in flight may take at the end. An attempt waits for up to 5 s, and SeaweedFS takes 8 s for
+/// contended writes.
 const GRACE: Duration = Duration::from_secs(15);
 
 /// A running check of a store: see [the module](crate::race). Dropping it ends the check, and releases its locks.
@@ -46,11 +48,12 @@ pub struct Race {
 }
 
 impl Race {
-    /// Starts a short race of [`Contest::Lock`] and [`Contest::Value`]. Let it run for a second or two. If a call fails, for example
-    /// because the store throttles, the verdict is at best [`Unchecked`](super::Verdict::Unchecked).
+    /// Starts a short race of [`Contest::Lock`] and [`Contest::Value`]. Let it run for a second or two. If a call
+    /// fails, for example because the store throttles, the verdict is at best [`Unchecked`](super::Verdict::Unchecked).
     ///
-    /// Connect each client separately to the same store. Clones of one backend may share a connection or a cache, which hides a
-    /// race in the server. Four clients are enough. The leases have the ttl of their locker, or 30 s instead of `Ttl::Never`.
+    /// Connect each client separately to the same store. Clones of one backend may share a connection or a cache, which
+    /// hides a race in the server. Four clients are enough. The leases have the ttl of their locker, or 30 s instead of
+    /// `Ttl::Never`.
     ///
     /// # Errors
     ///
@@ -59,8 +62,9 @@ impl Race {
         Self::of(&Vec::from_iter(clients), Contest::SHORT, Errors::SpoilTheRace)
     }
 
-    /// Starts a race with every [`Contest`] that the store supports. While it runs, you can restart the store, or cause a failover.
-    /// Failed calls then count as an outage, and do not make the verdict `Unchecked` if the store recovers before the end.
+    /// Starts a race with every [`Contest`] that the store supports. While it runs, you can restart the store, or cause
+    /// a failover. Failed calls then count as an outage, and do not make the verdict `Unchecked` if the store recovers
+    /// before the end.
     ///
     /// # Errors
     ///
@@ -147,7 +151,8 @@ async fn compete(contest: Contest, clients: Vec<Client>, stop: CancellationToken
     }
 }
 
-/// Lets all clients try the lock at once. A winner holds it until all attempts have returned, so two winners always overlap.
+/// Lets all clients try the lock at once. A winner holds it until all attempts have returned, so two winners always
+/// overlap.
 async fn round_for_the_lock(clients: &[Client]) {
     let guards = join_all(clients.iter().map(|client| client.acquire(0))).await;
     join_all(clients.iter().zip(guards).map(|(client, guards)| client.release(guards))).await;

@@ -26,7 +26,8 @@ const MIN_ANSWERS_PER_CLIENT: u64 = 3;
 /// What a failed call means for the verdict.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Errors {
-    /// Any error makes the race inconclusive, because a store that throttles requests has not been tested under contention.
+    /// Any error makes the race inconclusive, because a store that throttles requests has not been tested under
+    /// contention.
     SpoilTheRace,
     /// Errors are tolerated, because an operator causes outages on purpose.
     AreExpected,
@@ -152,7 +153,8 @@ impl Scoreboard {
         }
     }
 
-    /// Lists the reasons why the race is inconclusive. Contests are grouped by reason, because an outage affects all of them.
+    /// Lists the reasons why the race is inconclusive. Contests are grouped by reason, because an outage affects all of
+    /// them.
     fn reasons_for_doubt(&self) -> Vec<String> {
         let mut gaps = BTreeMap::<_, Vec<_>>::new();
         for (contest, tally) in &self.tallies {
@@ -209,7 +211,8 @@ impl Tally {
         self.unanswered.values().map(Unanswered::stall).filter(|_| !self.is_forbidden()).chain(self.longest_stall)
     }
 
-    /// Returns whether no attempt was answered and the last error is permanent, as with a missing permission. That is not an outage.
+    /// Returns whether no attempt was answered and the last error is permanent, as with a missing permission. That is
+    /// not an outage.
     fn is_forbidden(&self) -> bool {
         let has_never_worked = self.won + self.rejected == 0;
         has_never_worked && self.last_error.as_ref().is_some_and(|error| !error.is_retryable())

@@ -8,7 +8,8 @@ use crate::{key::name::IntoKey as _, locker::locker::Locker};
 /// The minimum number of keys (*lanes*) in `Held` and `Fresh`: in total, and on each server of a sharded store.
 const LANES: usize = 16;
 const LANES_PER_SERVER: usize = 4;
-/// How many candidate keys to try in order to cover every server. Enough even for a Redis Cluster master with a single slot.
+/// How many candidate keys to try in order to cover every server. Enough even for a Redis Cluster master with a single
+/// slot.
 const MAX_LANE_CANDIDATES: usize = 200_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +31,8 @@ impl Seat {
         lanes(contest, locker).into_iter().flat_map(pair).collect()
     }
 
-    /// Scales `time` by 50 % to 150 %, depending on the seat. If the lanes ran in lockstep, there would be moments with no recent lease.
+    /// Scales `time` by 50 % to 150 %, depending on the seat. If the lanes ran in lockstep, there would be moments with
+    /// no recent lease.
     pub(super) fn vary(self, time: Duration) -> Duration {
         let Some(lane) = self.lane else { return time };
         let percent = 50 + (lane * 37 + self.client * 13) % 100;
@@ -46,7 +48,8 @@ impl Seat {
     }
 }
 
-/// Returns the lowest key numbers that give each server equally many keys, so that a fault of any server affects the contest.
+/// Returns the lowest key numbers that give each server equally many keys, so that a fault of any server affects the
+/// contest.
 fn lanes(contest: Contest, locker: &Locker) -> Vec<usize> {
     let Some(store) = locker.driver().backend().extensions().checkup else { return Vec::from_iter(0..LANES) };
     let servers = store.server_count().max(1);

@@ -16,11 +16,12 @@ use crate::{
     token::FencingToken,
 };
 
-/// Reports the start and the end of an acquisition. Empty without spans, observers or metrics, so that an uncontended in-memory lock stays
-/// cheap.
+/// Reports the start and the end of an acquisition. Empty without spans, observers or metrics, so that an uncontended
+/// in-memory lock stays cheap.
 pub(crate) struct Acquisition<'a>(Option<Box<EndReport<'a>>>);
 
-/// Reports the end of an acquisition when dropped, so that a call has exactly one final event, even if it is cancelled or panics.
+/// Reports the end of an acquisition when dropped, so that a call has exactly one final event, even if it is cancelled
+/// or panics.
 struct EndReport<'a> {
     reporter: &'a Reporter,
     keys: &'a [Key],

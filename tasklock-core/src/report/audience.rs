@@ -38,7 +38,8 @@ pub(crate) struct Audience {
 }
 
 impl Audience {
-    /// Creates the receivers. `if_gone` is the loss reason that metrics record when a release finds its lease already gone.
+    /// Creates the receivers. `if_gone` is the loss reason that metrics record when a release finds its lease already
+    /// gone.
     #[cfg_attr(not(feature = "metrics"), allow(unused_variables))]
     pub(super) fn new(reporting: Reporting, backend: &'static str, if_gone: LossReason) -> Self {
         let Reporting { observer, added, log_events, redact, .. } = reporting;

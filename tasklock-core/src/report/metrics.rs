@@ -39,7 +39,8 @@ const LEADER_STATUS: &str = "tasklock.leader.status";
 const SHARDS_OWNED: &str = "tasklock.shards.owned";
 const SHARDS_FAILURES: &str = "tasklock.shards.failures";
 
-// The label values for which counters are initialized to 0. Otherwise Prometheus's `increase()` would miss the first increment.
+// The label values for which counters are initialized to 0. Otherwise Prometheus's `increase()` would miss the first
+// increment.
 const REASONS: [LossReason; 6] = {
     use LossReason::*;
     [Expired, Revoked, Unreachable, SessionClosed, ShutDown, MaxHold]
@@ -69,8 +70,9 @@ impl Metrics {
         metrics
     }
 
-    /// Whether a recorder is installed. The crate `metrics` has no API for this, so compare the recorder's vtable with `NoopRecorder`'s. An
-    /// unoptimized build may duplicate that vtable. The result is then `true`, which only costs time.
+    /// Whether a recorder is installed. The crate `metrics` has no API for this, so compare the recorder's vtable with
+    /// `NoopRecorder`'s. An unoptimized build may duplicate that vtable. The result is then `true`, which only costs
+    /// time.
     pub(super) fn are_recorded() -> bool {
         fn vtable<'a>(recorder: &(dyn Recorder + 'a)) -> *const (dyn Recorder + 'a) {
             ptr::from_ref(recorder).with_addr(0)
@@ -144,7 +146,8 @@ impl Metrics {
         vec![Label::new("backend", self.backend), Label::new(name, value)]
     }
 
-    /// Returns the labels for the backend, the group and the error type. With several keys, the first key determines the group.
+    /// Returns the labels for the backend, the group and the error type. With several keys, the first key determines
+    /// the group.
     fn grouped(&self, keys: &[Key], error_type: Option<&'static str>) -> Vec<Label> {
         let group = self.groups.as_ref().map(|group| keys.first().and_then(group).unwrap_or("other"));
         let labels = [("backend", Some(self.backend)), ("group", group), ("error.type", error_type)];

@@ -17,8 +17,8 @@ use crate::{
 /// Receives every event of a locker's locks, for example to count waits. Set it with
 /// [`LockerBuilder::add_observer`](crate::LockerBuilder::add_observer). The feature `metrics` needs no observer.
 ///
-/// You can add several observers. tasklock calls them while it acquires and releases locks, on any thread, so they must not block. If
-/// an observer panics, tasklock logs an error and continues.
+/// You can add several observers. tasklock calls them while it acquires and releases locks, on any thread, so they must
+/// not block. If an observer panics, tasklock logs an error and continues.
 ///
 /// # Examples
 ///
@@ -60,8 +60,8 @@ pub trait Observer: Send + Sync + 'static {
 /// | a leader's term | `TermStarted` | the events of its lease | `TermEnded` |
 /// | the ownership of a shard | `ShardStarted` | `ShardFailed`, and the events of its lease | `ShardEnded` |
 ///
-/// The other events stand alone. One call can have several leases, as with `all`, or none of its own, as when an owner re-enters its
-/// reentrant lock.
+/// The other events stand alone. One call can have several leases, as with `all`, or none of its own, as when an owner
+/// re-enters its reentrant lock.
 ///
 /// Events of different tasks, and the events of a call and of its lease, may arrive in any order.
 #[derive(Clone, Copy, Debug)]
@@ -74,8 +74,8 @@ pub enum Observed<'a> {
         /// The number of waiters before this one at the store, if known.
         position: Option<u32>,
     },
-    /// A task has acquired the lock. If the lease is lost before `acquire` returns, `Lost` follows. The same call then continues,
-    /// and may report `Acquired` again.
+    /// A task has acquired the lock. If the lease is lost before `acquire` returns, `Lost` follows. The same call then
+    /// continues, and may report `Acquired` again.
     Acquired {
         /// The lock.
         key: &'a Key,
@@ -125,7 +125,8 @@ pub enum Observed<'a> {
         /// The last error of the store.
         error: &'a BackendError,
     },
-    /// A task has started to acquire a lock of any kind, with or without waiting. A call with an invalid key or option has no events.
+    /// A task has started to acquire a lock of any kind, with or without waiting. A call with an invalid key or option
+    /// has no events.
     AcquireStarted {
         /// The lock or the pool; several keys after `all` or `any`.
         keys: &'a [Key],

@@ -1,5 +1,5 @@
-//! What the log says while the store fails: a warning when an outage begins, summaries at growing intervals, and one line
-//! when it is over. Single calls are logged at debug level.
+//! What the log says while the store fails: a warning when an outage begins, summaries at growing intervals, and one
+//! line when it is over. Single calls are logged at debug level.
 
 use std::{
     sync::{
@@ -11,7 +11,8 @@ use std::{
 
 use crate::{clock::Mono, mutex::lock};
 
-/// An outage ends when no call has failed for this long. A store that fails intermittently thus has one outage, not hundreds.
+/// An outage ends when no call has failed for this long. A store that fails intermittently thus has one outage, not
+/// hundreds.
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 /// The time from the first warning to the first summary. The interval doubles after each summary.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -70,8 +71,8 @@ impl Outage {
         }
     }
 
-    /// Ends the outage and returns its summary if the store has worked for long enough. Otherwise returns `Err` with the time to check
-    /// again, or `None` if there is no outage or the store is still failing.
+    /// Ends the outage and returns its summary if the store has worked for long enough. Otherwise returns `Err` with
+    /// the time to check again, or `None` if there is no outage or the store is still failing.
     pub(super) fn end(&self, now: Mono) -> Option<Result<Summary, Mono>> {
         let mut ongoing = lock(&self.failures);
         let failures = ongoing.as_ref()?;

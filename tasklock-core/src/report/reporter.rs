@@ -39,7 +39,8 @@ pub(crate) struct Reporter {
     logged_mistakes: AtomicU8,
 }
 
-/// A misuse of the API that runs without an error, but probably gives no mutual exclusion. A locker warns of each kind once.
+/// A misuse of the API that runs without an error, but probably gives no mutual exclusion. A locker warns of each kind
+/// once.
 #[derive(Clone, Copy)]
 pub(crate) enum Mistake {
     WorkEndsAtOnce,
@@ -112,7 +113,8 @@ impl Reporter {
         match event {
             Report::Waiting { position } => self.observe(&Observed::Waiting { key, position }),
             Report::StillWaiting { waited, waiters, holder } => {
-                // Log the token only for a local holder. After a hand-off in another process, the store knows only the first token.
+                // Log the token only for a local holder. After a hand-off in another process, the store knows only the
+                // first token.
                 let own = holder.as_ref().filter(|holder| holder.owner.is_this_process());
                 let holder_token = own.and_then(|holder| holder.token).map(FencingToken::get);
                 let holder = holder.map_or_else(|| "unknown".to_owned(), |holder| holder.to_string());
@@ -206,7 +208,8 @@ impl Reporter {
         }
     }
 
-    /// Logs that the tower layer found no key in a request. The path is omitted if keys are redacted, because it often contains a key.
+    /// Logs that the tower layer found no key in a request. The path is omitted if keys are redacted, because it often
+    /// contains a key.
     #[cfg(feature = "tower")]
     pub(crate) fn unlocked_request<B>(&self, request: &http::Request<B>) {
         let path = (!self.redact).then(|| request.uri().path());

@@ -55,8 +55,8 @@ pub(crate) fn ended(span: &Span, outcome: AcquireOutcome) {
     }
 }
 
-/// Creates a span, and catches any panic. `tracing-subscriber` panics if a thread-local's destructor creates a span, which would abort the
-/// process.
+/// Creates a span, and catches any panic. `tracing-subscriber` panics if a thread-local's destructor creates a span,
+/// which would abort the process.
 fn guarded(make: impl FnOnce() -> Span) -> Span {
     catch_unwind(AssertUnwindSafe(make)).unwrap_or_else(|_| Span::none())
 }

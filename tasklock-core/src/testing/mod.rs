@@ -1,4 +1,5 @@
-//! Tools for tests of backends, and of services that use locks. They need the feature `testing`, and may change in any release.
+//! Tools for tests of backends, and of services that use locks. They need the feature `testing`, and may change in any
+//! release.
 //!
 //! | you want to test | tool |
 //! |---|---|
@@ -65,8 +66,8 @@ pub fn lose(locker: &Locker, key: impl IntoKey, reason: LossReason) -> usize {
     locker.driver().lose_all(&key, reason)
 }
 
-/// Polls a future at most `times` times. Returns its value if it was ready by then. Use this function to drop a future at each of
-/// its awaits.
+/// Polls a future at most `times` times. Returns its value if it was ready by then. Use this function to drop a future
+/// at each of its awaits.
 ///
 /// Before the next poll, the function waits until the future is woken, at most 5 ms.
 pub async fn poll_times<F: Future>(mut future: Pin<&mut F>, times: usize) -> Option<F::Output> {

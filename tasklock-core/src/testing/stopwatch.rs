@@ -1,7 +1,7 @@
 //! [`Stopwatch`]: measures elapsed time, allowing for jumps of the wall clock that a server on this machine uses.
 //!
-//! The wall clock can step ahead, and the server then ends a lease that much earlier. The clock may also step back before the check, so a
-//! thread samples it.
+//! The wall clock can step ahead, and the server then ends a lease that much earlier. The clock may also step back
+//! before the check, so a thread samples it.
 
 use std::{
     fmt,
@@ -76,7 +76,8 @@ impl Offset {
         self.record(monotonic(), wall_micros().into(), monotonic() + 1);
     }
 
-    /// Records a sample. `before` and `after` are monotonic readings around `wall`, so that a thread pause is not taken for a clock jump.
+    /// Records a sample. `before` and `after` are monotonic readings around `wall`, so that a thread pause is not taken
+    /// for a clock jump.
     fn record(&mut self, before: i128, wall: i128, after: i128) {
         let rise = u64::try_from(wall - after - self.lowest).unwrap_or(0);
         self.largest_rise = self.largest_rise.max(rise);

@@ -22,11 +22,11 @@ use crate::{
     time_limits::QUERY_TIMEOUT,
 };
 
-/// The pauses after a lost race. Without them, concurrent renewals of a ticket would collide again. Long pauses would let these renewals
-/// starve a `resume`.
+/// The pauses after a lost race. Without them, concurrent renewals of a ticket would collide again. Long pauses would
+/// let these renewals starve a `resume`.
 const RACE_PAUSES: RetryPolicy = RetryPolicy::exponential(Duration::from_millis(1), Duration::from_millis(50));
-/// An operation gives up only after this many lost races, even if its `patience` has run out. Each lost race means that another operation
-/// has succeeded.
+/// An operation gives up only after this many lost races, even if its `patience` has run out. Each lost race means that
+/// another operation has succeeded.
 const TOLERATED_LOST_RACES: u32 = 256;
 
 /// Fails unless the store can keep a lock under this ticket.
@@ -63,7 +63,8 @@ impl Calls {
         Calls { driver: driver.clone(), asking, patience, in_doubt: false, started: driver.now(), lost_races: 0 }
     }
 
-    /// Creates the calls for a lease that this process holds, or may get. They are admitted first, and continue during a shutdown.
+    /// Creates the calls for a lease that this process holds, or may get. They are admitted first, and continue during
+    /// a shutdown.
     pub(super) fn of_holder(driver: &Arc<Driver>, patience: Duration) -> Self {
         let asking = QueryOptions { is_of_holder: true, ..QueryOptions::within(Priority::Held, QUERY_TIMEOUT) };
         Calls { asking, ..Calls::new(driver, patience) }
@@ -106,7 +107,8 @@ impl Calls {
         self.repeat(Access::Write, release).await
     }
 
-    /// Backs off after a lost race: another operation has replaced the inspected lease. Fails after too many lost races.
+    /// Backs off after a lost race: another operation has replaced the inspected lease. Fails after too many lost
+    /// races.
     pub(super) async fn lose_race(&mut self) -> Result<(), LockError> {
         self.lost_races += 1;
         if self.lost_races >= TOLERATED_LOST_RACES && self.driver.now().since(self.started) >= self.patience {
@@ -120,7 +122,8 @@ impl Calls {
         Ok(())
     }
 
-    /// Runs `call`, and retries transient errors for `patience`. It allows at least one retry, so a single lost reply cannot end a ticket.
+    /// Runs `call`, and retries transient errors for `patience`. It allows at least one retry, so a single lost reply
+    /// cannot end a ticket.
     async fn repeat<T, F>(
         &mut self,
         access: Access,
@@ -155,8 +158,8 @@ impl Calls {
     }
 }
 
-/// Returns the holder with this ticket. A stale match is harmless, because a conditional write follows. "Not found" is final, so that
-/// answer is confirmed: it must not come from a former master after a failover.
+/// Returns the holder with this ticket. A stale match is harmless, because a conditional write follows. "Not found" is
+/// final, so that answer is confirmed: it must not come from a former master after a failover.
 async fn find(store: Arc<dyn DynLock>, key: Key, ticket: Ticket) -> StepResult<Option<Arc<Holder>>> {
     let with_ticket = |state: LockState| state.holder.filter(|holder| ticket.state_in(&holder.owner).is_some());
     if let Some(holder) = with_ticket(store.inspect(&key).await?) {

@@ -28,8 +28,8 @@ use crate::{
 
 /// The lock of a [`Ticket`], in any process. Made by [`Locker::ticket`].
 ///
-/// While a [`ResumedGuard`] has the lock, the ticket is *in use*, and all calls return [`LockError::Held`]. They wait only if you set
-/// [`wait`](ParkedLock::wait) here. A resumed lock has the options of the locker.
+/// While a [`ResumedGuard`] has the lock, the ticket is *in use*, and all calls return [`LockError::Held`]. They wait
+/// only if you set [`wait`](ParkedLock::wait) here. A resumed lock has the options of the locker.
 ///
 /// If this locker is parking the lock in the background, as after the drop of a guard, each call first waits for that.
 ///
@@ -39,7 +39,8 @@ use crate::{
 pub struct ParkedLock(Target<(Key, Ticket)>);
 
 impl Locker {
-    /// Returns the lock that was [parked](crate::Guard::park) on `key` under `ticket`, by any process. Makes no call to the store.
+    /// Returns the lock that was [parked](crate::Guard::park) on `key` under `ticket`, by any process. Makes no call to
+    /// the store.
     pub fn ticket(&self, key: impl IntoKey, ticket: &Ticket) -> ParkedLock {
         let target = Target::new(Ok(self.clone()), |locker| Ok((key.into_key_in(locker.prefix())?, ticket.clone())));
         ParkedLock(target).wait(Wait::Try)
@@ -52,8 +53,8 @@ impl ParkedLock {
         ParkedLock(self.0.set(|options| options.ttl = ttl.into()))
     }
 
-    /// The longest wait while the ticket is in use. By default, calls do not wait, regardless of the locker's `wait`. Waiters poll, so they
-    /// are not served in order.
+    /// The longest wait while the ticket is in use. By default, calls do not wait, regardless of the locker's `wait`.
+    /// Waiters poll, so they are not served in order.
     pub fn wait(self, wait: impl Into<Wait>) -> Self {
         ParkedLock(self.0.set(|options| options.wait = wait.into()))
     }
@@ -64,7 +65,8 @@ impl ParkedLock {
         ParkedLock(self.0.set(|options| options.take_over = take_over))
     }
 
-    /// Restarts the ttl of the ticket. After a success, no other holder gets the lock for that time, counted from before this call.
+    /// Restarts the ttl of the ticket. After a success, no other holder gets the lock for that time, counted from
+    /// before this call.
     ///
     /// # Errors
     ///
@@ -92,12 +94,13 @@ impl ParkedLock {
         }
     }
 
-    /// Resumes the parked lock in this process, with a higher fencing token than all earlier holders. At most one guard of a ticket is
-    /// valid at a time.
+    /// Resumes the parked lock in this process, with a higher fencing token than all earlier holders. At most one guard
+    /// of a ticket is valid at a time.
     ///
     /// # Errors
     ///
-    /// As [`renew`](ParkedLock::renew). After [`LockError::Backend`], the ticket may be in use for one `ttl`, and then end.
+    /// As [`renew`](ParkedLock::renew). After [`LockError::Backend`], the ticket may be in use for one `ttl`, and then
+    /// end.
     ///
     /// # Cancel safety
     ///
@@ -127,12 +130,13 @@ impl ParkedLock {
         }
     }
 
-    /// Releases the lock, which ends the ticket. Returns [`ReleaseOutcome::AlreadyLost`] if the ticket had ended before. A later holder
-    /// keeps its lock.
+    /// Releases the lock, which ends the ticket. Returns [`ReleaseOutcome::AlreadyLost`] if the ticket had ended
+    /// before. A later holder keeps its lock.
     ///
     /// # Errors
     ///
-    /// As [`renew`](ParkedLock::renew), without `TicketEnded`. After [`LockError::Backend`], the ticket may have ended or not.
+    /// As [`renew`](ParkedLock::renew), without `TicketEnded`. After [`LockError::Backend`], the ticket may have ended
+    /// or not.
     ///
     /// # Cancel safety
     ///
@@ -181,7 +185,8 @@ struct Found {
 }
 
 impl Operation<'_> {
-    /// Waits for this locker's pending transfers of the key. Until they end, the store shows the ticket as in use, or not at all.
+    /// Waits for this locker's pending transfers of the key. Until they end, the store shows the ticket as in use, or
+    /// not at all.
     async fn await_own_transfers(&mut self) {
         let transfers = &self.locker.driver().transfers;
         let keys = slice::from_ref(self.key);
@@ -199,7 +204,8 @@ impl Operation<'_> {
         }
     }
 
-    /// Returns the parked lease, or `None` if the ticket has ended. While the ticket is in use, the options say how long to poll.
+    /// Returns the parked lease, or `None` if the ticket has ended. While the ticket is in use, the options say how
+    /// long to poll.
     async fn find(&mut self) -> Result<Option<Found>, LockError> {
         let driver = self.locker.driver();
         let end_of_wait = self.options.end_of_wait(self.started);
@@ -210,7 +216,8 @@ impl Operation<'_> {
             if holder.owner.is_parked() {
                 return self.found(holder).map(Some);
             }
-            // As for an acquisition: a holder that seems dead is observed until it renews its lease, or the store has ended it.
+            // As for an acquisition: a holder that seems dead is observed until it renews its lease, or the store has
+            // ended it.
             let remaining = holder.remaining.unwrap_or(Duration::MAX);
             let is_observed = self.options.take_over && holder.overdue && remaining < last_remaining;
             last_remaining = remaining;

@@ -22,11 +22,13 @@ use crate::{
 const LONGEST_MESSAGE: usize = 200;
 
 impl Guard {
-    /// Leaves the lock taken under a new [`Ticket`], even if this process ends. [`Locker::ticket`](crate::Locker::ticket) finds it again.
+    /// Leaves the lock taken under a new [`Ticket`], even if this process ends.
+    /// [`Locker::ticket`](crate::Locker::ticket) finds it again.
     ///
-    /// After a success, no other holder gets the lock for the ttl of the ticket, counted from before this call. Waiters and operators see
-    /// `message` as the name of the holder; an empty message leaves the name unchanged. The options `min_hold` and `max_hold` no longer
-    /// apply. An [`Observer`](crate::Observer) sees a release, or a loss if this call finds that the lock was lost.
+    /// After a success, no other holder gets the lock for the ttl of the ticket, counted from before this call. Waiters
+    /// and operators see `message` as the name of the holder; an empty message leaves the name unchanged. The options
+    /// `min_hold` and `max_hold` no longer apply. An [`Observer`](crate::Observer) sees a release, or a loss if this
+    /// call finds that the lock was lost.
     ///
     /// # Errors
     ///
@@ -61,7 +63,8 @@ impl Guard {
 pub(super) enum Occasion {
     /// The lock has no ticket yet, so a failure releases it.
     First,
-    /// The lock was resumed. Other processes rely on the ticket, so a failure leaves it taken, and retries continue while the lease lasts.
+    /// The lock was resumed. Other processes rely on the ticket, so a failure leaves it taken, and retries continue
+    /// while the lease lasts.
     Again,
 }
 
@@ -79,7 +82,8 @@ pub(super) struct Parking {
 }
 
 impl Parking {
-    /// Takes the lease from the guard. From now on, no task of this process relies on the lease, or gets it by a hand-off.
+    /// Takes the lease from the guard. From now on, no task of this process relies on the lease, or gets it by a
+    /// hand-off.
     pub(super) fn of(mut guard: Guard, ticket: &Ticket, owner: Owner, occasion: Occasion) -> Result<Self, LockError> {
         // Register the background work before disowning the guard, so that a shutdown always finds one of the two.
         let in_background = InBackground::new(guard.driver());

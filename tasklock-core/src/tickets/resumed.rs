@@ -12,13 +12,14 @@ use crate::{
     locker::{guard::Guard, lease::Lease},
 };
 
-/// The guard that [`resume`](crate::locks::ParkedLock::resume) returns. **Dropping this guard parks the lock again**, in the background.
+/// The guard that [`resume`](crate::locks::ParkedLock::resume) returns. **Dropping this guard parks the lock again**,
+/// in the background.
 ///
-/// So a handler that fails or is cancelled keeps the lock for its retry. [`shutdown`](crate::Locker::shutdown) waits until the lock is
-/// parked.
+/// So a handler that fails or is cancelled keeps the lock for its retry. [`shutdown`](crate::Locker::shutdown) waits
+/// until the lock is parked.
 ///
-/// While the guard exists, tasklock renews an ordinary lease. If the process dies, that lease expires, and the ticket ends with it. The
-/// methods of [`Lease`] show the fencing token, and whether the lock is still held.
+/// While the guard exists, tasklock renews an ordinary lease. If the process dies, that lease expires, and the ticket
+/// ends with it. The methods of [`Lease`] show the fencing token, and whether the lock is still held.
 #[must_use = "without a name the guard is dropped at once, which parks the lock again: write `let _guard = …`"]
 pub struct ResumedGuard {
     /// `None` once parking or the release has begun.
@@ -38,7 +39,8 @@ impl ResumedGuard {
         &self.lease
     }
 
-    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. A failure never releases the lock.
+    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. A failure never releases
+    /// the lock.
     ///
     /// # Errors
     ///
@@ -76,8 +78,8 @@ impl ResumedGuard {
         self.guard.iter().for_each(Guard::spare_if_detached);
     }
 
-    /// Prepares to park the lock, even if the guard counts as lost, as during a shutdown. This is safe, because the transfer succeeds only
-    /// if the lock has had no other holder.
+    /// Prepares to park the lock, even if the guard counts as lost, as during a shutdown. This is safe, because the
+    /// transfer succeeds only if the lock has had no other holder.
     fn begin_parking(&mut self) -> Result<Parking, LockError> {
         let Lease(hold) = &self.lease;
         // After `max_hold`, release the lock instead of parking it.

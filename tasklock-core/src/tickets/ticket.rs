@@ -8,12 +8,14 @@ use crate::{
     options::Ttl,
 };
 
-/// A handle to a lock that outlives its process. Any process with the key and the ticket can renew, resume or release that lock.
+/// A handle to a lock that outlives its process. Any process with the key and the ticket can renew, resume or release
+/// that lock.
 ///
-/// A ticket is a ttl and 128 random bits. Its text has at most 41 characters, and needs no escaping in a URL or a shell. Treat it like a
-/// session cookie. Other clients of the store can read it.
+/// A ticket is a ttl and 128 random bits. Its text has at most 41 characters, and needs no escaping in a URL or a
+/// shell. Treat it like a session cookie. Other clients of the store can read it.
 ///
-/// **Park only under a new ticket**, never under one that a client has sent. That client could choose the ttl, or revive an old ticket.
+/// **Park only under a new ticket**, never under one that a client has sent. That client could choose the ttl, or
+/// revive an old ticket.
 ///
 /// # Examples
 ///
@@ -47,11 +49,13 @@ pub(super) enum State {
 }
 
 impl Ticket {
-    /// Creates a ticket, without a call to the store. A lock stays parked under it for `ttl`: 50 ms to 24 h, or [`Ttl::Never`].
+    /// Creates a ticket, without a call to the store. A lock stays parked under it for `ttl`: 50 ms to 24 h, or
+    /// [`Ttl::Never`].
     ///
     /// # Errors
     ///
-    /// [`LockError::InvalidOption`] if `ttl` is out of range. [`LockError::Backend`] if the system has no random numbers.
+    /// [`LockError::InvalidOption`] if `ttl` is out of range. [`LockError::Backend`] if the system has no random
+    /// numbers.
     pub fn new(ttl: impl Into<Ttl>) -> Result<Self, LockError> {
         let ttl = ttl.into();
         ttl.check()?;
@@ -68,12 +72,14 @@ impl Ticket {
         self.ttl
     }
 
-    /// Returns the owner to store with this ticket's lease: named `message`, with the host and the process ID of `process`.
+    /// Returns the owner to store with this ticket's lease: named `message`, with the host and the process ID of
+    /// `process`.
     pub(super) fn owner(&self, state: State, message: &str, process: &Owner) -> Owner {
         Owner::recorded(message, process.host(), process.pid(), self.application(state))
     }
 
-    /// Returns the state that `owner` records for this ticket, or `None` if it lacks the ticket. Both the label and the ttl must match.
+    /// Returns the state that `owner` records for this ticket, or `None` if it lacks the ticket. Both the label and the
+    /// ttl must match.
     pub(super) fn state_in(&self, owner: &Owner) -> Option<State> {
         [State::Parked, State::Resumed].into_iter().find(|state| owner.application() == self.application(*state))
     }

@@ -13,8 +13,8 @@ use http_body_util::{BodyExt as _, combinators::UnsyncBoxBody};
 
 pub(super) type BoxError = Box<dyn Error + Send + Sync>;
 
-/// The body of a response of a [`LockService`](super::LockService). It has the data, the trailers and the size of the inner
-/// service's body, or those of an error response. The default body is empty. A
+/// The body of a response of a [`LockService`](super::LockService). It has the data, the trailers and the size of the
+/// inner service's body, or those of an error response. The default body is empty. A
 /// [`BufferedLockService`](super::BufferedLockService) also passes the body of a request in this type.
 ///
 /// Its error is that of the inner body, or a [`LockError`](crate::LockError) if the lock was lost during the response.

@@ -1,7 +1,7 @@
 //! [`BufferedLockLayer`]: reads the body of a request before it locks, so that a slow client holds no lock.
 //!
-//! Buffering also lets the server notice that a waiting client has disconnected. Over HTTP/1, the server sees the end of a connection only
-//! after it has read all earlier bytes.
+//! Buffering also lets the server notice that a waiting client has disconnected. Over HTTP/1, the server sees the end
+//! of a connection only after it has read all earlier bytes.
 
 use std::{
     error::Error,
@@ -29,8 +29,9 @@ const TOO_LARGE: (StatusCode, &str) = (StatusCode::PAYLOAD_TOO_LARGE, "the body 
 const UNREADABLE: (StatusCode, &str) = (StatusCode::BAD_REQUEST, "the body of the request cannot be read");
 
 impl LockLayer {
-    /// Reads the whole body of a request, up to `limit` bytes, before it waits for the lock. A slow client then holds no lock, and a
-    /// client that disconnects while it waits cancels its request. Call this method last, because it returns another type of layer.
+    /// Reads the whole body of a request, up to `limit` bytes, before it waits for the lock. A slow client then holds
+    /// no lock, and a client that disconnects while it waits cancels its request. Call this method last, because it
+    /// returns another type of layer.
     ///
     /// | body | HTTP | gRPC |
     /// |---|---|---|
@@ -38,20 +39,22 @@ impl LockLayer {
     /// | unreadable, as after a disconnect | 400 | `INVALID_ARGUMENT` |
     /// | shorter than `content-length` (checked only if [`Body::size_hint`] reports exactly that length) | 400 | `INVALID_ARGUMENT` |
     ///
-    /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is neither buffered nor
-    /// limited. An upload has no time limit, so put a timeout outside this layer. Each waiting request keeps its body in memory.
+    /// These requests take no lock, and do not reach [`on_error`](LockLayer::on_error). A request without a key is
+    /// neither buffered nor limited. An upload has no time limit, so put a timeout outside this layer. Each waiting
+    /// request keeps its body in memory.
     ///
-    /// The inner service receives the same data and trailers, but in another type of body. So in axum, add this layer with a
-    /// `route_layer` of its own. In a `ServiceBuilder`, a `from_fn` middleware can wrap this layer, but does not compile inside it. axum's
-    /// extractors still have their own `DefaultBodyLimit` of 2 MB.
+    /// The inner service receives the same data and trailers, but in another type of body. So in axum, add this layer
+    /// with a `route_layer` of its own. In a `ServiceBuilder`, a `from_fn` middleware can wrap this layer, but does not
+    /// compile inside it. axum's extractors still have their own `DefaultBodyLimit` of 2 MB.
     ///
-    /// Two limits come from HTTP/1. A client that is still sending an oversized body may see a closed connection instead of 413. And
-    /// the server misses the disconnect of a client that has sent further bytes after its request, so that handler still runs.
+    /// Two limits come from HTTP/1. A client that is still sending an oversized body may see a closed connection
+    /// instead of 413. And the server misses the disconnect of a client that has sent further bytes after its request,
+    /// so that handler still runs.
     ///
-    /// Without this option, `max_hold` counts the upload, and the server may miss that a waiting client has left. Over HTTP/2, the
-    /// unread body of a waiting request fills the window of its connection. Behind a proxy, that stalls the holder's upload and the
-    /// requests for other keys. And if an HTTP/2 client resets its stream, hyper may report a normal end of the body, so a detached
-    /// handler can receive half an upload.
+    /// Without this option, `max_hold` counts the upload, and the server may miss that a waiting client has left. Over
+    /// HTTP/2, the unread body of a waiting request fills the window of its connection. Behind a proxy, that stalls the
+    /// holder's upload and the requests for other keys. And if an HTTP/2 client resets its stream, hyper may report a
+    /// normal end of the body, so a detached handler can receive half an upload.
     pub fn buffer_request(self, limit: usize) -> BufferedLockLayer {
         BufferedLockLayer { locking: self, limit }
     }
@@ -73,7 +76,8 @@ impl<S> Layer<S> for BufferedLockLayer {
     }
 }
 
-/// A [`LockService`] that first reads the whole body of the request. The inner service `S` receives that body as a [`LockBody`].
+/// A [`LockService`] that first reads the whole body of the request. The inner service `S` receives that body as a
+/// [`LockBody`].
 #[derive(Clone, Debug)]
 pub struct BufferedLockService<S> {
     locking: LockService<S>,
@@ -118,13 +122,15 @@ where
     }
 }
 
-/// Buffers `body`, and returns a copy with the same data and trailers, and an exact size. The error is the status and text for the client.
+/// Buffers `body`, and returns a copy with the same data and trailers, and an exact size. The error is the status and
+/// text for the client.
 async fn read(body: LockBody, headers: &HeaderMap, limit: usize) -> Result<LockBody, (StatusCode, &'static str)> {
     // If the declared size exceeds the limit, reject the request before the client uploads its body.
     if body.size_hint().lower() > limit as u64 {
         return Err(TOO_LARGE);
     }
-    // An outer layer that decodes the body may leave the old header or the old hint, so a size counts only if both agree.
+    // An outer layer that decodes the body may leave the old header or the old hint, so a size counts only if both
+    // agree.
     let in_header = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let announced = body.size_hint().exact().filter(|size| in_header == Some(*size));
     let mut body = Limited::new(body, limit);
@@ -150,7 +156,8 @@ async fn read(body: LockBody, headers: &HeaderMap, limit: usize) -> Result<LockB
     })
 }
 
-/// Whether a size limit caused `error`. Searches its sources too, because the error of an outer layer's limit arrives wrapped.
+/// Whether a size limit caused `error`. Searches its sources too, because the error of an outer layer's limit arrives
+/// wrapped.
 fn exceeds_a_limit(error: &(dyn Error + 'static)) -> bool {
     successors(Some(error), |error| (*error).source()).any(|error| error.is::<LengthLimitError>())
 }

@@ -44,8 +44,8 @@ impl Errors {
         self.protocol.response(status, text)
     }
 
-    /// Returns the last item of a response that fails after its headers were sent. gRPC can still put a status in the trailers. In plain
-    /// HTTP, only a body error shows the client that the response is incomplete.
+    /// Returns the last item of a response that fails after its headers were sent. gRPC can still put a status in the
+    /// trailers. In plain HTTP, only a body error shows the client that the response is incomplete.
     pub(super) fn end_of_stream(&self, error: LockError) -> Result<Frame<Bytes>, BoxError> {
         if self.protocol == Protocol::Http {
             return Err(error.into());

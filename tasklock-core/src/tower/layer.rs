@@ -22,24 +22,27 @@ use crate::{
 
 /// A tower layer that runs each request under the lock of its key.
 ///
-/// The inner service is called only when the lock is held, and runs as the body of [`Locker::synchronized`]. So a lost lock cancels
-/// the handler, and [`current`](crate::current) returns its [`Lease`](crate::Lease). The lease is also in the request's extensions.
+/// The inner service is called only when the lock is held, and runs as the body of [`Locker::synchronized`]. So a lost
+/// lock cancels the handler, and [`current`](crate::current) returns its [`Lease`](crate::Lease). The lease is also in
+/// the request's extensions.
 ///
 /// By default, the layer has the options of its locker, and releases the lock when the handler has returned.
 /// [`LockService`] explains readiness and backpressure.
 ///
-/// **End with [`buffer_request`](LockLayer::buffer_request)**, unless the client streams its request. Otherwise the handler reads the
-/// request's body under the lock, and a slow client holds that lock for as long as it likes.
+/// **End with [`buffer_request`](LockLayer::buffer_request)**, unless the client streams its request. Otherwise the
+/// handler reads the request's body under the lock, and a slow client holds that lock for as long as it likes.
 ///
-/// The key cannot come from the request's body. For such a key, and for read-write locks, semaphores and several keys, use the macro on
-/// the handler. The lock covers neither spawned tasks nor the callback of a WebSocket upgrade.
+/// The key cannot come from the request's body. For such a key, and for read-write locks, semaphores and several keys,
+/// use the macro on the handler. The lock covers neither spawned tasks nor the callback of a WebSocket upgrade.
 ///
-/// In tonic, wrap a single service with `tonic::service::LayerExt`: `add_service(layer.named_layer(DocumentsServer::new(documents)))`.
+/// In tonic, wrap a single service with `tonic::service::LayerExt`:
+/// `add_service(layer.named_layer(DocumentsServer::new(documents)))`.
 ///
 /// # Errors
 ///
-/// A [`LockError`] becomes a response, unless you choose your own with [`on_error`](LockLayer::on_error). A request with the content
-/// type `application/grpc` receives a gRPC status; gRPC-Web counts as HTTP. Errors of the inner service pass through.
+/// A [`LockError`] becomes a response, unless you choose your own with [`on_error`](LockLayer::on_error). A request
+/// with the content type `application/grpc` receives a gRPC status; gRPC-Web counts as HTTP. Errors of the inner
+/// service pass through.
 ///
 /// | cause | HTTP | gRPC |
 /// |---|---|---|
@@ -76,8 +79,8 @@ pub struct LockLayer {
 }
 
 impl LockLayer {
-    /// Creates a layer that takes each key from the head of the request: its method, URI, headers and extensions. If `key` returns
-    /// `None`, the request runs without a lock.
+    /// Creates a layer that takes each key from the head of the request: its method, URI, headers and extensions. If
+    /// `key` returns `None`, the request runs without a lock.
     ///
     /// In axum, `Extension<Lease>` rejects such a request with 500, while `Option<Extension<Lease>>` accepts it.
     pub fn new<K: IntoKey>(locker: Locker, key: impl Fn(&Parts) -> Option<K> + Send + Sync + 'static) -> Self {
@@ -85,14 +88,15 @@ impl LockLayer {
         Self::selecting(locker, select)
     }
 
-    /// Creates a layer that takes each key from an extractor of axum, such as `Path`, or from a tuple of extractors. If `key` returns
-    /// `None`, the request runs without a lock. If the extractor fails, the client receives its rejection.
+    /// Creates a layer that takes each key from an extractor of axum, such as `Path`, or from a tuple of extractors. If
+    /// `key` returns `None`, the request runs without a lock. If the extractor fails, the client receives its
+    /// rejection.
     ///
     /// This needs the feature `axum`. The extractor has no access to the router's state or to the request's body.
     ///
-    /// axum's `route_layer` applies to all routes added before it, so each must fit the extractor. For routes with different path
-    /// parameters, use `Path<T>` with a struct `T` that has only the shared field. Even a request with the wrong method waits for the
-    /// lock before it receives 405.
+    /// axum's `route_layer` applies to all routes added before it, so each must fit the extractor. For routes with
+    /// different path parameters, use `Path<T>` with a struct `T` that has only the shared field. Even a request with
+    /// the wrong method waits for the lock before it receives 405.
     #[cfg(feature = "axum")]
     pub fn from_extractor<E, K>(locker: Locker, key: impl Fn(E) -> Option<K> + Send + Sync + 'static) -> Self
     where
@@ -114,21 +118,22 @@ impl LockLayer {
         Self::selecting(locker, select)
     }
 
-    /// Lets the handler finish under its lock if the client disconnects, or if an outer layer times out. The handler runs in a task
-    /// of its own: see [`Locker::synchronized_detached`].
+    /// Lets the handler finish under its lock if the client disconnects, or if an outer layer times out. The handler
+    /// runs in a task of its own: see [`Locker::synchronized_detached`].
     ///
-    /// A request that is still waiting for its lock is cancelled. A streamed response is cancelled too, because no client reads it.
+    /// A request that is still waiting for its lock is cancelled. A streamed response is cancelled too, because no
+    /// client reads it.
     pub fn detach(mut self) -> Self {
         self.settings_mut().on_disconnect = OnDisconnect::Finish;
         self
     }
 
-    /// Holds the lock until the body of the response has ended, has failed, or is dropped. Use it if a stream reads or writes the
-    /// data that the lock protects.
+    /// Holds the lock until the body of the response has ended, has failed, or is dropped. Use it if a stream reads or
+    /// writes the data that the lock protects.
     ///
-    /// The stream then runs as a part of the `synchronized` body. If the lock is lost, the stream is dropped, and the response ends
-    /// with an error, unless the layer has [`OnLost::Finish`](crate::OnLost::Finish). A client that reads slowly keeps the lock, so
-    /// set [`max_hold`](LockLayer::max_hold).
+    /// The stream then runs as a part of the `synchronized` body. If the lock is lost, the stream is dropped, and the
+    /// response ends with an error, unless the layer has [`OnLost::Finish`](crate::OnLost::Finish). A client that reads
+    /// slowly keeps the lock, so set [`max_hold`](LockLayer::max_hold).
     ///
     /// | event during the stream | effect |
     /// |---|---|
@@ -138,8 +143,9 @@ impl LockLayer {
     /// | the client disconnects | The layer drops the stream and releases the lock, even with `detach()`. |
     /// | the lock is lost | The layer drops the stream. An HTTP client gets a read error, and a gRPC client gets `UNAVAILABLE`. |
     ///
-    /// If a stream owns a transaction, set `detach()`, so that a lost lock drops the stream at once. Without `detach()`, the stream of
-    /// a client that has stopped reading stays open until that client reads again or disconnects.
+    /// If a stream owns a transaction, set `detach()`, so that a lost lock drops the stream at once. Without
+    /// `detach()`, the stream of a client that has stopped reading stays open until that client reads again or
+    /// disconnects.
     ///
     /// A task that feeds the stream through a channel must stop when the channel closes.
     pub fn hold_until_response_ends(mut self) -> Self {
@@ -147,13 +153,14 @@ impl LockLayer {
         self
     }
 
-    /// Replaces the default responses for a [`LockError`]. The layer then no longer logs programming or configuration errors.
+    /// Replaces the default responses for a [`LockError`]. The layer then no longer logs programming or configuration
+    /// errors.
     ///
     /// If a gRPC stream loses its lock, the headers of this response become the trailers of that stream.
     ///
-    /// `respond` must answer in the client's protocol. In axum, `error.into_response()` is the default response. In tonic, write
-    /// `Status::unavailable("try again").into_http::<tonic::body::Body>()`. Do not send the error's message to clients, because it
-    /// names the key and the holder.
+    /// `respond` must answer in the client's protocol. In axum, `error.into_response()` is the default response. In
+    /// tonic, write `Status::unavailable("try again").into_http::<tonic::body::Body>()`. Do not send the error's
+    /// message to clients, because it names the key and the holder.
     pub fn on_error<B>(mut self, respond: impl Fn(LockError) -> Response<B> + Send + Sync + 'static) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,

@@ -1,6 +1,7 @@
 //! A [tower](https://docs.rs/tower) layer that runs each request under a lock, for axum, tonic and hyper.
 //!
-//! Start with [`LockLayer`]. The manual's page "HTTP services" has examples for axum and tonic. This module needs the feature `tower`.
+//! Start with [`LockLayer`]. The manual's page "HTTP services" has examples for axum and tonic. This module needs the
+//! feature `tower`.
 
 mod body;
 mod buffered;

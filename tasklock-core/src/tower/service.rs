@@ -59,18 +59,18 @@ pub(super) struct Settings {
 ///
 /// # Readiness
 ///
-/// This service is always ready. Each request first acquires its lock, then waits until its own clone of `S` is ready, and calls
-/// that clone. So requests that wait for one key use none of the capacity of `S`, and cannot starve other keys. An error of the
-/// inner `poll_ready` is the result of the request.
+/// This service is always ready. Each request first acquires its lock, then waits until its own clone of `S` is ready,
+/// and calls that clone. So requests that wait for one key use none of the capacity of `S`, and cannot starve other
+/// keys. An error of the inner `poll_ready` is the result of the request.
 ///
-/// A concurrency limit *inside* the layer counts only running handlers, but a request holds its lock while it waits for capacity. If
-/// the running handlers need that key too, they block each other until `wait` or `max_hold` runs out.
+/// A concurrency limit *inside* the layer counts only running handlers, but a request holds its lock while it waits for
+/// capacity. If the running handlers need that key too, they block each other until `wait` or `max_hold` runs out.
 ///
-/// A limit *outside* the layer also counts waiting requests, so the waiters for one key can exhaust it until they time out. A detached
-/// handler stops counting once its client has gone.
+/// A limit *outside* the layer also counts waiting requests, so the waiters for one key can exhaust it until they time
+/// out. A detached handler stops counting once its client has gone.
 ///
-/// For load shedding, put tower's `LoadShed` directly around the limit. Each request calls its own clone of the inner service, which
-/// must implement `Clone`, as axum's and tonic's services do.
+/// For load shedding, put tower's `LoadShed` directly around the limit. Each request calls its own clone of the inner
+/// service, which must implement `Clone`, as axum's and tonic's services do.
 #[derive(Clone, Debug)]
 pub struct LockService<S> {
     inner: S,

@@ -6,13 +6,13 @@
 //! The server needs the response before that call returns, so the parts of the response leave the call in three ways:
 //!
 //! 1. The head goes through a oneshot channel. The server receives it with a [`Relay`] as its body.
-//! 2. Each frame but the last goes through a channel with one slot. The stream is polled only while that slot is free, so a slow
-//!    client slows the stream down.
-//! 3. The last frame is the result of the call. So the client sees the end only after the release, and only if the lock was held
-//!    until then.
+//! 2. Each frame but the last goes through a channel with one slot. The stream is polled only while that slot is free,
+//!    so a slow client slows the stream down.
+//! 3. The last frame is the result of the call. So the client sees the end only after the release, and only if the lock
+//!    was held until then.
 //!
-//! The relay owns the call, and polls it whenever the server wants a frame. Dropping the relay cancels the call. A detached body
-//! survives that, but it ends when it finds the channel closed.
+//! The relay owns the call, and polls it whenever the server wants a frame. Dropping the relay cancels the call. A
+//! detached body survives that, but it ends when it finds the channel closed.
 
 use std::{
     future::ready,
@@ -65,7 +65,8 @@ struct Relay {
     errors: Errors,
 }
 
-/// Runs `handler` under `lock`, and returns its response. The lock stays held until the body of that response has ended.
+/// Runs `handler` under `lock`, and returns its response. The lock stays held until the body of that response has
+/// ended.
 pub(super) async fn respond<F, Fut, E>(
     lock: RequestLock,
     errors: Errors,
@@ -136,7 +137,8 @@ impl Body for Relay {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Item> {
         let Some(call) = &mut self.call else { return Poll::Ready(None) };
-        // A call that succeeds leaves no frame in the channel, because it has read its last item while the slot was free.
+        // A call that succeeds leaves no frame in the channel, because it has read its last item while the slot was
+        // free.
         if let Poll::Ready(outcome) = call.poll_unpin(cx) {
             self.call = None;
             self.frames.remaining = SizeHint::with_exact(0);
@@ -147,7 +149,8 @@ impl Body for Relay {
                 self.frames.remaining = remaining;
                 Poll::Ready(Some(Ok(frame)))
             }
-            // A closed channel is not the end: the call is releasing the lock, and wakes this task when it has a result.
+            // A closed channel is not the end: the call is releasing the lock, and wakes this task when it has a
+            // result.
             Poll::Ready(None) | Poll::Pending => Poll::Pending,
         }
     }

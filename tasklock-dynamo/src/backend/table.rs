@@ -85,8 +85,9 @@ impl DynamoLock {
         self.enable_time_to_live().await.map_err(DynamoError::with_bare_code)
     }
 
-    /// Checks with one read that the table exists, can store locks, and allows this service to read. The key of that read is the
-    /// character U+0001 and `check`. `Locker::ping` makes the same read, and its error also has the reason that AWS gives for a denial.
+    /// Checks with one read that the table exists, can store locks, and allows this service to read. The key of that
+    /// read is the character U+0001 and `check`. `Locker::ping` makes the same read, and its error also has the reason
+    /// that AWS gives for a denial.
     ///
     /// # Errors
     ///

@@ -11,7 +11,8 @@ use crate::{
     layout::{self, Change, PURGE_AT},
 };
 
-/// The largest clock skew that AWS accepts in a signature. Newer SDK versions correct the signature's date, which hides a wrong clock.
+/// The largest clock skew that AWS accepts in a signature. Newer SDK versions correct the signature's date, which hides
+/// a wrong clock.
 const MAX_SKEW: Duration = Duration::from_secs(300);
 
 impl Connection {
@@ -121,8 +122,8 @@ fn is_strong(table: &TableDescription) -> bool {
     table.multi_region_consistency == Some(MultiRegionConsistency::Strong)
 }
 
-/// Returns the reply's value. If a permission is missing or an emulator lacks the operation, records `subject` as skipped and returns
-/// `None`.
+/// Returns the reply's value. If a permission is missing or an emulator lacks the operation, records `subject` as
+/// skipped and returns `None`.
 fn unless_refused<T>(
     reply: Result<T, DynamoError>,
     subject: &str,

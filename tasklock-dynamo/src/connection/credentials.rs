@@ -27,7 +27,8 @@ pub(super) struct BackgroundCredentials {
 impl BackgroundCredentials {
     pub(super) fn new(provider: SharedCredentialsProvider, token_source: Option<TokenSource>) -> Self {
         let source = provider.clone();
-        // No grace period: the SDK caches credentials until just before they expire, so the old credentials are of no use during a refresh.
+        // No grace period: the SDK caches credentials until just before they expire, so the old credentials are of no
+        // use during a refresh.
         let loader = Loader::new("the AWS SDK", Duration::ZERO, move || load(source.clone(), token_source.clone()));
         BackgroundCredentials { provider, loader }
     }
@@ -54,13 +55,15 @@ async fn load(provider: SharedCredentialsProvider, token_source: Option<TokenSou
     let first_permanent = OnceLock::new();
     let load_once = || async {
         token_source.iter().try_for_each(TokenSource::check).map_err(BackendError::fatal)?;
-        // Keep the first permanent error. The SDK reports a profile's error only once, and afterwards says that it is "already taken".
+        // Keep the first permanent error. The SDK reports a profile's error only once, and afterwards says that it is
+        // "already taken".
         sdk::load(&provider).await.map_err(|error| match error.is_retryable() {
             true => error,
             false => first_permanent.get_or_init(|| error).clone(),
         })
     };
-    // Retry even permanent errors, because a file may be half-written. Skip TLS failures, which the SDK has already retried.
+    // Retry even permanent errors, because a file may be half-written. Skip TLS failures, which the SDK has already
+    // retried.
     let loaded = timeout(LOAD_TIMEOUT, retry_if(|error: &BackendError| tls_failure(error).is_none(), load_once)).await;
     let loaded = loaded.map_err(|_| BackendError::transient(format!("no credentials within {LOAD_TIMEOUT:?}")))?;
     let credentials =

@@ -41,8 +41,8 @@ impl DateReader {
         DateReader { clock, sent: clock.now(), date: Arc::default() }
     }
 
-    /// Returns the time of the reply, and records it in `store_clock`. Call this only for DynamoDB's own replies: an error may come from a
-    /// proxy.
+    /// Returns the time of the reply, and records it in `store_clock`. Call this only for DynamoDB's own replies: an
+    /// error may come from a proxy.
     pub(crate) fn finish(&self, store_clock: &mut StoreClock) -> Option<ReplyTime> {
         let now = self.clock.now();
         let time = lock(&self.date).map(|date| ReplyTime::new(date, now.since(self.sent)));

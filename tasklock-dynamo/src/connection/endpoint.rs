@@ -1,5 +1,5 @@
-//! [`Endpoint`]: records the server for error messages, because the SDK's errors omit it. The SDK chooses that server from the address, the
-//! environment and the AWS files.
+//! [`Endpoint`]: records the server for error messages, because the SDK's errors omit it. The SDK chooses that server
+//! from the address, the environment and the AWS files.
 
 use std::{
     error::Error,

@@ -21,7 +21,8 @@ pub(super) async fn load(
     }
     files.check().map_err(|message| DynamoError::Credentials { message })?;
     warn_of_ignored_profile(named.as_deref(), &files);
-    // If the SDK rejects the raw files, no earlier tasklock version could connect with them, so the cleaned files are safe to use.
+    // If the SDK rejects the raw files, no earlier tasklock version could connect with them, so the cleaned files are
+    // safe to use.
     let settings = if files.were_rejected() {
         load_with(loader(), files.clean()).await
     } else {
@@ -32,8 +33,8 @@ pub(super) async fn load(
 
 /// Loads the settings as earlier tasklock versions interpreted the files.
 ///
-/// A region or endpoint that those versions ignored would select a different table, and so different locks. Such settings apply only if no
-/// region is known without them, because then no earlier version could connect.
+/// A region or endpoint that those versions ignored would select a different table, and so different locks. Such
+/// settings apply only if no region is known without them, because then no earlier version could connect.
 async fn load_as_before(loader: impl Fn() -> ConfigLoader + Send + Sync, files: &Files) -> SdkConfig {
     let settings = load_with(loader(), files.earlier()).await;
     if settings.region().is_none() && files.clean() != files.earlier() {
@@ -47,8 +48,8 @@ async fn load_with(loader: ConfigLoader, texts: Texts) -> SdkConfig {
     loader.profile_files(sdk::files(texts)).load().await
 }
 
-/// Warns if `AWS_PROFILE` names an undefined profile, or if only `AWS_DEFAULT_PROFILE` is set. In both cases the SDK, unlike the AWS CLI,
-/// may fall back to the role of the container or instance.
+/// Warns if `AWS_PROFILE` names an undefined profile, or if only `AWS_DEFAULT_PROFILE` is set. In both cases the SDK,
+/// unlike the AWS CLI, may fall back to the role of the container or instance.
 fn warn_of_ignored_profile(named: Option<&str>, files: &Files) {
     let old_name = env::var("AWS_DEFAULT_PROFILE").ok().filter(|name| !matches!(name.as_str(), "" | "default"));
     match (named, old_name) {

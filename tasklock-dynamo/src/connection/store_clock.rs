@@ -1,7 +1,8 @@
 //! [`StoreClock`]: estimates DynamoDB's time from the last reply, for the stamps of the next writes.
 //!
-//! A *stamp* is the timestamp that a holder stores with each grant or renewal. If it is too early, the reply reveals that and another write
-//! repairs it. If it is too late, it stays and delays the takeover from a dead holder. So the estimate adds no margin for drift.
+//! A *stamp* is the timestamp that a holder stores with each grant or renewal. If it is too early, the reply reveals
+//! that and another write repairs it. If it is too late, it stays and delays the takeover from a dead holder. So the
+//! estimate adds no margin for drift.
 
 use std::time::Duration;
 
@@ -48,16 +49,16 @@ impl StoreClock {
         });
     }
 
-    /// Returns the stamp for a grant, capped by the wall clock if the estimate is old. That guess is safe, because no task relies on a
-    /// grant until the reply has confirmed its stamp.
+    /// Returns the stamp for a grant, capped by the wall clock if the estimate is old. That guess is safe, because no
+    /// task relies on a grant until the reply has confirmed its stamp.
     pub(crate) fn stamp_for_grant(&mut self, now: Mono) -> Stamp {
         let is_old = matches!(self.last_reply, LastReply::Dated { arrived, .. } if now.since(arrived) > MAX_AGE);
         let time = self.estimate(now).map(|time| if is_old { time.min(guess()) } else { time });
         self.stamp(time)
     }
 
-    /// Returns the stamp for a renewal. The wall clock never replaces an old estimate here, because a renewal may shorten the ttl, and the
-    /// holder relies on that ttl even without a reply.
+    /// Returns the stamp for a renewal. The wall clock never replaces an old estimate here, because a renewal may
+    /// shorten the ttl, and the holder relies on that ttl even without a reply.
     pub(crate) fn stamp_for_renewal(&mut self, now: Mono) -> Stamp {
         self.stamp(self.estimate(now))
     }
@@ -67,8 +68,8 @@ impl StoreClock {
         Some(self.estimate(now)?.abs_diff(guess()))
     }
 
-    /// Estimates DynamoDB's current time. Returns `None` after a reply without a `Date`, because the next reply probably cannot confirm a
-    /// stamp either.
+    /// Estimates DynamoDB's current time. Returns `None` after a reply without a `Date`, because the next reply
+    /// probably cannot confirm a stamp either.
     fn estimate(&self, now: Mono) -> Option<Duration> {
         match self.last_reply {
             LastReply::None => Some(guess()),
@@ -77,7 +78,8 @@ impl StoreClock {
         }
     }
 
-    /// Builds a stamp, ignoring backward steps of up to `JITTER`. A renewal with a lower stamp would be rejected and cost another write.
+    /// Builds a stamp, ignoring backward steps of up to `JITTER`. A renewal with a lower stamp would be rejected and
+    /// cost another write.
     fn stamp(&mut self, time: Option<Duration>) -> Stamp {
         let Some(time) = time else { return Stamp::new(None) };
         if !(time..=time + JITTER).contains(&self.last_stamp) {

@@ -42,7 +42,8 @@ impl Draft {
         self
     }
 
-    /// The part of an acquisition that a single holder and a new group have in common. The caller adds the value `:holder`.
+    /// The part of an acquisition that a single holder and a new group have in common. The caller adds the value
+    /// `:holder`.
     pub(super) fn take_lock(&mut self, request: &Request, stale: Option<Heartbeat>) -> &mut Self {
         self.set("hb = if_not_exists(hb, :zero) + :one, tok = if_not_exists(tok, :seed) + :one, fmt = :fmt, holder = :holder");
         self.value(":one", number(1)).value(":seed", number(wall_micros()));

@@ -1,8 +1,9 @@
-//! A *group* consists of the readers or permit holders of a lock, called its *members*. Older clients see a group as one holder.
+//! A *group* consists of the readers or permit holders of a lock, called its *members*. Older clients see a group as
+//! one holder.
 //!
-//! Older clients replace a holder if its ID (`own`) and heartbeat (`hb`) have not changed for its ttl (`ld`). So each grant and renewal
-//! raises `hb`, and `ld` never falls below the ttl of a member. Older clients also leave a group's attributes behind when they replace or
-//! break it, so a group exists only while `own` equals the group's ID (`grp`).
+//! Older clients replace a holder if its ID (`own`) and heartbeat (`hb`) have not changed for its ttl (`ld`). So each
+//! grant and renewal raises `hb`, and `ld` never falls below the ttl of a member. Older clients also leave a group's
+//! attributes behind when they replace or break it, so a group exists only while `own` equals the group's ID (`grp`).
 
 use std::{collections::HashMap, time::Duration};
 
@@ -195,7 +196,8 @@ impl Change {
         draft.finish()
     }
 
-    /// Stores `note` for each of these members. `hb` stays unchanged, because a note does not show that a holder is alive.
+    /// Stores `note` for each of these members. `hb` stays unchanged, because a note does not show that a holder is
+    /// alive.
     pub(crate) fn note_members(seen: &Group, members: &[&StoredLease], note: Note) -> Self {
         let mut draft = Draft::default();
         draft.require(EXISTS).require_unchanged(seen, members);
@@ -225,7 +227,8 @@ impl Change {
 impl Draft {
     /// Creates a group with one member.
     ///
-    /// The group's ID (`:group`) is random, because `hb` restarts if the item is deleted, and an old observation must not match then.
+    /// The group's ID (`:group`) is random, because `hb` restarts if the item is deleted, and an old observation must
+    /// not match then.
     fn begin_group(&mut self, member: LeaseId, mode: Mode, entry: AttributeValue) -> &mut Self {
         let only = |value| AttributeValue::M(HashMap::from([(name_of(member), value)]));
         self.set("grp = :group, gm = :mode, hs = :entries, ht = :tokens");
@@ -250,8 +253,8 @@ impl Draft {
         self.require("(attribute_not_exists(ww) OR ww < :now)").value(":now", number(wall_micros()))
     }
 
-    /// Ensures that the group's ttl (`ld`) is at least `ttl`. Update expressions have no `max`, so the write is chosen from `seen`, and a
-    /// condition verifies that choice.
+    /// Ensures that the group's ttl (`ld`) is at least `ttl`. Update expressions have no `max`, so the write is chosen
+    /// from `seen`, and a condition verifies that choice.
     fn cover(&mut self, ttl: Option<Duration>, seen: Option<&Group>) -> &mut Self {
         // The item has whole milliseconds. A finer comparison would choose a condition that is never true.
         let longest = seen.map_or(ttl, |group| group.longest_ttl);
@@ -274,8 +277,8 @@ impl Draft {
         self.require_unchanged(seen, dead)
     }
 
-    /// Requires that these members have not written since `seen`. Compares tokens too, because a delayed request can add a member again,
-    /// which restarts its write count `b` but gives it a new token.
+    /// Requires that these members have not written since `seen`. Compares tokens too, because a delayed request can
+    /// add a member again, which restarts its write count `b` but gives it a new token.
     fn require_unchanged(&mut self, seen: &Group, members: &[&StoredLease]) -> &mut Self {
         for (n, member) in members.iter().enumerate() {
             let name = name_of(member.heartbeat.lease_id);
@@ -299,7 +302,8 @@ pub(crate) fn capacity_of(mode: Mode) -> usize {
     }
 }
 
-/// Returns a member's key in the maps `hs` and `ht`. It has a prefix because a name in an expression must begin with a letter.
+/// Returns a member's key in the maps `hs` and `ht`. It has a prefix because a name in an expression must begin with a
+/// letter.
 fn name_of(member: LeaseId) -> String {
     format!("m{member}")
 }
@@ -308,8 +312,8 @@ fn mode_name(has_permits: bool) -> AttributeValue {
     text(if has_permits { "permit" } else { "shared" })
 }
 
-/// Builds a member's entry in `hs`. Omits an owner name that can be derived from the other fields, because every write to the group is
-/// billed for each byte.
+/// Builds a member's entry in `hs`. Omits an owner name that can be derived from the other fields, because every write
+/// to the group is billed for each byte.
 fn entry(owner: &Owner, acquired_at: Option<u64>, ttl: Option<Duration>, stamp: Stamp) -> AttributeValue {
     let mut entry = details(owner);
     let now = wall_micros() / 1_000_000;

@@ -26,8 +26,8 @@ pub(crate) const IS_HELD: &str = "attribute_exists(own)";
 
 /// How long DynamoDB keeps an item after its last use.
 ///
-/// A client's clock skew must stay below this duration. Otherwise, DynamoDB could delete the item of a held lock, and the next item could
-/// start with a lower token.
+/// A client's clock skew must stay below this duration. Otherwise, DynamoDB could delete the item of a held lock, and
+/// the next item could start with a lower token.
 pub(super) const ITEM_LIFETIME: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The end of the year 9999 in seconds since 1970: the purge time of an item whose lease never expires. Without a purge
 /// time, the withdrawal of a waiter would set an earlier one.
@@ -86,7 +86,8 @@ pub(crate) struct Heartbeat {
 }
 
 impl StoredLease {
-    /// Whether the last write is older than the ttl. This compares the holder's wall clock with ours, so clock skew affects it.
+    /// Whether the last write is older than the ttl. This compares the holder's wall clock with ours, so clock skew
+    /// affects it.
     pub(crate) fn is_overdue(&self) -> bool {
         let silent = Duration::from_micros(wall_micros()).saturating_sub(Duration::from_secs(self.written_at));
         self.ttl.is_some_and(|ttl| silent > ttl)

@@ -58,8 +58,8 @@ impl Change {
         draft.finish()
     }
 
-    /// Transfers the lock to `to`, if `from` has not written since it was read. The note is stored inside `holder`, so the next acquisition
-    /// removes it, whatever the client's version.
+    /// Transfers the lock to `to`, if `from` has not written since it was read. The note is stored inside `holder`, so
+    /// the next acquisition removes it, whatever the client's version.
     pub(crate) fn transfer(from: &StoredLease, to: &Request, time: Option<ReplyTime>) -> Self {
         let Heartbeat { lease_id, count } = from.heartbeat;
         let mut holder = details(&to.owner);
@@ -82,8 +82,8 @@ impl Change {
         draft.finish()
     }
 
-    /// Records the first withdrawn lease ID of the current `WITHDRAWAL_PERIOD`, and fails if the period already has a withdrawal. Keeps the
-    /// IDs of the last period that had a withdrawal, and removes older IDs.
+    /// Records the first withdrawn lease ID of the current `WITHDRAWAL_PERIOD`, and fails if the period already has a
+    /// withdrawal. Keeps the IDs of the last period that had a withdrawal, and removes older IDs.
     pub(crate) fn withdraw_first(lease_id: LeaseId) -> Self {
         let mut values = withdrawal_values(lease_id);
         values.insert(":nobody".to_owned(), AttributeValue::Ss(vec!["nobody".to_owned()]));

@@ -1,13 +1,15 @@
-//! [`Note`]: a stored observation of a group member, so that one process can start timing its ttl and another process can finish.
+//! [`Note`]: a stored observation of a group member, so that one process can start timing its ttl and another process
+//! can finish.
 //!
-//! A note says that the member had made its write number `b` by a certain time. The member's deadline counts from before that
-//! write. So if `b` is unchanged one ttl after the time of the note, the member no longer relies on its lease.
+//! A note says that the member had made its write number `b` by a certain time. The member's deadline counts from
+//! before that write. So if `b` is unchanged one ttl after the time of the note, the member no longer relies on its
+//! lease.
 //!
-//! A transfer writes such a note for its new holder, so that no process has to observe a parked lock. The note's time is just before that
-//! write, but after the moment from which the caller computes its deadline.
+//! A transfer writes such a note for its new holder, so that no process has to observe a parked lock. The note's time
+//! is just before that write, but after the moment from which the caller computes its deadline.
 //!
-//! The time is measured twice: by DynamoDB's header `Date`, and by the wall clocks of the clients. Both must show that the ttl
-//! has passed. So neither a wrong clock of a client nor a proxy with a wrong `Date` can end a lease alone.
+//! The time is measured twice: by DynamoDB's header `Date`, and by the wall clocks of the clients. Both must show that
+//! the ttl has passed. So neither a wrong clock of a client nor a proxy with a wrong `Date` can end a lease alone.
 
 use std::time::Duration;
 
@@ -16,8 +18,8 @@ use tasklock_core::backend::wall_micros;
 
 use super::item::{Item, StoredLease, number, read_number, values};
 
-/// The attribute that stores a note, in a member's entry or in `holder`. Every version removes the entry with its member, so no note is
-/// left behind.
+/// The attribute that stores a note, in a member's entry or in `holder`. Every version removes the entry with its
+/// member, so no note is left behind.
 pub(super) const NOTE: &str = "nt";
 /// The tolerated clock skew between DynamoDB's servers.
 const MARGIN: Duration = Duration::from_secs(5);
@@ -45,8 +47,8 @@ pub(crate) struct Note {
 }
 
 impl ReplyTime {
-    /// Computes the bounds for a reply that has just arrived. The server may have read its clock at any moment of the round trip, also
-    /// before it read the item.
+    /// Computes the bounds for a reply that has just arrived. The server may have read its clock at any moment of the
+    /// round trip, also before it read the item.
     pub(crate) fn new(date: Duration, round_trip: Duration) -> Self {
         let latest = date.saturating_add(RESOLUTION).saturating_add(round_trip);
         ReplyTime { earliest: date, latest, round_trip, wall: Duration::from_micros(wall_micros()) }
@@ -65,7 +67,8 @@ impl ReplyTime {
         left_by_store.max(left_by_clients)
     }
 
-    /// Whether the member has gone without a renewal for long enough to justify a note. A healthy member renews after a third of its ttl.
+    /// Whether the member has gone without a renewal for long enough to justify a note. A healthy member renews after a
+    /// third of its ttl.
     pub(crate) fn suspects(self, member: &StoredLease) -> bool {
         // A time in the future counts, too: it comes from a wrong clock, and could hide a long silence.
         let silence = self.wall.abs_diff(Duration::from_secs(member.written_at));
@@ -79,7 +82,8 @@ impl Note {
         Note { by_store: time.latest, by_client: time.wall }
     }
 
-    /// Reads the note in the entry of a member with `count` writes. A damaged note is ignored, because a new one replaces it.
+    /// Reads the note in the entry of a member with `count` writes. A damaged note is ignored, because a new one
+    /// replaces it.
     pub(super) fn read(entry: &Item, count: u64) -> Option<Self> {
         let fields = entry.get(NOTE)?.as_m().ok()?;
         let field = |name| read_number(fields, name).ok().flatten();
@@ -97,14 +101,16 @@ impl Note {
         AttributeValue::M(values(fields))
     }
 
-    /// Returns the time from a reply until the member is dead, unless it renews. Returns `None` if the note is implausible or the lease
-    /// never expires.
+    /// Returns the time from a reply until the member is dead, unless it renews. Returns `None` if the note is
+    /// implausible or the lease never expires.
     pub(crate) fn time_left(self, member: &StoredLease, now: ReplyTime) -> Option<Duration> {
-        // The note is from the future, so its `Date` header or the current one was wrong. Trusting it could keep a dead member forever.
+        // The note is from the future, so its `Date` header or the current one was wrong. Trusting it could keep a dead
+        // member forever.
         if self.by_store > now.latest.saturating_add(MARGIN) {
             return None;
         }
-        // With correct clocks, both times are upper bounds for the write. Use the earlier time, so that one fast clock cannot delay expiry.
+        // With correct clocks, both times are upper bounds for the write. Use the earlier time, so that one fast clock
+        // cannot delay expiry.
         let written_by = self.by_client.min(Duration::from_secs(member.written_at) + RESOLUTION);
         Some(now.left_by_both_clocks(member.ttl?, self.by_store, written_by))
     }

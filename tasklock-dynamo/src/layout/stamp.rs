@@ -1,12 +1,15 @@
-//! [`Stamp`]: a holder timestamps its own writes, so that any process can tell from one reply that the lease has expired.
+//! [`Stamp`]: a holder timestamps its own writes, so that any process can tell from one reply that the lease has
+//! expired.
 //!
 //! The invariant: no holder relies on its lease for longer than one ttl from the stored stamp. Two rules keep it.
 //!
-//! 1. A stamp is only an estimate, because the holder's clocks may have stood still. So the holder relies on a write only as far as the
-//!    `Date` of its reply [confirms](Stamp::check) the stamp.
-//! 2. No write [lowers](Draft::require_no_later_stamp) either time of a stamp. So a late or unconfirmed write cannot move it backwards.
+//! 1. A stamp is only an estimate, because the holder's clocks may have stood still. So the holder relies on a write
+//!    only as far as the `Date` of its reply [confirms](Stamp::check) the stamp.
+//! 2. No write [lowers](Draft::require_no_later_stamp) either time of a stamp. So a late or unconfirmed write cannot
+//!    move it backwards.
 //!
-//! Every grant, by any client version, replaces the map that contains the stamp, so a stamp never describes another grant.
+//! Every grant, by any client version, replaces the map that contains the stamp, so a stamp never describes another
+//! grant.
 
 use std::time::Duration;
 
@@ -32,7 +35,8 @@ pub(crate) enum StampCheck {
 }
 
 impl Stamp {
-    /// Returns the stamp for a write that is sent now. Without DynamoDB's time, it is the year 9999, so it never expires.
+    /// Returns the stamp for a write that is sent now. Without DynamoDB's time, it is the year 9999, so it never
+    /// expires.
     pub(crate) fn new(store_time: Option<Duration>) -> Self {
         Stamp { by_store: store_time.map_or(YEAR_9999, ceil_seconds), by_holder: wall_micros() / 1_000_000 }
     }
@@ -61,21 +65,22 @@ impl Stamp {
         now.left_by_both_clocks(ttl, Duration::from_secs(self.by_store), by_holder)
     }
 
-    /// Compares this stamp with the reply time of its successful write, to decide how long the holder may rely on the lease.
+    /// Compares this stamp with the reply time of its successful write, to decide how long the holder may rely on the
+    /// lease.
     pub(crate) fn check(self, ttl: Option<Duration>, sent: Mono, reply: Option<ReplyTime>) -> StampCheck {
         let Some(ttl) = ttl else { return StampCheck::Good(Validity::Until(Mono::NEVER)) };
         if self.by_store == YEAR_9999 {
             return StampCheck::Good(Validity::Until(sent.after(ttl)));
         }
         let Some(reply) = reply else { return StampCheck::Unconfirmed };
-        // Shorten the lease by how far the stamp lags behind DynamoDB's clock. Lag from a slow request counts too, because it cannot be
-        // told apart from stopped clocks combined with a slow reply.
+        // Shorten the lease by how far the stamp lags behind DynamoDB's clock. Lag from a slow request counts too,
+        // because it cannot be told apart from stopped clocks combined with a slow reply.
         let lag = reply.sent_by().saturating_sub(Duration::from_secs(self.by_store));
         let validity = Validity::Until(sent.after(ttl.saturating_sub(lag)));
         // Core may renew as late as after two thirds of the ttl, whatever the validity is.
         let leaves_little = lag > ttl * 3 / 10;
-        // A lag beyond the round trip means that the stamp is wrong. It would cut a minimum hold short, because nothing corrects the last
-        // renewal of such a hold.
+        // A lag beyond the round trip means that the stamp is wrong. It would cut a minimum hold short, because nothing
+        // corrects the last renewal of such a hold.
         let is_misdated = lag > reply.round_trip + RESOLUTION;
         if leaves_little || is_misdated { StampCheck::Stale(validity) } else { StampCheck::Good(validity) }
     }
@@ -88,8 +93,8 @@ impl Draft {
         self.require_no_later_stamp(path, stamp)
     }
 
-    /// Requires that neither stored time is later than in `stamp`. Both are checked, because each must protect the lease on its own if the
-    /// other clock is wrong.
+    /// Requires that neither stored time is later than in `stamp`. Both are checked, because each must protect the
+    /// lease on its own if the other clock is wrong.
     pub(super) fn require_no_later_stamp(&mut self, path: &str, stamp: Stamp) -> &mut Self {
         let by_store = format!("{path}.st <= :stamp");
         let by_holder = format!("{path}.wt <= :written");

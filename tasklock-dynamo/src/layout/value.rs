@@ -73,7 +73,8 @@ impl Change {
         Change { update, condition: FORMAT_IS_KNOWN.to_owned(), values }
     }
 
-    /// Deletes a value. Its item remains until DynamoDB deletes it, so a service does not need the `DeleteItem` permission.
+    /// Deletes a value. Its item remains until DynamoDB deletes it, so a service does not need the `DeleteItem`
+    /// permission.
     pub(crate) fn delete_value(revision: LeaseId) -> Self {
         let values = values([(":rev", text(revision.to_string())), (":fmt", number(FORMAT)), (":purge", purge_at())]);
         let update = format!("SET rev = :rev, fmt = :fmt, {PURGE_AT} = :purge REMOVE val, ends_at");

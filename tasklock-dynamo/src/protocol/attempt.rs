@@ -23,7 +23,8 @@ use crate::{
 pub(super) enum Status {
     /// The request already has the lock, from an earlier attempt.
     Granted(Grant),
-    /// `change` acquires the lock, unless the item changes first. The lock is free, has only dead holders, or has a group with room.
+    /// `change` acquires the lock, unless the item changes first. The lock is free, has only dead holders, or has a
+    /// group with room.
     Open {
         change: Change,
         stamp: Stamp,
@@ -112,8 +113,8 @@ impl Locks {
         })
     }
 
-    /// If the request is a writer that waits for a group, marks the item to block new members. Otherwise, a steady stream of readers would
-    /// starve the writer.
+    /// If the request is a writer that waits for a group, marks the item to block new members. Otherwise, a steady
+    /// stream of readers would starve the writer.
     async fn mark_if_writer(&self, request: &Request, mut busy: Busy) -> Result<Busy, DynamoError> {
         let waits = request.mode == Mode::Exclusive && request.intent != Intent::Try;
         let seen = self.observations.last(&request.key).filter(|seen| waits && seen.lock.group.is_some());
@@ -128,8 +129,8 @@ impl Locks {
     }
 }
 
-/// Builds a grant, which is provisional unless its stamp is `Good`. The core confirms a provisional grant with a renewal, which writes a
-/// new stamp.
+/// Builds a grant, which is provisional unless its stamp is `Good`. The core confirms a provisional grant with a
+/// renewal, which writes a new stamp.
 pub(super) fn checked_grant(request: &Request, token: Option<FencingToken>, check: StampCheck) -> Grant {
     match check {
         StampCheck::Good(validity) => Grant::new(token, validity),
@@ -170,16 +171,19 @@ fn admission(request: &Request, seen: &Observation, stamp: Stamp, now: Mono) -> 
         .then(|| Change::join(request, group, &dead, stamp))
 }
 
-/// Names the holder that the request waits for, and the time until enough holders are dead, unless they renew their leases.
+/// Names the holder that the request waits for, and the time until enough holders are dead, unless they renew their
+/// leases.
 fn busy(mode: Mode, seen: &Observation, now: Mono) -> Busy {
     let mut living: Vec<_> = seen.holders(now).filter(|(_, left)| *left != Some(Duration::ZERO)).collect();
     let newest = living.iter().rfind(|(holder, _)| !holder.is_overdue()).or(living.last()).copied();
     let room = seen.lock.group.as_ref().map_or(0, |group| group.capacity_for(mode));
-    // `surplus + 1` holders must leave before the request fits. `None` if a waiting writer or too many dead members block it instead.
+    // `surplus + 1` holders must leave before the request fits. `None` if a waiting writer or too many dead members
+    // block it instead.
     let surplus = living.len().checked_sub(room.max(1));
     living.sort_by_key(|(_, left)| left.unwrap_or(Duration::MAX));
     let retry_in = surplus.and_then(|surplus| living.get(surplus)?.1);
-    // Prefer to report an overdue holder, because the option `take_over` waits for the reported holder if it seems dead.
+    // Prefer to report an overdue holder, because the option `take_over` waits for the reported holder if it seems
+    // dead.
     let overdue = surplus.and_then(|surplus| living.iter().filter(|(holder, _)| holder.is_overdue()).nth(surplus));
     let holder = overdue.copied().or(newest).map(|(holder, left)| Arc::new(holder.describe_holder(left)));
     Busy::new(holder, retry_in)

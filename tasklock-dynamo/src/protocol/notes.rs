@@ -17,13 +17,15 @@ use crate::{
 
 /// The maximum number of note writes per attempt: enough for a full group, plus one retry if a member has changed.
 const MAX_NOTE_WRITES: usize = MAX_MEMBERS.div_ceil(MAX_NOTES_PER_WRITE) + 1;
-/// The total time allowed for writing notes. The attempt waits for these writes, and must stay within the core's time limit.
+/// The total time allowed for writing notes. The attempt waits for these writes, and must stay within the core's time
+/// limit.
 const TIME_LIMIT: Duration = Duration::from_secs(1);
 
 impl Locks {
     /// Writes a note for each member that seems to have stopped renewing. Returns the last item seen.
     ///
-    /// A failure does not fail the attempt: a note does no harm if it arrives late, and the next attempt writes a missing one.
+    /// A failure does not fail the attempt: a note does no harm if it arrives late, and the next attempt writes a
+    /// missing one.
     pub(super) async fn note_silent_members(&self, key: &Key, mut seen: Arc<Observation>) -> Arc<Observation> {
         let started = self.now();
         for _ in 0..MAX_NOTE_WRITES {

@@ -15,9 +15,9 @@ use crate::layout::{
 
 /// The locks that other clients hold, and the groups that this client has seen.
 ///
-/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client, its stamp or a [`Note`].
-/// A lock is *stale* if all its holders are dead. All calls share these observations. So a call that does not wait can replace a dead holder
-/// that an earlier call has observed.
+/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client, its stamp or a
+/// [`Note`]. A lock is *stale* if all its holders are dead. All calls share these observations. So a call that does not
+/// wait can replace a dead holder that an earlier call has observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations(Mutex<Table>);
 
@@ -74,7 +74,8 @@ impl Observations {
             let mut silence = earlier.unwrap_or(Silence { first_seen: now, noted_end: None, stamped_end: None });
             let noted_end = left_by_note(&item, holder, time).map(|left| now.after(left));
             let stamped_end = left_by_stamp(holder, time).map(|left| now.after(left));
-            // Keep the earliest expiry. `Date` is coarse, so estimates vary, and `take_over` would mistake a later expiry for a renewal.
+            // Keep the earliest expiry. `Date` is coarse, so estimates vary, and `take_over` would mistake a later
+            // expiry for a renewal.
             silence.noted_end = silence.noted_end.into_iter().chain(noted_end).min();
             silence.stamped_end = silence.stamped_end.into_iter().chain(stamped_end).min();
             silence
@@ -126,8 +127,8 @@ impl Observation {
         self.silences().map(move |(holder, silence)| (holder, silence.left(holder, now)))
     }
 
-    /// Returns a note for this observation, and the holders that have stopped renewing but have no note yet. Returns `None` if the reply
-    /// had no `Date`.
+    /// Returns a note for this observation, and the holders that have stopped renewing but have no note yet. Returns
+    /// `None` if the reply had no `Date`.
     pub(crate) fn without_note(&self) -> Option<(Note, impl Iterator<Item = &StoredLease>)> {
         let time = self.time?;
         let needs_note = move |(holder, silence): &(&StoredLease, &Silence)| {
@@ -142,7 +143,8 @@ impl Observation {
         self.holders(self.last_seen).filter(|(_, left)| *left == Some(Duration::ZERO)).map(|(holder, _)| holder)
     }
 
-    /// Returns the lock's heartbeat if all its holders are dead. A takeover must require that this heartbeat is unchanged.
+    /// Returns the lock's heartbeat if all its holders are dead. A takeover must require that this heartbeat is
+    /// unchanged.
     pub(crate) fn stale_heartbeat(&self, now: Mono) -> Option<Heartbeat> {
         let is_stale = self.holders(now).all(|(_, left)| left == Some(Duration::ZERO));
         self.lock.lease.as_ref().filter(|_| is_stale).map(|lease| lease.heartbeat)
@@ -153,7 +155,8 @@ impl Observation {
     }
 
     fn silence(&self, holder: &StoredLease) -> Option<Silence> {
-        // Compare tokens too: if a delayed request adds a member again, its heartbeat count restarts, but it gets a new token.
+        // Compare tokens too: if a delayed request adds a member again, its heartbeat count restarts, but it gets a new
+        // token.
         let is_unchanged = |known: &StoredLease| (known.heartbeat, known.token) == (holder.heartbeat, holder.token);
         self.silences.get(self.lock.holders().iter().position(is_unchanged)?).copied()
     }

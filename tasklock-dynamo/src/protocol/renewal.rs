@@ -62,8 +62,8 @@ impl Locks {
     async fn write_renewal(&self, claim: &Claim) -> Result<Option<Renewed>, DynamoError> {
         let ttl = claim.ttl.duration();
         let limit = ttl.map_or(MAX_RENEWAL_TIME, |ttl| (ttl / RENEWAL_TTL_DIVISOR).min(MAX_RENEWAL_TIME));
-        // A group member needs the updated item to find dead members. A claim without a token needs it so that the caller can compare the
-        // stored token.
+        // A group member needs the updated item to find dead members. A claim without a token needs it so that the
+        // caller can compare the stored token.
         let needs_item = claim.mode != Mode::Exclusive || claim.token.is_none();
         let reply = if needs_item { ReturnValue::AllNew } else { ReturnValue::None };
         let mut seen = self.observations.last(&claim.key);
@@ -90,8 +90,8 @@ impl Locks {
         Err(CONFLICT)
     }
 
-    /// Returns the current item after a renewal failed its condition, or `None` if the lease is lost. The condition can also fail for a
-    /// held lease, if the group has changed or the stored stamp is later.
+    /// Returns the current item after a renewal failed its condition, or `None` if the lease is lost. The condition can
+    /// also fail for a held lease, if the group has changed or the stored stamp is later.
     pub(super) async fn item_if_held(
         &self,
         claim: &Claim,
@@ -100,7 +100,8 @@ impl Locks {
         Ok(self.refusal(claim, item).await?.filter(|seen| lease_of(claim, seen).is_some()))
     }
 
-    /// Returns the write that is most likely to renew this lease, based on the last item seen, and the stamp of that write.
+    /// Returns the write that is most likely to renew this lease, based on the last item seen, and the stamp of that
+    /// write.
     pub(super) fn renewal(&self, claim: &Claim, seen: Option<&Observation>) -> (Change, Stamp) {
         let stamp = self.connection.clock().stamp_for_renewal(self.now());
         let Some((seen, lease)) = seen.and_then(|seen| Some((seen, lease_of(claim, seen)?))) else {
@@ -125,8 +126,8 @@ impl Locks {
 
 /// Returns the stored lease that matches the claim's lease ID and token.
 ///
-/// A different token means that the lease ended, and a delayed copy of its attempt acquired the lock again. Other clients may have held the
-/// lock in between.
+/// A different token means that the lease ended, and a delayed copy of its attempt acquired the lock again. Other
+/// clients may have held the lock in between.
 fn lease_of<'a>(claim: &Claim, seen: &'a Observation) -> Option<&'a StoredLease> {
     seen.lock.holder(claim.lease_id).filter(|lease| claim.matches_token(FencingToken::new(lease.token)))
 }

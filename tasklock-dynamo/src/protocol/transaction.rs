@@ -37,7 +37,8 @@ impl Locks {
             return Ok(AcquireAllReply::Granted(Vec::new()));
         }
         match self.attempt_all(requests).await? {
-            // Replace the dead holders with a second transaction now, because a caller that does not wait makes no further attempt.
+            // Replace the dead holders with a second transaction now, because a caller that does not wait makes no
+            // further attempt.
             AcquireAllReply::Busy(locks) if locks.iter().all(|(_, busy)| is_stale(busy)) => {
                 self.attempt_all(requests).await
             }

@@ -59,7 +59,8 @@ impl Locks {
     ) -> Result<RenewReply, DynamoError> {
         let key = value::key(&claim.key);
         let mut seen = self.observations.last(&claim.key);
-        // Retry after a conflict. Another client may write one of the items concurrently, for example to try to acquire the lock.
+        // Retry after a conflict. Another client may write one of the items concurrently, for example to try to acquire
+        // the lock.
         let is_refused = |key: &str, reason: &CancellationReason| match self.is_refused(key, reason) {
             Err(DynamoError::Conflict { .. }) => Ok(false),
             refused => refused,
@@ -99,8 +100,8 @@ impl Locks {
             return Ok(RenewReply::held(validity, claim.token));
         }
         match self.repair_stamp(claim).await? {
-            // `NotHeld` would imply that the value was not written, but the lease was lost only after the transaction. Report a lease that
-            // expires now.
+            // `NotHeld` would imply that the value was not written, but the lease was lost only after the transaction.
+            // Report a lease that expires now.
             RenewReply::NotHeld => Ok(RenewReply::held(Validity::Until(self.now()), claim.token)),
             held => Ok(held),
         }

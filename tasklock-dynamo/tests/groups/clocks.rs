@@ -1,7 +1,7 @@
 //! [`Clocks`]: the wall clock of a client, and the header `Date` that it receives.
 //!
-//! The real wall clock does not follow paused time, and is the same for all clients. So the network translates: the item has
-//! simulated times, and a client sees each of them as far from its real clock as it is from its simulated one.
+//! The real wall clock does not follow paused time, and is the same for all clients. So the network translates: the
+//! item has simulated times, and a client sees each of them as far from its real clock as it is from its simulated one.
 
 use std::{sync::LazyLock, time::Duration};
 
@@ -9,7 +9,8 @@ use aws_sdk_dynamodb::primitives::{DateTime, DateTimeFormat};
 use serde_json::Value;
 use tasklock_core::backend::wall_micros;
 
-/// The simulated time at the start of a test, in seconds since 1970. It is a year ahead, so a stamp from the real wall clock is stale.
+/// The simulated time at the start of a test, in seconds since 1970. It is a year ahead, so a stamp from the real wall
+/// clock is stale.
 static START: LazyLock<i64> = LazyLock::new(|| real() + 365 * 86_400);
 
 /// The errors of both clocks in seconds. A positive error means that the clock is ahead.

@@ -1,4 +1,5 @@
-//! Random worlds in which each attempt comes from a new process. Leases have no stamps, so only notes can free a dead member.
+//! Random worlds in which each attempt comes from a new process. Leases have no stamps, so only notes can free a dead
+//! member.
 
 use std::{collections::HashMap, num::NonZeroU32, slice, time::Duration};
 
@@ -174,7 +175,8 @@ impl World {
     fn read_heartbeats(&mut self) {
         self.table.remove_stamps();
         let item = self.table.item();
-        // A late or unanswered request of a writer can take the lock. A single holder gets no note, so an operator breaks the lock.
+        // A late or unanswered request of a writer can take the lock. A single holder gets no note, so an operator
+        // breaks the lock.
         if item.get("own").is_some_and(|own| *own != item["grp"]) {
             Released::new(&self.table).break_lock();
         }

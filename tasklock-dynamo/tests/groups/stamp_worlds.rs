@@ -1,6 +1,7 @@
 //! Random worlds for stamps: holders of all modes, with late renewals, missing or wrong dates, and frozen clocks.
 //!
-//! After each step, a new process must take each lease for alive that its holder relies on. It has observed nothing, so it judges by stamps.
+//! After each step, a new process must take each lease for alive that its holder relies on. It has observed nothing, so
+//! it judges by stamps.
 
 use std::{slice, time::Duration};
 
@@ -34,7 +35,8 @@ enum Wrong {
     Nothing,
     /// Both clocks of the holders sometimes stand still.
     Freezes,
-    /// As `Freezes`. The holders' wall clocks are also an hour behind, servers differ by 5 s, and some replies have no date.
+    /// As `Freezes`. The holders' wall clocks are also an hour behind, servers differ by 5 s, and some replies have no
+    /// date.
     Clients,
     /// Proxies change or remove the header `Date`.
     Dates,

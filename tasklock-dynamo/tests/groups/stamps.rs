@@ -204,7 +204,8 @@ async fn a_lag_shortens_the_validity_or_costs_a_write() {
     }
 }
 
-/// To the holder, this looks like a request that took 8 s to arrive. If it therefore ignored the lag, the lock would have two holders.
+/// To the holder, this looks like a request that took 8 s to arrive. If it therefore ignored the lag, the lock would
+/// have two holders.
 #[tokio::test(start_paused = true)]
 async fn a_late_reply_after_stopped_clocks_gives_no_second_holder() {
     let table = Table::new();

@@ -85,7 +85,8 @@ impl Table {
         Table { database, network: Arc::default(), started: Instant::now() }
     }
 
-    /// Returns a client that has seen nothing. Its replies have no `Date`, so it ignores notes, as some clients of 0.1.0 do.
+    /// Returns a client that has seen nothing. Its replies have no `Date`, so it ignores notes, as some clients of
+    /// 0.1.0 do.
     pub(crate) fn client(&self) -> DynamoLock {
         self.connect(None)
     }

@@ -143,8 +143,8 @@ impl Link {
         }
     }
 
-    /// Sends a request with one reply, once and without a time limit. Each reply must come from the client's cluster, because a
-    /// proxy may lead each request to another member.
+    /// Sends a request with one reply, once and without a time limit. Each reply must come from the client's cluster,
+    /// because a proxy may lead each request to another member.
     pub(crate) async fn call<M: Method>(&self, message: &M) -> Result<M::Reply, Failure> {
         let reply = self.start(message).await?.single_reply().await?;
         // Imitations of etcd, such as kine, send no ID.

@@ -49,7 +49,8 @@ pub(super) async fn maintain_link(
                 pauses.reset();
             }
             Err(failure) => {
-                // The address has worked before. The server may have changed a password or a certificate before this client.
+                // The address has worked before. The server may have changed a password or a certificate before this
+                // client.
                 let _ = search_result.send_replace(Err(failure.into_kind(Kind::Refused)));
                 pauses.wait().await;
             }

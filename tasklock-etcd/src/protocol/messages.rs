@@ -1,5 +1,5 @@
-//! The messages of etcd's `rpc.proto` and `kv.proto`, with only the fields in use. They are written out, so that no build needs
-//! `protoc`. A `oneof` is written as optional fields, which have the same encoding.
+//! The messages of etcd's `rpc.proto` and `kv.proto`, with only the fields in use. They are written out, so that no
+//! build needs `protoc`. A `oneof` is written as optional fields, which have the same encoding.
 
 use bytes::Bytes;
 use prost::Message;

@@ -1,4 +1,5 @@
-//! Runs the login program of a kubeconfig. `kube` would run it three times, without a time limit, and with the input of this process.
+//! Runs the login program of a kubeconfig. `kube` would run it three times, without a time limit, and with the input of
+//! this process.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -28,8 +29,8 @@ const TIMEOUT_RANGE: (Duration, Duration) = (Duration::from_secs(5), Duration::f
 const REFRESH_MARGIN: SignedDuration = SignedDuration::from_secs(60);
 const HINT: &str = "check the kubeconfig's user with `kubectl auth whoami`";
 
-/// Replaces the user's login program by the credentials that it prints, and returns when to renew them. Only an `is_urgent` login
-/// may prompt, because the terminal may be in other use.
+/// Replaces the user's login program by the credentials that it prints, and returns when to renew them. Only an
+/// `is_urgent` login may prompt, because the terminal may be in other use.
 pub(super) async fn log_in(user: &mut AuthInfo, is_urgent: bool) -> StepResult<Option<Timestamp>> {
     let has_password = user.username.is_some() && user.password.is_some();
     let has_other = user.auth_provider.is_some() || has_password || user.token.is_some() || user.token_file.is_some();

@@ -36,8 +36,8 @@ const CAPABILITIES: Capabilities =
 ///
 /// Needs the feature `local`.
 ///
-/// If a holder dies, Windows releases its locks. Clones are cheap and share their locks. Readers, permits and breaks need a Unix
-/// system.
+/// If a holder dies, Windows releases its locks. Clones are cheap and share their locks. Readers, permits and breaks
+/// need a Unix system.
 #[derive(Clone, Debug)]
 pub struct FileLock {
     store: Arc<Store>,

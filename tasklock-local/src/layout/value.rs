@@ -37,7 +37,8 @@ impl Value {
         Some(Value { text: unescape(take_field(&mut lines, "value")?), until })
     }
 
-    /// Like [`parse`](Self::parse), but returns an error if another program or another version has written the file at `path`.
+    /// Like [`parse`](Self::parse), but returns an error if another program or another version has written the file at
+    /// `path`.
     pub(crate) fn parse_checked(bytes: &[u8], path: &Path) -> Result<Option<Self>, LocalError> {
         let value = Value::parse(bytes);
         if value.is_none() {

@@ -144,7 +144,8 @@ impl Locks {
         Ok(if has_live_holder(name, &mut file)? { Some(self.busy(&file, file.read()?)) } else { None })
     }
 
-    /// Joins the readers or permits that hold the lock, or becomes the first one. `None`: another process changed the lock.
+    /// Joins the readers or permits that hold the lock, or becomes the first one. `None`: another process changed the
+    /// lock.
     fn try_acquire_shared(
         &self,
         request: &Request,

@@ -50,7 +50,8 @@ impl Dialer {
         Dialer { driver, login, encryption, skips_tls: AtomicBool::new(false), has_connected: AtomicBool::new(false) }
     }
 
-    /// No failure is fatal after the first success, because the server may get a new password or certificate before this client.
+    /// No failure is fatal after the first success, because the server may get a new password or certificate before
+    /// this client.
     pub(super) async fn dial(&self) -> Result<Conn, Failure> {
         let dialed = self.log_in().await;
         let was_connected = self.has_connected.fetch_or(dialed.is_ok(), Relaxed);
@@ -102,7 +103,8 @@ impl Dialer {
 }
 
 async fn open(driver: OptsBuilder) -> Result<Conn, Failure> {
-    // The driver panics at the plugins `ed25519` and `parsec`, and at a password that is too long for the server's RSA key.
+    // The driver panics at the plugins `ed25519` and `parsec`, and at a password that is too long for the server's RSA
+    // key.
     match timeout(TIMEOUT, AssertUnwindSafe(Conn::new(driver)).catch_unwind()).await {
         Ok(Ok(opened)) => opened.map_err(Failure::of_login),
         Ok(Err(_)) => Err(Failure::new(

@@ -33,7 +33,8 @@ impl Encryption {
                 "mysql: this `ssl-mode` ignores `ssl-ca`: write `ssl-mode=VERIFY_CA` to check the server's certificate",
             );
         }
-        // The driver takes the provider of the process. Without one, it panics in a program that has `ring` and `aws-lc-rs`.
+        // The driver takes the provider of the process. Without one, it panics in a program that has `ring` and
+        // `aws-lc-rs`.
         if ssl.mode != SslMode::Disabled && CryptoProvider::get_default().is_none() {
             let _ = crypto_provider().install_default();
         }

@@ -59,7 +59,8 @@ impl Pool {
         when_overdue(self.send_now(request), || drop(turn.take())).await
     }
 
-    /// Tries an idle connection, and then a new one. The driver cannot say beforehand whether the server has closed a connection.
+    /// Tries an idle connection, and then a new one. The driver cannot say beforehand whether the server has closed a
+    /// connection.
     async fn send_now(&self, request: &Request) -> Outcome {
         let mut doubt = None;
         self.close_idle_since(Instant::now().checked_sub(IDLE_TIMEOUT));

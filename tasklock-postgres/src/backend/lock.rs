@@ -88,7 +88,8 @@ impl PostgresConfig {
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if the server cannot be reached, or if something is missing. The message says how to add it.
+    /// - [`LockError::Backend`] if the server cannot be reached, or if something is missing. The message says how to
+    ///   add it.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///
     /// # Cancel safety

@@ -11,12 +11,12 @@ use crate::{
 impl PostgresConfig {
     /// Creates the schema `tasklock`, or upgrades an older revision. Returns whether the schema was created.
     ///
-    /// To create the schema, the role needs the right `CREATE` on the database, or on an empty schema `tasklock`. Afterwards,
-    /// grant the role of your service the rights that [`SCHEMA`](crate::SCHEMA) names in its first lines. The owner of the
-    /// schema needs no grant.
+    /// To create the schema, the role needs the right `CREATE` on the database, or on an empty schema `tasklock`.
+    /// Afterwards, grant the role of your service the rights that [`SCHEMA`](crate::SCHEMA) names in its first lines.
+    /// The owner of the schema needs no grant.
     ///
-    /// Locks work on an older revision, too. So if only the upgrade fails, for example for lack of rights, this method logs a
-    /// warning and succeeds. [`apply_schema`](PostgresConfig::apply_schema) returns that error instead.
+    /// Locks work on an older revision, too. So if only the upgrade fails, for example for lack of rights, this method
+    /// logs a warning and succeeds. [`apply_schema`](PostgresConfig::apply_schema) returns that error instead.
     ///
     /// # Errors
     ///
@@ -29,10 +29,11 @@ impl PostgresConfig {
         Ok(schema::migrate(&self.own_connections()?).await?)
     }
 
-    /// Creates the schema `tasklock`, or upgrades an older revision. Returns the revision before the call, or 0 for none.
+    /// Creates the schema `tasklock`, or upgrades an older revision. Returns the revision before the call, or 0 for
+    /// none.
     ///
-    /// After success, the schema has at least [`SCHEMA_REVISION`](crate::SCHEMA_REVISION). An upgrade needs the role that has
-    /// created the schema, a member of that role, or a superuser. Locks may be in use meanwhile.
+    /// After success, the schema has at least [`SCHEMA_REVISION`](crate::SCHEMA_REVISION). An upgrade needs the role
+    /// that has created the schema, a member of that role, or a superuser. Locks may be in use meanwhile.
     ///
     /// # Errors
     ///
@@ -45,7 +46,8 @@ impl PostgresConfig {
         Ok(schema::apply(&self.own_connections()?).await?)
     }
 
-    /// Returns the revision of the schema in the database. The result is 0 if there is no schema that this role may use.
+    /// Returns the revision of the schema in the database. The result is 0 if there is no schema that this role may
+    /// use.
     ///
     /// # Errors
     ///

@@ -61,7 +61,8 @@ pub(super) const PARAMETERS: [(&str, Option<&str>); 53] = [
     ("user", Some("PGUSER")),
 ];
 
-/// The parameters that can select another server or database. Hosted services read the name of the server from `options`.
+/// The parameters that can select another server or database. Hosted services read the name of the server from
+/// `options`.
 pub(super) const LOCATION_PARAMETERS: [&str; 7] =
     ["host", "hostaddr", "port", "dbname", "service", "options", "load_balance_hosts"];
 

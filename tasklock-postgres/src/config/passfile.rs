@@ -4,7 +4,8 @@ use std::{fs, io::ErrorKind, path::Path};
 
 use tasklock_core::__private::connect::{PASSWORD_LIMIT, decoded, read_file, warn};
 
-/// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is none.
+/// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is
+/// none.
 pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, user: &str) -> Result<Vec<u8>, String> {
     match fs::metadata(file) {
         Err(error) if error.kind() == ErrorKind::NotFound => {

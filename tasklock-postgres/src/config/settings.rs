@@ -43,9 +43,9 @@ const ALL_PARAMETERS: [&str; TASKLOCK_PARAMETERS.len() + PARAMETERS.len()] = {
 
 /// Address and connection settings of a PostgreSQL server.
 ///
-/// The address is that of `psql`: `postgres://user:password@host:5432/database`, or `host=db dbname=shop`. Its parameters, its
-/// variables such as `PGSSLMODE`, `~/.pgpass` and the certificates in `~/.postgresql` work, too. With several hosts
-/// (`postgres://a,b/database`), tasklock uses the primary server. TLS needs the feature `postgres-tls`.
+/// The address is that of `psql`: `postgres://user:password@host:5432/database`, or `host=db dbname=shop`. Its
+/// parameters, its variables such as `PGSSLMODE`, `~/.pgpass` and the certificates in `~/.postgresql` work, too. With
+/// several hosts (`postgres://a,b/database`), tasklock uses the primary server. TLS needs the feature `postgres-tls`.
 ///
 /// tasklock adds these parameters:
 ///
@@ -100,8 +100,8 @@ impl PostgresConfig {
         Address::read(url, Self::from_address)
     }
 
-    /// Reads an address without its parameters. `url` contains the first host, and `others` the rest, as written. Set the
-    /// parameters with [`parameter`](PostgresConfig::parameter).
+    /// Reads an address without its parameters. `url` contains the first host, and `others` the rest, as written. Set
+    /// the parameters with [`parameter`](PostgresConfig::parameter).
     ///
     /// # Errors
     ///

@@ -72,8 +72,8 @@ impl Dialer {
         let _ = self.first.compare_exchange(host, (host + 1) % self.target.endpoints.len(), Relaxed, Relaxed);
     }
 
-    /// Returns a connection, and the number of its host. No error is fatal after the first success, because the server may get a
-    /// new password or certificate before this client does.
+    /// Returns a connection, and the number of its host. No error is fatal after the first success, because the server
+    /// may get a new password or certificate before this client does.
     pub(super) async fn dial(&self) -> StepResult<(usize, Link)> {
         let (host, link) = self.dial_from(self.first.load(Relaxed)).await?;
         self.first.store(host, Relaxed);

@@ -238,10 +238,11 @@ impl Listener {
         }
     }
 
-    /// Checks the connection. After a timeout, a task keeps waiting for the reply, and then gives the connection to the pool.
+    /// Checks the connection. After a timeout, a task keeps waiting for the reply, and then gives the connection to the
+    /// pool.
     ///
-    /// The connection may be a holder's only one, and a server that has stalled may allow no new login. But if a login has succeeded
-    /// meanwhile, the late reply may come from a former primary.
+    /// The connection may be a holder's only one, and a server that has stalled may allow no new login. But if a login
+    /// has succeeded meanwhile, the late reply may come from a former primary.
     async fn heartbeat(&self, (session, first): &Listening) -> StepResult<Heartbeat> {
         let logins = self.dialer.logins();
         let mut reply = Box::pin(Heartbeat::send(session.clone()));

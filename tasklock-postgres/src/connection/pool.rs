@@ -30,9 +30,9 @@ const SHRINK_AFTER: Duration = Duration::from_secs(30);
 
 /// A few connections. Each opens when all others are in use.
 ///
-/// One connection would be enough for correct locks. But a grant waits for the disk, and the server executes the statements of
-/// one connection one after the other. [`Ordered`](crate::protocol::ordered::Ordered) lets no more statements in than there are
-/// connections. So statements share a connection only if the server refuses a further one.
+/// One connection would be enough for correct locks. But a grant waits for the disk, and the server executes the
+/// statements of one connection one after the other. [`Ordered`](crate::protocol::ordered::Ordered) lets no more
+/// statements in than there are connections. So statements share a connection only if the server refuses a further one.
 pub(crate) struct Connections {
     dialer: Arc<Dialer>,
     limit: usize,
@@ -136,10 +136,11 @@ impl Connections {
         Some(InUse { pool: self, session: member.session.clone(), began: Instant::now(), end: End::Abandoned })
     }
 
-    /// Sends a statement on each idle connection, and waits briefly for the results. A closed connection then shows as such.
+    /// Sends a statement on each idle connection, and waits briefly for the results. A closed connection then shows as
+    /// such.
     ///
-    /// If the network has closed one connection, it has usually closed all, and each attempt of a try would fail on another one. But the
-    /// others cannot just be discarded, because the server may allow no new login.
+    /// If the network has closed one connection, it has usually closed all, and each attempt of a try would fail on
+    /// another one. But the others cannot just be discarded, because the server may allow no new login.
     async fn probe_idle(&self) {
         let probe = |member: &Member| {
             let session = member.session.clone();

@@ -55,7 +55,8 @@ struct Counts {
 }
 
 impl Session {
-    /// Connects to the primary server. `notified` receives the text of each notification, and lives as long as the connection.
+    /// Connects to the primary server. `notified` receives the text of each notification, and lives as long as the
+    /// connection.
     pub(super) async fn open(dialer: &Arc<Dialer>, notified: impl Fn(&str) + Send + 'static) -> StepResult<Self> {
         let (host, link) = dialer.dial().await?;
         Ok(Self::drive(dialer, host, link, notified))

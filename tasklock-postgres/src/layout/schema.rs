@@ -1,4 +1,5 @@
-//! Creates and upgrades the schema. `schema.sql` does the work; `tasklock-core/src/README.md` says how to add a revision.
+//! Creates and upgrades the schema. `schema.sql` does the work; `tasklock-core/src/README.md` says how to add a
+//! revision.
 
 use std::time::Duration;
 
@@ -11,10 +12,12 @@ use crate::{
     protocol::{pool::Pool, statement::single},
 };
 
-/// The script that creates or upgrades the schema of tasklock, for the migrations of your service: `schema.sql` of this crate.
+/// The script that creates or upgrades the schema of tasklock, for the migrations of your service: `schema.sql` of this
+/// crate.
 ///
-/// It works with `psql`, `sqlx`, `refinery` and `diesel`. [`migrate`](crate::PostgresConfig::migrate) executes it, too. The script
-/// can run again, on several machines at once, and while locks are in use. Its text changes with [`SCHEMA_REVISION`].
+/// It works with `psql`, `sqlx`, `refinery` and `diesel`. [`migrate`](crate::PostgresConfig::migrate) executes it, too.
+/// The script can run again, on several machines at once, and while locks are in use. Its text changes with
+/// [`SCHEMA_REVISION`].
 pub const SCHEMA: &str = include_str!("../../schema.sql");
 
 /// The revision of the schema that [`SCHEMA`] installs. Locks also work on older and later revisions.

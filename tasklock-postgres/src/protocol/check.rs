@@ -35,8 +35,8 @@ use crate::error::statement_error;
 pub trait CheckIn {
     /// Fails if this lease no longer has the lock. Otherwise, nobody else gets the lock before the transaction ends.
     ///
-    /// Call this first in the transaction, and outside savepoints. It takes one round trip. The transaction may have any
-    /// isolation level, but it must begin after the lock was acquired.
+    /// Call this first in the transaction, and outside savepoints. It takes one round trip. The transaction may have
+    /// any isolation level, but it must begin after the lock was acquired.
     ///
     /// # Errors
     ///

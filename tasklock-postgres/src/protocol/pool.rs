@@ -15,9 +15,9 @@ pub type Rows = Vec<Vec<Option<String>>>;
 pub trait Pool: Send + Sync + 'static {
     /// Executes one statement, and returns all rows as text.
     ///
-    /// Use the *simple query protocol*: [`simple_query`] for `tokio-postgres`, `raw_sql` for `sqlx`. Behind a pooler, a prepared
-    /// statement can be another client's. The statement must not run inside a transaction. Other statements that return no
-    /// rows may precede it, after a semicolon.
+    /// Use the *simple query protocol*: [`simple_query`] for `tokio-postgres`, `raw_sql` for `sqlx`. Behind a pooler, a
+    /// prepared statement can be another client's. The statement must not run inside a transaction. Other statements
+    /// that return no rows may precede it, after a semicolon.
     fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>>;
 }
 

@@ -16,7 +16,8 @@ use crate::protocol::pool::Rows;
 pub(crate) enum Functions {
     /// Those of revision 5, which distinguish two grants of one lease ID by their tokens.
     ByGrant,
-    /// The schema is older, or the role has a list of functions that lacks the new ones. The statements then compare the tokens.
+    /// The schema is older, or the role has a list of functions that lacks the new ones. The statements then compare
+    /// the tokens.
     ByLeaseId,
 }
 

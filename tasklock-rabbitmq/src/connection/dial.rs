@@ -113,8 +113,8 @@ async fn log_in(uri: AMQPUri, tls: Option<TlsSettings>, limit: Duration) -> lapi
     Ok((connection, channel))
 }
 
-/// With TLS 1.3, the broker refuses the client's certificate after the handshake. The client's first write then resets the
-/// connection, and the reason is lost. So this function connects again, and only reads.
+/// With TLS 1.3, the broker refuses the client's certificate after the handshake. The client's first write then resets
+/// the connection, and the reason is lost. So this function connects again, and only reads.
 async fn read_alert(uri: AMQPUri, tls: Option<&TlsSettings>) -> Option<lapin::Error> {
     let stream = uri.connect_async(&default_runtime().ok()?).await.ok()?;
     let mut stream = pin!(encrypt(stream, tls).await.ok()?);

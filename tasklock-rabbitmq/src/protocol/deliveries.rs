@@ -30,7 +30,8 @@ const FIRST_USE_WINDOW: Duration = Duration::from_secs(60);
 /// timeout that RabbitMQ supports is twice this time.
 const MAX_UNACKED_TIME: Duration = Duration::from_secs(30);
 
-/// After this many deliveries, the lock message is replaced. The broker keeps the log of a queue from its oldest message on.
+/// After this many deliveries, the lock message is replaced. The broker keeps the log of a queue from its oldest
+/// message on.
 const REPLACE_AFTER_DELIVERIES: u64 = 128;
 
 /// What the task remembers between deliveries.
@@ -141,7 +142,8 @@ impl Subscription {
         }
     }
 
-    /// Replaces this delivery and all ready messages by one lock message. Returns whether it did; otherwise the delivery stays.
+    /// Replaces this delivery and all ready messages by one lock message. Returns whether it did; otherwise the
+    /// delivery stays.
     ///
     /// This consumer stays active, so it receives the new message after it has removed the old one. If the process dies
     /// in between, the old message comes first, and the next replacement removes the new one.

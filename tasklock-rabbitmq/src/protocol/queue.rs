@@ -26,7 +26,8 @@ pub(super) async fn declare(channel: &Channel, queue: &ShortString, passive: boo
     Ok(QueueState { ready: queue.message_count(), consumers: queue.consumer_count() })
 }
 
-/// Returns whether the lock of this queue seems to be held, or `None` if there is no such queue. The channel must have no consumer.
+/// Returns whether the lock of this queue seems to be held, or `None` if there is no such queue. The channel must have
+/// no consumer.
 pub(crate) async fn is_held(channel: &LockChannel, queue: &ShortString) -> StepResult<Option<bool>> {
     let request = channel.session().wait_for_reply("checking a queue", async {
         match declare(channel, queue, true).await {

@@ -114,7 +114,8 @@ impl Draft<'_> {
         LockState::new(holders.next(), Some(settled.record.waiters.len() as u64)).shared_with(holders.collect())
     }
 
-    /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last token.
+    /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last
+    /// token.
     pub(crate) fn is_idle(&self) -> bool {
         let last_use = self.record.written.max(self.record.token);
         let mut settled = self.clone();

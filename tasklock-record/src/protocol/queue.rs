@@ -20,7 +20,8 @@ pub(crate) const MAX_HOLDERS: usize = 400;
 pub(crate) const MAX_WAITERS: usize = 200;
 
 impl Draft<'_> {
-    /// Removes dead holders and waiters, and grants the lock provisionally to the first waiters. `caller` is known to be alive.
+    /// Removes dead holders and waiters, and grants the lock provisionally to the first waiters. `caller` is known to
+    /// be alive.
     pub(super) fn settle(&mut self, caller: Option<Id>) {
         let dead_before = self.now.earliest.saturating_sub(micros(WAITER_TIMEOUT));
         self.record.waiters.retain(|waiter| Some(waiter.id) == caller || waiter.seen > dead_before);

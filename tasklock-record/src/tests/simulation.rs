@@ -1,5 +1,6 @@
-//! The backend in random worlds: clients that crash and pause, servers whose clocks differ, sweeps, and writes that are lost, late or
-//! repeated. `cargo xtask stress bugs record` removes each rule of the protocol, and requires that a world fails.
+//! The backend in random worlds: clients that crash and pause, servers whose clocks differ, sweeps, and writes that are
+//! lost, late or repeated. `cargo xtask stress bugs record` removes each rule of the protocol, and requires that a
+//! world fails.
 //!
 //! The clients of these worlds work for seconds. [`hours`] has the worlds with long leases.
 

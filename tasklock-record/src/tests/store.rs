@@ -1,4 +1,5 @@
-//! [`Memory`]: the weakest store that the backend supports. Like S3, it has the content as the version, and whole seconds.
+//! [`Memory`]: the weakest store that the backend supports. Like S3, it has the content as the version, and whole
+//! seconds.
 
 use std::{
     collections::BTreeMap,

@@ -30,8 +30,8 @@ impl SweepTarget {
 
 /// Remembers each target until its leases would have expired.
 ///
-/// Targets are kept in two generations. The older generation is dropped as a whole when all its leases would have expired, or when the
-/// newer generation is full.
+/// Targets are kept in two generations. The older generation is dropped as a whole when all its leases would have
+/// expired, or when the newer generation is full.
 #[derive(Default)]
 pub(super) struct History {
     newer: Generation,

@@ -12,7 +12,8 @@ use tasklock_core::{
     backend::{Clock, LeaseId, Mono},
 };
 
-/// How long a lease ID stays in the table after its ttl. This is longer than a waiter keeps its queue position without polling.
+/// How long a lease ID stays in the table after its ttl. This is longer than a waiter keeps its queue position without
+/// polling.
 const MARGIN: Duration = Duration::from_secs(60);
 /// Below this number of entries, the table is neither searched for expired entries nor shrunk.
 const SMALL: usize = 256;
@@ -35,7 +36,8 @@ struct LeaseTable {
 
 #[derive(Debug)]
 struct Usage {
-    /// When the entry expires. Entries need an expiry, because core never releases a lease that is lost or is meant to expire.
+    /// When the entry expires. Entries need an expiry, because core never releases a lease that is lost or is meant to
+    /// expire.
     end: Mono,
     is_lost: bool,
 }
@@ -60,8 +62,8 @@ impl InUse {
         table.leases.len() > count
     }
 
-    /// Extends the entry to cover `ttl` before a renewal. Never shortens it, because the holder still relies on the previous ttl if the
-    /// renewal fails.
+    /// Extends the entry to cover `ttl` before a renewal. Never shortens it, because the holder still relies on the
+    /// previous ttl if the renewal fails.
     pub(crate) fn extend_to_cover(&self, lease_id: LeaseId, ttl: Ttl) {
         let end = self.end_of(ttl);
         self.table().leases.entry(lease_id).and_modify(|usage| usage.end = end.max(usage.end));
@@ -73,7 +75,8 @@ impl InUse {
         self.table().leases.entry(lease_id).and_modify(|usage| usage.end = end);
     }
 
-    /// Marks the lease as lost. The entry stays for `MARGIN`, because a waiter that has lost a provisional grant keeps using its ID.
+    /// Marks the lease as lost. The entry stays for `MARGIN`, because a waiter that has lost a provisional grant keeps
+    /// using its ID.
     pub(crate) fn note_loss(&self, lease_id: LeaseId) {
         let end = self.end_of(Ttl::For(Duration::ZERO));
         self.table().leases.entry(lease_id).and_modify(|usage| *usage = Usage { end, is_lost: true });

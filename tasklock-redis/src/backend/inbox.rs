@@ -15,8 +15,8 @@ use tokio::sync::Notify;
 
 use crate::layout::{OwnerKey, lease_id_of, slot::Slot};
 
-/// The waiters of one client, by lease ID. A waiter is registered from before its first request until its release, so every notification
-/// finds its waiter.
+/// The waiters of one client, by lease ID. A waiter is registered from before its first request until its release, so
+/// every notification finds its waiter.
 #[derive(Debug)]
 pub(crate) struct Inbox {
     clock: Clock,
@@ -29,7 +29,8 @@ pub(crate) struct Inbox {
 struct Recipient {
     /// In a cluster, the slot of the lock.
     slot: Option<Slot>,
-    /// Grants up to and including this token are outdated. The token belonged to another lease, or to a revoked lease of this waiter.
+    /// Grants up to and including this token are outdated. The token belonged to another lease, or to a revoked lease
+    /// of this waiter.
     outdated_token: u64,
     /// The token of a provisional grant that the waiter has not taken yet.
     grant: Option<u64>,
@@ -39,7 +40,8 @@ struct Recipient {
     signal: Option<Arc<Notify>>,
 }
 
-/// A grant or queue position whose lease ID has no local waiter. This client must release it, unless core is already doing so.
+/// A grant or queue position whose lease ID has no local waiter. This client must release it, unless core is already
+/// doing so.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Unwanted {
     pub(crate) owner: OwnerKey,
@@ -72,9 +74,10 @@ impl Inbox {
 
     /// Notes that a request acquired the lock with this token.
     ///
-    /// A waiter that was never in the queue gets no notification, and is removed. A waiter that may have been in the queue stays.
-    /// Otherwise a late notification would count as unwanted, and end the lease. A waiter that stays is also set to poll at once: if the
-    /// caller misses this grant and calls `wait`, it gets `Retry`, and asks the store again.
+    /// A waiter that was never in the queue gets no notification, and is removed. A waiter that may have been in the
+    /// queue stays. Otherwise a late notification would count as unwanted, and end the lease. A waiter that stays is
+    /// also set to poll at once: if the caller misses this grant and calls `wait`, it gets `Retry`, and asks the store
+    /// again.
     pub(crate) fn note_granted(&self, lease_id: LeaseId, may_have_queued: bool, token: u64) {
         let mut waiters = self.waiters();
         if !may_have_queued {
@@ -128,7 +131,8 @@ impl Inbox {
         }
     }
 
-    /// Passes a provisional grant to its waiter, unless the token is outdated. Returns whether the waiter is registered.
+    /// Passes a provisional grant to its waiter, unless the token is outdated. Returns whether the waiter is
+    /// registered.
     fn note_provisional(&self, lease_id: LeaseId, token: u64) -> bool {
         let mut waiters = self.waiters();
         let Some(waiter) = waiters.get_mut(&lease_id) else { return false };

@@ -29,19 +29,20 @@ use crate::{
     },
 };
 
-/// The initial ttl of a lock without expiry. The first renewal makes the lease permanent, so an attempt that arrives late, or whose process
-/// dies, does not take the lock for ever.
+/// The initial ttl of a lock without expiry. The first renewal makes the lease permanent, so an attempt that arrives
+/// late, or whose process dies, does not take the lock for ever.
 const FIRST_LEASE: Duration = Duration::from_secs(10);
 
-/// Locks in a Redis or Valkey server, or in a cluster. [`RedisConfig`](crate::RedisConfig) describes addresses and settings.
+/// Locks in a Redis or Valkey server, or in a cluster. [`RedisConfig`](crate::RedisConfig) describes addresses and
+/// settings.
 ///
 /// Needs the feature `redis`.
 ///
 /// Each `RedisLock` has two connections to the server, or to each master of a cluster that it uses. Use it for one
 /// [`Locker`](tasklock_core::Locker) only.
 ///
-/// If the server rejects subscriptions, waiters poll, and the capabilities lack `notifies` and `fair`. If it rejects them only for lack of
-/// memory, waiters poll until it has room, and the capabilities are complete.
+/// If the server rejects subscriptions, waiters poll, and the capabilities lack `notifies` and `fair`. If it rejects
+/// them only for lack of memory, waiters poll until it has room, and the capabilities are complete.
 pub struct RedisLock {
     pub(super) address: Shown,
     pub(super) capabilities: Capabilities,
@@ -66,7 +67,8 @@ impl RedisLock {
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the check.
+    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the
+    /// check.
     ///
     /// # Cancel safety
     ///
@@ -115,8 +117,8 @@ impl RedisLock {
 
     /// Tries to acquire the lock or pool member in this slot. `submit` sends one attempt of the given kind.
     ///
-    /// A waiter must be subscribed to the slot before it enters the queue. So without a subscription, the client first tries to
-    /// acquire the lock, and subscribes only if the lock is taken.
+    /// A waiter must be subscribed to the slot before it enters the queue. So without a subscription, the client first
+    /// tries to acquire the lock, and subscribes only if the lock is taken.
     async fn attempt<F>(
         &self,
         request: &Request,

@@ -62,8 +62,8 @@ impl RedisLock {
         Ok(ReleaseReply::of(claim, token_in(&answer)?.map(FencingToken::new)))
     }
 
-    /// Renews these members, and returns the replies in order. Consecutive members of one pool share calls. The calls run in
-    /// parallel.
+    /// Renews these members, and returns the replies in order. Consecutive members of one pool share calls. The calls
+    /// run in parallel.
     async fn renew_members(&self, claims: &[Claim]) -> Vec<StepResult<RenewReply>> {
         let step = |claim: &Claim| {
             let arguments = vec![self.client.grant(claim).to_string(), millis(claim.ttl).to_string()];

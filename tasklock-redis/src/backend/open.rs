@@ -47,8 +47,9 @@ impl RedisConfig {
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if the server cannot be reached, rejects the credentials, has no such database, or does not let
-    ///   scripts read its clock. With [`replicas`](RedisConfig::replicas), also if it rejects the command `WAIT`.
+    /// - [`LockError::Backend`] if the server cannot be reached, rejects the credentials, has no such database, or does
+    ///   not let scripts read its clock. With [`replicas`](RedisConfig::replicas), also if it rejects the command
+    ///   `WAIT`.
     /// - [`LockError::InvalidUrl`] if certificates cannot be read.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///
@@ -116,7 +117,8 @@ impl RedisLock {
                 let nodes = nodes.get().and_then(Weak::upgrade);
                 match notice {
                     Notification::Message(message) => {
-                        // Skip leases that core will release. If a release from here arrived first, the holder would see its lock as lost.
+                        // Skip leases that core will release. If a release from here arrived first, the holder would
+                        // see its lock as lost.
                         let is_stray = |grant: &Unwanted| !releases.in_use.awaits_release(grant.lease_id);
                         let unwanted = inbox.deliver(message).filter(is_stray);
                         if let (Some(unwanted), Some(nodes)) = (unwanted, nodes) {
@@ -192,8 +194,8 @@ impl RedisLock {
     }
 }
 
-/// Releases a grant or queue position that has no local waiter, so that the next waiter gets the lock. If this fails, the grant or
-/// the position expires.
+/// Releases a grant or queue position that has no local waiter, so that the next waiter gets the lock. If this fails,
+/// the grant or the position expires.
 async fn release_unwanted(nodes: Arc<Nodes>, client: Client, Unwanted { owner, lease_id }: Unwanted) {
     let slot = nodes.slot(|| owner.slot());
     let action = Action::Leave { member: client.member(lease_id), mode: Mode::Exclusive };

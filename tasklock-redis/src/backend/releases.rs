@@ -1,11 +1,12 @@
 //! Resends recent releases after a change of master.
 //!
-//! Replication is asynchronous, so a new master may lack the last releases. The released locks would stay taken there until their
-//! leases expire, or for ever. The former master also answers releases until its clients leave it.
+//! Replication is asynchronous, so a new master may lack the last releases. The released locks would stay taken there
+//! until their leases expire, or for ever. The former master also answers releases until its clients leave it.
 //!
-//! The client does not remember each release, because their number has no limit. It remembers the keys (`history.rs`), and the lease
-//! IDs that are still in use (`in_use.rs`). At a new master, it reads the holders of these keys, and releases its own leases that are
-//! not in use (`sweep.rs`). If there were too many keys to remember, the client finds them with `SCAN`.
+//! The client does not remember each release, because their number has no limit. It remembers the keys (`history.rs`),
+//! and the lease IDs that are still in use (`in_use.rs`). At a new master, it reads the holders of these keys, and
+//! releases its own leases that are not in use (`sweep.rs`). If there were too many keys to remember, the client finds
+//! them with `SCAN`.
 
 use std::{
     collections::HashMap,
@@ -72,7 +73,8 @@ impl Releases {
 
     /// Awaits the release `call`, and remembers its key in case of a failover.
     ///
-    /// The lease counts as in use until the reply. Otherwise, a sweep could release it first, and this call would report a lost lock.
+    /// The lease counts as in use until the reply. Otherwise, a sweep could release it first, and this call would
+    /// report a lost lock.
     pub(crate) async fn send<A>(
         self: &Arc<Self>,
         claim: &Claim,
@@ -87,8 +89,8 @@ impl Releases {
         Ok(answer)
     }
 
-    /// Sends a revocation by `call`, and remembers the revoked leases. A new master may still have them, and their holders may be
-    /// dead. Returns whether there were any leases.
+    /// Sends a revocation by `call`, and remembers the revoked leases. A new master may still have them, and their
+    /// holders may be dead. Returns whether there were any leases.
     pub(crate) async fn send_revocation(
         self: &Arc<Self>,
         key: &Key,
@@ -97,8 +99,8 @@ impl Releases {
     ) -> StepResult<bool> {
         let master_changes = self.state().master_changes;
         let LockAnswer::Revoked(lease_ids) = call.await? else { return Ok(false) };
-        // Skip empty lease IDs, which come from malformed records. An empty ID matches any lease, so resending that revocation would end
-        // the next holder's lease.
+        // Skip empty lease IDs, which come from malformed records. An empty ID matches any lease, so resending that
+        // revocation would end the next holder's lease.
         for lease_id in lease_ids.into_iter().filter(|lease_id| !lease_id.is_empty()) {
             self.remember(SweepTarget::Revoked(key.clone(), lease_id), slot, Ttl::Never, master_changes);
         }
@@ -165,8 +167,8 @@ impl Releases {
         state.is_repeating.then_some((due, forgotten))
     }
 
-    /// Sweeps the targets in small batches, so that other calls can run in between. Returns `false` if a target has failed and was queued
-    /// for a retry.
+    /// Sweeps the targets in small batches, so that other calls can run in between. Returns `false` if a target has
+    /// failed and was queued for a retry.
     async fn sweep(&self, targets: Targets) -> bool {
         let mut is_done = true;
         for part in targets.chunks(calls::MAX_BATCH) {

@@ -17,7 +17,8 @@ use crate::{
     protocol::step::{HolderRecord, LockAnswer},
 };
 
-/// How long a provisional grant lasts, and how long a waiter keeps its position without polling. The script has the same values.
+/// How long a provisional grant lasts, and how long a waiter keeps its position without polling. The script has the
+/// same values.
 const PROVISIONAL: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_secs(30);
 /// The time between two polls if the server has stopped sending notifications.
@@ -62,8 +63,9 @@ impl RedisLock {
         let awaits_subscription =
             request.intent != Intent::Try && self.nodes.awaits_subscription(|| slot_of(&request.key));
         if !self.capabilities.notifies || self.nodes.lacks_notifications() || awaits_subscription {
-            // Poll more often without notifications. If the capabilities lack `notifies`, core also polls as the option `retry` specifies.
-            // The server may resume notifications later, and a poll must then find each provisional grant.
+            // Poll more often without notifications. If the capabilities lack `notifies`, core also polls as the option
+            // `retry` specifies. The server may resume notifications later, and a poll must then find each provisional
+            // grant.
             usual = usual.min(if self.capabilities.notifies { POLL } else { PROVISIONAL / 2 });
         }
         let retry_in = poll_in.map_or(usual, |poll_in| usual.min(Duration::from_millis(poll_in)));
@@ -91,8 +93,8 @@ impl RedisLock {
         }
     }
 
-    /// Returns the grant for a request that was sent at this time. The lease lasts at least a ttl from then, even if the request
-    /// repeats an earlier one.
+    /// Returns the grant for a request that was sent at this time. The lease lasts at least a ttl from then, even if
+    /// the request repeats an earlier one.
     pub(crate) fn grant(request: &Request, sent: Mono, token: u64) -> Grant {
         let until = first_ttl(request.ttl).duration().map_or(Mono::NEVER, |ttl| sent.after(ttl));
         let grant = Grant::new(Some(FencingToken::new(token)), Validity::Until(until));
@@ -129,9 +131,9 @@ impl HolderRecord {
     }
 }
 
-/// Returns when a waiter polls without a notification. The first waiter polls when the holder's lease ends, and each further
-/// waiter 1 s later than the one ahead. A new waiter polls within 1 s, because the script relies on that instead of notifying it.
-/// All polls are early enough to keep the position.
+/// Returns when a waiter polls without a notification. The first waiter polls when the holder's lease ends, and each
+/// further waiter 1 s later than the one ahead. A new waiter polls within 1 s, because the script relies on that
+/// instead of notifying it. All polls are early enough to keep the position.
 fn usual_poll_in(left: Option<Duration>, rank: u32, intent: Intent) -> Duration {
     let longest = if matches!(intent, Intent::Poll { .. }) { LEASE / 3 } else { PROVISIONAL };
     left.map_or(longest, |left| left.saturating_add(PROVISIONAL.saturating_mul(rank)))

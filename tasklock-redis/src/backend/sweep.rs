@@ -1,4 +1,5 @@
-//! The sweep after a failover: ends leases that this client has already released or revoked, but that the new master still has.
+//! The sweep after a failover: ends leases that this client has already released or revoked, but that the new master
+//! still has.
 
 use std::sync::Arc;
 
@@ -78,7 +79,8 @@ impl MasterSweep<'_> {
         answers
     }
 
-    /// Releases this client's stale leases in a pool. Checks all members, because a release does not always know which member it frees.
+    /// Releases this client's stale leases in a pool. Checks all members, because a release does not always know which
+    /// member it frees.
     async fn pool(&self, pool: &Key) -> StepResult<()> {
         let mut cursor = "0".to_owned();
         loop {

@@ -19,7 +19,8 @@ impl Transfer for RedisLock {
     fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
         Box::pin(async move {
             self.refuse_later_format(&from.key).await?;
-            // A parked lease belongs to no client, because after a failover each client releases its own unused leases (`sweep.rs`).
+            // A parked lease belongs to no client, because after a failover each client releases its own unused leases
+            // (`sweep.rs`).
             let client = if to.owner.is_parked() { Client::NOBODY } else { self.client };
             let is_new = !to.owner.is_parked() && self.releases.in_use.add(to.lease_id, to.ttl);
             let action = Action::Transfer {
@@ -58,7 +59,8 @@ impl Transfer for RedisLock {
             if !self.awaits_replicas {
                 return Ok(None);
             }
-            // Wait for the replicas by revoking an unused lease ID. This ends no lease, but the replicas must confirm every revocation.
+            // Wait for the replicas by revoking an unused lease ID. This ends no lease, but the replicas must confirm
+            // every revocation.
             self.revoke(key, Some(LeaseId::fresh())).await?;
             self.inspect(key).await.map(Some)
         })

@@ -5,7 +5,8 @@ use tasklock_core::{
     errors::InvalidUrl,
 };
 
-/// The names of tasklock's own parameters. The order matters: the first four apply only to Sentinel, and the last three only to TLS.
+/// The names of tasklock's own parameters. The order matters: the first four apply only to Sentinel, and the last three
+/// only to TLS.
 const OWN: [&str; 13] = [
     "service",
     "sentinel_user",
@@ -30,8 +31,8 @@ pub(super) const OF_SOCKETS: [&str; 8] =
 /// The settings of TLS in redis-py, Celery and go-redis.
 pub(super) const FOREIGN_TLS: [&str; 6] =
     ["ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_check_hostname", "ssl_cert_reqs", "skip_verify"];
-/// Parameters of other clients that are ignored, so that an application can share one address with those clients. They affect neither the
-/// choice of server nor security.
+/// Parameters of other clients that are ignored, so that an application can share one address with those clients. They
+/// affect neither the choice of server nor security.
 pub(super) const IGNORED: [&str; 10] = [
     "protocol",
     "family",
@@ -53,8 +54,8 @@ pub(super) fn of_quorum(has_tls: bool) -> &'static [&'static str] {
     &OF_QUORUMS[..OF_QUORUMS.len() - if has_tls { 0 } else { 3 }]
 }
 
-/// Returns the parameter names to read from this address. Names from other clients are included only if the address uses them, so that
-/// error messages do not list them.
+/// Returns the parameter names to read from this address. Names from other clients are included only if the address
+/// uses them, so that error messages do not list them.
 pub(super) fn to_take(address: &Address, own: &[&'static str]) -> Vec<&'static str> {
     let foreign = FOREIGN_TLS.into_iter().chain(IGNORED).filter(|name| address.peek(name).is_some());
     own.iter().copied().chain(foreign).collect()

@@ -20,13 +20,14 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
 const MAX_NODES: usize = 63;
 const NO_REPLICAS: &str = "the servers of a quorum are independent, and have no replicas: remove `replicas`";
 
-/// Addresses and settings of a quorum: several independent Redis or Valkey servers, whose majority decides who holds a lock.
+/// Addresses and settings of a quorum: several independent Redis or Valkey servers, whose majority decides who holds a
+/// lock.
 ///
 /// Needs the feature `redis`.
 ///
-/// `redis-quorum://user:password@h1:6379,h2:6379,h3:6379/0` names an odd number of servers, 3 to 63, with common credentials.
-/// `rediss-quorum` uses TLS and needs the feature `tls`. You can write `valkey` for `redis`, and `valkeys` for `rediss`. If the
-/// servers have different credentials, use [`QuorumConfig::new`].
+/// `redis-quorum://user:password@h1:6379,h2:6379,h3:6379/0` names an odd number of servers, 3 to 63, with common
+/// credentials. `rediss-quorum` uses TLS and needs the feature `tls`. You can write `valkey` for `redis`, and `valkeys`
+/// for `rediss`. If the servers have different credentials, use [`QuorumConfig::new`].
 ///
 /// | parameter | default | effect |
 /// |---|---|---|
@@ -35,8 +36,8 @@ const NO_REPLICAS: &str = "the servers of a quorum are independent, and have no 
 /// | `timeout=1s` | 1 s | longest time for a reply and for a connection attempt, 10 ms to 60 s |
 /// | `password_file`, `db`, `ca` and others | none | as in [`RedisConfig`], for all servers |
 ///
-/// **Before the first use, call [`found`](QuorumConfig::found) once.** Otherwise, new servers vote only after `max_ttl` has passed, because
-/// they may have lost earlier votes.
+/// **Before the first use, call [`found`](QuorumConfig::found) once.** Otherwise, new servers vote only after `max_ttl`
+/// has passed, because they may have lost earlier votes.
 ///
 /// # Examples
 ///
@@ -64,8 +65,8 @@ impl QuorumConfig {
     ///
     /// # Errors
     ///
-    /// [`LockError::InvalidOption`] if there are fewer than 3 servers, more than 63, or an even number, or if a server has the
-    /// setting [`replicas`](RedisConfig::replicas).
+    /// [`LockError::InvalidOption`] if there are fewer than 3 servers, more than 63, or an even number, or if a server
+    /// has the setting [`replicas`](RedisConfig::replicas).
     pub fn new(nodes: impl IntoIterator<Item = RedisConfig>) -> Result<Self, LockError> {
         Self::of_nodes(nodes.into_iter().collect(), Shown::harmless("redis-quorum:"))
     }
@@ -80,8 +81,8 @@ impl QuorumConfig {
         Address::read(url, Self::from_address)
     }
 
-    /// Reads an address without its parameters. `url` contains the first server, and `others` the rest, as written. Set each
-    /// parameter with [`parameter`](QuorumConfig::parameter).
+    /// Reads an address without its parameters. `url` contains the first server, and `others` the rest, as written. Set
+    /// each parameter with [`parameter`](QuorumConfig::parameter).
     ///
     /// # Errors
     ///
@@ -168,8 +169,9 @@ impl QuorumConfig {
 
     /// Sets the longest ttl that any client uses: 60 s by default, and 50 ms to 24 h.
     ///
-    /// **All clients must have the same value.** A restarted server may have lost votes, so it votes again only after this
-    /// time. A longer ttl and a lock without expiry are errors. Each server keeps the highest value that it has received.
+    /// **All clients must have the same value.** A restarted server may have lost votes, so it votes again only after
+    /// this time. A longer ttl and a lock without expiry are errors. Each server keeps the highest value that it has
+    /// received.
     ///
     /// # Errors
     ///
@@ -182,8 +184,8 @@ impl QuorumConfig {
         Ok(self)
     }
 
-    /// Declares that the servers lose no data in a restart, so that they vote again at once. This requires `appendonly yes` and
-    /// `appendfsync always`.
+    /// Declares that the servers lose no data in a restart, so that they vote again at once. This requires
+    /// `appendonly yes` and `appendfsync always`.
     ///
     /// If a server loses data anyway, a lock may have two holders.
     #[must_use]
@@ -194,7 +196,8 @@ impl QuorumConfig {
 
     /// Sets the longest time for a reply and for a connection attempt: 1 s by default, and 10 ms to 60 s.
     ///
-    /// The client waits for a slow server for only a twentieth of the ttl, but at least 100 ms, and at most a quarter of the ttl.
+    /// The client waits for a slow server for only a twentieth of the ttl, but at least 100 ms, and at most a quarter
+    /// of the ttl.
     ///
     /// # Errors
     ///

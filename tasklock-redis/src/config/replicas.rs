@@ -8,8 +8,8 @@ use tasklock_core::__private::ceil_millis;
 const WAIT_TIMEOUT_DIVISOR: u32 = 10;
 /// Upper limit for one `WAIT`. While a replica is missing, each release may be delayed by this long.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
-/// Minimum `timeout` with `replicas`. An idle server ends a `WAIT` up to 100 ms late, so with a shorter timeout a missing replica would
-/// look like a dead master.
+/// Minimum `timeout` with `replicas`. An idle server ends a `WAIT` up to 100 ms late, so with a shorter timeout a
+/// missing replica would look like a dead master.
 pub(super) const SHORTEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The arguments of `WAIT`. Neither is 0: a limit of 0 would block the connection for ever.

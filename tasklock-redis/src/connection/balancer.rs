@@ -1,7 +1,8 @@
-//! Detects an address that leads to several servers, such as a load balancer. Each of those servers would grant the same lock.
+//! Detects an address that leads to several servers, such as a load balancer. Each of those servers would grant the
+//! same lock.
 //!
-//! A few new connections read the `run_id` of their server. Different IDs prove nothing yet, because a proxy may forward `INFO` to any
-//! of its shards. So the check then writes a key, and looks for it on further connections.
+//! A few new connections read the `run_id` of their server. Different IDs prove nothing yet, because a proxy may
+//! forward `INFO` to any of its shards. So the check then writes a key, and looks for it on further connections.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +14,16 @@ use crate::{
     layout::Marker,
 };
 
-/// Number of probe connections. With this many, 2 % of the checks miss a balancer that picks one of two servers at random.
+/// Number of probe connections. With this many, 2 % of the checks miss a balancer that picks one of two servers at
+/// random.
 const CONNECTIONS: usize = 6;
 /// The ttl of the probe key, so that the key expires if the check is cancelled.
 const PROBE_MS: u32 = 30_000;
 const CHANGE: &str = "let the address lead to one master only, or use Sentinel, Cluster or a quorum: otherwise, a lock can have two \
                       holders, and calls to a replica fail";
 
-/// Returns the advice, if the address of this link leads to several servers. `marker` has a prefix that the user may write to.
+/// Returns the advice, if the address of this link leads to several servers. `marker` has a prefix that the user may
+/// write to.
 pub(crate) async fn advice(link: &Link, marker: Option<&Marker>) -> StepResult<Option<Advice>> {
     // Skip the check if `INFO` fails. Another check reports that failure.
     let (Some(endpoint), Ok(own)) = (link.server.single_endpoint(), Info::read(link).await) else { return Ok(None) };
@@ -42,7 +45,8 @@ pub(crate) async fn advice(link: &Link, marker: Option<&Marker>) -> StepResult<O
     Ok(values.contains(&Value::Nil).then(|| Advice::new(format!("{found}, which do not share their keys"), CHANGE)))
 }
 
-/// Runs the command on `CONNECTIONS` new connections. Opens them in turn, so that the server needs only one spare connection.
+/// Runs the command on `CONNECTIONS` new connections. Opens them in turn, so that the server needs only one spare
+/// connection.
 async fn on_new_connections(endpoint: &Endpoint, command: Cmd) -> StepResult<Vec<Value>> {
     let commands = [command];
     let mut answers = Vec::new();

@@ -32,27 +32,28 @@ use crate::{
 pub(crate) const MAX_BATCH: usize = 64;
 /// An empty queue frees its buffer if its capacity exceeds this.
 const MAX_IDLE_CAPACITY: usize = 1024;
-/// Maximum number of callers that send their step directly at a time. So few steps gain nothing from batching, and the queue would cost
-/// each step a task and a channel.
+/// Maximum number of callers that send their step directly at a time. So few steps gain nothing from batching, and the
+/// queue would cost each step a task and a channel.
 const OWN_CALLS: usize = 8;
 /// Maximum number of lanes: tasks that each send one batch of queued steps at a time.
 ///
-/// With several lanes, the server works on one call while the client reads the reply to another. Also, a caller does not have to wait for
-/// the release of its previous lock.
+/// With several lanes, the server works on one call while the client reads the reply to another. Also, a caller does
+/// not have to wait for the release of its previous lock.
 const LANES: usize = 4;
-/// Minimum number of steps that a call takes from a queue, if that many are queued. Also the maximum size of a [`Group`], because a larger
-/// group might never fit into a call.
+/// Minimum number of steps that a call takes from a queue, if that many are queued. Also the maximum size of a
+/// [`Group`], because a larger group might never fit into a call.
 const MIN_BATCH: usize = 16;
 
 /// Sends steps to the store.
 ///
-/// A few callers send their step directly. Further steps enter a queue, and a task (a *lane*) sends them in a batch as soon as another call
-/// is allowed or a call has ended. The busier the client, the larger the batches.
+/// A few callers send their step directly. Further steps enter a queue, and a task (a *lane*) sends them in a batch as
+/// soon as another call is allowed or a call has ended. The busier the client, the larger the batches.
 ///
-/// While any lane is active, every step is queued, so no step overtakes a renewal or an earlier step on its lock. A direct call does not
-/// occupy a lane, because its caller may not be polled for a long time.
+/// While any lane is active, every step is queued, so no step overtakes a renewal or an earlier step on its lock. A
+/// direct call does not occupy a lane, because its caller may not be polled for a long time.
 ///
-/// Thousands of renewals may be due at once. They have a queue of their own, and each queue gets half of a call if both need it.
+/// Thousands of renewals may be due at once. They have a queue of their own, and each queue gets half of a call if both
+/// need it.
 #[derive(Debug)]
 pub(crate) struct Calls<S: ScriptStep = Step>(Arc<Shared<S>>);
 
@@ -89,7 +90,8 @@ impl<S: ScriptStep> Group<S> {
     }
 }
 
-/// Answers that replicas may still have to confirm. Each caller awaits its own confirmation, so that no lane waits for replicas.
+/// Answers that replicas may still have to confirm. Each caller awaits its own confirmation, so that no lane waits for
+/// replicas.
 type Answers<S> = Few<Tentative<<S as ScriptStep>::Answer>>;
 
 impl<S: ScriptStep> Calls<S> {
@@ -111,8 +113,8 @@ impl<S: ScriptStep> Calls<S> {
         traffic.queue(step).front().map(|group| group.since.elapsed()).unwrap_or_default()
     }
 
-    /// Sends one step to a node that is importing its slot. The step has a call of its own, because the other steps must not go
-    /// there.
+    /// Sends one step to a node that is importing its slot. The step has a call of its own, because the other steps
+    /// must not go there.
     pub(crate) async fn submit_asking(&self, step: S) -> StepResult<S::Answer> {
         let call = ScriptCall { steps: &[step], asking: true };
         only_answer(self.0.link.call(&[call]).await).await
@@ -166,7 +168,8 @@ impl<S: ScriptStep> Shared<S> {
             }
             self.link.note_slots();
         }
-        // The server is a cluster node, but is addressed as a single server, so the slots are unknown. Send each step in its own call.
+        // The server is a cluster node, but is addressed as a single server, so the slots are unknown. Send each step
+        // in its own call.
         self.link.call(&split(|_, _| false)).await
     }
 
@@ -227,7 +230,8 @@ impl<S: ScriptStep> Traffic<S> {
 
     /// Takes the groups of the next call from the queues.
     fn next(&mut self) -> Vec<Group<S>> {
-        // A call takes only a part of the queue. Thus the server works on one call while the client reads the answer to another.
+        // A call takes only a part of the queue. Thus the server works on one call while the client reads the answer to
+        // another.
         let part = match self.waiting.len() {
             0 => 0,
             waiting => waiting.div_ceil(LANES).clamp(MIN_BATCH, MAX_BATCH),
@@ -279,11 +283,12 @@ impl<S: ScriptStep> Drop for OwnCall<'_, S> {
     }
 }
 
-/// A permit to have one batched call in flight. Dropping a lane spawns a task for any steps that are still queued, so no queued step
-/// depends on another step's caller.
+/// A permit to have one batched call in flight. Dropping a lane spawns a task for any steps that are still queued, so
+/// no queued step depends on another step's caller.
 struct CallLane<S: ScriptStep> {
     calls: Arc<Shared<S>>,
-    /// False from the spawn of the lane's task until that task starts. If it is still false on drop, the runtime has shut down.
+    /// False from the spawn of the lane's task until that task starts. If it is still false on drop, the runtime has
+    /// shut down.
     used: bool,
 }
 

@@ -27,7 +27,8 @@ pub(crate) const SETTINGS: &str = "eviction, persistence, replicas and version";
 /// The advice for a server without an append-only file.
 const PERSISTENCE_ADVICE: &str = "set it to yes, or turn on the persistence of a hosted server: otherwise, a restart forgets locks, values and which jobs are done";
 
-/// Returns which settings of this server endanger locks. `persist` says why the server needs an append-only file, if it does.
+/// Returns which settings of this server endanger locks. `persist` says why the server needs an append-only file, if it
+/// does.
 pub(crate) async fn findings(link: &Link, persist: Option<&str>) -> StepResult<Findings> {
     let mut findings = Findings::default();
     match Info::read(link).await {
@@ -49,7 +50,8 @@ pub(crate) async fn findings(link: &Link, persist: Option<&str>) -> StepResult<F
     Ok(findings)
 }
 
-/// Extends [`findings`] with the checks for a master outside a quorum. `inbox` is the prefix of a channel name on this server.
+/// Extends [`findings`] with the checks for a master outside a quorum. `inbox` is the prefix of a channel name on this
+/// server.
 pub(crate) async fn of_master(link: &Link, inbox: &str) -> StepResult<Findings> {
     let mut findings = findings(link, Some(PERSISTENCE_ADVICE)).await?;
     if !link.lacks_notifications() {
@@ -74,7 +76,8 @@ pub(crate) async fn of_master(link: &Link, inbox: &str) -> StepResult<Findings> 
     Ok(findings)
 }
 
-/// Fails if the server permanently rejects `WAIT`. Missing replicas pass this check, because they are a temporary outage.
+/// Fails if the server permanently rejects `WAIT`. Missing replicas pass this check, because they are a temporary
+/// outage.
 pub(crate) async fn check_wait(link: &Link) -> StepResult<()> {
     let Some(refusal) = refusal_of_wait(link).await? else { return Ok(()) };
     let message = format!("redis at {} refuses the command WAIT ({refusal}): {ALLOW_WAIT}", link.address());
@@ -114,7 +117,8 @@ pub(crate) async fn at_connect(link: &Link) -> StepResult<()> {
             "the server may drop locks when its memory is full: set maxmemory-policy to noeviction"
         );
     }
-    // Warn of split brain only with Sentinel or Cluster: the replica of a single server may be a backup that is never promoted.
+    // Warn of split brain only with Sentinel or Cluster: the replica of a single server may be a backup that is never
+    // promoted.
     let may_split = role != Role::Single && link.server.replicas.is_none();
     if let Some(Advice { found, change, .. }) = info.on_replicas(role).filter(|_| may_split) {
         link.server.warnings.replicas.call_once(|| warn(format_args!("redis at {address} has {found}; {change}")));
@@ -183,7 +187,8 @@ impl Info {
         self.field("maxmemory_policy").filter(|policy| *policy != "noeviction")
     }
 
-    /// Returns the advice, and lists the checks that were skipped because a field is missing. Hosted servers and proxies omit fields.
+    /// Returns the advice, and lists the checks that were skipped because a field is missing. Hosted servers and
+    /// proxies omit fields.
     fn findings(&self, persist: Option<&str>, role: Role, awaited: Option<Replicas>) -> Findings {
         let mut findings = Findings::from(self.advice(persist, role, awaited));
         let persistence = persist.map(|_| ("persistence", "aof_enabled"));
@@ -223,7 +228,8 @@ impl Info {
         Some(Advice::new(found, "set it to noeviction: otherwise, a full server drops locks"))
     }
 
-    /// Advises `min-replicas-to-write` and `min-replicas-max-lag` for a master with replicas. Without replicas, they would stop all writes.
+    /// Advises `min-replicas-to-write` and `min-replicas-max-lag` for a master with replicas. Without replicas, they
+    /// would stop all writes.
     ///
     /// `INFO` has the field `min_slaves_good_slaves` only if both settings are on.
     fn on_replicas(&self, role: Role) -> Option<Advice> {
@@ -259,8 +265,8 @@ impl Info {
         Some(Advice::new(found, "add or repair a replica: until then, acquisitions and renewals fail"))
     }
 
-    /// Describes the trade-off of the current `replicas` value. This is a remark rather than advice, because every value has a drawback and
-    /// the user must choose.
+    /// Describes the trade-off of the current `replicas` value. This is a remark rather than advice, because every
+    /// value has a drawback and the user must choose.
     fn on_failover(&self, awaited: Option<Replicas>) -> Option<String> {
         let awaited = awaited.map_or(0, |awaited| awaited.count);
         let present = self.replicas().filter(|present| *present > 0 && *present >= awaited)?;

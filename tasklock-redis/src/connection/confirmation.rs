@@ -1,15 +1,16 @@
 //! The setting `replicas`: withholds an answer until enough replicas have the data behind it.
 //!
-//! 1. A script answers. If that answer needs confirmation, the script has written something, even for a read. `WAIT` may cover only
-//!    the writes of its own connection, and a replica that has this write has all earlier ones.
-//! 2. The link requests a [`Confirmation`] from the session that has run the script. So no redirection, retry or reconnection
-//!    can separate `WAIT` from its script.
-//! 3. One task for each session sends `WAIT`, for all requests so far. `WAIT` blocks its connection, so later requests share the
-//!    next `WAIT`. Any other command is thus delayed by at most one `WAIT`.
-//! 4. Only the caller of a step waits for the confirmation. A release in the same call returns at once, and the next call can start.
+//! 1. A script answers. If that answer needs confirmation, the script has written something, even for a read. `WAIT`
+//!    may cover only the writes of its own connection, and a replica that has this write has all earlier ones.
+//! 2. The link requests a [`Confirmation`] from the session that has run the script. So no redirection, retry or
+//!    reconnection can separate `WAIT` from its script.
+//! 3. One task for each session sends `WAIT`, for all requests so far. `WAIT` blocks its connection, so later requests
+//!    share the next `WAIT`. Any other command is thus delayed by at most one `WAIT`.
+//! 4. Only the caller of a step waits for the confirmation. A release in the same call returns at once, and the next
+//!    call can start.
 //!
-//! Each failure is an unknown outcome, because the master has carried out the step, and its successor may or may not know that. Core
-//! then acts as after a lost reply.
+//! Each failure is an unknown outcome, because the master has carried out the step, and its successor may or may not
+//! know that. Core then acts as after a lost reply.
 
 use std::sync::Arc;
 
@@ -47,8 +48,8 @@ pub(crate) struct Tentative<A> {
 }
 
 impl Confirmer {
-    /// Spawns the task that sends `WAIT`. The task notifies `broken` if the connection fails, and `failed_write` after each failed
-    /// confirmation.
+    /// Spawns the task that sends `WAIT`. The task notifies `broken` if the connection fails, and `failed_write` after
+    /// each failed confirmation.
     pub(crate) fn start(
         mut connection: MultiplexedConnection,
         master: Shown,
@@ -135,7 +136,8 @@ async fn wait(
     }
 }
 
-/// Builds the error for a failed `WAIT`. It has no source, so that a redirection of `WAIT` is not mistaken for a redirected script.
+/// Builds the error for a failed `WAIT`. It has no source, so that a redirection of `WAIT` is not mistaken for a
+/// redirected script.
 fn failed_wait(cause: &str) -> BackendError {
     BackendError::unknown(format!("redis: 0 replicas confirmed the request, because WAIT failed: {cause}"))
 }

@@ -122,8 +122,8 @@ impl fmt::Debug for Dial {
     }
 }
 
-/// Applies an overall time limit to the connection attempt `made`. `timeout` is the limit for one reply. The overall limit is longer, so
-/// that an attempt that has timed out can still diagnose the cause.
+/// Applies an overall time limit to the connection attempt `made`. `timeout` is the limit for one reply. The overall
+/// limit is longer, so that an attempt that has timed out can still diagnose the cause.
 pub(crate) async fn in_time<T>(
     address: &Shown,
     timeout: Duration,

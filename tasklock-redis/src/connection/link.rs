@@ -111,8 +111,8 @@ impl Link {
 
     /// Returns one page of the server's keys that match `pattern`. `from` is the `next` cursor of the previous page.
     ///
-    /// After a restart or a failover, the keys have another order, and the cursor is useless. Therefore each new session begins
-    /// with the first key again.
+    /// After a restart or a failover, the keys have another order, and the cursor is useless. Therefore each new
+    /// session begins with the first key again.
     pub(crate) async fn scan(&self, pattern: &str, from: Option<&str>) -> StepResult<Keys> {
         let session = self.session()?;
         let mut command = redis::cmd("SCAN");
@@ -136,8 +136,8 @@ impl Link {
         match self.settle(&session, answer) {
             Ok(value) if confirms(&value, channel) => Ok(()),
             Ok(_) => {
-                // If the server ends a subscription, the crate `redis` mistakes that message for a reply. All later replies are then off by
-                // one, so replace the session.
+                // If the server ends a subscription, the crate `redis` mistakes that message for a reply. All later
+                // replies are then off by one, so replace the session.
                 session.broken.notify_one();
                 Err(BackendError::transient("redis: the answers on this connection belong to other requests"))
             }
@@ -190,8 +190,8 @@ impl Link {
 
     /// Waits while the link [is reconnecting](Self::is_reconnecting), at most for [`RECONNECTION_WAIT`].
     ///
-    /// All attempts of a try would otherwise fail within 60 ms, which is less than a login takes on a real network. Callers wait before
-    /// they submit their steps, because steps that wait here could overtake each other.
+    /// All attempts of a try would otherwise fail within 60 ms, which is less than a login takes on a real network.
+    /// Callers wait before they submit their steps, because steps that wait here could overtake each other.
     pub(crate) async fn until_reconnected(&self) {
         let reconnected = async {
             loop {
@@ -205,8 +205,8 @@ impl Link {
         _ = tokio::time::timeout(RECONNECTION_WAIT, reconnected).await;
     }
 
-    /// Returns the error of the last reconnection attempt, while the server is unreachable. A closed connection alone is not an outage,
-    /// because proxies close idle connections.
+    /// Returns the error of the last reconnection attempt, while the server is unreachable. A closed connection alone
+    /// is not an outage, because proxies close idle connections.
     pub(crate) fn outage(&self) -> Option<BackendError> {
         if let LinkState::Unreachable(error) = &*self.state() { Some(error.clone()) } else { None }
     }

@@ -16,8 +16,8 @@ use tokio::sync::Notify;
 use crate::connection::endpoint::OnPush;
 use crate::layout::{slot::Slot, slot_of_inbox};
 
-/// Receives the notifications of a server, in the task that reads the connection. Another task would have to wake up first, which
-/// delays each grant.
+/// Receives the notifications of a server, in the task that reads the connection. Another task would have to wake up
+/// first, which delays each grant.
 #[derive(Clone)]
 pub(crate) struct OnMessage(pub(crate) Arc<dyn Fn(Notification<'_>) + Send + Sync>);
 
@@ -27,13 +27,13 @@ pub(crate) enum Notification<'a> {
     Message(&'a str),
     /// The subscription to this slot has ended.
     Unsubscribed(Slot),
-    /// A message about this slot has arrived, but `CLUSTER MYID` failed in the sending script or on this connection. The connected node may
-    /// be a replica that only forwards the message, so the waiters poll instead of trusting it.
+    /// A message about this slot has arrived, but `CLUSTER MYID` failed in the sending script or on this connection.
+    /// The connected node may be a replica that only forwards the message, so the waiters poll instead of trusting it.
     UnknownSender(Slot),
 }
 
-/// The slots that this client is subscribed to at a server. Only the task that reads the connection changes them, in the order of
-/// the messages.
+/// The slots that this client is subscribed to at a server. Only the task that reads the connection changes them, in
+/// the order of the messages.
 #[derive(Debug, Default)]
 pub(crate) struct SubscribedSlots(Mutex<HashSet<Slot>>);
 
@@ -53,7 +53,8 @@ impl SubscribedSlots {
     }
 }
 
-/// Returns the handler for push messages. `node` is the ID of the cluster node, or `None` outside a cluster or if `CLUSTER MYID` failed.
+/// Returns the handler for push messages. `node` is the ID of the cluster node, or `None` outside a cluster or if
+/// `CLUSTER MYID` failed.
 pub(crate) fn listener(
     on_message: OnMessage,
     broken: Arc<Notify>,
@@ -79,8 +80,8 @@ pub(crate) fn listener(
                     (Some((by, _)), Some(slot)) if by == "?" || node.is_none() => {
                         (on_message.0)(Notification::UnknownSender(slot))
                     }
-                    // A replica forwards the message of its master. The master did not find this client subscribed, and has
-                    // granted the lock to another waiter.
+                    // A replica forwards the message of its master. The master did not find this client subscribed, and
+                    // has granted the lock to another waiter.
                     (_, Some(slot)) => (on_message.0)(Notification::Unsubscribed(slot)),
                     _ => {}
                 }
@@ -104,8 +105,8 @@ pub(crate) fn listener(
 mod tests {
     use super::*;
 
-    /// A hanging call keeps both connections open. A former master that continues late may announce a grant that another server
-    /// has given away.
+    /// A hanging call keeps both connections open. A former master that continues late may announce a grant that
+    /// another server has given away.
     #[test]
     fn messages_of_an_old_session_are_ignored() {
         let messages = Arc::new(Mutex::new(0));

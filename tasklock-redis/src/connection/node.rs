@@ -21,8 +21,8 @@ pub(crate) struct Node {
 }
 
 impl Node {
-    /// Connects. `commands` is an open connection of the caller, if there is one. Calls `on_link_event` when the link is lost, and when
-    /// it is open again.
+    /// Connects. `commands` is an open connection of the caller, if there is one. Calls `on_link_event` when the link
+    /// is lost, and when it is open again.
     pub(crate) async fn open(
         server: Server,
         commands: Option<MultiplexedConnection>,

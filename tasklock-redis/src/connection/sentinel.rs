@@ -1,10 +1,10 @@
 //! Finds the master that the sentinels name.
 //!
-//! The client queries all sentinels at once, and waits for a majority. The master with the highest epoch is the latest. Thus a
-//! sentinel that hangs or has an old view does not matter. Then the client checks that the server is a master.
+//! The client queries all sentinels at once, and waits for a majority. The master with the highest epoch is the latest.
+//! Thus a sentinel that hangs or has an old view does not matter. Then the client checks that the server is a master.
 //!
-//! While the server is in use, the client subscribes to each sentinel. It also queries them regularly, because a message may be
-//! lost.
+//! While the server is in use, the client subscribes to each sentinel. It also queries them regularly, because a
+//! message may be lost.
 
 use std::{
     convert::Infallible,
@@ -34,7 +34,8 @@ use crate::{
     protocol::reply::text,
 };
 
-/// How long to wait for a majority after the first sentinel has named a master. Also the time limit of each `search_repeatedly` round.
+/// How long to wait for a majority after the first sentinel has named a master. Also the time limit of each
+/// `search_repeatedly` round.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// Channel for a new master. Messages are `service old-host old-port new-host new-port`.
 const SWITCHED: &str = "+switch-master";
@@ -73,8 +74,8 @@ impl Sentinel {
 
     /// Finds the current master.
     ///
-    /// One search gives slow sentinels the whole `timeout`. Short searches run concurrently, so that a hanging sentinel does not hide
-    /// another sentinel that has recovered.
+    /// One search gives slow sentinels the whole `timeout`. Short searches run concurrently, so that a hanging sentinel
+    /// does not hide another sentinel that has recovered.
     pub(crate) async fn master(&self) -> StepResult<Master> {
         tokio::select! {
             biased;
@@ -115,7 +116,8 @@ impl Sentinel {
                 }
                 Err(failure) => failures.push(failure),
             }
-            // Stop early only if the majority knows the highest epoch seen so far. A stale majority would lead back to the former master.
+            // Stop early only if the majority knows the highest epoch seen so far. A stale majority would lead back to
+            // the former master.
             let latest = named.iter().map(|master| self.noted(master)).max();
             if named.len() > self.sentinels.len() / 2 && latest >= Some(self.latest.load(Ordering::Relaxed)) {
                 break;
@@ -130,8 +132,8 @@ impl Sentinel {
         Ok(Endpoint { address: self.config.shown.clone(), ..endpoint })
     }
 
-    /// Notifies `switched` when a sentinel names a later master, until the tasks are dropped. A former master that was paused
-    /// still believes that it is the master, and so would its clients.
+    /// Notifies `switched` when a sentinel names a later master, until the tasks are dropped. A former master that was
+    /// paused still believes that it is the master, and so would its clients.
     pub(crate) fn watch(self: &Arc<Self>, master: &Master, switched: &Arc<Notify>) -> JoinSet<()> {
         let mut watchers = JoinSet::new();
         for sentinel in self.sentinels.clone() {
@@ -154,8 +156,8 @@ impl Sentinel {
         }
     }
 
-    /// Watches one sentinel until the connection fails. The client subscribes before it queries, so it misses no change. Later
-    /// queries also show whether the sentinel still answers.
+    /// Watches one sentinel until the connection fails. The client subscribes before it queries, so it misses no
+    /// change. Later queries also show whether the sentinel still answers.
     async fn listen(&self, sentinel: &Endpoint, master: &Master, switched: &Arc<Notify>) -> StepResult<Infallible> {
         let ended = Arc::new(Notify::new());
         let told = {
@@ -208,10 +210,12 @@ struct Failure {
     error: BackendError,
 }
 
-/// The kind of failure, in ascending priority. If all sentinels fail, the caller gets the error with the highest priority.
+/// The kind of failure, in ascending priority. If all sentinels fail, the caller gets the error with the highest
+/// priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Cause {
-    /// The sentinel does not know the service name. This ranks lowest, because a sentinel that is down may know the name.
+    /// The sentinel does not know the service name. This ranks lowest, because a sentinel that is down may know the
+    /// name.
     UnknownService,
     Outage,
     /// A permanent error. This ranks highest, because a wrong password or certificate is wrong for all sentinels.
@@ -237,8 +241,8 @@ fn explain(failures: &[Failure]) -> BackendError {
     }
 }
 
-/// Opens a connection that is subscribed to changes of master, if the sentinel allows it. `told` receives each message, and `None`
-/// when the connection ends.
+/// Opens a connection that is subscribed to changes of master, if the sentinel allows it. `told` receives each message,
+/// and `None` when the connection ends.
 async fn subscribe(sentinel: &Endpoint, told: impl Fn(Option<&str>) + Send + Sync + 'static) -> StepResult<Wire> {
     let on_push = Arc::new(move |push: PushInfo| match (push.kind, push.data.as_slice()) {
         (PushKind::Message, [_, Value::BulkString(message)]) => told(Some(&String::from_utf8_lossy(message))),
@@ -266,8 +270,8 @@ async fn query_master(sentinel: &Endpoint, service: &str) -> Result<Master, Fail
 
 /// Returns the two commands that query a sentinel: first for the epoch, then for the master's address.
 ///
-/// The second command reports a new master before the failover is over. In the opposite order, an old master could appear with a new epoch,
-/// and outrank the new master.
+/// The second command reports a new master before the failover is over. In the opposite order, an old master could
+/// appear with a new epoch, and outrank the new master.
 fn questions(service: &str) -> [Cmd; 2] {
     ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|what| {
         let mut command = redis::cmd("SENTINEL");

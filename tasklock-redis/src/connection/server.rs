@@ -187,7 +187,8 @@ impl Server {
             }
         }
         let (inbox, deafness) = inbox.map_or_else(|deafness| (None, Some(deafness)), |wire| (Some(wire), None));
-        // Without an inbox, use a new signal, so that closing the rejected notification connection does not break the session.
+        // Without an inbox, use a new signal, so that closing the rejected notification connection does not break the
+        // session.
         let broken = if inbox.is_some() { broken } else { Arc::default() };
         let failed_write = Arc::new(Notify::new());
         let confirmer = self.replicas.map(|replicas| {
@@ -216,7 +217,8 @@ impl Server {
             watchers: JoinSet::new(),
         };
         if let Some(deafness) = deafness {
-            // Check that the server is still up. Otherwise, an outage would be mistaken for a server without notifications.
+            // Check that the server is still up. Otherwise, an outage would be mistaken for a server without
+            // notifications.
             session.commands.greet().await.map_err(|error| error::unreachable(&endpoint.address, error))?;
             self.note_deafness(&session, deafness);
         }
@@ -225,14 +227,15 @@ impl Server {
 
     async fn subscribe(&self, inbox: &Wire) -> StepResult<Subscription> {
         Ok(match subscription::subscribe(inbox, &self.inbox).await? {
-            // Ignore a rejected subscription on a cluster node, where grants use per-slot channels. The inbox carries only revocations
-            // there, which the next renewal also detects.
+            // Ignore a rejected subscription on a cluster node, where grants use per-slot channels. The inbox carries
+            // only revocations there, which the next renewal also detects.
             Subscription::Refused(_) if self.role == Role::Node => Subscription::Active,
             answer => answer,
         })
     }
 
-    /// Retries a postponed subscription until the server has room. Returns only if the connection fails, with the reason.
+    /// Retries a postponed subscription until the server has room. Returns only if the connection fails, with the
+    /// reason.
     pub(crate) async fn subscribe_later(&self, session: &Session) -> String {
         let is_postponed = &session.is_subscription_postponed;
         while let Some(inbox) = session.inbox.as_ref().filter(|_| is_postponed.load(Ordering::Acquire)) {

@@ -80,8 +80,8 @@ impl Session {
         let unknown = calls.iter().zip(&replies).filter(|(_, reply)| lacks_script(reply));
         let again: Few<_> = unknown.map(|(call, _)| call).collect();
         if !again.is_empty() {
-            // Sending the whole script takes one round trip. After a separate `SCRIPT LOAD`, the server could lose the script
-            // again.
+            // Sending the whole script takes one round trip. After a separate `SCRIPT LOAD`, the server could lose the
+            // script again.
             let repeated = self.send(again, ScriptForm { is_whole: true, ..by_hash }).await;
             for (reply, new) in replies.iter_mut().filter(|reply| lacks_script(reply)).zip(repeated) {
                 *reply = new;

@@ -74,7 +74,8 @@ async fn tcp(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> 
     Err(error)
 }
 
-/// Sets `TCP_NODELAY` to send small requests at once and, where available, `TCP_USER_TIMEOUT` to detect dead connections.
+/// Sets `TCP_NODELAY` to send small requests at once and, where available, `TCP_USER_TIMEOUT` to detect dead
+/// connections.
 #[cfg_attr(not(any(target_os = "android", target_os = "linux")), allow(unused_variables))]
 fn tune(stream: &TcpStream, timeout: Duration) -> io::Result<()> {
     #[cfg(any(target_os = "android", target_os = "linux"))]

@@ -16,7 +16,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Maximum number of characters of a reply to quote in an error message.
 const SHOWN: usize = 80;
 
-/// Returns the reason for a failed connection. If the answer was not from Redis, sends one more `PING` to show the answer.
+/// Returns the reason for a failed connection. If the answer was not from Redis, sends one more `PING` to show the
+/// answer.
 pub(crate) async fn explain(address: &Shown, host: &str, port: u16, error: RedisError) -> BackendError {
     if !error::may_not_be_redis(&error) {
         return error::unreachable(address, error);
@@ -46,7 +47,8 @@ pub(crate) async fn explain(address: &Shown, host: &str, port: u16, error: Redis
     .with_source(error)
 }
 
-/// Explains a failed TLS handshake. A server without TLS may just wait for the end of a line, so a plaintext `PING` is sent to detect it.
+/// Explains a failed TLS handshake. A server without TLS may just wait for the end of a line, so a plaintext `PING` is
+/// sent to detect it.
 #[cfg(feature = "tls")]
 pub(crate) async fn explain_handshake(address: &Shown, host: &str, port: u16, error: std::io::Error) -> BackendError {
     if let Some(failure) = error::of_tls(address, &error) {
@@ -66,8 +68,8 @@ pub(crate) async fn explain_handshake(address: &Shown, host: &str, port: u16, er
 
 async fn answer_of(host: &str, port: u16) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect((host, port)).await?;
-    // Some servers wait for an empty line after the request. A server that rejects the connection may have closed it by now, so
-    // this may fail.
+    // Some servers wait for an empty line after the request. A server that rejects the connection may have closed it by
+    // now, so this may fail.
     let _ = stream.write_all(b"PING\r\n\r\n").await;
     let mut answer = vec![0; 256];
     let len = stream.read(&mut answer).await.unwrap_or(0);

@@ -59,7 +59,8 @@ pub(crate) async fn open(
 ) -> StepResult<Result<Wire, Deafness>> {
     let is_closed = |error: &BackendError| error::source(error).is_some_and(RedisError::is_connection_dropped);
     let connected = match endpoint.connect(auth, Some(on_push.clone())).await {
-        // Some proxies close the connection on every unknown command. Retry once, because a single disconnect may be a coincidence.
+        // Some proxies close the connection on every unknown command. Retry once, because a single disconnect may be a
+        // coincidence.
         Err(error) if is_closed(&error) => endpoint.connect(auth, Some(on_push)).await,
         connected => connected,
     };

@@ -1,9 +1,9 @@
 //! Notices that a single address has moved to a new master, while the old master still answers.
 //!
-//! To its clients, an abandoned master looks like a master whose replica is missing: writes get no confirmation, or `min-replicas-to-write`
-//! rejects them. Reconnecting would only add load to that outage, so the client keeps its session and writes a probe key through a second
-//! connection. The session ends only if the write succeeds there and fails on the session's own connection. Sentinel and Cluster announce
-//! their new masters, so they need no probe.
+//! To its clients, an abandoned master looks like a master whose replica is missing: writes get no confirmation, or
+//! `min-replicas-to-write` rejects them. Reconnecting would only add load to that outage, so the client keeps its
+//! session and writes a probe key through a second connection. The session ends only if the write succeeds there and
+//! fails on the session's own connection. Sentinel and Cluster announce their new masters, so they need no probe.
 
 use std::{future::pending, slice, time::Duration};
 
@@ -54,7 +54,8 @@ pub(super) fn note_answer<S: ScriptStep>(session: &Session, step: &S, answer: &S
     }
 }
 
-/// Waits until writes succeed on a new connection to the address but fail on this session. Returns the reason to reconnect.
+/// Waits until writes succeed on a new connection to the address but fail on this session. Returns the reason to
+/// reconnect.
 pub(super) async fn appears(server: &Server, session: &Session) -> String {
     let Some(endpoint) = server.single_endpoint() else { return pending().await };
     loop {

@@ -25,8 +25,8 @@ pub(crate) struct Wire {
 pub(crate) struct Auth {
     user: Option<String>,
     password: String,
-    /// Whether the password is guessed from an address of the form `word@host`. redis-cli treats the word as a password. Other clients
-    /// treat it as a user name, and do not log in.
+    /// Whether the password is guessed from an address of the form `word@host`. redis-cli treats the word as a
+    /// password. Other clients treat it as a user name, and do not log in.
     is_guess: bool,
 }
 
@@ -72,7 +72,8 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Logs in on this stream, and selects the database. The crate `redis` could do both, but it discards the server's error messages.
+    /// Logs in on this stream, and selects the database. The crate `redis` could do both, but it discards the server's
+    /// error messages.
     pub(crate) async fn over(
         stream: Box<dyn Stream>,
         auth: Option<&Auth>,

@@ -48,7 +48,8 @@ pub(super) fn on_command(message: &str) -> Option<String> {
     message.contains("can't run this command").then(all)
 }
 
-/// Returns the ACL rule for all keys of the lock with this name. The prefix ends at the first colon, as it does for the key `fence`.
+/// Returns the ACL rule for all keys of the lock with this name. The prefix ends at the first colon, as it does for the
+/// key `fence`.
 pub(crate) fn rule_for_keys(name: &str) -> String {
     format!("~{}", pattern_of_all(name.find(':').map_or("", |colon| &name[..=colon])))
 }

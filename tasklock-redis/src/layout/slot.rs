@@ -28,14 +28,14 @@ impl Slot {
         self.0.into()
     }
 
-    /// Returns a hash tag for this slot: the smallest number whose text hashes to it. The result must never change, because clients find
-    /// each other's channels by it.
+    /// Returns a hash tag for this slot: the smallest number whose text hashes to it. The result must never change,
+    /// because clients find each other's channels by it.
     pub(crate) fn tag(self) -> u32 {
         TAGS[usize::from(self.0)]
     }
 
-    /// Returns the smallest zero-padded six-digit number that hashes to this slot when appended to `prefix`. The result must never change,
-    /// because it is part of a stored key.
+    /// Returns the smallest zero-padded six-digit number that hashes to this slot when appended to `prefix`. The result
+    /// must never change, because it is part of a stored key.
     pub(crate) fn suffix_for_prefix(self, prefix: &str) -> u32 {
         // The checksum is linear: a prefix changes it by a fixed value, whatever digits follow.
         let changed = crc16(prefix.bytes().chain(*b"000000")) ^ crc16(*b"000000");

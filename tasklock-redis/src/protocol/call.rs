@@ -20,12 +20,14 @@ pub(crate) trait ScriptStep: Sized + fmt::Debug + Send + Sync + 'static {
         None
     }
 
-    /// Returns whether the step is a non-urgent renewal. Thousands of these may arrive together, so they have their own queue.
+    /// Returns whether the step is a non-urgent renewal. Thousands of these may arrive together, so they have their own
+    /// queue.
     fn is_bulk_renewal(&self) -> bool {
         false
     }
 
-    /// Returns whether a caller with the setting `replicas` may rely on this answer only after the replicas have confirmed it.
+    /// Returns whether a caller with the setting `replicas` may rely on this answer only after the replicas have
+    /// confirmed it.
     fn needs_confirmation(&self, _: &Self::Answer) -> bool {
         false
     }
@@ -33,7 +35,8 @@ pub(crate) trait ScriptStep: Sized + fmt::Debug + Send + Sync + 'static {
     /// Returns the command for these steps.
     fn command(steps: &[Self], form: ScriptForm) -> Cmd;
 
-    /// Returns whether the reply to these steps is an array of their answers. Otherwise it is the answer to the only step.
+    /// Returns whether the reply to these steps is an array of their answers. Otherwise it is the answer to the only
+    /// step.
     fn are_answered_by_array(steps: &[Self]) -> bool {
         steps.len() > 1
     }
@@ -98,7 +101,8 @@ impl<S: ScriptStep> ScriptCall<'_, S> {
     }
 }
 
-/// The keys of a lock that a step needs. While a slot moves, only a node that has all these keys can carry out the step.
+/// The keys of a lock that a step needs. While a slot moves, only a node that has all these keys can carry out the
+/// step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Needs {
     /// For a renewal of an exclusive lock.

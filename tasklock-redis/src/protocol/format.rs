@@ -1,4 +1,5 @@
-//! Rejects a store whose locks have a later format. That format uses different keys, so an old and a new client could hold the same lock.
+//! Rejects a store whose locks have a later format. That format uses different keys, so an old and a new client could
+//! hold the same lock.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,8 +52,8 @@ impl Reading {
 
 /// Reads the marker of each prefix once.
 ///
-/// Each prefix has its own marker, because a user may be limited to the keys of one prefix. A backend learns the prefix from
-/// its address, or else from the first key.
+/// Each prefix has its own marker, because a user may be limited to the keys of one prefix. A backend learns the prefix
+/// from its address, or else from the first key.
 #[derive(Debug)]
 pub(crate) struct FormatCheck {
     clock: Clock,
@@ -67,7 +68,8 @@ impl FormatCheck {
         FormatCheck { clock, due: Mutex::default(), forbidden: Mutex::default() }
     }
 
-    /// Checks the marker while connecting, and fails only if it exists. If the read fails, the first step reads the marker again.
+    /// Checks the marker while connecting, and fails only if it exists. If the read fails, the first step reads the
+    /// marker again.
     pub(crate) async fn at_connect<F>(&self, prefix: &str, read: impl FnOnce(Marker) -> F) -> StepResult<()>
     where
         F: Future<Output = StepResult<Reading>>,
@@ -75,7 +77,8 @@ impl FormatCheck {
         read(Marker::of(prefix)).await.map_or(Ok(()), |reading| self.note(prefix, reading))
     }
 
-    /// Checks the marker of this key's prefix, if a check is due. Call this before each step that grants a lock or uses a value.
+    /// Checks the marker of this key's prefix, if a check is due. Call this before each step that grants a lock or uses
+    /// a value.
     pub(crate) async fn before_step<F>(&self, key: &Key, read: impl FnOnce(Marker) -> F) -> StepResult<()>
     where
         F: Future<Output = StepResult<Reading>>,
@@ -124,7 +127,8 @@ impl FormatCheck {
         Ok(())
     }
 
-    /// Returns advice about each marker that the user may not read. Retries each read, because the permission may have been granted since.
+    /// Returns advice about each marker that the user may not read. Retries each read, because the permission may have
+    /// been granted since.
     pub(crate) async fn advice<F>(&self, read: impl Fn(Marker) -> F) -> StepResult<Vec<Advice>>
     where
         F: Future<Output = StepResult<Reading>>,

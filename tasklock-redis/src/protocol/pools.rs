@@ -2,26 +2,28 @@
 //!
 //! # Protocol
 //!
-//! 1. **Acquire.** The script takes the member that has been free for longest. Only the key `lock:` decides whether a member is
-//!    free. The time in `members` only shows where to search. Thus a member is free when its dead holder's lease expires, without
-//!    a cleanup.
-//! 2. **Wait.** If no member is free, the caller enters the queue. A member that becomes free is reserved for the first live
-//!    waiter for 1 s. The script notifies that waiter. The first waiter may hang, so the script also notifies the next one.
-//! 3. **Wait for one member.** Each member has a queue of its own, so that its waiters do not block others. When the member
-//!    becomes free, the longest waiter of both queues comes first. If the member is removed from the pool, its waiters are
-//!    notified, and their next poll fails.
-//! 4. **Renew and release** need the ID of the holder. The lease of a removed member continues, but nobody can acquire the member
-//!    after that.
-//! 5. **Assign.** The client stages the members in parts of 256, under a new ID. The script keeps their scores up to date. Then one
-//!    `RENAME` replaces the old members. Until then, all clients see the old members. An incomplete stage expires.
-//! 6. **Moving slots.** While a slot moves, a node may have half of its keys, and would treat the other members as free or lost.
-//!    But a node starts a step only if it has all named keys. Therefore each step names a key that never exists, and no node starts
-//!    the step until the slot has moved.
+//! 1. **Acquire.** The script takes the member that has been free for longest. Only the key `lock:` decides whether a
+//!    member is free. The time in `members` only shows where to search. Thus a member is free when its dead holder's
+//!    lease expires, without a cleanup.
+//! 2. **Wait.** If no member is free, the caller enters the queue. A member that becomes free is reserved for the first
+//!    live waiter for 1 s. The script notifies that waiter. The first waiter may hang, so the script also notifies the
+//!    next one.
+//! 3. **Wait for one member.** Each member has a queue of its own, so that its waiters do not block others. When the
+//!    member becomes free, the longest waiter of both queues comes first. If the member is removed from the pool, its
+//!    waiters are notified, and their next poll fails.
+//! 4. **Renew and release** need the ID of the holder. The lease of a removed member continues, but nobody can acquire
+//!    the member after that.
+//! 5. **Assign.** The client stages the members in parts of 256, under a new ID. The script keeps their scores up to
+//!    date. Then one `RENAME` replaces the old members. Until then, all clients see the old members. An incomplete
+//!    stage expires.
+//! 6. **Moving slots.** While a slot moves, a node may have half of its keys, and would treat the other members as free
+//!    or lost. But a node starts a step only if it has all named keys. Therefore each step names a key that never
+//!    exists, and no node starts the step until the slot has moved.
 //!
 //! # Cost
 //!
-//! Acquire, release and wait take one call each. A notified waiter needs one more, and the first wait in a slot of a cluster two
-//! more. Up to 64 renewals share a call. An assignment takes one call for each 256 members, and one more.
+//! Acquire, release and wait take one call each. A notified waiter needs one more, and the first wait in a slot of a
+//! cluster two more. Up to 64 renewals share a call. An assignment takes one call for each 256 members, and one more.
 
 use redis::{Cmd, Value};
 use tasklock_core::{
@@ -64,8 +66,8 @@ impl PoolStep {
 impl ScriptStep for PoolStep {
     type Answer = Value;
 
-    /// True for grants, successful renewals and changes of the pool. `scripts/pool_replicas.lua` makes each of these steps write, so that
-    /// `WAIT` covers it. The confirmation of `swap` also covers the preceding `stage` steps.
+    /// True for grants, successful renewals and changes of the pool. `scripts/pool_replicas.lua` makes each of these
+    /// steps write, so that `WAIT` covers it. The confirmation of `swap` also covers the preceding `stage` steps.
     fn needs_confirmation(&self, answer: &Value) -> bool {
         match self.name.as_str() {
             "try" | "wait" | "poll" => matches!(parse_acquisition(answer), Some(LockAnswer::Member { .. })),
@@ -106,8 +108,8 @@ impl ScriptStep for PoolStep {
 
 /// Encodes the choice of a member for the script.
 ///
-/// An empty string accepts any member. A name prefers the member last acquired under that name. A tab followed by a member requires that
-/// member; no name contains a tab.
+/// An empty string accepts any member. A name prefers the member last acquired under that name. A tab followed by a
+/// member requires that member; no name contains a tab.
 pub(crate) fn encode_choice(choice: &Choice) -> StepResult<String> {
     match choice {
         Choice::Any => Ok(String::new()),

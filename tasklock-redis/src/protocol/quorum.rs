@@ -68,7 +68,8 @@ pub(crate) struct NodeStep {
     pub(crate) ttl: u64,
     /// The stored form of the owner.
     pub(crate) names: Arc<str>,
-    /// For a waiter, its client ID and its first ballot, which is its queue position. A ballot of 0 means that it no longer waits.
+    /// For a waiter, its client ID and its first ballot, which is its queue position. A ballot of 0 means that it no
+    /// longer waits.
     pub(crate) waiter: Option<(Arc<str>, u64)>,
 }
 
@@ -82,7 +83,8 @@ pub(crate) enum StepKind {
     /// As `Wait`, but the waiter may already be in the list.
     Poll,
     Renew,
-    /// Restores the vote for a lease that a majority has confirmed, unless the node's counter has risen above `counter`.
+    /// Restores the vote for a lease that a majority has confirmed, unless the node's counter has risen above
+    /// `counter`.
     Mend {
         counter: u64,
     },

@@ -1,4 +1,5 @@
-//! Asks a server which commands of the scripts this user may not run. Redis 7.0 and later can tell without running them.
+//! Asks a server which commands of the scripts this user may not run. Redis 7.0 and later can tell without running
+//! them.
 
 use redis::{Cmd, Value};
 use tasklock_core::backend::Advice;
@@ -17,7 +18,8 @@ for _, command in ipairs(ARGV) do
 end
 return missing";
 
-/// Builds the `EVAL` that lists the commands this user may not run. The marker serves as a sample of the keys with its prefix.
+/// Builds the `EVAL` that lists the commands this user may not run. The marker serves as a sample of the keys with its
+/// prefix.
 pub(crate) fn question(marker: &Marker) -> Cmd {
     let mut command = redis::cmd("EVAL");
     command.arg(SCRIPT).arg(1).arg(marker.to_string()).arg(&COMMANDS[..]);

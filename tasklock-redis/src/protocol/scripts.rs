@@ -1,12 +1,13 @@
-//! The scripts, joined from their parts. Each part can use the local variables and functions of the parts before it. Begin to read
-//! at `scripts/layout.lua`.
+//! The scripts, joined from their parts. Each part can use the local variables and functions of the parts before it.
+//! Begin to read at `scripts/layout.lua`.
 
 macro_rules! parts {
     ($($part:literal),+) => { concat!($(include_str!(concat!("scripts/", $part, ".lua"))),+) };
 }
 
-/// Puts the rest of a script into a function. Lua creates a function slowly if it uses many variables of the directly enclosing
-/// function. Variables of outer functions are cheap. Without nesting, the script takes twice as long to start.
+/// Puts the rest of a script into a function. Lua creates a function slowly if it uses many variables of the directly
+/// enclosing function. Variables of outer functions are cheap. Without nesting, the script takes twice as long to
+/// start.
 macro_rules! nested {
     ($($text:expr),+) => { concat!("\nreturn (function()\n", $($text),+, "\nend)()\n") };
 }

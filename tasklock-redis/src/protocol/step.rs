@@ -119,8 +119,8 @@ impl AttemptKind {
 }
 
 impl Action {
-    /// Whether both steps differ only in their member or grant, so that they can share their other arguments as a *run*: see
-    /// `scripts/lock.lua`.
+    /// Whether both steps differ only in their member or grant, so that they can share their other arguments as a
+    /// *run*: see `scripts/lock.lua`.
     fn shares_run_with(&self, next: &Action) -> bool {
         match (self, next) {
             (
@@ -239,8 +239,8 @@ pub(crate) struct HolderRecord {
 impl ScriptStep for Step {
     type Answer = LockAnswer;
 
-    /// In a cluster, the slot and the needed keys. Steps with few keys have a call of their own, because a node can carry them
-    /// out while the slot moves.
+    /// In a cluster, the slot and the needed keys. Steps with few keys have a call of their own, because a node can
+    /// carry them out while the slot moves.
     fn target(&self) -> Option<(Slot, Needs)> {
         let needs = match self.action {
             Action::Renew { reserve: None, mode: Mode::Exclusive, .. } => Needs::Owner,
@@ -255,14 +255,15 @@ impl ScriptStep for Step {
         matches!(self.action, Action::Renew { reserve: None, .. })
     }
 
-    /// Selects the answers that replicas must confirm. `scripts/lock_replicas.lua` makes each of these steps write, so that `WAIT` covers
-    /// it.
+    /// Selects the answers that replicas must confirm. `scripts/lock_replicas.lua` makes each of these steps write, so
+    /// that `WAIT` covers it.
     fn needs_confirmation(&self, answer: &LockAnswer) -> bool {
         match self.action {
             Action::Acquire { .. } => matches!(answer, LockAnswer::Yes { .. }),
             Action::Renew { .. } | Action::Update { .. } => *answer != LockAnswer::No,
             Action::Transfer { .. } => *answer != LockAnswer::No,
-            // A read or a failed condition may show an unconfirmed write, such as the mark of a job whose first call has failed.
+            // A read or a failed condition may show an unconfirmed write, such as the mark of a job whose first call
+            // has failed.
             Action::Value | Action::Change { .. } | Action::Remove { .. } => true,
             // Confirm even if no lease was found, because an earlier, unconfirmed revocation may have ended it.
             Action::Revoke { .. } => true,
@@ -275,8 +276,8 @@ impl ScriptStep for Step {
         let script = if form.awaits_replicas { &SCRIPT_WITH_REPLICAS } else { &SCRIPT };
         script.begin(&mut cmd, form);
         let target = steps.first().and_then(Step::target);
-        // While a slot moves, a node starts a script only if it has all named keys. It stops a script that uses a key on the
-        // other node. So the command names all needed keys. Without a cluster, one key for each step is enough.
+        // While a slot moves, a node starts a script only if it has all named keys. It stops a script that uses a key
+        // on the other node. So the command names all needed keys. Without a cluster, one key for each step is enough.
         let needs = target.map_or(Needs::Owner, |(_, needs)| needs);
         let others = |step: &Step| match needs {
             Needs::Owner => Vec::new(),

@@ -1,7 +1,8 @@
 //! Chooses the source of the keys.
 //!
-//! The order is that of the AWS CLI, except that `AWS_PROFILE` comes after the roles of a web identity and of a container. Another
-//! order would change the identity of existing clients, so a warning names the unused profile instead.
+//! The order is that of the AWS CLI, except that `AWS_PROFILE` comes after the roles of a web identity and of a
+//! container. Another order would change the identity of existing clients, so a warning names the unused profile
+//! instead.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,7 @@
 //! Completes and signs each request to the bucket.
 //!
-//! Amazon rejects a request whose `Content-MD5` is not signed, and `object_store` cannot add that header before it signs. So
-//! `object_store` signs nothing, and the signature is the last change to a request.
+//! Amazon rejects a request whose `Content-MD5` is not signed, and `object_store` cannot add that header before it
+//! signs. So `object_store` signs nothing, and the signature is the last change to a request.
 
 use std::sync::Arc;
 

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 /// The pause after a failed copy. Some services accept one write a second for each object.
 const PAUSE: Duration = super::THROTTLE_PAUSE;
 
-/// Returns the first reply to `first` or to a copy. Sends one copy at a time, while `first` is unanswered and no copy has failed
-/// permanently.
+/// Returns the first reply to `first` or to a copy. Sends one copy at a time, while `first` is unanswered and no copy
+/// has failed permanently.
 ///
 /// An error has an unknown outcome if any of the requests may take effect, so that core withdraws the attempt.
 pub(super) async fn first_reply<T, F>(mut first: F, send_copy: impl Fn() -> F) -> StepResult<T>

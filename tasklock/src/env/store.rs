@@ -11,8 +11,8 @@ use tasklock_core::{
 
 use super::variables::Variables;
 
-/// The file in which an operator names the store of a machine. Only the CLI reads it, because a library that obeyed it would move the
-/// locks of every service on that machine.
+/// The file in which an operator names the store of a machine. Only the CLI reads it, because a library that obeyed it
+/// would move the locks of every service on that machine.
 pub const MACHINE_FILE: &str = "/etc/tasklock/url";
 
 pub(super) const URL: &str = "TASKLOCK_URL";

@@ -154,8 +154,8 @@ fn sessions_have_locks() -> bool {
     false
 }
 
-/// Names `REDIS_PASSWORD` if the server of `TASKLOCK_URL` demands a password. The variable stays unused, because it may belong to
-/// another server.
+/// Names `REDIS_PASSWORD` if the server of `TASKLOCK_URL` demands a password. The variable stays unused, because it may
+/// belong to another server.
 pub(super) fn explain(error: LockError, variables: &Variables, url: &str, origin: Origin) -> LockError {
     let has_none = || Address::parse(url).is_ok_and(|address| address.password().is_none());
     match error {

@@ -38,8 +38,8 @@ impl Run<'_> {
         .await;
     }
 
-    /// Records the tick after a success, unless `at_most_once` already has, and adds the end of the run to the history. Fails only if
-    /// recording the tick fails.
+    /// Records the tick after a success, unless `at_most_once` already has, and adds the end of the run to the history.
+    /// Fails only if recording the tick fails.
     pub(super) async fn conclude(
         &self,
         start: &Start,
@@ -59,8 +59,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Like `write_history`, with one extra attempt first. The connection may have died during the job, and the call that discovers this
-    /// must not use up the time for retries.
+    /// Like `write_history`, with one extra attempt first. The connection may have died during the job, and the call
+    /// that discovers this must not use up the time for retries.
     async fn write_history_after_job<F: Future<Output = Result<(), LockError>>>(
         &self,
         part: &str,

@@ -15,7 +15,8 @@ use crate::{
     },
 };
 
-/// How long an outage must last before the run warns. Without this delay, cron would send a mail for each restart of the store.
+/// How long an outage must last before the run warns. Without this delay, cron would send a mail for each restart of
+/// the store.
 const OUTAGE_WARNING_DELAY: Duration = Duration::from_secs(5);
 
 impl Run<'_> {
@@ -27,13 +28,15 @@ impl Run<'_> {
         if ticks.exist() {
             return Ok(ticks);
         }
-        // At startup, give up sooner: a quota may permanently forbid a new record, and each waiting machine would retry in turn.
+        // At startup, give up sooner: a quota may permanently forbid a new record, and each waiting machine would retry
+        // in turn.
         let timeout = if self.context.has_worked { REJECTION_TIMEOUT } else { patience.min(REJECTION_TIMEOUT) };
         let record = self.job.record()?;
         RetryRule::after_success(&warn).for_rejection(timeout).for_outage(patience).repeat(|| record.create()).await
     }
 
-    /// Records the tick, with retries. `write` shows whether a write may have taken effect, even if this future is dropped.
+    /// Records the tick, with retries. `write` shows whether a write may have taken effect, even if this future is
+    /// dropped.
     pub(super) async fn add_tick(&self, write: &mut Write) -> Result<Known, LockError> {
         let warn = |text| self.warn(text);
         let record = self.job.record()?;

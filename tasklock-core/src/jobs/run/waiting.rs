@@ -21,7 +21,8 @@ use crate::{
     part::Part,
 };
 
-/// How often a waiting call checks whether its tick is done. Calls for later ticks may be ahead of it in the wait queue.
+/// How often a waiting call checks whether its tick is done. Calls for later ticks may be ahead of it in the wait
+/// queue.
 const TICK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a call outlasts an outage at the end of its wait, even if it has more `patience`.
 const OUTAGE_AFTER_WAIT: Duration = Duration::from_secs(10);
@@ -61,7 +62,8 @@ impl Run<'_> {
     pub(super) async fn wait_again<T, E>(&self, claim: Write) -> Result<RunPhase<T, E>, LockError> {
         let warn = |text| self.warn(text);
         if claim == Write::InDoubt {
-            // Wait only for the lock, and ignore the record: it may show the tick as done because of this run's own claim.
+            // Wait only for the lock, and ignore the record: it may show the tick as done because of this run's own
+            // claim.
             let lock = self.job.0.clone().wait(Wait::For(REJECTION_TIMEOUT));
             return Ok(RunPhase::Checking(RetryRule::after_success(&warn).acquire(&lock).await?, claim));
         }
@@ -102,7 +104,8 @@ impl Run<'_> {
         })
     }
 
-    /// Polls the record until the tick is done, and returns the record. Warns if the job of an earlier tick is still running.
+    /// Polls the record until the tick is done, and returns the record. Warns if the job of an earlier tick is still
+    /// running.
     async fn until_done(&self) -> Ticks {
         let job = Job(self.lock.clone());
         let mut is_first_poll = true;

@@ -1,6 +1,7 @@
 //! What the store knows about an instance: its [`Entry`] and its [`Statement`].
 //!
-//! Both are stored as read leases, because every store that supports shards can list the readers of a lock, and expires their leases.
+//! Both are stored as read leases, because every store that supports shards can list the readers of a lock, and expires
+//! their leases.
 //!
 //! | lock | owner name of the reader | ttl |
 //! |---|---|---|
@@ -21,7 +22,8 @@ use crate::{
 
 pub(super) const ENTRIES: &str = "workers";
 pub(super) const STATEMENTS: &str = "fleet";
-/// The maximum number of instances per key. Every store allows more readers, so entries of dead instances do not block replacements.
+/// The maximum number of instances per key. Every store allows more readers, so entries of dead instances do not block
+/// replacements.
 pub(super) const MAX_INSTANCES: usize = 64;
 /// The maximum number of instances that publish a notice. DynamoDB allows only 100 readers per lock.
 pub(super) const MAX_NOTICES: usize = 32;
@@ -66,13 +68,15 @@ pub struct Notice {
     pub count: u64,
 }
 
-/// Returns the number from the word `name=NUMBER` in `text`. Ignores unknown words, so that later versions can add fields.
+/// Returns the number from the word `name=NUMBER` in `text`. Ignores unknown words, so that later versions can add
+/// fields.
 fn number_in(text: &str, name: &str) -> Option<u64> {
     text.split(' ').find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?.parse().ok()
 }
 
 impl Notice {
-    /// Encodes a notice for `instance` as an owner name. The instance's name comes last, because it may contain any word.
+    /// Encodes a notice for `instance` as an owner name. The instance's name comes last, because it may contain any
+    /// word.
     pub(super) fn owner(instance: &Owner, count: u32, ttl: Duration) -> Owner {
         instance.renamed(format!("{NOTICE}wanted={count} ttl_ms={} name={}", ttl.as_millis(), instance.name()))
     }
@@ -117,8 +121,8 @@ impl fmt::Display for Statement {
 }
 
 impl Stated {
-    /// Returns the statements in the lock `key:fleet`. The first one sets the count: it belongs to the oldest instance that has
-    /// joined the list, or else to the first instance that is about to join.
+    /// Returns the statements in the lock `key:fleet`. The first one sets the count: it belongs to the oldest instance
+    /// that has joined the list, or else to the first instance that is about to join.
     pub(super) fn all(state: &LockState) -> Vec<Stated> {
         let read = |holder: &Arc<Holder>| {
             let statement = Statement::parse(holder.owner.name())?;
@@ -140,7 +144,8 @@ impl Entry {
         Some(Entry { token: holder.token?, holder: holder.clone(), stated, ttl, silence })
     }
 
-    /// Returns the entries in the lock `key:workers`, the oldest first. `assumed_ttl` applies to an entry without a statement.
+    /// Returns the entries in the lock `key:workers`, the oldest first. `assumed_ttl` applies to an entry without a
+    /// statement.
     pub(super) fn all(state: &LockState, statements: &[Stated], assumed_ttl: Duration, expiry: Expiry) -> Vec<Entry> {
         let read = |holder: &Arc<Holder>| {
             let token = holder.token?;
@@ -154,7 +159,8 @@ impl Entry {
         all
     }
 
-    /// Whether the instance seems alive. It renews its entry every third of the ttl, so a crash shows long before the entry expires.
+    /// Whether the instance seems alive. It renews its entry every third of the ttl, so a crash shows long before the
+    /// entry expires.
     pub(super) fn is_living(&self) -> bool {
         !self.holder.overdue && self.silence.is_none_or(|silence| silence < self.ttl / 2)
     }

@@ -1,7 +1,8 @@
 //! Tracks failing work: per shard in [`Streak`], and for the whole instance in [`Trouble`].
 //!
-//! An instance cannot know whether its machine or the shard is at fault. So it states a lower limit, and the others take the
-//! shard if their own limits allow that. If the work fails everywhere, all instances have a limit, and the shard stays where it is.
+//! An instance cannot know whether its machine or the shard is at fault. So it states a lower limit, and the others
+//! take the shard if their own limits allow that. If the work fails everywhere, all instances have a limit, and the
+//! shard stays where it is.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,7 +39,8 @@ pub(super) struct Trouble {
     failed: BTreeSet<u32>,
     /// The shards that were failing in the last round.
     failing: BTreeSet<u32>,
-    /// The lowest number of working shards since the last failure. A trial has succeeded when more shards than this are working.
+    /// The lowest number of working shards since the last failure. A trial has succeeded when more shards than this are
+    /// working.
     fewest_working: usize,
     /// The start of the next trial, and the backoff before it.
     trial: Option<(Instant, Duration)>,
@@ -96,13 +98,15 @@ impl Trouble {
         }
     }
 
-    /// Returns the initial streak of a newly acquired shard. While `failed` is not empty, one failure is enough to give the shard up.
+    /// Returns the initial streak of a newly acquired shard. While `failed` is not empty, one failure is enough to give
+    /// the shard up.
     pub(super) fn new_streak(&self) -> Streak {
         let failures = if self.failed.is_empty() { 0 } else { FAILURE_THRESHOLD - 1 };
         Streak { failures, running_since: None }
     }
 
-    /// Records the state of the shards. Returns the maximum number of shards that this instance wants, or `None` if it is healthy.
+    /// Records the state of the shards. Returns the maximum number of shards that this instance wants, or `None` if it
+    /// is healthy.
     pub(super) fn limit(&mut self, owned: &[OwnedShard], equal_share: usize, now: Instant) -> Option<usize> {
         let working = owned.iter().filter(|shard| shard.state == State::Working).count();
         let is_failing = |shard: &&OwnedShard| matches!(shard.state, State::Failing | State::Retrying);

@@ -1,4 +1,5 @@
-//! [`Instance`]: the rounds of one process. Each round reads the store, lets [`decide`] make a plan, and carries it out.
+//! [`Instance`]: the rounds of one process. Each round reads the store, lets [`decide`] make a plan, and carries it
+//! out.
 
 use std::{
     future::Future,
@@ -171,7 +172,8 @@ where
             // An instance that cannot rejoin the list keeps its shards, and still takes shards that stay free.
             Membership::ShutOut(_) if self.roster.was_admitted() => Ok(Some(Vec::new())),
             Membership::OtherCount(_) => {
-                // Running instances can disagree on the count after an outage, or after an operator has broken `key:fleet`.
+                // Running instances can disagree on the count after an outage, or after an operator has broken
+                // `key:fleet`.
                 (0..self.settings.count).for_each(|index| self.owned.give_up(index));
                 Ok(None)
             }
@@ -279,7 +281,8 @@ where
         failure.map_or(Ok(granted), Err)
     }
 
-    /// Tracks how long this instance has been below its share. `before` and `after` count its missing shards before and after this round.
+    /// Tracks how long this instance has been below its share. `before` and `after` count its missing shards before and
+    /// after this round.
     fn note_shortage(&mut self, before: usize, after: usize) {
         if after == 0 {
             self.shortage = None;

@@ -44,7 +44,8 @@ pub struct Listed {
 }
 
 impl Overview {
-    /// Reads the shards and instances for the key of `lock`. `assumed_count` applies if no instance has published a shard count.
+    /// Reads the shards and instances for the key of `lock`. `assumed_count` applies if no instance has published a
+    /// shard count.
     ///
     /// # Errors
     ///
@@ -78,7 +79,8 @@ impl Overview {
     }
 }
 
-/// Assigns each held shard to one instance. Instances with the same owner are indistinguishable, so their shares are filled in turn.
+/// Assigns each held shard to one instance. Instances with the same owner are indistinguishable, so their shares are
+/// filled in turn.
 fn attribute(shards: &[Option<Arc<Holder>>], instances: &mut [Listed]) {
     for (shard, holder) in shards.iter().enumerate() {
         let Some(holder) = holder else { continue };

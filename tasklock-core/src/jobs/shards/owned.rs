@@ -1,7 +1,7 @@
 //! [`Owned`]: the shards of this instance, each with its task.
 //!
-//! A task runs the work once, pauses, and releases the lock. The instance then tries the lock again at once, for a new token. So
-//! the shard is free only for a moment, and other instances do not treat it as abandoned.
+//! A task runs the work once, pauses, and releases the lock. The instance then tries the lock again at once, for a new
+//! token. So the shard is free only for a moment, and other instances do not treat it as abandoned.
 
 use std::{
     collections::BTreeMap,

@@ -4,7 +4,8 @@
 //!
 //! 1. An instance takes free shards up to its share.
 //! 2. It *rescues* a shard that stays free for two rounds, whatever the list of instances says.
-//! 3. It gives up shards only for *proven* instances (see `trust`). It offers one shard first, and batches once that shard is taken.
+//! 3. It gives up shards only for *proven* instances (see `trust`). It offers one shard first, and batches once that
+//!    shard is taken.
 
 use std::cmp::Reverse;
 
@@ -27,7 +28,8 @@ pub(super) struct View {
     /// The free shards, except those that this instance avoids because their work has failed here.
     pub(super) free: Vec<FreeShard>,
     pub(super) demand: ShardDemand,
-    /// Whether older instances get free shards first, because this instance may have replaced a crashed instance, and may crash too.
+    /// Whether older instances get free shards first, because this instance may have replaced a crashed instance, and
+    /// may crash too.
     pub(super) defers: bool,
 }
 
@@ -110,8 +112,8 @@ pub(super) fn decide(view: &View) -> Moves {
     let mut free = view.free.clone();
     free.sort_by_key(|shard| ((shard.index as usize) < first_choice, shard.index));
 
-    // Defer only for the first shard. Once the older instances have left a shard to this instance, deferring would only keep each further
-    // shard idle for a round.
+    // Defer only for the first shard. Once the older instances have left a shard to this instance, deferring would only
+    // keep each further shard idle for a round.
     let defers = view.defers && view.owned.is_empty();
 
     let mut plan = Moves::default();
@@ -142,8 +144,8 @@ pub(super) fn decide(view: &View) -> Moves {
     plan
 }
 
-/// Returns the share of each instance. Distributes `count` shards round-robin, and skips instances that have reached their limit. The
-/// oldest instances get the remainder, so a new instance moves no shard between the others.
+/// Returns the share of each instance. Distributes `count` shards round-robin, and skips instances that have reached
+/// their limit. The oldest instances get the remainder, so a new instance moves no shard between the others.
 pub(super) fn deal(count: usize, limits: &[Option<usize>]) -> Vec<usize> {
     let below_limit = |level| (0..limits.len()).filter(move |rank| limits[*rank].is_none_or(|limit| level < limit));
     let mut shares = vec![0; limits.len()];
@@ -184,7 +186,8 @@ impl View {
         let capacity: usize = self.proven().map(|peer| peer.limit.unwrap_or(self.count).min(self.count)).sum();
         let for_failure = in_state(State::Failing).min(capacity.saturating_sub(self.count - kept));
 
-        // The shard that has been here longest moves first. So a restart loop does not hit the same shard again and again.
+        // The shard that has been here longest moves first. So a restart loop does not hit the same shard again and
+        // again.
         let mut shards: Vec<_> = self.kept().filter(|shard| shard.state != State::Retrying).collect();
         shards.sort_by_key(|shard| (shard.state != State::Failing, shard.since, Reverse(shard.index)));
         shards.iter().take(for_balance.max(for_failure)).map(|shard| shard.index).collect()

@@ -1,8 +1,8 @@
 //! [`Roster`]: joins the list of instances, unless they use a different shard count.
 //!
-//! A newcomer first publishes its count in a *statement*, and then reads all statements again. So of two newcomers with different counts,
-//! at least one sees the other. Only then does the newcomer join the list: a tasklock 0.1.0 client may give up shards for any listed
-//! instance, even one that cannot take them because its count differs.
+//! A newcomer first publishes its count in a *statement*, and then reads all statements again. So of two newcomers with
+//! different counts, at least one sees the other. Only then does the newcomer join the list: a tasklock 0.1.0 client
+//! may give up shards for any listed instance, even one that cannot take them because its count differs.
 //!
 //! A statement outlasts the work of its instance: it is released last, and it has a longer ttl than the shards.
 
@@ -33,8 +33,9 @@ pub(super) struct Roster<'a> {
     /// The published content of `statement`, or `None` if the next round must publish it.
     stated: Option<Statement>,
     notice: Reader,
-    /// How many notices preceded this instance's at the last read (all of them, if it has none). A [`Notice`] tells operators that an
-    /// instance is waiting because its shard count differs. Only the oldest `MAX_NOTICES` stay published.
+    /// How many notices preceded this instance's at the last read (all of them, if it has none). A [`Notice`] tells
+    /// operators that an instance is waiting because its shard count differs. Only the oldest `MAX_NOTICES` stay
+    /// published.
     older_notices: usize,
     /// The instances with a different count that this instance is waiting for. Cleared once their shards are free.
     predecessors: Option<Predecessors>,
@@ -48,7 +49,8 @@ pub(super) enum Membership {
         entries: Vec<Entry>,
         own: FencingToken,
     },
-    /// This instance cannot join: another program holds `key:workers` or `key:fleet`, or the store allows no more readers.
+    /// This instance cannot join: another program holds `key:workers` or `key:fleet`, or the store allows no more
+    /// readers.
     ShutOut(LockError),
     /// An older instance uses another count.
     OtherCount(Stated),
@@ -62,7 +64,8 @@ pub(super) enum Membership {
 #[derive(Clone, Copy)]
 struct Predecessors {
     count: u32,
-    /// How long to wait for these instances to publish their count again. They may only have lost their statements in an outage.
+    /// How long to wait for these instances to publish their count again. They may only have lost their statements in
+    /// an outage.
     may_return_until: Option<Instant>,
 }
 
@@ -103,7 +106,8 @@ impl<'a> Roster<'a> {
         match self.join_and_read(limit).await {
             Err(error @ LockError::Held { .. }) => Ok(Membership::ShutOut(error)),
             Err(error) => {
-                // Give the predecessors more time to return, because their calls may still hang when the store answers again.
+                // Give the predecessors more time to return, because their calls may still hang when the store answers
+                // again.
                 if let Some(predecessors) = &mut self.predecessors {
                     predecessors.may_return_until = Some(Instant::now() + QUERY_TIMEOUT * 2 + round_of(self.ttl) * 2);
                 }
@@ -113,8 +117,8 @@ impl<'a> Roster<'a> {
         }
     }
 
-    /// Republishes the statement in the next round, which gives it a new fencing token. Instances that have stopped offering shards to this
-    /// one then see a new `PeerId`, and resume their offers.
+    /// Republishes the statement in the next round, which gives it a new fencing token. Instances that have stopped
+    /// offering shards to this one then see a new `PeerId`, and resume their offers.
     pub(super) fn request_offers(&mut self) {
         self.stated = None;
     }
@@ -133,7 +137,8 @@ impl<'a> Roster<'a> {
         tokio::join!(self.statement.release(), self.notice.release());
     }
 
-    /// Keeps a notice at the store while this instance waits for its predecessors to stop. After an error, the next round tries again.
+    /// Keeps a notice at the store while this instance waits for its predecessors to stop. After an error, the next
+    /// round tries again.
     pub(super) async fn update_notice(&mut self) {
         if self.predecessors.is_none() || self.older_notices >= MAX_NOTICES {
             self.notice.release().await;
@@ -198,7 +203,8 @@ impl<'a> Roster<'a> {
                 return Ok(Some(Membership::OtherCount(first.clone())));
             }
             if first.statement.entry.is_some() {
-                // The oldest instance has joined with the same count, so it has passed the checks below, and may already hold shards.
+                // The oldest instance has joined with the same count, so it has passed the checks below, and may
+                // already hold shards.
                 self.predecessors = None;
                 return Ok(None);
             }
@@ -229,7 +235,8 @@ impl<'a> Roster<'a> {
         Ok(())
     }
 
-    /// Fails if 64 older instances stay alive for a whole ttl. The delay is needed because an instance that has just died seems alive.
+    /// Fails if 64 older instances stay alive for a whole ttl. The delay is needed because an instance that has just
+    /// died seems alive.
     fn check_room(&mut self, entries: &[Entry], own: FencingToken) -> Result<(), LockError> {
         let older = entries.iter().filter(|entry| entry.token < own && entry.is_living()).count();
         match self.room {

@@ -36,7 +36,8 @@ pub(super) fn round_of(ttl: Duration) -> Duration {
 }
 
 impl Settings {
-    /// Creates the settings. If `count` is invalid, or the store lacks read-write locks, every later use returns that error.
+    /// Creates the settings. If `count` is invalid, or the store lacks read-write locks, every later use returns that
+    /// error.
     pub(super) fn checked(mut lock: KeyLock, count: u32) -> Self {
         if !(1..=MAX_SHARD_COUNT).contains(&count) {
             lock = lock.failing(InvalidOption::new("count", count, format!("must be between 1 and {MAX_SHARD_COUNT}")));

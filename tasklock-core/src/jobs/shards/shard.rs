@@ -4,8 +4,8 @@ use std::ops::Deref;
 
 use crate::jobs::term::Term;
 
-/// One shard, for as long as this process owns it. It has the methods of [`Term`] and of [`Lease`](crate::Lease), such as
-/// [`fencing_token`](crate::Lease::fencing_token). Cheap to clone.
+/// One shard, for as long as this process owns it. It has the methods of [`Term`] and of [`Lease`](crate::Lease), such
+/// as [`fencing_token`](crate::Lease::fencing_token). Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Shard {
     pub(super) index: u32,

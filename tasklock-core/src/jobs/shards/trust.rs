@@ -1,11 +1,12 @@
 //! [`Trust`]: which instances have run long enough to be given shards.
 //!
-//! A shard that moves to an instance shortly before it crashes has no worker for a ttl. So an instance is *proven* only after its second
-//! renewal. An instance in a crash loop may survive longer than that. Such a loop is detected when an instance that started after a crash
-//! also crashes. From then on, a newcomer gets a share only after it has run longer than the crashed instance.
+//! A shard that moves to an instance shortly before it crashes has no worker for a ttl. So an instance is *proven* only
+//! after its second renewal. An instance in a crash loop may survive longer than that. Such a loop is detected when an
+//! instance that started after a crash also crashes. From then on, a newcomer gets a share only after it has run longer
+//! than the crashed instance.
 //!
-//! An instance that stops cleanly releases its entry, whereas the entry of a crashed instance is overdue for half a ttl before it expires.
-//! On stores whose locks end with their process, a crash looks like a clean stop, and costs no more.
+//! An instance that stops cleanly releases its entry, whereas the entry of a crashed instance is overdue for half a ttl
+//! before it expires. On stores whose locks end with their process, a crash looks like a clean stop, and costs no more.
 
 use std::{collections::BTreeMap, mem, time::Duration};
 
@@ -77,14 +78,15 @@ impl<'a> Trust<'a> {
         entries.iter().filter_map(peer).take(MAX_INSTANCES).collect()
     }
 
-    /// Whether this instance may have replaced one that has crashed, while instances that are clearly older could take its shards.
+    /// Whether this instance may have replaced one that has crashed, while instances that are clearly older could take
+    /// its shards.
     pub(super) fn may_be_successor(&self, peers: &[Peer], is_first_round: bool) -> bool {
         let lived = |token| self.lives.get(&token).map_or(Duration::ZERO, |life| life.lived);
         let own = self.own.map_or(Duration::ZERO, lived);
         let has_elder =
             peers.iter().any(|peer| peer.standing == Standing::Proven && lived(peer.id.0) >= own + self.ttl / 2);
-        // Assume a crash in the first round, because the predecessor's entry may already have expired. On DynamoDB, the predecessor's
-        // shards take up to two ttls to become free.
+        // Assume a crash in the first round, because the predecessor's entry may already have expired. On DynamoDB, the
+        // predecessor's shards take up to two ttls to become free.
         let has_sign = is_first_round || (self.has_seen_a_crash && own < self.ttl * 2);
         has_elder && has_sign
     }
@@ -106,7 +108,8 @@ impl<'a> Trust<'a> {
         }
 
         self.crashes.retain(|crash| now - crash.noticed < self.ttl * CRASH_MEMORY_TTLS);
-        // Count crashes only if this instance has kept its own entry. Otherwise, an outage or an operator probably removed all entries.
+        // Count crashes only if this instance has kept its own entry. Otherwise, an outage or an operator probably
+        // removed all entries.
         if self.own.replace(own) == Some(own) {
             for life in earlier.into_values().filter(|life| life.is_silent) {
                 self.note_crash(life, now);

@@ -23,7 +23,8 @@ pub(super) struct Vacancies {
 enum Response {
     Unknown,
     Accepted,
-    /// A shard has stayed free although these instances were proven. Offers resume only for a new instance or a replaced statement.
+    /// A shard has stayed free although these instances were proven. Offers resume only for a new instance or a
+    /// replaced statement.
     Refused(BTreeSet<PeerId>),
 }
 
@@ -95,7 +96,8 @@ impl Vacancies {
         if is_balanced || has_new_taker {
             self.response = Response::Unknown;
         }
-        // Only an offered shard that is already free delays the next batch. A shard that is still in its grace period does not.
+        // Only an offered shard that is already free delays the next batch. A shard that is still in its grace period
+        // does not.
         let is_offer_free = self.offered.iter().any(|index| self.free_since.contains_key(index));
         match self.response {
             Response::Unknown if self.offered.is_empty() => ShardDemand::Untested,
@@ -108,7 +110,8 @@ impl Vacancies {
         self.offered.insert(index);
     }
 
-    /// Records that this instance has taken a shard. Taking back its own offer says nothing about the demand of other instances.
+    /// Records that this instance has taken a shard. Taking back its own offer says nothing about the demand of other
+    /// instances.
     pub(super) fn note_taken(&mut self, index: u32) {
         self.offered.remove(&index);
         self.free_since.remove(&index);

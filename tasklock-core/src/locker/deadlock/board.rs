@@ -1,13 +1,16 @@
-//! The board: a shared list at the store, in which lockers with many edges publish the locks that their searches have reached.
+//! The board: a shared list at the store, in which lockers with many edges publish the locks that their searches have
+//! reached.
 //!
-//! Only a lock that some body waits for can be in a cycle, but its holder does not know its waiters. So a locker with many edges
-//! *marks* the remote locks of its graph on the board, and writes the edges of its own locks only if they are marked.
+//! Only a lock that some body waits for can be in a cycle, but its holder does not know its waiters. So a locker with
+//! many edges *marks* the remote locks of its graph on the board, and writes the edges of its own locks only if they
+//! are marked.
 //!
-//! The board consists of the 32 short-lived values `PREFIX\nwanted/N`. The hash of a key selects the part, and gives a mark of six
-//! hexadecimal digits. A part is a sequence of such marks. Writers add theirs by compare-and-swap, and nobody removes any.
+//! The board consists of the 32 short-lived values `PREFIX\nwanted/N`. The hash of a key selects the part, and gives a
+//! mark of six hexadecimal digits. A part is a sequence of such marks. Writers add theirs by compare-and-swap, and
+//! nobody removes any.
 //!
-//! A full part becomes `*`, which marks every key. It is not written again, so it expires and starts empty. A hash collision, a stale mark
-//! or a full part therefore causes needless writes, but never hides a cycle.
+//! A full part becomes `*`, which marks every key. It is not written again, so it expires and starts empty. A hash
+//! collision, a stale mark or a full part therefore causes needless writes, but never hides a cycle.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

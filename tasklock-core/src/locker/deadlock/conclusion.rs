@@ -8,7 +8,8 @@
 //! | The first limit is a maximum hold. | the wait under that lock | `Deadlock` |
 //! | There is no limit. | the highest ID among the waits with `OnDeadlock::Fail` | `Deadlock` |
 //!
-//! So a cycle with a limit fails the body that would have failed anyway. If that wait lacks `OnDeadlock::Fail`, no wait ends.
+//! So a cycle with a limit fails the body that would have failed anyway. If that wait lacks `OnDeadlock::Fail`, no wait
+//! ends.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -22,7 +23,8 @@ use crate::report::reporter::Report;
 /// If a body waits for one lock several times at once, at most this many of those waits go into the cycle's signature.
 const MAX_PARALLEL_WAITS: usize = 64;
 
-/// Whether all local edges of the cycle still exist. An edge never reappears, so this proves that they all existed at the same time.
+/// Whether all local edges of the cycle still exist. An edge never reappears, so this proves that they all existed at
+/// the same time.
 pub(super) fn lasts(graph: &Graph, cycle: &[&Hop]) -> bool {
     cycle.iter().all(|step| {
         let held = &graph[step.from];
@@ -60,10 +62,11 @@ fn chosen(cycle: &[&Hop]) -> Option<usize> {
 
 /// Returns whether this deadlock has not been reported yet, and records it as reported.
 ///
-/// Bodies with concurrent waits form many cycles. These count as one deadlock if they have the same locks or the same bodies.
+/// Bodies with concurrent waits form many cycles. These count as one deadlock if they have the same locks or the same
+/// bodies.
 ///
-/// The same locks can also deadlock anew: one body still waits, and the other lock has passed to a new body. So the locks count only
-/// together with their waits.
+/// The same locks can also deadlock anew: one body still waits, and the other lock has passed to a new body. So the
+/// locks count only together with their waits.
 fn is_unreported(graph: &Graph, cycle: &[&Hop]) -> bool {
     let mut own_bodies = Vec::new();
     let mut by_locks = 0;
@@ -79,7 +82,8 @@ fn is_unreported(graph: &Graph, cycle: &[&Hop]) -> bool {
             }
             // The lease has just ended, so the table may have forgotten an earlier report.
             Some(None) => return false,
-            // An edge from the store does not name its body. The wait stands in for it, because all keys of a body have the same waits.
+            // An edge from the store does not name its body. The wait stands in for it, because all keys of a body have
+            // the same waits.
             None => hash(wait),
         };
     }

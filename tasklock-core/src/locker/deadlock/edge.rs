@@ -18,8 +18,8 @@ pub(super) struct Edge {
 /// A time limit that ends an edge. Earlier limits sort first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Limit {
-    /// Microseconds on the wall clock of the waiter. The number never changes, so all processes agree on the order of two limits,
-    /// even with clock skew.
+    /// Microseconds on the wall clock of the waiter. The number never changes, so all processes agree on the order of
+    /// two limits, even with clock skew.
     pub(super) at: u64,
     pub(super) kind: LimitKind,
 }

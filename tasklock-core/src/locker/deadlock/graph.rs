@@ -1,10 +1,12 @@
-//! [`Graph`]: the locks that are reachable from a set of waits, and the cycles among them. It makes no call to the store.
+//! [`Graph`]: the locks that are reachable from a set of waits, and the cycles among them. It makes no call to the
+//! store.
 //!
-//! Each lock appears once, however many waits lead to it. Adding a lock also adds everything reachable through local edges.
-//! A lock of another process stays *unread* until the caller supplies its edges.
+//! Each lock appears once, however many waits lead to it. Adding a lock also adds everything reachable through local
+//! edges. A lock of another process stays *unread* until the caller supplies its edges.
 //!
-//! To find cycles, the graph first discards each lock without an edge in or without an edge out, repeatedly. That takes linear
-//! time, and removes the waiters that are in no cycle. A breadth-first search then runs only for the remaining waits.
+//! To find cycles, the graph first discards each lock without an edge in or without an edge out, repeatedly. That takes
+//! linear time, and removes the waiters that are in no cycle. A breadth-first search then runs only for the remaining
+//! waits.
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
@@ -113,8 +115,8 @@ impl Graph {
         leads
     }
 
-    /// Returns enough cycles to cover every wait in `waits` that is part of a cycle. Each cycle begins with one of these waits, and is the
-    /// shortest cycle through that wait.
+    /// Returns enough cycles to cover every wait in `waits` that is part of a cycle. Each cycle begins with one of
+    /// these waits, and is the shortest cycle through that wait.
     pub(super) fn cycles(&self, waits: &[Arc<BodyWait>]) -> Vec<Vec<&Hop>> {
         let remains = self.without_loose_ends();
         let mut steps_of_wait: HashMap<LeaseId, HashMap<NodeId, &Hop>> = HashMap::new();
@@ -200,7 +202,8 @@ impl Graph {
         remains
     }
 
-    /// Returns the shortest cycle that begins with an edge in `own`, which has the edges of one wait, keyed by held lock.
+    /// Returns the shortest cycle that begins with an edge in `own`, which has the edges of one wait, keyed by held
+    /// lock.
     fn shortest_cycle<'a>(&'a self, own: &HashMap<NodeId, &'a Hop>, remains: &[bool]) -> Option<Vec<&'a Hop>> {
         let wanted = own.values().next()?.to;
         let mut reached_by: HashMap<NodeId, &Hop> = HashMap::new();

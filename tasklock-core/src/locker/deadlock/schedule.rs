@@ -1,10 +1,11 @@
 //! [`WaitSchedule`]: the long waits of one locker, and when each of them is searched next.
 //!
-//! A new wait is due at once. Its pauses then grow by half, from 1 s to 15 s. All waits with the longest pause are due together, so
-//! they share one search. A wait in a cycle that awaits its proof has the shortest pause.
+//! A new wait is due at once. Its pauses then grow by half, from 1 s to 15 s. All waits with the longest pause are due
+//! together, so they share one search. A wait in a cycle that awaits its proof has the shortest pause.
 //!
-//! One search covers a limited number of wanted keys. Waits with an edge at the store go first, because another process may need their
-//! counters. While a cycle awaits its proof (see `Suspicion`), searches are small, so that other waits do not delay the proof.
+//! One search covers a limited number of wanted keys. Waits with an edge at the store go first, because another process
+//! may need their counters. While a cycle awaits its proof (see `Suspicion`), searches are small, so that other waits
+//! do not delay the proof.
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -122,7 +123,8 @@ impl WaitSchedule {
         due.into_iter().map(|entry| entry.wait.clone()).collect()
     }
 
-    /// Schedules the next search for the waits that were just `searched`. The `suspected` waits are in cycles that await their proof.
+    /// Schedules the next search for the waits that were just `searched`. The `suspected` waits are in cycles that
+    /// await their proof.
     pub(super) fn plan(&mut self, searched: &[Arc<BodyWait>], suspected: &HashSet<LeaseId>) {
         let now = Instant::now();
         let others = searched.iter().map(|wait| &wait.id).filter(|id| !suspected.contains(id));

@@ -2,15 +2,18 @@
 //!
 //! A search starts from many waits, and reads each remote lock once. What it writes depends on the size of the locker:
 //!
-//! - A locker with **few edges** writes all edges of these waits, and then reads. That is the quickest way to find a cycle.
-//! - A locker with **many edges** reads first. It writes only the edges behind a lock that another process is known to want: an edge
-//!   from the store leads to that lock, or the [`board`] marks it.
+//! - A locker with **few edges** writes all edges of these waits, and then reads. That is the quickest way to find a
+//!   cycle.
+//! - A locker with **many edges** reads first. It writes only the edges behind a lock that another process is known to
+//!   want: an edge from the store leads to that lock, or the [`board`] marks it.
 //!
-//! This finds every cycle. Follow the cycle from a wait of a large locker: all edges are at the store, up to a lock of a large
-//! locker. If that is the same locker, an edge from the store leads to its lock. Otherwise the first locker marks the lock.
+//! This finds every cycle. Follow the cycle from a wait of a large locker: all edges are at the store, up to a lock of
+//! a large locker. If that is the same locker, an edge from the store leads to its lock. Otherwise the first locker
+//! marks the lock.
 //!
-//! A body may wait for thousands of locks. A large locker writes only the edges that lead to a remote holder that is itself waiting. If the
-//! body has no such edge, the locker writes one other edge, to show the other processes that this body waits.
+//! A body may wait for thousands of locks. A large locker writes only the edges that lead to a remote holder that is
+//! itself waiting. If the body has no such edge, the locker writes one other edge, to show the other processes that
+//! this body waits.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -44,7 +47,8 @@ pub(super) struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Runs the search. The graph must contain the wanted lock of each wait, and each of those locks must lead to a remote lock.
+    /// Runs the search. The graph must contain the wanted lock of each wait, and each of those locks must lead to a
+    /// remote lock.
     pub(super) async fn run(mut self, waits: &[&Arc<BodyWait>]) -> CallOutcomes {
         let held = held_keys(waits);
         if self.schedule.has_few_edges() {
@@ -61,7 +65,8 @@ impl Search<'_> {
         self.calls
     }
 
-    /// Reads the edges of all unread locks, including the locks that these edges add. A lock whose read fails gets no edges.
+    /// Reads the edges of all unread locks, including the locks that these edges add. A lock whose read fails gets no
+    /// edges.
     async fn read(&mut self) {
         loop {
             let mut reads = Vec::new();

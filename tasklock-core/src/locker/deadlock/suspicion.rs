@@ -6,8 +6,8 @@
 //! | the second | The baseline: each counter, read after the first search has ended. |
 //! | a later one, with each counter higher by two | No wait had ended by the end of the first search, so all waits existed then. |
 //!
-//! A rise by one proves nothing, because that write may have been in flight for long. A rise by two is a proof, because a wait sends each
-//! write only after the reply to the previous write.
+//! A rise by one proves nothing, because that write may have been in flight for long. A rise by two is a proof, because
+//! a wait sends each write only after the reply to the previous write.
 
 use super::edge::Edge;
 use crate::lease_id::LeaseId;
@@ -39,7 +39,8 @@ impl Suspicion {
         is_proven
     }
 
-    /// Whether the next search should come soon. After its own proof, a process still raises its counters for the others.
+    /// Whether the next search should come soon. After its own proof, a process still raises its counters for the
+    /// others.
     pub(super) fn is_urgent(&self) -> bool {
         self.proofs <= RISE
     }

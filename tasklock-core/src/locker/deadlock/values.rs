@@ -6,8 +6,9 @@
 //! ID of the wait    counter    fail or log    wanted key without the prefix    holder
 //! ```
 //!
-//! The line of an edge with a limit begins with two more fields: `wait` or `max_hold`, and the time of the limit. If the lines do not
-//! fit, the value ends with the line `more`, and continues in the *pages* `KEY\nwaits/1`, `KEY\nwaits/2` and so on.
+//! The line of an edge with a limit begins with two more fields: `wait` or `max_hold`, and the time of the limit. If
+//! the lines do not fit, the value ends with the line `more`, and continues in the *pages* `KEY\nwaits/1`,
+//! `KEY\nwaits/2` and so on.
 //!
 //! Readers skip further fields, and lines that they do not understand. Some clients of 0.1.0 understand only lines that
 //! begin with an ID. So they never see an edge with a limit, which they would take for an endless wait.
@@ -53,7 +54,8 @@ pub(super) async fn read(locker: &Locker, held: &Key) -> Result<Vec<Edge>, LockE
     Ok(edges)
 }
 
-/// Writes the pages, last page first. So a reader never continues from a newer page to an older one, which the proof of a cycle relies on.
+/// Writes the pages, last page first. So a reader never continues from a newer page to an older one, which the proof of
+/// a cycle relies on.
 pub(super) async fn write(locker: &Locker, held: &Key, pages: Vec<String>, keep: Duration) -> Result<(), LockError> {
     for (page, text) in pages.into_iter().enumerate().rev() {
         let to = Some((text, keep.into()));

@@ -1,7 +1,7 @@
 //! [`BodyWait`], and the table of the long waits in this process.
 //!
-//! The table leads from a held key to its body, and from the body to its waits. So its size is the sum of keys and waits, although
-//! each pair of them is an edge.
+//! The table leads from a held key to its body, and from the body to its waits. So its size is the sum of keys and
+//! waits, although each pair of them is an edge.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -47,7 +47,8 @@ struct Body {
 /// The hashes by which a cycle is recognized.
 pub(super) struct Signature {
     pub(super) by_bodies: u64,
-    /// For each edge of the cycle, one hash per parallel wait. Each hash combines that wait with all locks of the cycle.
+    /// For each edge of the cycle, one hash per parallel wait. Each hash combines that wait with all locks of the
+    /// cycle.
     pub(super) by_locks: Vec<Vec<u64>>,
 }
 
@@ -84,7 +85,8 @@ pub(super) struct Entered {
 
 impl BodyWait {
     pub(super) fn new(locker: &Locker, wanted: Wanted<'_>, bodies: Bodies) -> Self {
-        // With `max_attempts`, the end of the wait is unknown. Treat it as the earliest limit: the caller expects a `Timeout` anyway.
+        // With `max_attempts`, the end of the wait is unknown. Treat it as the earliest limit: the caller expects a
+        // `Timeout` anyway.
         let counts_attempts = wanted.options.retry.attempts_allowed() < u32::MAX;
         let times_out = if counts_attempts { wanted.since } else { wanted.options.end_of_wait(wanted.since) };
         // The wall clock does not follow paused time. All lockers of such a test share the monotonic clock instead.
@@ -128,7 +130,8 @@ impl BodyWait {
         self.bodies.keepers().filter(|keeper| keeper.driver == self.locker.driver().id())
     }
 
-    /// Returns this wait's edge from the lock `held` of `locker`. After returning `None` once, it always returns `None` for that lock.
+    /// Returns this wait's edge from the lock `held` of `locker`. After returning `None` once, it always returns `None`
+    /// for that lock.
     pub(super) fn edge(&self, locker: &Locker, held: &Key) -> Option<Edge> {
         if self.verdict.is_closed() || self.verdict.borrow().is_some() {
             return None;

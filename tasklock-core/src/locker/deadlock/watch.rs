@@ -34,7 +34,8 @@ pub(in crate::locker) struct Watch {
     wait: Arc<BodyWait>,
     since: Mono,
     verdict: watch::Receiver<Option<Resolution>>,
-    /// Receives a ping from `register_if_long`. The reply proves that the wait is still polled; otherwise it does not block its body.
+    /// Receives a ping from `register_if_long`. The reply proves that the wait is still polled; otherwise it does not
+    /// block its body.
     call: oneshot::Receiver<oneshot::Sender<()>>,
 }
 

@@ -18,8 +18,8 @@ use crate::{
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
-    /// `break_if_stale` ends a lease only if its grant and its last renewal are older than the given time. This applies to all
-    /// modes.
+    /// `break_if_stale` ends a lease only if its grant and its last renewal are older than the given time. This applies
+    /// to all modes.
     pub async fn only_leases_without_renewals_are_stale(&self) {
         let here = locker(self.client().await);
         let there = locker(self.client().await);
@@ -66,7 +66,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean_after(&[here, there]).await;
     }
 
-    /// `inspect_all` returns the state of several locks. `availability` distinguishes leases that expire from permanent ones.
+    /// `inspect_all` returns the state of several locks. `availability` distinguishes leases that expire from permanent
+    /// ones.
     pub async fn inspect_all_returns_the_holders(&self) {
         let here = locker(self.client().await);
         let there = locker(self.client().await);
@@ -205,7 +206,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         assert!(value.delete_if(When::Always).await.expect("an answer"));
     }
 
-    /// A holder can set its lock's value, which does not change the ttl of the lease. A former holder cannot set the value.
+    /// A holder can set its lock's value, which does not change the ttl of the lease. A former holder cannot set the
+    /// value.
     pub async fn only_the_holder_sets_the_value(&self) {
         let here = locker(self.client().await);
         let there = locker(self.client().await);
@@ -256,7 +258,8 @@ async fn keeps_values(value: &LockValue) -> bool {
     !matches!(value.get().await, Err(LockError::Unsupported { .. }))
 }
 
-/// Sleeps in both real time and tokio's time. With paused time alone, the case would time out before the store's clock advances.
+/// Sleeps in both real time and tokio's time. With paused time alone, the case would time out before the store's clock
+/// advances.
 async fn sleep_on_both_clocks(time: Duration) {
     let real = tokio::task::spawn_blocking(move || std::thread::sleep(time));
     tokio::join!(real, tokio::time::sleep(time)).0.expect("a thread");

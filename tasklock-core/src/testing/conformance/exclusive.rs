@@ -120,7 +120,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean(&store, &second).await;
     }
 
-    /// If a holder does not renew its lease, the next waiter gets the lock. The former holder notices the loss before that.
+    /// If a holder does not renew its lease, the next waiter gets the lock. The former holder notices the loss before
+    /// that.
     pub async fn a_lease_without_renewals_expires(&self) {
         let here = self.client().await;
         let there = self.client().await;
@@ -175,7 +176,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean(&store, &next).await;
     }
 
-    /// A request in a mode that the backend does not declare returns an error, rather than falling back to an exclusive lock.
+    /// A request in a mode that the backend does not declare returns an error, rather than falling back to an exclusive
+    /// lock.
     pub async fn unknown_modes_are_refused(&self) {
         let store = self.client().await;
         let key = self.key("modes");

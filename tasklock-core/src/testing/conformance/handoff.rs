@@ -17,8 +17,8 @@ use crate::{
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
-    /// A renewal reserves tokens that are higher than all earlier ones and lower than all later ones. It also returns the
-    /// number of waiters.
+    /// A renewal reserves tokens that are higher than all earlier ones and lower than all later ones. It also returns
+    /// the number of waiters.
     pub async fn renewals_reserve_tokens(&self) {
         let here = self.client().await;
         let there = self.client().await;

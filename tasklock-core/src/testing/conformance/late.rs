@@ -49,7 +49,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.remove_pool(&store, "second grant").await;
     }
 
-    /// If a lease ID is granted twice, a release with the first grant's token ends the second grant, but returns `NotHeld`.
+    /// If a lease ID is granted twice, a release with the first grant's token ends the second grant, but returns
+    /// `NotHeld`.
     pub async fn a_release_reports_only_its_own_grant(&self) {
         let store = self.client().await;
         for in_doubt in [false, true] {
@@ -68,7 +69,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
     }
 
-    /// A rejected `try_acquire_all` acquires nothing, and keeps the leases that an earlier call with the same lease IDs acquired.
+    /// A rejected `try_acquire_all` acquires nothing, and keeps the leases that an earlier call with the same lease IDs
+    /// acquired.
     pub async fn a_refused_set_keeps_its_earlier_grants(&self) {
         let store = self.client().await;
         let Some(sets) = store.extensions().acquire_all else { return };
@@ -88,7 +90,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let other = request(&released.key, Intent::Try);
         granted(self.attempt(&store, &other).await, "a key that was released alone");
 
-        // The duplicate call is rejected because of the other holder, and then also because one of its lease IDs is withdrawn.
+        // The duplicate call is rejected because of the other holder, and then also because one of its lease IDs is
+        // withdrawn.
         for in_doubt in [false, true] {
             self.assert_release(&store, &Claim { in_doubt, ..released.clone() }, ReleaseReply::NotHeld).await;
             assert!(is_refused(&set).await, "a late copy gets a key that another holder has");
@@ -125,7 +128,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
     }
 
-    /// Sends a request again after its lease has ended. Returns `None` if the store has no tokens, or rejects the duplicate.
+    /// Sends a request again after its lease has ended. Returns `None` if the store has no tokens, or rejects the
+    /// duplicate.
     async fn grant_twice(&self, store: &B, request: &Request) -> Option<Grants> {
         let first = Claim { token: granted(self.attempt(store, request).await, "a free key"), ..Claim::of(request) };
         self.assert_release(store, &first, ReleaseReply::Released).await;

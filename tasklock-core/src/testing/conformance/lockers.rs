@@ -24,7 +24,8 @@ use crate::{
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
-    /// Tasks of two clients increment a counter under a lock. No increment is lost, and no token is lower than an earlier one.
+    /// Tasks of two clients increment a counter under a lock. No increment is lost, and no token is lower than an
+    /// earlier one.
     pub async fn one_at_a_time(&self) {
         let lockers = [locker(self.client().await), locker(self.client().await)];
         let name = self.name("exclusion");
@@ -86,8 +87,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean_after(&[here, there]).await;
     }
 
-    /// An acquisition that is dropped after any poll leaves no holder, no waiter and no task. This holds whether the lock is
-    /// free, held, or released in the meantime.
+    /// An acquisition that is dropped after any poll leaves no holder, no waiter and no task. This holds whether the
+    /// lock is free, held, or released in the meantime.
     pub async fn dropped_acquisitions_leave_nothing(&self) {
         let here = locker(self.client().await);
         let there = locker(self.client().await);

@@ -12,7 +12,8 @@ use crate::{
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
-    /// A member has one holder, whether it was requested by name or chosen by the store. Names that are not in the pool are rejected.
+    /// A member has one holder, whether it was requested by name or chosen by the store. Names that are not in the pool
+    /// are rejected.
     pub async fn a_member_is_locked_by_its_name(&self) {
         let Some((pool, other)) = self.two_pools("named").await else { return };
         no_member(pool.member("a").acquire().await, "a");
@@ -35,7 +36,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.both_cleared(&pool, &other).await;
     }
 
-    /// A waiter for a specific member does not delay requests for other members. It is served before later waiters that accept any member.
+    /// A waiter for a specific member does not delay requests for other members. It is served before later waiters that
+    /// accept any member.
     pub async fn a_waiter_for_one_member_delays_no_other(&self) {
         let Some((pool, other)) = self.two_pools("apart").await else { return };
         pool.assign(["a", "b"]).await.expect("a change");
@@ -75,7 +77,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.both_cleared(&pool, &other).await;
     }
 
-    /// A wait for a member ends with an error if the member is taken out of the pool. The current holder keeps its lease.
+    /// A wait for a member ends with an error if the member is taken out of the pool. The current holder keeps its
+    /// lease.
     pub async fn a_wait_ends_if_its_member_is_removed(&self) {
         let Some((pool, other)) = self.two_pools("taken out by name").await else { return };
         pool.assign(["a", "b"]).await.expect("a change");
@@ -102,7 +105,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
     }
 }
 
-/// Spawns a task that waits for `member`, or for any member if `None`. Returns once the store's waiter count equals `waiters`.
+/// Spawns a task that waits for `member`, or for any member if `None`. Returns once the store's waiter count equals
+/// `waiters`.
 async fn waiter(pool: &Pool, member: Option<&'static str>, waiters: u64) -> JoinHandle<Result<PoolGuard, LockError>> {
     let requester = pool.clone();
     let waiting = tokio::spawn(async move {

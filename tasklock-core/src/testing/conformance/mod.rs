@@ -1,10 +1,11 @@
 //! The test suite that every backend must pass. A backend passes when [`run_all`] returns.
 //!
-//! Each case is a method of [`Suite`], so that you can run one case alone: `Suite::new(make).tokens_rise().await`. The suite
-//! skips features that the backend does not declare in its [`Capabilities`](crate::backend::Capabilities).
+//! Each case is a method of [`Suite`], so that you can run one case alone: `Suite::new(make).tokens_rise().await`. The
+//! suite skips features that the backend does not declare in its [`Capabilities`](crate::backend::Capabilities).
 //!
-//! The suite works with real servers and with paused time, because no case relies on a guessed delay. Some cases retry a call after a
-//! transient error, but a run tolerates at most eight such errors. On a busy machine, give the backend generous time limits.
+//! The suite works with real servers and with paused time, because no case relies on a guessed delay. Some cases retry
+//! a call after a transient error, but a run tolerates at most eight such errors. On a busy machine, give the backend
+//! generous time limits.
 
 // The futures of `make` need not be `Send`.
 #![allow(clippy::future_not_send)]
@@ -151,17 +152,20 @@ pub async fn run_all<B: AsyncLock, F: AsyncFn() -> B>(make: F) {
     }
 }
 
-/// How many cases run concurrently. Most cases spend their time waiting, but a higher limit would need too many connections.
+/// How many cases run concurrently. Most cases spend their time waiting, but a higher limit would need too many
+/// connections.
 const CONCURRENT_CASES: usize = 4;
 /// The time limit of one case.
 const CASE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The default ttl. Like `SHORT_TTL`, it is not a whole number of milliseconds, because users may compute a ttl by division.
+/// The default ttl. Like `SHORT_TTL`, it is not a whole number of milliseconds, because users may compute a ttl by
+/// division.
 const TTL: Duration = Duration::from_nanos(20_000_333_333);
 /// The tolerance for stores that round times up to milliseconds or seconds.
 const ROUNDING_TOLERANCE: Duration = Duration::from_secs(2);
 /// The ttl for cases that wait out a whole lease. It is long enough for a busy machine to renew in time.
 const SHORT_TTL: Duration = Duration::from_nanos(6_000_666_667);
-/// The ttl of leases that a case lets expire without renewal. A backend may time out an acquisition's calls after a fraction of it.
+/// The ttl of leases that a case lets expire without renewal. A backend may time out an acquisition's calls after a
+/// fraction of it.
 const UNRENEWED_TTL: Duration = Duration::from_secs(2);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

@@ -104,7 +104,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
     }
 
-    /// A renewal in `Mode::Shared` downgrades a write lock to a read lock. Waiting readers then get the lock, but writers do not.
+    /// A renewal in `Mode::Shared` downgrades a write lock to a read lock. Waiting readers then get the lock, but
+    /// writers do not.
     pub async fn a_writer_becomes_a_reader(&self) {
         let here = self.client().await;
         let there = self.client().await;
@@ -334,8 +335,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean_after(&lockers).await;
     }
 
-    /// If a waiting reader or a request for a permit is dropped after any poll, no holder and no waiter remains. This holds
-    /// whether the lock is free or held.
+    /// If a waiting reader or a request for a permit is dropped after any poll, no holder and no waiter remains. This
+    /// holds whether the lock is free or held.
     pub async fn dropped_readers_and_permits_leave_nothing(&self) {
         let here = locker(self.client().await);
         let there = locker(self.client().await);

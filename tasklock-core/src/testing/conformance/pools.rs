@@ -91,8 +91,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.empty(&store, &key).await;
     }
 
-    /// If a holder does not renew its lease, the next waiter gets the member after the ttl. The former holder notices the loss,
-    /// and its late release has no effect.
+    /// If a holder does not renew its lease, the next waiter gets the member after the ttl. The former holder notices
+    /// the loss, and its late release has no effect.
     pub async fn a_member_without_renewals_expires(&self) {
         let here = self.client().await;
         let there = self.client().await;
@@ -184,7 +184,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.cleared(&lockers, &pool).await;
     }
 
-    /// The holder of a removed member keeps it until the release. If the member is added again before that, it is still held.
+    /// The holder of a removed member keeps it until the release. If the member is added again before that, it is still
+    /// held.
     pub async fn a_removed_member_is_held_until_its_release(&self) {
         let store = self.client().await;
         let Some(pool_store) = store.extensions().pools else { return };
@@ -271,8 +272,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.cleared(&[&here, &there], &pool).await;
     }
 
-    /// With `affinity`, a user gets its last member again if that is free. Without it, the member that has been free for the
-    /// longest time is granted.
+    /// With `affinity`, a user gets its last member again if that is free. Without it, the member that has been free
+    /// for the longest time is granted.
     pub async fn affinity_prefers_the_last_member(&self) {
         let store = self.client().await;
         if store.extensions().pools.is_none() {
@@ -350,8 +351,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.cleared(&lockers.each_ref(), &pools[0]).await;
     }
 
-    /// An acquisition that is dropped after any poll leaves no holder and no waiter. This holds whether a member is free, held,
-    /// or released in the meantime.
+    /// An acquisition that is dropped after any poll leaves no holder and no waiter. This holds whether a member is
+    /// free, held, or released in the meantime.
     pub async fn dropped_waits_for_members_leave_nothing(&self) {
         let store = self.client().await;
         if store.extensions().pools.is_none() {

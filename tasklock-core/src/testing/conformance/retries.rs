@@ -60,7 +60,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
     }
 
-    /// Releases a lease and returns the reply. Returns `None` if a retry was needed, because its reply may differ from the first reply.
+    /// Releases a lease and returns the reply. Returns `None` if a retry was needed, because its reply may differ from
+    /// the first reply.
     pub(super) async fn release(&self, store: &B, claim: &Claim) -> Option<ReleaseReply> {
         let mut is_first = true;
         loop {

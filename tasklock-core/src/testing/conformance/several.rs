@@ -11,7 +11,8 @@ use crate::{
     testing::{poll_times, until_quiet},
 };
 
-/// The ttl for `all` and `any`. It is short, because the duplicate of a rejected request may acquire a lock that nobody releases.
+/// The ttl for `all` and `any`. It is short, because the duplicate of a rejected request may acquire a lock that nobody
+/// releases.
 const SHORT: Duration = Duration::from_secs(5);
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {

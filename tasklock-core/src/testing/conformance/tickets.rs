@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
-    /// Another client replaces the lease ID, the owner, the ttl and the token. The old holder's calls then change nothing.
+    /// Another client replaces the lease ID, the owner, the ttl and the token. The old holder's calls then change
+    /// nothing.
     pub async fn a_transfer_replaces_the_whole_grant(&self) {
         let first = self.client().await;
         let second = self.client().await;
@@ -48,7 +49,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.assert_release(&second, &new, ReleaseReply::Released).await;
     }
 
-    /// A transfer is rejected if it has the token of a different grant, if the lease was released, or if the holder is a reader.
+    /// A transfer is rejected if it has the token of a different grant, if the lease was released, or if the holder is
+    /// a reader.
     pub async fn a_transfer_needs_the_exclusive_grant(&self) {
         let store = self.client().await;
         let Some(old) = self.transferable(&store, "no transfer").await else { return };
@@ -124,7 +126,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean_after(&lockers).await;
     }
 
-    /// A parked lock lasts for the ticket's ttl instead of the lease's ttl, even if the client that parked it shuts down.
+    /// A parked lock lasts for the ticket's ttl instead of the lease's ttl, even if the client that parked it shuts
+    /// down.
     pub async fn a_parked_lock_lasts_as_long_as_its_ticket(&self) {
         const PARKED_FOR: Duration = Duration::from_nanos(1_500_333_333);
         let first = self.client().await;

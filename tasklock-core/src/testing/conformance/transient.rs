@@ -1,4 +1,5 @@
-//! Counts transient errors. A few are tolerated, because replies may be late on a busy machine, but many indicate a defective backend.
+//! Counts transient errors. A few are tolerated, because replies may be late on a busy machine, but many indicate a
+//! defective backend.
 
 use std::{
     fmt::Display,
@@ -7,7 +8,8 @@ use std::{
 
 use crate::{error::LockError, mutex};
 
-/// How many transient errors a suite tolerates. One stall of the machine fails all calls in flight, and a case has up to this many tasks.
+/// How many transient errors a suite tolerates. One stall of the machine fails all calls in flight, and a case has up
+/// to this many tasks.
 const MAX_ERRORS: usize = 8;
 
 /// The messages of the transient errors in all cases of one suite.
@@ -21,7 +23,8 @@ impl TransientErrors {
         assert!(errors.len() <= MAX_ERRORS, "more than {MAX_ERRORS} calls have had a transient error: {errors:#?}");
     }
 
-    /// Checks the result of a release. A transient error is counted but tolerated, because the release continues in the background.
+    /// Checks the result of a release. A transient error is counted but tolerated, because the release continues in the
+    /// background.
     pub(super) fn accept<T>(&self, release: Result<T, LockError>) {
         if let Err(error) = release {
             assert!(error.is_retryable(), "{error}");

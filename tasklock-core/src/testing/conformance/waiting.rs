@@ -95,8 +95,8 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         self.clean(&store, &holder).await;
         for (store, request) in &mut waiters {
             request.intent = Intent::Poll { attempt: 1 };
-            // If leases are tied to a connection, the grant may still be in flight, so wait for it. Such a grant never expires, so if the
-            // wrong waiter got it, this wait lasts until the case times out.
+            // If leases are tied to a connection, the grant may still be in flight, so wait for it. Such a grant never
+            // expires, so if the wrong waiter got it, this wait lasts until the case times out.
             if store.capabilities().by_session {
                 self.until_granted(store, request).await;
             }

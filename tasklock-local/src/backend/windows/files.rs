@@ -1,5 +1,5 @@
-//! Opens files with share modes. Windows rejects an open if another handle does not share the wanted access, or has an access that
-//! the new handle does not share. Child processes inherit no handle.
+//! Opens files with share modes. Windows rejects an open if another handle does not share the wanted access, or has an
+//! access that the new handle does not share. Child processes inherit no handle.
 
 use std::{
     fs::{self, File},

@@ -1,7 +1,8 @@
 //! Fencing tokens. They follow the wall clock, and also rise if that is set back.
 //!
-//! The last token of a key is in the file of its lock. Before that file is removed, the *floor* rises to its token. The floor is one
-//! number for all keys, and each new token exceeds it. An acquisition only reads the floor, so it never waits for another key.
+//! The last token of a key is in the file of its lock. Before that file is removed, the *floor* rises to its token. The
+//! floor is one number for all keys, and each new token exceeds it. An acquisition only reads the floor, so it never
+//! waits for another key.
 
 use std::path::PathBuf;
 

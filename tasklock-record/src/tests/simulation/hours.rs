@@ -1,4 +1,5 @@
-//! Worlds that last for hours: whole lockers, long leases, waiters that come minutes apart, and a clock that was once ahead.
+//! Worlds that last for hours: whole lockers, long leases, waiters that come minutes apart, and a clock that was once
+//! ahead.
 
 use std::{sync::Mutex, time::Duration};
 

@@ -86,7 +86,8 @@ impl Network {
         let is_missing = !world.store.table().records.contains_key(KEY);
         let has_copy = (0..if is_missing { 5 } else { 1 }).any(|_| world.fails());
         if has_copy {
-            // This copy of the request arrives late. A paused process can even send it after the rest, but then only once.
+            // This copy of the request arrives late. A paused process can even send it after the rest, but then only
+            // once.
             let world = world.clone();
             let copy = request.clone();
             let is_paused = chance(0.4);

@@ -70,7 +70,8 @@ async fn an_unwanted_grant_is_released() {
     let case = case();
     let unwanted = Some(Unwanted { owner: case.owner.clone(), lease_id: case.lease_id });
     assert_eq!(case.push(2), unwanted);
-    // A lease ID that got the lock at once was never in the queue. One that got it later may still receive a notification.
+    // A lease ID that got the lock at once was never in the queue. One that got it later may still receive a
+    // notification.
     assert!(!case.inbox.add_waiter(case.lease_id, None));
     case.inbox.note_granted(case.lease_id, false, 2);
     assert_eq!(case.push(2), unwanted);

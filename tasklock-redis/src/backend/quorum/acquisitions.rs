@@ -100,8 +100,8 @@ impl Acquisitions {
         Some((acquisition.last_ballot, acquisition.names.clone()))
     }
 
-    /// Prevents further grants to this lease ID, for at least the time `keep`. Returns the last ballot, and whether it had a
-    /// majority.
+    /// Prevents further grants to this lease ID, for at least the time `keep`. Returns the last ballot, and whether it
+    /// had a majority.
     pub(super) fn release(&self, lease_id: LeaseId, in_doubt: bool, now: Mono, keep: Duration) -> Option<(u64, bool)> {
         let mut state = self.state();
         while let Some((at, old)) = state.released.front().copied() {
@@ -185,8 +185,8 @@ impl Election<'_> {
         self.change(note).unwrap_or(false)
     }
 
-    /// Ends the attempt with an error. Returns whether the acquisition is forgotten: core does not release a lease ID whose
-    /// attempts had no effect.
+    /// Ends the attempt with an error. Returns whether the acquisition is forgotten: core does not release a lease ID
+    /// whose attempts had no effect.
     pub(super) fn fail(self, applied: Applied) -> bool {
         let mut state = self.acquisitions.state();
         let Some(acquisition) = state.by_lease_id.get_mut(&self.lease_id) else { return true };
@@ -198,7 +198,8 @@ impl Election<'_> {
         is_over
     }
 
-    /// Ends the attempt because the lock is busy. Core releases the lease ID only if the caller waits, or after an error.
+    /// Ends the attempt because the lock is busy. Core releases the lease ID only if the caller waits, or after an
+    /// error.
     pub(super) fn refuse(self, now: Mono, waits: bool) {
         let mut state = self.acquisitions.state();
         state.refused.push_back((now, self.lease_id, self.number));

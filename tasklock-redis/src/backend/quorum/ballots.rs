@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tasklock_core::backend::{BackendError, StepResult, wall_micros};
 
-/// Upper bound for ballots, because Lua's floating-point numbers are exact only up to 2^53. As a time in µs, this is the year 2255.
+/// Upper bound for ballots, because Lua's floating-point numbers are exact only up to 2^53. As a time in µs, this is
+/// the year 2255.
 const LIMIT: u64 = 1 << 53;
 
 /// The highest ballot that this client has seen, of any lock.

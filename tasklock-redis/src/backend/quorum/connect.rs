@@ -16,17 +16,18 @@ use crate::{
     },
 };
 
-/// After a majority has connected, the client waits this long for the other nodes, because they may report wrong settings.
+/// After a majority has connected, the client waits this long for the other nodes, because they may report wrong
+/// settings.
 const GRACE: Duration = Duration::from_millis(250);
 
 impl QuorumConfig {
-    /// Connects to the servers. A majority must be available, and the others may follow later. Build the locker on the same tokio
-    /// runtime.
+    /// Connects to the servers. A majority must be available, and the others may follow later. Build the locker on the
+    /// same tokio runtime.
     ///
     /// # Errors
     ///
-    /// - [`LockError::Backend`] if there is no majority, if a server rejects the credentials or has no such database, or if two
-    ///   addresses lead to one server.
+    /// - [`LockError::Backend`] if there is no majority, if a server rejects the credentials or has no such database,
+    ///   or if two addresses lead to one server.
     /// - [`LockError::InvalidUrl`] if certificates cannot be read.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     ///
@@ -42,8 +43,8 @@ impl QuorumConfig {
 
     /// Lets new servers vote at once, and returns how many servers were new. Call this once, before the first use.
     ///
-    /// **Do not call this after you have replaced a server.** Holders may still rely on votes of the old server, so the new one
-    /// must wait for `max_ttl`.
+    /// **Do not call this after you have replaced a server.** Holders may still rely on votes of the old server, so the
+    /// new one must wait for `max_ttl`.
     ///
     /// # Errors
     ///
@@ -86,8 +87,8 @@ impl QuorumLock {
     ///
     /// # Errors
     ///
-    /// As [`QuorumConfig::from_url`] and [`QuorumConfig::connect`]. [`LockError::InvalidOption`] also if `max_ttl` is below 30 s,
-    /// the default ttl.
+    /// As [`QuorumConfig::from_url`] and [`QuorumConfig::connect`]. [`LockError::InvalidOption`] also if `max_ttl` is
+    /// below 30 s, the default ttl.
     ///
     /// # Cancel safety
     ///
@@ -104,7 +105,8 @@ impl QuorumLock {
     ///
     /// # Errors
     ///
-    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the check.
+    /// [`LockError::Backend`] if the store has a later format. If the store does not answer, the first lock repeats the
+    /// check.
     ///
     /// # Cancel safety
     ///
@@ -114,7 +116,8 @@ impl QuorumLock {
     }
 }
 
-/// Waits until a majority has connected. A wrong setting of a single node, such as its password, is an error nevertheless.
+/// Waits until a majority has connected. A wrong setting of a single node, such as its password, is an error
+/// nevertheless.
 async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
     let needed = majority(lock.nodes.len());
     let mut round = lock.round(Voter::first_attempt);

@@ -27,8 +27,8 @@ impl Revoke for QuorumLock {
     }
 }
 
-/// A majority of the nodes votes for each held lock. So the list is complete when a majority has been scanned to its end. A key
-/// with fewer votes also appears, and core finds that its lock is free.
+/// A majority of the nodes votes for each held lock. So the list is complete when a majority has been scanned to its
+/// end. A key with fewer votes also appears, and core finds that its lock is free.
 impl LockList for QuorumLock {
     fn scan<'a>(&'a self, prefix: &'a str, from: Option<&'a str>) -> BoxFuture<'a, StepResult<Keys>> {
         Box::pin(async move {

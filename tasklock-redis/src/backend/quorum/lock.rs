@@ -42,19 +42,20 @@ use crate::{
 const MAX_RAISES: usize = 3;
 /// The shortest time that a call waits for slow nodes, unless a quarter of the ttl is shorter.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
-/// Minimum time to wait for the remaining nodes if a majority has answered without deciding the vote. If the majority took longer than
-/// this, the remaining nodes get that much extra time.
+/// Minimum time to wait for the remaining nodes if a majority has answered without deciding the vote. If the majority
+/// took longer than this, the remaining nodes get that much extra time.
 const MIN_GRACE: Duration = Duration::from_millis(10);
 
 const CAPABILITIES: Capabilities =
     Capabilities::new("redis-quorum").fencing(Fencing::Strong).expiry(Expiry::Server).reach(Reach::Cluster);
 
-/// Locks in a majority of several independent Redis or Valkey servers. [`QuorumConfig`] describes addresses and settings.
+/// Locks in a majority of several independent Redis or Valkey servers. [`QuorumConfig`] describes addresses and
+/// settings.
 ///
 /// Needs the feature `redis`.
 ///
-/// Locks remain available while fewer than half of the servers are down. Waiters poll, in no strict order. Readers and writers,
-/// permits, pools, values and locks without expiry are not supported.
+/// Locks remain available while fewer than half of the servers are down. Waiters poll, in no strict order. Readers and
+/// writers, permits, pools, values and locks without expiry are not supported.
 pub struct QuorumLock {
     capabilities: Capabilities,
     pub(super) nodes: Arc<[Voter]>,
@@ -168,8 +169,8 @@ impl QuorumLock {
         Duration::from_millis(self.rules.max_ttl)
     }
 
-    /// Returns how long to wait for slow nodes: a twentieth of the ttl, but at least [`MIN_PATIENCE`] and at most a quarter of
-    /// the ttl.
+    /// Returns how long to wait for slow nodes: a twentieth of the ttl, but at least [`MIN_PATIENCE`] and at most a
+    /// quarter of the ttl.
     fn patience(&self, ttl: Option<Duration>) -> Duration {
         ttl.map_or(self.timeout, |ttl| (ttl / 20).max(MIN_PATIENCE).min(ttl / 4).min(self.timeout))
     }

@@ -103,7 +103,8 @@ impl Voter {
         })
     }
 
-    /// Waits for the end of the first attempt to connect, and returns its result. After a failure, further attempts follow.
+    /// Waits for the end of the first attempt to connect, and returns its result. After a failure, further attempts
+    /// follow.
     pub(super) fn first_attempt(&self) -> BoxFuture<'static, StepResult<()>> {
         let mut first_attempt = self.first_attempt.clone();
         Box::pin(async move {
@@ -124,7 +125,8 @@ impl Voter {
         Box::pin(async move { submit(calls, steps).await })
     }
 
-    /// Returns which settings of this node endanger locks. A node that is not `durable` may lose its votes in a restart.
+    /// Returns which settings of this node endanger locks. A node that is not `durable` may lose its votes in a
+    /// restart.
     pub(super) fn findings(&self, durable: bool) -> BoxFuture<'static, StepResult<Findings>> {
         let link = open(&self.connection).map(|(link, _)| link);
         Box::pin(async move {
@@ -147,7 +149,8 @@ impl Voter {
         Box::pin(async move { link?.scan(&pattern, Some(&from)).await })
     }
 
-    /// Ends a vote by a release or a withdrawal. If the node does not answer, retries the step in the background for up to `keep`.
+    /// Ends a vote by a release or a withdrawal. If the node does not answer, retries the step in the background for up
+    /// to `keep`.
     pub(super) fn release(&self, step: NodeStep, keep: Duration) -> BoxFuture<'static, StepResult<NodeAnswer>> {
         let until = Instant::now() + keep;
         let connection = self.connection.clone();
@@ -203,7 +206,8 @@ async fn connect(
             Ok(link) => break link,
             Err(error) => {
                 tracing::debug!(target: "tasklock", backend = "redis-quorum", "not connected: {error}");
-                // Treat every error as transient: an operator may fix the password, or the server may still be starting.
+                // Treat every error as transient: an operator may fix the password, or the server may still be
+                // starting.
                 if !set_unless_closed(&connection, Connection::Pending(BackendError::transient(error.to_string()))) {
                     return;
                 }
@@ -233,7 +237,8 @@ fn set_unless_closed(connection: &Mutex<Connection>, new: Connection) -> bool {
 }
 
 impl UnansweredReleases {
-    /// Remembers a release until its vote has expired. Returns whether the caller must start to [`repeat`] the releases.
+    /// Remembers a release until its vote has expired. Returns whether the caller must start to [`repeat`] the
+    /// releases.
     fn add(&self, until: Instant, step: NodeStep) -> bool {
         let mut releases = self.releases();
         // Skip duplicates, because core also retries a release until it is answered.

@@ -28,8 +28,8 @@ impl Renewals {
 
     /// Waits for the other answers. Then restores the votes of the renewed leases at all nodes whose vote is free.
     ///
-    /// A slow node may have answered long after the majority, and have voted for a later holder in between. So an inspection must
-    /// find the majority again, after the node has reported its counter.
+    /// A slow node may have answered long after the majority, and have voted for a later holder in between. So an
+    /// inspection must find the majority again, after the node has reported its counter.
     pub(super) async fn mend(
         mut self,
         mut round: Round<Vec<StepResult<NodeAnswer>>>,

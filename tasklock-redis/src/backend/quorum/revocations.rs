@@ -1,7 +1,8 @@
-//! Detects revoked leases on a quorum. A *vote* is one node's grant of a lock, and a *ballot* is the number of one round of voting.
+//! Detects revoked leases on a quorum. A *vote* is one node's grant of a lock, and a *ballot* is the number of one
+//! round of voting.
 //!
-//! A node that revokes a vote does not know which client holds it, so it publishes the lease ID and the ballot to all clients. The lease is
-//! lost when a majority of the nodes has published the same pair.
+//! A node that revokes a vote does not know which client holds it, so it publishes the lease ID and the ballot to all
+//! clients. The lease is lost when a majority of the nodes has published the same pair.
 
 use std::{collections::VecDeque, sync::Mutex};
 

@@ -5,8 +5,8 @@ use std::{fmt, future::poll_fn, pin::pin, task::Poll, time::Duration};
 use tasklock_core::backend::BoxFuture;
 use tokio::runtime::Handle;
 
-/// One call to each of several nodes. When the round is dropped, unanswered calls continue in the background. Otherwise,
-/// slow nodes would miss renewals and releases.
+/// One call to each of several nodes. When the round is dropped, unanswered calls continue in the background.
+/// Otherwise, slow nodes would miss renewals and releases.
 pub(super) struct Round<T: Send + 'static> {
     runtime: Handle,
     calls: Vec<Option<BoxFuture<'static, T>>>,
@@ -17,8 +17,8 @@ impl<T: Send + 'static> Round<T> {
         Round { runtime: runtime.clone(), calls: calls.into_iter().map(Some).collect() }
     }
 
-    /// Passes each answer to `on_answer`, with the position of its call. Returns when `on_answer` returns `true`, when no answer
-    /// is missing, or when the time limit is over.
+    /// Passes each answer to `on_answer`, with the position of its call. Returns when `on_answer` returns `true`, when
+    /// no answer is missing, or when the time limit is over.
     pub(super) async fn receive(&mut self, limit: Duration, mut on_answer: impl FnMut(usize, T) -> bool + Send) {
         let mut time_is_over = pin!(tokio::time::sleep(limit));
         poll_fn(|cx| {

@@ -13,11 +13,12 @@ use crate::{
     protocol::quorum::{NodeAnswer, NodeStep, VoteState},
 };
 
-/// The longest pause after a split vote, in milliseconds. The pauses are random. Otherwise, the clients would split the votes
-/// again.
+/// The longest pause after a split vote, in milliseconds. The pauses are random. Otherwise, the clients would split the
+/// votes again.
 const SPLIT_VOTE_PAUSE: u64 = 25;
 
-/// Votes younger than this that lack a majority count as a split vote, because their client may be about to withdraw them.
+/// Votes younger than this that lack a majority count as a split vote, because their client may be about to withdraw
+/// them.
 const FRESH: Duration = Duration::from_millis(100);
 
 /// The answers to one step, by node.
@@ -111,7 +112,8 @@ impl Tally {
         Err(self.outage())
     }
 
-    /// Returns the nodes whose vote is free, each with its counter. After a renewal, they should vote for the holder again.
+    /// Returns the nodes whose vote is free, each with its counter. After a renewal, they should vote for the holder
+    /// again.
     pub(super) fn free_nodes(&self) -> Vec<(usize, u64)> {
         let free = |(node, answer): (usize, &Option<_>)| match answer {
             Some(Ok(NodeAnswer::State(state))) if state.record.is_empty() => Some((node, state.counter)),
@@ -127,8 +129,8 @@ impl Tally {
         self.states().filter(is_vote).count() >= self.majority
     }
 
-    /// Returns whether further answers cannot change the outcome of a release. Either a majority has released its votes, or a
-    /// majority had no votes.
+    /// Returns whether further answers cannot change the outcome of a release. Either a majority has released its
+    /// votes, or a majority had no votes.
     pub(super) fn is_release_decided(&self) -> bool {
         self.has_majority() || self.no() >= self.majority
     }
@@ -235,7 +237,8 @@ impl Tally {
         if let Some(error) = failures.first() {
             text.push_str(&format!("; {} failed: {error}", failures.len()));
         }
-        // Mention missing answers only if they mattered. If the other nodes decided the outcome, the rest had no time to answer.
+        // Mention missing answers only if they mattered. If the other nodes decided the outcome, the rest had no time
+        // to answer.
         if self.missing() > 0 && voting + self.missing() >= majority {
             text.push_str(&format!("; {} did not answer in time", self.missing()));
         }

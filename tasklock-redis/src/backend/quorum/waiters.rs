@@ -10,11 +10,12 @@ use std::{
 use tasklock_core::{__private::lock, backend::LeaseId};
 use tokio::sync::Notify;
 
-/// Maximum delay between a waiter's first notification and its poll. A majority of notifications may never arrive, because the nodes may
-/// disagree on which waiter has waited longest.
+/// Maximum delay between a waiter's first notification and its poll. A majority of notifications may never arrive,
+/// because the nodes may disagree on which waiter has waited longest.
 const GRACE: Duration = Duration::from_millis(20);
 
-/// The waiters of this process, by lease ID. Each is listed from before its first request, so that no notification is lost.
+/// The waiters of this process, by lease ID. Each is listed from before its first request, so that no notification is
+/// lost.
 #[derive(Debug)]
 pub(super) struct Waiters {
     majority: usize,

@@ -33,9 +33,11 @@ use crate::{
 
 /// Minimum and maximum pause between queries for the slot map, while queries fail or a link is down.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
-/// How often to refresh the slot map in normal operation. The client must learn of a new replica before its master dies.
+/// How often to refresh the slot map in normal operation. The client must learn of a new replica before its master
+/// dies.
 const REFRESH: Duration = Duration::from_secs(30);
-/// Maximum number of new connections that query the slot map concurrently, so that one unresponsive node causes no delay.
+/// Maximum number of new connections that query the slot map concurrently, so that one unresponsive node causes no
+/// delay.
 const MAX_MAP_QUERIES: usize = 3;
 
 impl Cluster {
@@ -77,7 +79,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Reads the map from the first node that has one. Tries the open connections first, and then all other known nodes.
+    /// Reads the map from the first node that has one. Tries the open connections first, and then all other known
+    /// nodes.
     pub(super) async fn read_map(&self) -> StepResult<()> {
         let first = self.map_queries.fetch_add(1, Ordering::Relaxed);
         let (mut open, mut others) = {
@@ -133,7 +136,8 @@ impl Cluster {
             table.nodes = stay;
             (before, gone)
         };
-        // The nodes are dropped, not closed. A caller that still uses one gets a retryable error, and finds the new master.
+        // The nodes are dropped, not closed. A caller that still uses one gets a retryable error, and finds the new
+        // master.
         drop::<HashMap<_, _>>(gone);
         let has_moved = |slot| before.master(slot).is_some() && before.master(slot) != map.master(slot);
         if (0..COUNT).filter_map(Slot::at).any(has_moved) {

@@ -26,10 +26,11 @@ impl LazyNode {
         self.node.get()
     }
 
-    /// Returns the node, and connects if necessary, with one attempt at a time. `asked` is when the caller began to wait.
+    /// Returns the node, and connects if necessary, with one attempt at a time. `asked` is when the caller began to
+    /// wait.
     ///
-    /// A failed attempt fails all callers that were waiting for it. Otherwise, each caller would wait for the attempts of all earlier
-    /// callers.
+    /// A failed attempt fails all callers that were waiting for it. Otherwise, each caller would wait for the attempts
+    /// of all earlier callers.
     pub(crate) async fn open(
         &self,
         asked: Instant,

@@ -20,7 +20,8 @@ impl Map {
         Map { slots: vec![0; COUNT].into(), masters: Vec::new(), replicas: Vec::new() }
     }
 
-    /// Parses the reply to `CLUSTER SLOTS` from the node at `asked`. An entry without a host gets the host of that address.
+    /// Parses the reply to `CLUSTER SLOTS` from the node at `asked`. An entry without a host gets the host of that
+    /// address.
     pub(crate) fn parse(answer: &Value, asked: &str) -> Option<Self> {
         let Value::Array(ranges) = answer else { return None };
         let mut map = Self::new();
@@ -100,7 +101,8 @@ pub(crate) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// Parses the bytes as a RESP reply to `CLUSTER SLOTS`, and checks that each master serves the slot that is listed with it.
+/// Parses the bytes as a RESP reply to `CLUSTER SLOTS`, and checks that each master serves the slot that is listed with
+/// it.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(reply: &[u8]) {
     let Some(map) = redis::parse_redis_value(reply).ok().and_then(|answer| Map::parse(&answer, "seed:1")) else {

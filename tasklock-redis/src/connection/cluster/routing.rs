@@ -42,7 +42,8 @@ pub(crate) struct Cluster {
     pub(super) table: Mutex<RoutingTable>,
     /// Notified when the map may be wrong.
     pub(super) recheck_map: Arc<Notify>,
-    /// Counts the queries for the slot map, so that each query starts at a different node. Nodes sometimes have different views.
+    /// Counts the queries for the slot map, so that each query starts at a different node. Nodes sometimes have
+    /// different views.
     pub(super) map_queries: AtomicUsize,
     pub(super) map_updater: Mutex<Option<JoinHandle<()>>>,
 }
@@ -96,8 +97,8 @@ impl Cluster {
         self.recheck_map.notify_one();
     }
 
-    /// Runs the request `ask` on the master of the slot, and follows `MOVED` and `ASK` redirections. The second argument of `ask` is `true`
-    /// if the node is importing the slot.
+    /// Runs the request `ask` on the master of the slot, and follows `MOVED` and `ASK` redirections. The second
+    /// argument of `ask` is `true` if the node is importing the slot.
     pub(super) async fn follow<T, F>(&self, slot: Slot, ask: impl Fn(Arc<Node>, bool) -> F) -> StepResult<T>
     where
         F: Future<Output = StepResult<T>> + Send,
@@ -145,7 +146,8 @@ impl Cluster {
             }
         };
         let runtime = self.runtime.clone();
-        // Connect in a separate task: several callers may wait for this connection, so cancelling a caller must not end the attempt.
+        // Connect in a separate task: several callers may wait for this connection, so cancelling a caller must not end
+        // the attempt.
         let open =
             async move { lazy.open(asked, async || Node::open(server, None, &runtime, on_link_event).await).await };
         let opened = self.runtime.spawn(open).await;

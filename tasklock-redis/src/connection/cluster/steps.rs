@@ -109,8 +109,8 @@ impl Cluster {
         for (i, answer) in answers.iter_mut().enumerate() {
             match answer.take().map(|answer| (redirect_of(&answer), answer)) {
                 Some((None, done)) => *answer = Some(self.recheck_map_after(done)),
-                // The slot has moved, or its master was unknown. All these steps are sent at once, so that they can share calls
-                // again.
+                // The slot has moved, or its master was unknown. All these steps are sent at once, so that they can
+                // share calls again.
                 _ => {
                     let (Some(me), step) = (self.me.upgrade(), steps[i].clone()) else { continue };
                     again.spawn_on(async move { (i, me.submit(step).await) }, &self.runtime);

@@ -14,8 +14,8 @@ use crate::{
 impl Cluster {
     /// Returns one page of the keys that match `pattern`. `from` is the `next` cursor of the previous page.
     ///
-    /// Scans the masters in the order of their lowest slots. A promoted replica inherits its master's slots, so a failover does not change
-    /// this order.
+    /// Scans the masters in the order of their lowest slots. A promoted replica inherits its master's slots, so a
+    /// failover does not change this order.
     pub(crate) async fn scan(&self, pattern: &str, from: Option<&str>) -> StepResult<Keys> {
         if from.is_none() {
             // This client may not have noticed a master that was added.
@@ -62,7 +62,8 @@ impl Cluster {
         Ok(findings)
     }
 
-    /// Fails if a master permanently rejects `WAIT`. A master that is down must not keep the client from using the others.
+    /// Fails if a master permanently rejects `WAIT`. A master that is down must not keep the client from using the
+    /// others.
     pub(crate) async fn check_wait(&self) -> StepResult<()> {
         let masters = self.table().map.masters();
         let mut checks = JoinSet::new();
