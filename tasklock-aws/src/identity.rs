@@ -42,8 +42,8 @@ impl Profiles<'_> {
         Some(config.into_iter().chain(credentials).flat_map(Section::clone).collect())
     }
 
-    /// Returns the settings of each role that the SDK assumes, and then those of the source of the first credentials.
-    /// The list is empty if the profile supplies no credentials.
+    /// Returns the settings of each role in the `source_profile` chain, followed by those of the credential source at
+    /// its end. The list is empty if the profile supplies no credentials.
     pub(crate) fn identity(self, name: &str) -> Vec<Section> {
         let mut steps = Vec::new();
         let mut visited = vec![name.to_owned()];

@@ -39,7 +39,7 @@ pub(crate) async fn show(lock: &Locker, wanted: &Fleet) -> Result<u8, Failure> {
         say!("warning: --count is {assumed}, but the instances of {:?} use a count of {stated}", wanted.key);
     }
     if !wanted.check {
-        warn_of_equal_instances(&fleet);
+        warn_of_duplicate_owners(&fleet);
     }
     let problem = problem(&wanted.key, &fleet, &unowned);
     let waiting = waiting(&fleet).map(|waiting| format!("; {waiting}")).unwrap_or_default();
@@ -57,7 +57,7 @@ fn unowned_shards(fleet: &Overview) -> Vec<usize> {
     (0..fleet.shards.len()).filter(|shard| fleet.shards[*shard].is_none()).collect()
 }
 
-fn warn_of_equal_instances(fleet: &Overview) {
+fn warn_of_duplicate_owners(fleet: &Overview) {
     let living = || fleet.instances.iter().filter(|instance| instance.is_living).map(|instance| &instance.holder.owner);
     if let Some(owner) = living().find(|owner| living().filter(|other| other == owner).count() > 1) {
         say!(
@@ -67,7 +67,7 @@ fn warn_of_equal_instances(fleet: &Overview) {
     }
 }
 
-/// Names the instances that wait with another count.
+/// Lists the instances that are waiting because their shard count differs from the fleet's.
 fn waiting(fleet: &Overview) -> Option<String> {
     let describe = |notice: &Notice| format!("{} (count {})", notice.holder.owner, notice.count);
     let names: Vec<_> = fleet.waiting.iter().map(describe).collect();

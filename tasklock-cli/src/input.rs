@@ -54,8 +54,8 @@ pub(crate) enum Caller {
 /// What shows that the command has read nothing, although its input has a writer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Evidence {
-    /// Each read from this pipe has an event.
-    NoEvent,
+    /// inotify reports every read from this pipe, so no event means no read.
+    Inotify,
     /// The input is empty and open, both before and after the attempt. This is no proof, but it is accepted, because
     /// sshd and supervisord provide such an input, and inotify does not report `recv` on a socket.
     Idle,
@@ -74,11 +74,11 @@ impl Input {
             Ok(kind @ (FileType::Fifo | FileType::Socket)) => {
                 let reads = Pipe::now().has_writer.then(watch_reads).flatten();
                 let evidence = match (kind, &reads, caller) {
-                    (FileType::Fifo, Some(_), _) => Evidence::NoEvent,
+                    (FileType::Fifo, Some(_), _) => Evidence::Inotify,
                     (FileType::Fifo, None, Caller::Once) => Evidence::Nothing,
                     _ => Evidence::Idle,
                 };
-                if !matches!(evidence, Evidence::NoEvent) {
+                if !matches!(evidence, Evidence::Inotify) {
                     _ = poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&WRITER_CLOSE_TIMEOUT));
                 }
                 Input::Pipe { before: Pipe::now(), reads, evidence }
@@ -127,7 +127,7 @@ fn obstacle(before: Pipe, after: Pipe, evidence: Evidence) -> Option<&'static st
     }
     let is_unread = match evidence {
         _ if !before.has_writer => true,
-        Evidence::NoEvent => true,
+        Evidence::Inotify => true,
         Evidence::Idle => before == Pipe::IDLE && after == Pipe::IDLE,
         Evidence::Nothing => false,
     };

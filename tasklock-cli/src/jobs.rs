@@ -64,7 +64,9 @@ pub(crate) async fn once(
     let warn = |text| say!("warning: {:?}: {text}", once.key);
     let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
     match run_once(job.retries(once.job.retries), times, link.stop.clone(), &warn, retries, command).await? {
-        Once::Done if was_done_long_before(lock, once, tick, start).await => tick::warn_of_zone(once, tick, start)?,
+        Once::Done if was_done_long_before(lock, once, tick, start).await => {
+            tick::warn_of_schedule_mismatch(once, tick, start)?
+        }
         Once::Done if verbose => say!("{:?} is done for this period (tick {})", once.key, utc(tick)),
         Once::Ran(()) | Once::Done => {}
         Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stop_failure()),

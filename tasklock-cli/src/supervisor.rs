@@ -123,7 +123,7 @@ pub(crate) fn run_internal_role() -> Option<u8> {
         }
         role::EXECUTE => role::execute(arguments),
         role::KEEP => spare::keep(arguments),
-        role::INTERRUPTED => role::interrupt(arguments),
+        role::RAISE_SIGNAL => role::interrupt(arguments),
         _ => return None,
     })
 }

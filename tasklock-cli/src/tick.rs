@@ -31,10 +31,10 @@ pub(crate) fn for_once(once: &Once, start: SystemTime) -> Result<SystemTime, Fai
             cron.tick_at(start).ok_or_else(|| Failure::new(USAGE, "this machine's clock is wrong: correct it"))?;
         let distance = shortest_distance(&cron, tick);
         warn_of_jitter(&once.job, distance);
-        // Warn if this start is so late that two starts could belong to one tick. A start that a scheduler catches up
-        // on the next morning is not that late.
+        // Warn if this start is so late that two starts could belong to one tick. That suggests that the scheduler has
+        // another schedule or zone. A nightly job that is caught up in the morning stays below this limit.
         if start.duration_since(tick).unwrap_or_default() >= distance {
-            warn_of_zone(once, tick, start)?;
+            warn_of_schedule_mismatch(once, tick, start)?;
         }
         return Ok(tick);
     }
@@ -56,7 +56,7 @@ pub(crate) fn for_once(once: &Once, start: SystemTime) -> Result<SystemTime, Fai
 }
 
 /// Warns of a start that fits no time of `--cron`. The warning is printed once.
-pub(crate) fn warn_of_zone(once: &Once, tick: SystemTime, start: SystemTime) -> Result<(), Failure> {
+pub(crate) fn warn_of_schedule_mismatch(once: &Once, tick: SystemTime, start: SystemTime) -> Result<(), Failure> {
     let zone = time_zone(&once.job.zone).map_err(LockError::from)?;
     warn(format_args!(
         "this run started {} after the last tick of {:?} in the zone {}, so runs can be skipped: --cron and --zone must match your \
@@ -114,8 +114,8 @@ fn fits_a_crontab(every: Duration) -> bool {
     every.subsec_nanos() == 0 && [(1, MINUTE), (MINUTE, HOUR), (HOUR, DAY), (DAY, 7 * DAY)].iter().any(divides)
 }
 
-/// The period that has begun last, in seconds since 1970. These values are frozen, because all versions must agree on
-/// them.
+/// Returns the start of the current period, in seconds since 1970. The result must never change, because all versions
+/// must agree on ticks.
 fn period_start(every: Duration, now: u64, zone: &TimeZone) -> u64 {
     let offset = |second: u64| {
         let time = i64::try_from(second).ok().and_then(|second| Timestamp::from_second(second).ok());

@@ -39,8 +39,8 @@ pub struct EtcdStore {
 }
 
 impl EtcdConfig {
-    /// Connects to the cluster of most hosts, and checks the user's rights. The client then stays with that cluster. A
-    /// user with only the right to read gets a warning.
+    /// Connects to the cluster to which most of the hosts belong, and checks the user's permissions. The client then
+    /// stays with that cluster. A user with only the right to read gets a warning.
     ///
     /// # Errors
     ///

@@ -32,9 +32,9 @@
 //!    hangs.
 //! 6. *Polling.* Behind a connection pooler there are no notifications, nor while the server's queue for them is full.
 //!    Waiters then poll, and keep their order.
-//! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. Renewals and the release pass this row
-//!    lock. The next grant does not, so the first waiter polls until the commit. A waiter for a permit counts the
-//!    holders to notice that case.
+//! 7. *Check.* `tasklock.check` locks the row of the holder `FOR KEY SHARE`. This row lock does not block renewals or
+//!    the release. It blocks the next grant, so the first waiter polls until the commit. A waiter for a permit counts
+//!    the holders to notice that case.
 //! 8. *Disk.* Every commit that grants or renews a lease, or sets a value, waits for the disk and for synchronous
 //!    standbys. Most other commits do not, because their loss only costs time.
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts,
@@ -43,9 +43,9 @@
 //!     that it has ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the
 //!     tokens, and `all` acquires one key at a time. There, only two things remain: a renewal can extend a second grant
 //!     of its lease ID until the release, and a late try can cost a waiter its position.
-//! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. Like a grant, it does
-//!     not pass the row lock of a check. It then keeps the old lease for 5 s, and the client tries again. This step
-//!     needs revision 5.
+//! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. The row lock of a check
+//!     blocks a transfer, as it blocks a grant. A blocked transfer keeps the old lease for 5 s, and the client tries
+//!     again. This step needs revision 5.
 //!
 //! # Cost
 //!
@@ -59,8 +59,8 @@
 //!
 //! A server crash can undo a release that did not wait for the disk. The lock then stays taken until it expires.
 //!
-//! On a contended lock, each change of holder waits for the disk. There is no hand-off, because `tasklock.check` must
-//! be able to reject the previous task's token.
+//! On a contended lock, each change of holder waits for the disk. Tasks of one process never hand a lease to each
+//! other, because `tasklock.check` must be able to reject the previous task's token.
 //!
 //! An idle process keeps one connection, or at least two with `direct=`. It opens more while calls overlap, and closes
 //! them 30 s later. An abandoned connection lingers until the server ends its statement, so a slow server can see twice

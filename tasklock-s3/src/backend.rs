@@ -39,8 +39,8 @@ impl S3Config {
     ///
     /// - [`LockError::InvalidOption`] if the region is unknown, or if region or endpoint is invalid.
     /// - [`LockError::Backend`] if the server cannot be reached, ignores conditions or is known to be unsafe, or if
-    ///   credentials, bucket or permissions are missing. Also if the endpoint is the bucket's own host, and other
-    ///   clients use the endpoint of the server.
+    ///   credentials, bucket or permissions are missing. Also if the endpoint's host includes the bucket while that of
+    ///   other clients does not, because they would lock different objects.
     /// - [`LockError::NoRuntime`] outside a tokio runtime.
     pub async fn connect(self) -> Result<S3Lock, LockError> {
         Handle::try_current().map_err(|_| LockError::NoRuntime)?;

@@ -81,7 +81,8 @@ pub(crate) struct Settings {
     pub(crate) region: String,
     pub(crate) endpoint: Url,
     pub(crate) bucket_url: String,
-    /// Whether the requests may name the bucket twice.
+    /// Whether the endpoint's host starts with the bucket's name. It may then be the bucket's virtual host, and
+    /// requests would have the bucket in both host and path.
     pub(crate) may_be_own_host: bool,
     pub(crate) expects_throttling: bool,
     pub(crate) encryption: Vec<(&'static str, String)>,

@@ -1,4 +1,4 @@
-//! The names that stood at the root in commit 79d1d8b, so that its programs still build.
+//! Hidden re-exports of the names that were at the crate root in commit 79d1d8b, so that old programs still build.
 
 #[doc(hidden)]
 pub use tasklock_core::{deprecated::*, memory};

@@ -47,7 +47,7 @@ use crate::connect::{Caller, connect_with_defaults};
 ///
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
-    connect_as_in_environment(Caller::Connect, None).await?.build()
+    connect_from_env(Caller::Connect, None).await?.build()
 }
 
 /// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an
@@ -61,21 +61,21 @@ pub async fn from_env() -> Result<Locker, LockError> {
 ///
 /// As [`from_env`].
 pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
-    connect_as_in_environment(Caller::Connector, None).await
+    connect_from_env(Caller::Connector, None).await
 }
 
-/// As [`from_env`], for the CLI. If no variable names a store, the warning `of_files` replaces the usual ones, because
-/// the CLI knows better why local files are the wrong store.
-pub async fn from_env_with_warning(of_files: Option<&str>) -> Result<Locker, LockError> {
-    connect_as_in_environment(Caller::Cli, of_files).await?.build()
+/// As [`from_env`], for the CLI. If no variable names a store, the warning `local_files_warning` replaces the usual
+/// ones, because the CLI knows better why local files are the wrong store.
+pub async fn from_env_with_warning(local_files_warning: Option<&str>) -> Result<Locker, LockError> {
+    connect_from_env(Caller::Cli, local_files_warning).await?.build()
 }
 
-async fn connect_as_in_environment(caller: Caller, of_files: Option<&str>) -> Result<LockerBuilder, LockError> {
+async fn connect_from_env(caller: Caller, local_files_warning: Option<&str>) -> Result<LockerBuilder, LockError> {
     let variables = Variables::of(env::vars_os());
     let (url, origin) = store::address(&variables)?;
     let settings = Settings::read(&variables)?;
     warnings::machine_file_warning(origin).into_iter().for_each(warn);
-    warnings::collect(&variables, origin, of_files).into_iter().for_each(warn);
+    warnings::collect(&variables, origin, local_files_warning).into_iter().for_each(warn);
     let connected = connect_with_defaults(&url, caller, |builder| settings.apply(builder)).await;
     connected.map_err(|error| warnings::explain(error, &variables, &url, origin))
 }

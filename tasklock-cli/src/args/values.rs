@@ -75,8 +75,7 @@ pub(crate) fn parse_wait(text: &str) -> Result<tasklock::Wait, String> {
     parse_time(text).map(Into::into).map_err(|problem| format!("{problem}, or `forever`"))
 }
 
-/// Reads the text as each kind of time, for the target `argument` in `fuzz/`. A time stays the same if it is written
-/// again.
+/// Fuzz check: parses `text` as each kind of time. A parsed time must survive a round trip through its text.
 #[cfg(fuzzing)]
 pub(crate) fn fuzz(text: &str) {
     _ = (parse_limit(text), parse_moment(text), parse_period(text), parse_ttl(text), parse_wait(text));

@@ -17,7 +17,7 @@ const MAX_LISTED: usize = 10;
 
 const UNSAFE_SERVER: &str = "two processes can hold one lock: check that the address leads to one server, without a cache or a load \
     balancer. If it does, upgrade the server, or choose another store";
-const UNSAFE_AT_FAULTS: &str = "two processes can hold one lock. If you caused a fault at these times, let the store keep its \
+const UNSAFE_UNDER_STRESS: &str = "two processes can hold one lock. If you caused a fault at these times, let the store keep its \
     data through it, or check fencing tokens in your database. Otherwise upgrade the server, or choose another store";
 
 pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
@@ -25,7 +25,7 @@ pub(super) fn finding(report: &Report, is_stress: bool) -> Finding {
         Verdict::NoViolation => Finding::good(CHECK, format!("no violation seen: {}", summary(report))),
         Verdict::Unsafe => {
             let result = format!("unsafe: {}; {}", count(report.violation_count, "violation"), summary(report));
-            Finding::bad(CHECK, result, if is_stress { UNSAFE_AT_FAULTS } else { UNSAFE_SERVER })
+            Finding::bad(CHECK, result, if is_stress { UNSAFE_UNDER_STRESS } else { UNSAFE_SERVER })
         }
         Verdict::Unchecked => {
             let error = report.scores.iter().find_map(|score| score.last_error.as_ref());

@@ -66,7 +66,7 @@ impl Kills {
     }
 
     /// Ends a round after which processes may remain, and returns the pause until the next one. The first rounds log
-    /// nothing, because a full log would delay them.
+    /// nothing, because a write to a full stderr pipe would delay the kills.
     pub(super) fn end_round(&mut self, cause: &str) -> Duration {
         let elapsed = self.first.get_or_insert_with(Instant::now).elapsed();
         if elapsed >= KILL_TIMEOUT {

@@ -112,7 +112,8 @@ pub(super) fn react(phase: Phase, event: Event, context: Context) -> Step {
         (Waiting | Recording, Event::TimeIsOver) => step(Action::Exit, phase),
         (Waiting | Recording, Event::Granted) => match context.stopped_by {
             None => step(Action::Start, Running),
-            // With `--at-most-once`, the tick is recorded already.
+            // Start despite the TERM: with `--at-most-once` the tick is already recorded, so no other instance would
+            // run it.
             Some(SIGTERM) if context.drains => step(Action::Start, Draining),
             Some(_) => step(Action::Refuse, Recording),
         },

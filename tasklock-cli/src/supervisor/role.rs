@@ -21,10 +21,10 @@ use crate::exit::{LOST, USAGE};
 pub(super) const EXECUTE: &str = "__execute";
 /// Starts and watches a command.
 pub(super) const WATCH: &str = "__watch";
-/// Starts a daemon that watchers spare. The arguments are the command.
+/// The keeper, for `tasklock spare`: starts a daemon that watchers do not kill. The arguments are the command.
 pub(super) const KEEP: &str = "__keep";
 /// Ends by the signal that its argument names, or by SIGINT.
-pub(super) const INTERRUPTED: &str = "__interrupted";
+pub(super) const RAISE_SIGNAL: &str = "__interrupted";
 /// The exit status of that role if the signal is ignored.
 const SURVIVED: u8 = 1;
 
@@ -35,13 +35,13 @@ pub(super) const KEEPER: &str = "lock-spared";
 /// Terminates this process by SIGINT, because after Ctrl-C a shell aborts its script only if its child died of the
 /// signal. This process has a handler for SIGINT, so it executes itself again to remove the handler.
 pub(super) fn end_by_interrupt() {
-    _ = current_executable().map(|this| Command::new(this).arg(INTERRUPTED).exec());
+    _ = current_executable().map(|this| Command::new(this).arg(RAISE_SIGNAL).exec());
 }
 
 /// Returns whether this process ignores `signal`, for which it must have no handler. A child inherits the setting, so a
 /// child tests it by raising the signal.
 pub(super) fn is_ignored(signal: Signal) -> bool {
-    let child = current_executable().and_then(|this| Command::new(this).args([INTERRUPTED, signal.as_str()]).status());
+    let child = current_executable().and_then(|this| Command::new(this).args([RAISE_SIGNAL, signal.as_str()]).status());
     child.is_ok_and(|status| status.code() == Some(SURVIVED.into()))
 }
 

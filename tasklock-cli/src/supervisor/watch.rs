@@ -41,12 +41,12 @@ struct Watch {
     descendants: Descendants,
     kills: Kills,
     state: State,
-    /// The times that follow from the lease.
+    /// When to send TERM and KILL unless the lease is renewed.
     deadline: Times,
-    /// The times of a clean stop.
+    /// When to send TERM and KILL because of a clean stop, or because `tasklock` has died.
     end: Times,
     recipients: Recipients,
-    /// The processes that have received TERM because of these times.
+    /// Who has already been sent the TERM of `deadline` or `end`.
     terminated: Option<Recipients>,
     grace: Duration,
     /// The watcher waits at least until this time for processes that refuse its signals.
@@ -109,9 +109,9 @@ impl Watch {
         HANDLED.iter().chain([&Signal::SIGCHLD]).for_each(|signal| unhandled.remove(*signal));
         _ = unhandled.thread_block();
         if launch.group == Group::Shared {
-            // Ctrl-Z must not stop the watcher. A group of its own would not do: with a parent in the same session, the
-            // command's group would count as having a shell to continue it. Under `ssh -t` it has none, and Ctrl-Z
-            // would stop it for good.
+            // Ctrl-Z must not stop the watcher. Use a new session, not just a new group: a parent in the same session
+            // would keep the command's group from being orphaned, so Ctrl-Z would stop it even under `ssh -t`, where no
+            // shell can resume it.
             _ = setsid();
         }
         Ok(Some(Watch {

@@ -8,7 +8,7 @@ use prost::Message;
 pub(crate) trait Method: Message {
     type Reply: Message + Default;
     const PATH: &'static str;
-    /// Whether a second request could change a record.
+    /// Whether the request can change a record, so that it is not safe to repeat.
     const WRITES: bool = false;
     /// Whether the client must keep its side of the stream open, because closing it would end the call.
     const STREAMS: bool = false;

@@ -136,7 +136,8 @@ pub(super) fn check_token(user: &mut AuthInfo) -> StepResult<()> {
     } else if let Some(file) = user.token_file.as_ref().map(Path::new) {
         let content = read_file(file, PASSWORD_LIMIT).map_err(config_error)?;
         let token = token_in(&content, file).map_err(config_error)?;
-        // `kube` reads a clean file again each minute. Any other file is read again when the server rejects its token.
+        // `kube` rereads the file each minute, but only works if it holds exactly the token. Otherwise pass the token
+        // itself; the file is then reread when the server rejects the token.
         if token.as_bytes() != content {
             user.token = Some(token.into());
         }

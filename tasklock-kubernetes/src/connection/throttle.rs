@@ -21,7 +21,7 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    /// Notes a refusal, and returns whether it names a pause.
+    /// Records the reply's `Retry-After`, and returns whether it had a valid one.
     pub(super) fn note(&self, headers: &HeaderMap) -> bool {
         let seconds = headers.get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.trim().parse().ok());
         let until = seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds).min(MAX_RETRY_AFTER));

@@ -151,7 +151,7 @@ impl Store {
         Ok(RenewReply::held(Validity::Session, Some(token)))
     }
 
-    /// Releases the file of a broken lease, because the holder does not release such a lease.
+    /// Closes the file of a revoked lease here, because no `release` call follows for a lost lease.
     fn release_broken(&self, lease: Option<Lease>) {
         if let Some(lease) = lease.filter(Lease::belongs_to_this_process) {
             self.locks.release(lease);

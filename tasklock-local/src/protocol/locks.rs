@@ -118,8 +118,8 @@ impl Locks {
         Ok(Attempt::Conflict)
     }
 
-    /// Links the name of the lock to a file that this process has already locked. `None` means that another process
-    /// changed the lock meanwhile.
+    /// Acquires the lock by linking its path to a file that this process has already locked. `None` means that another
+    /// process changed the lock meanwhile.
     fn try_acquire_exclusive(
         &self,
         key: &Key,
@@ -203,7 +203,7 @@ impl Locks {
     ) -> Result<Option<Attempt>, LocalError> {
         let granted = self.clock.next_token(&self.directory).and_then(|token| {
             let (record, reader) = self.register_holder(key, &file, record(&file, token))?;
-            // The system may end the exclusive `flock` first. In between, another process can remove the name.
+            // Downgrading a `flock` is not atomic. In the gap, another process can unlink the lock's path.
             match file.try_lock_shared().and_then(|is_locked| Ok(is_locked && file.is_at(name)?)) {
                 Ok(true) => Ok(Some((record, reader))),
                 other => {

@@ -48,7 +48,7 @@ impl Pool {
         Pool { dialer: Dialer::new(config), connections, turns: Turns::new(connections), idle: Mutex::default() }
     }
 
-    /// Sends a request that may be executed twice.
+    /// Sends an idempotent request: a retry may execute it twice.
     pub(crate) async fn query(&self, request: &Request) -> Result<Answer, Failure> {
         self.send(request).await.result
     }

@@ -63,7 +63,8 @@ impl Batches {
         Arc::new(Batches { pool, inbox, runtime, state: Mutex::default() })
     }
 
-    /// Sends the statement `alone` if a connection is free, or if a batch cannot carry out the step.
+    /// Queues the step for a batch. Sends `alone`, the step's own SQL, instead if a connection is free or the batch
+    /// skips the step.
     pub(super) async fn send(self: &Arc<Self>, step: impl FnOnce() -> Step, alone: &str) -> StepResult<Outcome> {
         let priority = CallContext::current().priority();
         if let Some(turn) = self.pool.turns.try_take(priority) {

@@ -210,7 +210,7 @@ impl PostgresLock {
         if let Some(regular) = retry.filter(|retry| ahead == 0 && *retry > COMMIT_POLL_RANGE.1) {
             if let Some(pause) = self.commit_poll_interval(request).await {
                 busy.retry_in = Some(pause);
-                self.inbox.poll_before(request.lease_id, sent.after(regular));
+                self.inbox.note_regular_poll_time(request.lease_id, sent.after(regular));
             }
         }
         Ok(AcquireReply::Busy(busy))

@@ -14,7 +14,7 @@ pub(super) struct Values<'a> {
 }
 
 impl<'a> Values<'a> {
-    /// Reads the service, and checks the variables that apply.
+    /// Reads the `service=` section of pg_service.conf, and validates the environment variables that apply.
     pub(super) fn of(config: &'a PostgresConfig) -> Result<Self, String> {
         let mut values = Values { config, service: BTreeMap::new() };
         if let Some(name) = values.get("service") {

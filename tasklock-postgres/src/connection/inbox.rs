@@ -34,7 +34,8 @@ enum Notification {
 struct Recipient {
     news: watch::Sender<Notification>,
     stuck_since: Option<Mono>,
-    /// The time of the poll that the server has requested, if this waiter also polls earlier.
+    /// When the retry delay that the server returned ends. Set only while this waiter polls faster than that, to notice
+    /// a commit.
     regular_poll: Option<Mono>,
 }
 
@@ -61,7 +62,7 @@ impl Inbox {
 
     pub(super) fn open(&self) {
         self.is_open.store(true, Ordering::Release);
-        // Notifications may have been lost, and waiters may poll.
+        // Make all waiters try again: they may have missed a notification, or may still be polling.
         let _ = self.events.send(Event::Recheck);
     }
 
@@ -84,14 +85,15 @@ impl Inbox {
         now.since(since.unwrap_or(now))
     }
 
-    /// Notes that this waiter polls for a commit before its `regular` poll is due.
-    pub(crate) fn poll_before(&self, lease_id: LeaseId, regular: Mono) {
+    /// Records that this waiter polls early, to notice the commit of a transaction that blocks its permit. Polls before
+    /// `regular` do not count towards `max_attempts`.
+    pub(crate) fn note_regular_poll_time(&self, lease_id: LeaseId, regular: Mono) {
         if let Some(waiter) = self.waiters().get_mut(&lease_id) {
             waiter.regular_poll.get_or_insert(regular);
         }
     }
 
-    /// Notes a poll of this waiter, and returns whether it [precedes the regular one](Self::poll_before).
+    /// Notes a poll of this waiter, and returns whether it [precedes the regular one](Self::note_regular_poll_time).
     pub(crate) fn is_extra_poll(&self, lease_id: LeaseId) -> bool {
         let mut waiters = self.waiters();
         let Some(waiter) = waiters.get_mut(&lease_id) else { return false };

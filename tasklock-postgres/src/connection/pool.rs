@@ -64,7 +64,8 @@ impl Connections {
         Connections { dialer, limit, members: Arc::default(), sockets, opening: Arc::default() }
     }
 
-    /// Offers the listener's connection, which has just answered. A quiet client then closes its other connections.
+    /// Adds the listener's connection, which has just answered, to the pool. If no statements have overlapped for
+    /// `SHRINK_AFTER`, closes the pool's own idle connections.
     pub(super) fn borrow(&self, session: &Arc<Session>) {
         let mut members = lock(&self.members);
         if members.overlapped.is_none_or(|at| at.elapsed() > SHRINK_AFTER) {
@@ -76,7 +77,7 @@ impl Connections {
         }
     }
 
-    /// Keeps a connection that the listener has left.
+    /// Takes over a connection that the listener gave up on, but whose heartbeat reply arrived late.
     pub(super) fn adopt(&self, session: Arc<Session>) {
         lock(&self.members).add(session, self.limit);
     }
@@ -136,11 +137,10 @@ impl Connections {
         Some(InUse { pool: self, session: member.session.clone(), began: Instant::now(), end: End::Abandoned })
     }
 
-    /// Sends a statement on each idle connection, and waits briefly for the results. A closed connection then shows as
-    /// such.
+    /// Sends a statement on each idle connection and waits briefly, so that the pool notices closed connections.
     ///
-    /// If the network has closed one connection, it has usually closed all, and each attempt of a try would fail on
-    /// another one. But the others cannot just be discarded, because the server may allow no new login.
+    /// If the network has closed one connection, it has usually closed all, and each retry would pick the next dead
+    /// one. But the others cannot just be discarded, because the server may allow no new login.
     async fn probe_idle(&self) {
         let probe = |member: &Member| {
             let session = member.session.clone();

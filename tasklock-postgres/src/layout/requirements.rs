@@ -1,4 +1,4 @@
-//! Checks what a service needs.
+//! Checks that the server's version, the schema and the role's privileges allow locking.
 
 use tasklock_core::backend::{BackendError, StepResult};
 

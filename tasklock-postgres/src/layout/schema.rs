@@ -77,7 +77,7 @@ pub(crate) async fn migrate(pool: &dyn Pool) -> StepResult<bool> {
     }
 }
 
-/// Logs a warning if the schema lacks a repair.
+/// Warns if the schema lacks a bug fix. Logs at info level if it only lacks speed-ups.
 pub(crate) fn log_if_outdated(revision: u32, failed_upgrade: Option<&BackendError>) {
     let cause = failed_upgrade.map(|error| format!(" (the upgrade failed: {error})")).unwrap_or_default();
     if (LAST_BUGFIX_REVISION..SCHEMA_REVISION).contains(&revision) {

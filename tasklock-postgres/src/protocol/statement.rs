@@ -16,8 +16,8 @@ use crate::protocol::pool::Rows;
 pub(crate) enum Functions {
     /// Those of revision 5, which distinguish two grants of one lease ID by their tokens.
     ByGrant,
-    /// The schema is older, or the role has a list of functions that lacks the new ones. The statements then compare
-    /// the tokens.
+    /// For a schema before revision 5, or a role without EXECUTE on the newer functions. The client's SQL then compares
+    /// the tokens itself.
     ByLeaseId,
 }
 
@@ -173,7 +173,7 @@ pub(crate) fn renew_with_value(claim: &Claim, value: &str, keep: Ttl, functions:
 pub(crate) fn release(claim: &Claim, functions: Functions) -> String {
     let key = literal(claim.key.as_str());
     let arguments = format!("{key}, {}, {}", id(claim.lease_id), claim.in_doubt);
-    // Without a token, the claim matches any.
+    // A claim without a token matches every token, so any nonzero value will do.
     let claimed = claim.token.map_or(1, FencingToken::get);
     match functions {
         Functions::ByGrant => format!("SELECT tasklock.release_grant({arguments})"),

@@ -219,8 +219,8 @@ impl Subscription {
         self.recheck
     }
 
-    /// Publishes a question if no message is ready. If the lock message is missing, the active consumer receives the
-    /// question.
+    /// Publishes a question, which is a probe message, if no message is ready. If the lock message is missing, the
+    /// active consumer receives the question and publishes a new lock message.
     async fn publish_question(&self) -> StepResult<()> {
         let declaring = declare(&self.channel, &self.queue, true);
         let state = self.session().wait_for_reply("checking a queue", declaring).await?;

@@ -134,7 +134,8 @@ impl<S: RecordStore> Writer<S> {
             doubtful.extend(present.is_none().then_some(change.record.write));
             conflicts.note(Some(base.record));
             if mem::replace(&mut is_fresh, true) && (!change.has_renewal || conflicts.are_spurious()) {
-                // Another process writes at this moment, and may be a holder that renews.
+                // The record was fresh, so another process is writing, perhaps a holder that renews. Back off to let it
+                // finish.
                 sleep(conflicts.pause(self.client.mono().since(sent))).await;
             } else {
                 next = present;

@@ -121,7 +121,7 @@ impl Draft<'_> {
         let mut settled = self.clone();
         settled.settle(None);
         settled.remove_expired_value();
-        // A record without a date comes from another program, such as the tests of an adapter.
+        // Never sweep a record with `written == 0`: another program, such as an adapter's tests, wrote it.
         let is_dated = self.now.is_store_time && self.record.written > 0;
         is_dated && settled.record.is_unused() && last_use.saturating_add(micros(IDLE_TIMEOUT)) <= self.now.earliest
     }

@@ -59,8 +59,8 @@ pub(super) fn bucket_url(
     Ok(url.as_str().trim_end_matches('/').to_owned())
 }
 
-/// Returns whether the endpoint may be the bucket's own host. The server `minio.example.com` may also have a bucket
-/// `minio`.
+/// Returns whether the endpoint's host starts with the bucket's name. That is only a hint: `minio.example.com` may be a
+/// plain server with a bucket called `minio`.
 pub(super) fn may_be_bucket_host(endpoint: &Url, bucket: &str) -> bool {
     endpoint.domain().is_some_and(|host| format!("{host}.").starts_with(&format!("{}.", bucket.to_ascii_lowercase())))
 }

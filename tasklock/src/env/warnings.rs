@@ -44,7 +44,7 @@ const SHARED_STORE_HINTS: [&str; 10] = [
 const MISSPELT: [&str; 5] = ["TASKLOCKURL", "TASKLOCKURI", "TASKLOCKDSN", "TASKLOCKADDRESS", "TASKLOCKHOST"];
 
 /// Returns the warnings. They name variables, and never their values.
-pub(super) fn collect(variables: &Variables, origin: Origin, of_files: Option<&str>) -> Vec<String> {
+pub(super) fn collect(variables: &Variables, origin: Origin, local_files_warning: Option<&str>) -> Vec<String> {
     let mut warnings = Vec::new();
     match origin {
         Origin::Url => {}
@@ -63,7 +63,7 @@ pub(super) fn collect(variables: &Variables, origin: Origin, of_files: Option<&s
                 warnings.push(format!("{USERNAME} is not used without {PASSWORD}"));
             }
         }
-        Origin::Default => warnings.extend(default_store_warning(variables, of_files)),
+        Origin::Default => warnings.extend(default_store_warning(variables, local_files_warning)),
     }
     warnings
 }
