@@ -115,7 +115,7 @@ fn failed_test(copy: &Path, lines: &[&str]) -> Result<Option<String>, Failure> {
         let mut tests = cargo::from_line(line)?;
         // Most of the time goes into compiling.
         tests.current_dir(copy).env("CARGO_TARGET_DIR", copy.join("target")).env("CARGO_INCREMENTAL", "1");
-        tests.env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
+        tests.env("CARGO_PROFILE_DEV_DEBUG", "false").env("TASKLOCK_TEST_PROGRAMS", programs::folders()?);
         tests.env("RUST_BACKTRACE", "0");
         if let Some(test) = first_failure::run(&mut tests, &copy.join("cargo.log"))? {
             return Ok(Some(test));
