@@ -1,14 +1,14 @@
 //! The parts of the tests. A part builds less than the whole workspace, and needs only its own servers.
 //!
-//! With fewer packages, the dependencies get other features, so cargo compiles many of them again. Therefore a part
-//! selects the whole workspace once that has been built, and names only its own programs.
+//! With fewer packages, the dependencies get other features, so cargo compiles many of them again. Therefore a part with
+//! large dependencies selects the whole workspace once that has been built, and names only its own programs.
 
 use std::{fs, path::PathBuf, process::Command};
 
 use crate::{
     Failure,
     cargo::{self, Artifact},
-    target,
+    target, workspace,
 };
 
 #[derive(Debug)]
@@ -16,8 +16,11 @@ pub(crate) struct Part {
     pub(crate) name: &'static str,
     /// Packages and features, as arguments of cargo.
     selection: &'static str,
-    /// The test programs, as arguments of cargo. If it is empty, the part builds all programs of its own selection.
+    /// The test programs, as arguments of cargo. Empty for all of them.
     targets: &'static str,
+    /// Whether it selects the whole workspace once that has been built. A part without a driver does not, because each
+    /// edit of the core would then rebuild all backends. Nor does `cli`, which tests its advice for a missing feature.
+    shares_full_build: bool,
     /// The top modules of the test program `stores`, or `None` for all. Their shared scenarios run the command and `quickstart`.
     pub(super) modules: Option<&'static [&'static str]>,
     /// The other test programs that start servers.
@@ -44,7 +47,7 @@ pub(super) const PARTS: &[Part] = &[
         )
     },
     Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros -F slow") },
-    Part { targets: "--test layer", ..Part::new("tower", "-p tasklock-tests-tower") },
+    Part { targets: "--test layer", shares_full_build: true, ..Part::new("tower", "-p tasklock-tests-tower") },
     Part { modules: Some(&["file", "socket", "windows"]), ..Part::store("local", "-p tasklock-local", &[]) },
     Part {
         modules: Some(&["redis", "cluster", "quorum", "tls_certificates"]),
@@ -63,7 +66,7 @@ pub(super) const PARTS: &[Part] = &[
         modules: Some(&["rabbitmq"]),
         ..Part::store("rabbitmq", "-p tasklock-rabbitmq -F rabbitmq", &["rabbitmq-server", "openssl"])
     },
-    Part { targets: "--lib", ..Part::new("record", "-p tasklock-record --all-features") },
+    Part::new("record", "-p tasklock-record --all-features"),
     Part {
         modules: Some(&["kubernetes"]),
         ..Part::store(
@@ -84,14 +87,14 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         programs: &["redis-server", "postgres", "kill", "systemd-analyze", "fish", "zsh", "shellcheck"],
-        targets: "--bin tasklock --test command",
         with_servers: &["command"],
         namespaces: true,
         ..Part::new("cli", "-p tasklock-cli")
     },
     Part {
         programs: &["redis-server", "postgres", "curl", "kill", "script", "prometheus", "promtool"],
-        targets: "--test suite --test recipes --test axum",
+        targets: "--test suite --test recipes --test axum --example custom_backend",
+        shares_full_build: true,
         with_servers: &["suite", "recipes", "axum"],
         examples: true,
         ..Part::new(
@@ -100,10 +103,7 @@ pub(super) const PARTS: &[Part] = &[
         )
     },
     Part { doctests: true, ..Part::new("docs", EVERYTHING) },
-    Part {
-        targets: "--lib --bin tasklock-simulator --bin xtask --test checks",
-        ..Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p tasklock-tests-repository -p xtask")
-    },
+    Part::new("tools", "-p tasklock-simulator -p tasklock-measuring -p tasklock-tests-repository -p xtask"),
 ];
 
 impl Part {
@@ -112,6 +112,7 @@ impl Part {
             name,
             selection,
             targets: "",
+            shares_full_build: false,
             modules: None,
             with_servers: &[],
             programs: &[],
@@ -122,7 +123,7 @@ impl Part {
     }
 
     const fn store(name: &'static str, selection: &'static str, programs: &'static [&'static str]) -> Self {
-        Part { targets: "--lib --test stores", programs, ..Part::new(name, selection) }
+        Part { targets: "--lib --test stores", shares_full_build: true, programs, ..Part::new(name, selection) }
     }
 
     pub(super) fn is_all(&self) -> bool {
@@ -132,16 +133,12 @@ impl Part {
     /// Each task has the same selection, so that cargo compiles each dependency once.
     pub(super) fn cargo(&self, task: &str) -> Command {
         let mut command = cargo::command(task);
-        if self.reuses_full_build() {
+        if self.shares_full_build && has_full_build() {
             command.args(cargo::EVERYTHING);
         } else {
             command.args(self.packages());
         }
         command
-    }
-
-    fn reuses_full_build(&self) -> bool {
-        !self.targets.is_empty() && full_build_marker().is_ok_and(|marker| marker.exists())
     }
 
     fn has_package(&self, package: &str) -> bool {
@@ -170,23 +167,27 @@ impl Part {
             cargo::run(self.cargo("build").args(STARTED_BY_STORES))?;
         }
         if self.is_all() {
-            fs::write(full_build_marker()?, "")?;
+            fs::copy(workspace().join("Cargo.lock"), full_build_marker()?)?;
         }
         Ok(built)
     }
 }
 
-/// The file that exists once the tests of the whole workspace have been built.
+/// Whether the tests of the whole workspace have been built with the present dependencies.
+fn has_full_build() -> bool {
+    let built = full_build_marker().ok().and_then(|marker| fs::read(marker).ok());
+    built.is_some() && built == fs::read(workspace().join("Cargo.lock")).ok()
+}
+
+/// A copy of the `Cargo.lock` of the last full build.
 fn full_build_marker() -> Result<PathBuf, Failure> {
     Ok(target()?.join("debug/all-tests-built"))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
-    use crate::{USAGE, programs, workspace};
+    use crate::{USAGE, programs};
 
     fn read(file: &str) -> String {
         fs::read_to_string(workspace().join(file)).unwrap()
@@ -209,7 +210,7 @@ mod tests {
         for package in metadata["packages"].as_array().unwrap() {
             for program in package["targets"].as_array().unwrap().iter().filter(|program| program["test"] == true) {
                 let argument = match program["kind"][0].as_str().unwrap() {
-                    kind @ ("bin" | "test") => format!("--{kind} {}", program["name"].as_str().unwrap()),
+                    kind @ ("bin" | "test" | "example") => format!("--{kind} {}", program["name"].as_str().unwrap()),
                     _ => "--lib".to_owned(),
                 };
                 let runs_it = |part: &Part| {
