@@ -36,7 +36,7 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     let list = fs::read_to_string(workspace().join(LIST))?;
     let mut bugs = parse(&list)?;
     let copy = target()?.join("seeded-bugs");
-    // This folder has an empty file for each bug that a test has found, named after the bug's fingerprint.
+    // This folder has a file for each found bug. Its name is the bug's fingerprint, and it contains the failed test.
     let found = copy.join("found");
     fs::create_dir_all(&found)?;
     copy_workspace(&copy)?;
@@ -44,9 +44,10 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
         "--all" => {}
         "" => {
             retain_changed(&mut bugs)?;
-            let changed = bugs.len();
-            bugs.retain(|bug| !bug.fingerprint(&copy).is_ok_and(|name| found.join(name).exists()));
-            println!("earlier runs have found {} of them", changed - bugs.len());
+            bugs.retain(|bug| {
+                let test = bug.fingerprint(&copy).and_then(|name| fs::read_to_string(found.join(name)));
+                test.inspect(|test| println!("earlier {}: {test}", bug.name)).is_err()
+            });
         }
         part => {
             bugs.retain(|bug| bug.name.contains(part));
@@ -76,8 +77,8 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
             Ok(None) => println!("MISSED  {}", bug.name),
             Err(failure) => println!("BROKEN  {}: {failure}", bug.name),
         }
-        if matches!(failed, Ok(Some(_))) {
-            fs::write(receipt, "")?;
+        if let Ok(Some(test)) = failed {
+            fs::write(receipt, test)?;
         } else {
             missed.push(format!("cargo xtask stress bugs {:?}", bug.name));
         }
