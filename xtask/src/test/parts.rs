@@ -203,6 +203,7 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn each_test_program_is_in_a_part() {
         let metadata = cargo::output(cargo::command("metadata").args(["--no-deps", "--format-version=1"])).unwrap();
