@@ -45,7 +45,7 @@ mod tests {
     fn run_script(script: &str) -> Result<Option<String>, Failure> {
         let log = env::temp_dir().join(format!("tasklock-xtask-bug-{}-{:?}", process::id(), thread::current().id()));
         let outcome = run(Command::new("sh").args(["-c", script]), &log);
-        fs::remove_file(log).unwrap();
+        fs::remove_file(log).expect("a log");
         outcome
     }
 
