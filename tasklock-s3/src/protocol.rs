@@ -106,8 +106,8 @@ impl Connection {
             put.map_err(|error| Failure::of(&error))
         };
         let mut outcome = put().await;
-        // Retry a throttled write once, which is safe because it had no effect. Otherwise a try would fail at the write
-        // that follows its own create.
+        // With `queue=off`, retry a throttled write once, which is safe because it had no effect. Otherwise a try would
+        // fail at the write that follows its own create.
         let is_throttled = |failure: &Failure| failure.refusal().is_some_and(|refusal| refusal.status == 429);
         if self.expects_throttling && outcome.as_ref().is_err_and(is_throttled) {
             sleep(THROTTLE_PAUSE).await;

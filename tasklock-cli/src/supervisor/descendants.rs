@@ -145,7 +145,7 @@ impl Descendants {
 
     fn signal(&self, signal: Signal, except: &[&str]) -> Signalled {
         // List the processes before signalling, so that a clean-up process started by a signal handler is not
-        // signalled. A full scan of `/proc` is too slow for that, so it runs afterwards.
+        // signalled. If only a full scan of `/proc` can list them, it runs afterwards, because it is too slow.
         let listed = Tree::without_scan().map(|tree| self.list(&tree, except));
         match (self.group, self.command) {
             (Some(group), _) => send(Pid::from_raw(-group.as_raw()), signal),

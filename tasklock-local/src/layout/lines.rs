@@ -7,7 +7,7 @@ use tasklock_core::{__private::ceil_micros, Ttl};
 /// The first line of every file. The number is the version of the format.
 pub(super) const HEADER: &str = "tasklock 1\n";
 
-/// It avoids `format!`, whose CPU cost is comparable to that of a system call.
+/// Builds the text of a file. It avoids `format!`, whose CPU cost is comparable to that of a system call.
 pub(super) struct FileBuilder(String);
 
 impl FileBuilder {
