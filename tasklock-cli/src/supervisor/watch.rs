@@ -46,7 +46,7 @@ struct Watch {
     /// When to send TERM and KILL because of a clean stop, or because `tasklock` has died.
     end: Times,
     recipients: Recipients,
-    /// Who has already been sent the TERM of `deadline` or `end`.
+    /// The processes that have already received the TERM of `deadline` or `end`.
     terminated: Option<Recipients>,
     grace: Duration,
     /// The watcher waits at least until this time for processes that refuse its signals.
