@@ -11,6 +11,7 @@
 //! | read a file that the user provides | [`read_text`], [`read_token`]; for certificates `Tls`, or `certificates_as_pem` |
 //! | share a few connections, so that renewals go first | [`Turns`], with the priority of the [`CallContext`] |
 //! | time out a request, but keep waiting for a store that is only slow | [`reply_within`], [`when_overdue`] |
+//! | try the hosts of an address, or the addresses of a host | [`first_success`] |
 //! | pause between attempts to connect | [`Pauses`] |
 //! | warn of a setting | [`warn`] |
 
@@ -36,6 +37,7 @@ mod patience;
 mod pauses;
 mod schemes;
 mod shown;
+mod staggered;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -62,6 +64,7 @@ pub use self::{
     pauses::Pauses,
     schemes::Scheme,
     shown::{Shown, printable},
+    staggered::{LOGIN_HEAD_START, TCP_HEAD_START, first_success},
     stores::{Description, Store},
     tls::{Tls, Verify},
     turns::{Turn, Turns},

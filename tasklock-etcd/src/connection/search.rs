@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tasklock_core::__private::connect::Pauses;
+use tasklock_core::__private::connect::{Pauses, first_success};
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{sleep, timeout},
@@ -107,16 +107,7 @@ async fn try_candidate(
 
 /// Returns the first connection to one of the host's addresses.
 async fn open_host(config: &Arc<EtcdConfig>, index: usize, logins: &Mutex<()>) -> SearchResult {
-    let mut waiting = with_timeout(config, &config.members[index], resolve(config, index)).await?.into_iter();
-    let mut attempts = FuturesUnordered::new();
-    let mut failures = Vec::new();
-    loop {
-        attempts.extend(waiting.next().map(|endpoint| Link::open(config.clone(), endpoint, logins)));
-        match timeout(HEAD_START, attempts.next()).await {
-            Ok(Some(Ok(link))) => return Ok(Arc::new(link)),
-            Ok(Some(Err(failure))) => failures.push(failure),
-            Ok(None) => return Err(Failure::of_all(failures.iter())),
-            Err(_) => {}
-        }
-    }
+    let endpoints = with_timeout(config, &config.members[index], resolve(config, index)).await?;
+    let attempts = endpoints.into_iter().map(|endpoint| Link::open(config.clone(), endpoint, logins));
+    first_success(HEAD_START, attempts).await.map(Arc::new).map_err(|failures| Failure::of_all(failures.iter()))
 }
