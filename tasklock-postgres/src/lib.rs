@@ -80,6 +80,8 @@
 //!
 //! - *One of several hosts is unresponsive*: the client also tries the next after 2 s, or half of `timeout` if that is
 //!   shorter.
+//! - *The server stalls*: a connection that answers late is used until a newer one works, or the address leads to
+//!   another server.
 //! - *The server's clock jumps*: tokens still rise, and `tasklock.check` still rejects late writes.
 //! - *The server's notification queue is full*: waiters poll until it has room.
 //!
@@ -94,6 +96,7 @@
 //! | `CACHE` on the sequence `tasklock.token` | a later holder gets a lower token |
 //! | a missing permission on a function | some calls fail |
 //! | a connection pooler, a rejected `LISTEN`, or a full notification queue | waiters poll |
+//! | `direct=` without the `sslmode` of the address | an impostor reads the password |
 //! | `autovacuum` off | the table grows |
 
 // On docs.rs, each item shows the features that it needs.

@@ -99,3 +99,16 @@ mod long {
         }
     }
 }
+
+/// Containers often run under a user ID that `/etc/passwd` lacks. The login fails before it needs a server.
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_user_without_a_name_is_no_outage() {
+    use tasklock_tests::{servers::built, soon};
+
+    let shell = Shell::new("postgres://127.0.0.1:1/shop".to_owned());
+    let mut unshare = shell.program("unshare");
+    unshare.env_remove("PGUSER").arg("--map-user=54321").arg(built("tasklock")).args(["run", "job", "--", "true"]);
+    let ended = soon("the command ends", unshare.output()).await.unwrap();
+    assert!(status(&ended) == 69 && text(&ended.stderr).contains("the address names no user"), "{ended:?}");
+}

@@ -32,7 +32,6 @@ pub(crate) struct Target {
     /// The user before the `@`, if the address has no password. It may be a password that lacks its colon.
     pub(crate) user_to_redact: Option<String>,
     pub(crate) passfile: Option<PathBuf>,
-    #[cfg_attr(not(feature = "tls"), allow(dead_code))]
     pub(crate) encryption: Encryption,
     /// The other settings, for `tokio-postgres`.
     pub(crate) driver: Config,

@@ -9,14 +9,13 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
 use tasklock_core::{
-    __private::connect::{Shown, warn},
+    __private::connect::{LOGIN_HEAD_START, Shown, first_success, warn},
     LockError,
     auth::Credentials,
-    backend::{BackendError, LeaseId, StepResult},
+    backend::{Advice, BackendError, LeaseId, StepResult},
 };
-use tokio::{net::lookup_host, runtime::Handle, time::timeout};
+use tokio::{net::lookup_host, runtime::Handle, sync::watch, time::timeout};
 
 use crate::{
     config::{hosts::Endpoint, settings::PostgresConfig, target::Target},
@@ -24,16 +23,13 @@ use crate::{
     error::ConnectError,
 };
 
-/// The longest delay before the next host is tried while an earlier one is unresponsive.
-const NEXT_HOST_DELAY: Duration = Duration::from_secs(2);
-
 /// Opens the connections to one address.
 pub(crate) struct Dialer {
     target: Target,
     runtime: Handle,
     /// The host to begin with.
     first: AtomicUsize,
-    logins: AtomicUsize,
+    logins: watch::Sender<usize>,
 }
 
 impl Dialer {
@@ -45,7 +41,7 @@ impl Dialer {
         }
         let random = LeaseId::fresh().as_u128() as usize % target.endpoints.len();
         let first = AtomicUsize::new(if target.starts_at_random_host { random } else { 0 });
-        Ok(Arc::new(Dialer { target, runtime, first, logins: AtomicUsize::new(0) }))
+        Ok(Arc::new(Dialer { target, runtime, first, logins: watch::Sender::new(0) }))
     }
 
     pub(crate) fn runtime(&self) -> &Handle {
@@ -56,6 +52,12 @@ impl Dialer {
         &self.target.shown
     }
 
+    /// Returns the advice if `direct` is less protected than this address by oversight. A Unix socket never has TLS.
+    pub(crate) fn advice_for_direct(&self, direct: &Dialer) -> Option<Advice> {
+        let advice = self.target.encryption.advice_for_direct(&direct.target.encryption);
+        advice.filter(|_| !direct.target.endpoints.iter().all(Endpoint::is_socket))
+    }
+
     /// Returns the longest time for a reply.
     pub(super) fn timeout(&self) -> Duration {
         self.target.timeout
@@ -63,7 +65,12 @@ impl Dialer {
 
     /// Returns how often [`dial`](Self::dial) has succeeded.
     pub(super) fn logins(&self) -> usize {
-        self.logins.load(Relaxed)
+        *self.logins.borrow()
+    }
+
+    /// Waits until [`logins`](Self::logins) is above this count.
+    pub(super) async fn until_login_after(&self, logins: usize) {
+        _ = self.logins.subscribe().wait_for(|count| *count > logins).await;
     }
 
     /// Makes new connections start with the next host, because `host` has not answered a statement. A former primary
@@ -77,7 +84,7 @@ impl Dialer {
     pub(super) async fn dial(&self) -> StepResult<(usize, Link)> {
         let (host, link) = self.dial_from(self.first.load(Relaxed)).await?;
         self.first.store(host, Relaxed);
-        self.logins.fetch_add(1, Relaxed);
+        self.logins.send_modify(|count| *count += 1);
         Ok((host, link))
     }
 
@@ -117,24 +124,12 @@ impl Dialer {
         self.first_success(addresses.into_iter().map(attempt).collect()).await
     }
 
-    /// Begins the next attempt when one fails, or after a head start. A slow attempt continues meanwhile.
-    async fn first_success<T, F: Future<Output = Result<T, ConnectError>>>(
-        &self,
-        attempts: Vec<F>,
-    ) -> Result<T, ConnectError> {
-        let head_start = NEXT_HOST_DELAY.min(self.target.connect_timeout / 2);
-        let mut waiting = attempts.into_iter();
-        let mut running = FuturesUnordered::new();
-        let mut refusals = Vec::new();
-        loop {
-            running.extend(waiting.next());
-            match timeout(head_start, running.next()).await {
-                Ok(Some(Ok(success))) => return Ok(success),
-                Ok(Some(Err(refusal))) => refusals.push(refusal),
-                Ok(None) => return Err(ConnectError::of_all(refusals)),
-                Err(_) => {}
-            }
-        }
+    async fn first_success<T, F>(&self, attempts: Vec<F>) -> Result<T, ConnectError>
+    where
+        F: Future<Output = Result<T, ConnectError>> + Send,
+    {
+        let head_start = LOGIN_HEAD_START.min(self.target.connect_timeout / 2);
+        first_success(head_start, attempts.into_iter()).await.map_err(ConnectError::of_all)
     }
 
     fn error(&self, mut refusal: ConnectError) -> BackendError {

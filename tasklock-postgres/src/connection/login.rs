@@ -35,11 +35,10 @@ pub(super) async fn log_in(
     if let Some(address) = address {
         config.hostaddr(address);
     }
-    if let Some(user) = credentials.user() {
-        config.user(user);
-    }
+    let user = credentials.user().map_or_else(name_of_this_user, |user| Ok(user.to_owned()))?;
+    config.user(&user);
     let password =
-        credentials.password().map_or_else(|| passfile_password(target, endpoint, credentials), |it| Ok(it.to_vec()));
+        credentials.password().map_or_else(|| passfile_password(target, endpoint, &user), |it| Ok(it.to_vec()));
     if let Ok(password) = &password {
         config.password(password);
     }
@@ -51,11 +50,15 @@ pub(super) async fn log_in(
     link.map_err(|refusal| refusal.without_password(password.err()))
 }
 
+/// Fails in a container whose user ID has no entry in `/etc/passwd`.
+fn name_of_this_user() -> Result<String, ConnectError> {
+    whoami::username().map_err(|error| ConnectError::of_unnamed_user(&error.into()))
+}
+
 /// Reads the file for each connection, so that a new password needs no restart.
-fn passfile_password(target: &Target, endpoint: &Endpoint, credentials: &Credentials) -> Result<Vec<u8>, String> {
+fn passfile_password(target: &Target, endpoint: &Endpoint, user: &str) -> Result<Vec<u8>, String> {
     let file = target.passfile.as_ref().ok_or("this user has no home directory")?;
-    let user = credentials.user().map_or_else(|| whoami::username().unwrap_or_default(), str::to_owned);
-    passfile::password(file, &endpoint.names(), endpoint.port, &target.database, &user)
+    passfile::password(file, &endpoint.names(), endpoint.port, &target.database, user)
 }
 
 async fn connect<T, C>(config: &Config, tls: T) -> Result<Link, ConnectError>

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::servers::{Folder, PATIENT, Process, accepts, free_port};
 
-/// A `pgbouncer` in transaction mode. The pooler ends when dropped, or with the test process.
+/// A `pgbouncer`, by default in transaction mode. The pooler ends when dropped, or with the test process.
 #[derive(Debug)]
 pub struct Bouncer {
     _process: Process,
@@ -33,6 +33,20 @@ impl Bouncer {
     /// If the pooler does not start.
     #[must_use]
     pub fn before(server: u16, password: Option<&str>) -> Self {
+        Self::with(server, password, "pool_mode = transaction\ndefault_pool_size = 8")
+    }
+
+    /// Starts a pooler with pgbouncer's own defaults: session mode, and 20 connections to the server at this port.
+    ///
+    /// # Panics
+    ///
+    /// If the pooler does not start.
+    #[must_use]
+    pub fn in_session_mode(server: u16) -> Self {
+        Self::with(server, None, "")
+    }
+
+    fn with(server: u16, password: Option<&str>, pool_settings: &str) -> Self {
         let (method, password) = password.map_or(("trust", ""), |password| ("scram-sha-256", password));
         let (folder, port) = (Folder::for_server(), free_port());
         let configuration = format!(
@@ -44,8 +58,7 @@ impl Bouncer {
              unix_socket_dir =\n\
              auth_type = {method}\n\
              auth_file = users\n\
-             pool_mode = transaction\n\
-             default_pool_size = 8\n\
+             {pool_settings}\n\
              max_client_conn = 500\n\
              ; By default, pgbouncer reconnects only 15 s after a failure.\n\
              server_login_retry = 0.2\n"

@@ -1,17 +1,23 @@
-//! The heartbeat of a quiet client's only connection times out, and is answered later.
+//! Connections whose replies arrive after their time limit, or never. They only bridge the gap until the next one.
 
 mod long {
-    use std::time::Duration;
+    use std::{sync::Arc, time::Duration};
 
+    use futures_util::future::join_all;
+    use tasklock::{Locker, Renew};
     use tasklock_tests::{
-        eventually,
+        eventually, logged,
         servers::{
             Proxy,
-            postgres::{builder, own_server},
+            postgres::{Bouncer, builder, locker, own_server, url_at},
         },
+        shared::keeping::Renewals,
         soon,
     };
-    use tokio::sync::{mpsc::UnboundedReceiver, oneshot};
+    use tokio::{
+        io::copy_bidirectional,
+        sync::{Semaphore, mpsc::UnboundedReceiver, oneshot},
+    };
 
     /// No renewal is due during a test.
     const TTL: Duration = Duration::from_secs(600);
@@ -62,5 +68,99 @@ mod long {
         };
         eventually("the client has left the former primary", is_left).await;
         held.extend(TTL).await.unwrap();
+    }
+
+    /// The listener takes the only slot that becomes free. Its probe then needs the late connection.
+    #[tokio::test]
+    async fn a_holder_keeps_a_connection_if_only_one_login_succeeds() {
+        let (log, _gathering) = logged();
+        let server = own_server().await;
+        // A client connects with two logins.
+        let slots = Arc::new(Semaphore::new(2));
+        let free_slots = slots.clone();
+        let full_server = Proxy::with(server.port(), move |mut client, mut server| {
+            let has_slot = free_slots.forget_permits(1) == 1;
+            async move {
+                if has_slot {
+                    _ = copy_bidirectional(&mut client, &mut server).await;
+                }
+            }
+        })
+        .await;
+        let (network, mut heartbeats) = Proxy::stopping_at(full_server.port(), HEARTBEAT).await;
+        let lock = builder(&format!("{}?timeout=2s", url_at(network.port()))).await.ttl(TTL).build().unwrap();
+        let held = lock.acquire("job").await.unwrap();
+
+        let stalled = stall(&mut heartbeats).await;
+        eventually("the heartbeat times out", async || log.count(NOT_LISTENING) > 0).await;
+        drop(stalled);
+        eventually("a renewal", async || held.extend(TTL).await.is_ok()).await;
+        slots.add_permits(1);
+        drop(soon("a heartbeat on the new connection", heartbeats.recv()).await);
+        held.extend(TTL).await.unwrap();
+        eventually("the late connection is closed", async || server.count(SESSIONS).await == 1).await;
+    }
+
+    const NOT_LISTENING: &str = "waiters poll until tasklock has connected again";
+
+    /// A balancer leads nowhere while the primary is frozen. The primary wakes up, and answers all that is outstanding,
+    /// before the balancer leads to the promoted standby. `prepare` uses the client before all that.
+    async fn leaves_a_primary_that_wakes_up_before_the_next_login<T>(prepare: impl AsyncFnOnce(&Locker) -> T) {
+        let (log, _gathering) = logged();
+        let primary = own_server().await;
+        let standby = primary.synchronous_standby().await;
+        let balancer = Proxy::to(primary.port()).await;
+        let lock = builder(&format!("{}?timeout=2s", url_at(balancer.port()))).await.ttl(TTL).build().unwrap();
+        let _prepared = prepare(&lock).await;
+        // Without this setting, the former primary could grant nothing.
+        primary.set("synchronous_standby_names", "").await;
+
+        balancer.hang();
+        primary.pause();
+        standby.admin("SELECT pg_promote()").await;
+        eventually("the heartbeat times out", async || log.count(NOT_LISTENING) > 0).await;
+        primary.resume();
+        eventually("the client uses a late connection", async || lock.inspect("job").await.is_ok()).await;
+        balancer.lead_to(standby.port());
+
+        eventually("the client has left the former primary", async || primary.count(SESSIONS).await == 0).await;
+        let _held = locker(&standby.url()).await.acquire("job").await.unwrap();
+        assert!(lock.try_acquire("job").await.unwrap().is_none(), "two holders");
+    }
+
+    #[tokio::test]
+    async fn an_idle_client_leaves_a_primary_that_wakes_up_before_the_next_login() {
+        leaves_a_primary_that_wakes_up_before_the_next_login(async |_| {}).await;
+    }
+
+    /// Overlapping statements leave idle connections in the pool, which do not notice the freeze.
+    #[tokio::test]
+    async fn a_client_with_idle_connections_leaves_a_primary_that_wakes_up_before_the_next_login() {
+        let overlap = async |lock: &Locker| join_all((0..8).map(|key| lock.inspect(format!("key:{key}")))).await;
+        leaves_a_primary_that_wakes_up_before_the_next_login(overlap).await;
+    }
+
+    /// A renewal is overdue when the primary wakes up.
+    #[tokio::test]
+    async fn a_holder_leaves_a_primary_that_wakes_up_before_the_next_login() {
+        let renew = Renew::Every(Duration::from_secs(1));
+        let hold = async |lock: &Locker| lock.key("held").renew(renew).acquire().await.unwrap();
+        leaves_a_primary_that_wakes_up_before_the_next_login(hold).await;
+    }
+
+    /// Twelve clients use over half of the pooler's 20 connections, so each dead connection must make room for a new one.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn holders_behind_a_pooler_outlast_its_dead_connections() {
+        let server = own_server().await;
+        let network = Proxy::to(server.port()).await;
+        let pooler = Bouncer::in_session_mode(network.port());
+        let mut holders = Vec::new();
+        for client in 0..12 {
+            let renewals = Renewals::default();
+            let lock = builder(&pooler.plain_url()).await.observer(renewals.clone()).build().unwrap();
+            holders.push((lock.acquire(format!("job:{client}")).await.unwrap(), renewals));
+        }
+        network.freeze();
+        join_all(holders.iter().map(|(guard, renewals)| renewals.keep(guard, 2))).await;
     }
 }
