@@ -28,7 +28,7 @@ use aws_smithy_types::config_bag::ConfigBag;
 use tasklock_core::__private::{connect::when_overdue, lock};
 use tokio::time::Instant;
 
-use crate::sdk::http_client;
+use crate::{rotation::Rotation, sdk::rotating_client};
 
 /// A request that is dropped or overdue after this long replaces its pool. The value is below the 250 ms that a renewal
 /// gets with a ttl of 2 s.
@@ -37,7 +37,8 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(200);
 /// Clones share the connections.
 #[derive(Clone, Debug)]
 pub struct Reconnecting {
-    tls: Arc<Option<TlsContext>>,
+    tls: Arc<TlsContext>,
+    rotation: Rotation,
     pool: Arc<Mutex<Arc<SharedHttpClient>>>,
 }
 
@@ -49,15 +50,21 @@ struct PoolConnector {
     connector: SharedHttpConnector,
 }
 
-/// A request that has had no reply since this moment.
-struct Unanswered<'a>(&'a PoolConnector, Instant);
+/// A request that has had no reply yet.
+struct Unanswered<'a> {
+    route: &'a PoolConnector,
+    since: Instant,
+    /// The position of the rotation when the request began.
+    position: usize,
+}
 
 impl Reconnecting {
-    /// Each pool is an [`http_client`] with these CAs.
+    /// Each pool is an [`http_client`](crate::sdk::http_client) with these CAs.
     #[must_use]
-    pub fn new(tls: Option<TlsContext>) -> Self {
-        let pool = Arc::new(http_client(tls.clone()));
-        Reconnecting { tls: Arc::new(tls), pool: Arc::new(Mutex::new(pool)) }
+    pub fn new(tls: TlsContext) -> Self {
+        let rotation = Rotation::default();
+        let pool = Arc::new(rotating_client(tls.clone(), rotation.clone()));
+        Reconnecting { tls: Arc::new(tls), rotation, pool: Arc::new(Mutex::new(pool)) }
     }
 }
 
@@ -83,7 +90,7 @@ impl PoolConnector {
     fn replace_pool(&self) {
         let mut current = lock(&self.client.pool);
         if Arc::ptr_eq(&current, &self.pool) {
-            *current = Arc::new(http_client(Option::clone(&self.client.tls)));
+            *current = Arc::new(rotating_client(TlsContext::clone(&self.client.tls), self.client.rotation.clone()));
         }
     }
 }
@@ -92,10 +99,12 @@ impl HttpConnector for PoolConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
         let route = self.clone();
         HttpConnectorFuture::new(async move {
-            let mut unanswered = Some(Unanswered(&route, Instant::now()));
+            let position = route.client.rotation.position();
+            let mut unanswered = Some(Unanswered { route: &route, since: Instant::now(), position });
             let reply = when_overdue(route.connector.call(request), || drop(unanswered.take())).await;
             match &reply {
                 Err(error) if is_broken_connection(error) => route.replace_pool(),
+                Err(error) if error.is_timeout() => route.client.rotation.skip(position),
                 // A late reply shows that the server is only slow. Restore its pool, because a new connection would be
                 // slow to open.
                 Ok(_) if unanswered.is_none() => *lock(&route.client.pool) = route.pool.clone(),
@@ -109,9 +118,9 @@ impl HttpConnector for PoolConnector {
 
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        let Unanswered(route, since) = self;
-        if since.elapsed() >= UNRESPONSIVE_AFTER {
-            route.replace_pool();
+        if self.since.elapsed() >= UNRESPONSIVE_AFTER {
+            self.route.client.rotation.skip(self.position);
+            self.route.replace_pool();
         }
     }
 }

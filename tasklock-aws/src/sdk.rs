@@ -39,7 +39,7 @@ use tasklock_core::{
     backend::{BackendError, StepResult},
 };
 
-use crate::{files::Texts, refusal::is_refusal, token::without_container_token};
+use crate::{files::Texts, refusal::is_refusal, rotation::Rotation, token::without_container_token};
 
 tokio::task_local! {
     /// Whether a failure of this task's load may be transient: the load has sent a request, and the last request has
@@ -143,16 +143,25 @@ impl Intercept for MissingProvider {
 /// The default client of the SDK, which obeys `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, but with the crate `ring` for
 /// TLS.
 #[must_use]
-pub fn http_client(tls: Option<TlsContext>) -> SharedHttpClient {
+pub fn http_client(tls: TlsContext) -> SharedHttpClient {
+    rotating_client(tls, Rotation::default())
+}
+
+/// An [`http_client`] that begins each connection with the address that `rotation` selects.
+pub(crate) fn rotating_client(tls: TlsContext, rotation: Rotation) -> SharedHttpClient {
     aws_smithy_http_client::Builder::new().build_with_connector_fn(move |settings, components| {
         let mut connector = Connector::builder().proxy_config(ProxyConfig::from_env());
         connector.set_connector_settings(settings.cloned());
         connector.set_sleep_impl(components.and_then(|components| components.sleep_impl()));
-        match tls.clone() {
-            Some(tls) => connector.tls_provider(Provider::rustls(CryptoMode::Ring)).tls_context(tls).build(),
-            None => connector.build_http(),
-        }
+        let connector = connector.tls_provider(Provider::rustls(CryptoMode::Ring)).tls_context(tls.clone());
+        connector.build_with_resolver(rotation.clone())
     })
+}
+
+/// Returns the settings for a client without TLS, whose machine needs no CAs.
+#[must_use]
+pub fn no_authorities() -> TlsContext {
+    TlsContext::builder().with_trust_store(TrustStore::empty()).build().unwrap_or_default()
 }
 
 /// Returns the trusted CAs: those of the system, plus `AWS_CA_BUNDLE`, which the SDK ignores. The file only adds CAs,

@@ -9,6 +9,8 @@
 #![allow(clippy::missing_panics_doc)]
 
 #[cfg(target_os = "linux")]
+pub mod addresses;
+#[cfg(target_os = "linux")]
 pub mod command;
 pub mod faults;
 pub mod holding;
@@ -120,7 +122,8 @@ macro_rules! shared_tests {
                 $crate::shared_tests! { @if [$processes] $server $type: race::the_race_finds_no_violation }
                 $crate::shared_tests! { @if [$remote $ttl] $server $type: late::no_late_request_harms_a_holder }
                 $crate::shared_tests! { @if [$remote] $server $type: faults::a_wait_that_ends_during_an_outage_is_no_timeout }
-                $crate::shared_tests! { @routed [$remote] $server $type: failed_calls_leave_no_memory_behind }
+                $crate::shared_tests! { @routed [$remote] $server $type: network::failed_calls_leave_no_memory_behind }
+                $crate::shared_tests! { @routed [$remote] $server $type: addresses::an_unresponsive_address_of_a_name_is_skipped }
                 $crate::shared_tests! { @if [$durable] own $type: race::a_restart_during_the_race_is_an_outage }
                 $crate::shared_tests! { @long [true] $server $type: $processes $ttl $queue $readers $jobs $remote }
             }
@@ -182,11 +185,11 @@ macro_rules! shared_tests {
         }
         $crate::shared_tests! { @if [$remote $ttl] $server $type: keeping::a_holder_outlasts_a_bad_network }
     };
-    (@routed [true] $server:ident $type:ty: $test:ident) => {
+    (@routed [true] $server:ident $type:ty: $module:ident::$test:ident) => {
         #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
         async fn $test() {
-            use $crate::shared::network;
-            network::$test(network::Route::to($crate::shared_tests!(@$server $type))).await;
+            let server = $crate::shared_tests!(@$server $type);
+            $crate::shared::$module::$test($crate::shared::network::Route::to(server)).await;
         }
     };
     (@routed [false] $($test:tt)+) => {};

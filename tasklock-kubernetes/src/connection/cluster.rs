@@ -8,11 +8,17 @@ use std::{
 };
 
 use http::Uri;
-use kube::{Client, Config, config::Kubeconfig};
+use hyper_timeout::TimeoutConnector;
+use hyper_util::{
+    client::legacy::{self, connect::HttpConnector},
+    rt::{TokioExecutor, TokioTimer},
+};
+use kube::{Client, Config, client::ConfigExt as _, config::Kubeconfig};
 use tasklock_core::{
-    __private::connect::{PASSWORD_LIMIT, crypto_provider, read_text},
+    __private::connect::{PASSWORD_LIMIT, TCP_HEAD_START, crypto_provider, read_text},
     backend::StepResult,
 };
+use tower::{BoxError, ServiceBuilder};
 
 use super::files;
 use crate::{
@@ -85,7 +91,28 @@ pub(super) fn client(mut config: Config) -> StepResult<Client> {
     files::embed_identity(&mut config.auth_info)?;
     // `kube` uses the default of the process, and panics if the program has two providers and has chosen none.
     let _ = crypto_provider().install_default();
-    Client::try_from(config).map_err(|error| error::client(&error))
+    // A proxy resolves the server's name itself.
+    let client = if config.proxy_url.is_some() { Client::try_from(config) } else { direct_client(config) };
+    client.map_err(|error| error::client(&error))
+}
+
+/// Builds a client with a connector of our own. That of `kube` tries the addresses of a name in turn, so an
+/// unresponsive one would use up the whole time.
+fn direct_client(config: Config) -> kube::Result<Client> {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_connection_attempt_delay(Some(TCP_HEAD_START));
+    let login = config.auth_layer()?;
+    let mut connector = TimeoutConnector::new(config.rustls_https_connector_with_connector(tcp)?);
+    connector.set_connect_timeout(config.connect_timeout);
+    let http = legacy::Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector);
+    let service = ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(login)
+        .layer(config.extra_headers_layer()?)
+        .map_err(BoxError::from)
+        .service(http);
+    Ok(Client::new(service, config.default_namespace))
 }
 
 fn load_from_kubeconfig(paths: &[PathBuf], context: &mut Option<String>) -> StepResult<Config> {

@@ -3,6 +3,7 @@
 use std::{
     future::poll_fn,
     io,
+    net::SocketAddr,
     pin::pin,
     sync::atomic::{AtomicBool, AtomicUsize, Ordering},
     time::Duration,
@@ -12,16 +13,16 @@ use futures_io::{AsyncRead, AsyncWrite};
 use lapin::{
     Channel, Connection, ConnectionProperties,
     runtime::default_runtime,
-    tcp::{AMQPUriTcpExt, AsyncTcpStream, RustlsConnector},
+    tcp::{AsyncTcpStream, RustlsConnector},
     uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo},
 };
 use tasklock_core::{
-    __private::connect::Host,
+    __private::connect::{Host, TCP_HEAD_START, first_success},
     auth::Credentials,
     backend::{BackendError, Clock, Mono, StepResult},
     inspect::Owner,
 };
-use tokio::time::timeout;
+use tokio::{net::lookup_host, time::timeout};
 
 use crate::{
     config::{RabbitConfig, ServerName},
@@ -103,7 +104,8 @@ async fn open(config: &RabbitConfig, host: &Host, credentials: &Credentials) -> 
 /// most `limit`.
 async fn log_in(uri: AMQPUri, tls: Option<TlsSettings>, limit: Duration) -> lapin::Result<(Connection, Channel)> {
     let reach = async move |uri: AMQPUri, runtime| {
-        let stream = async { encrypt(uri.connect_async(&runtime).await?, tls.as_ref()).await };
+        let connect = |address| AsyncTcpStream::connect(&runtime, address);
+        let stream = async { encrypt(connect_to_any_address(&uri, connect).await?, tls.as_ref()).await };
         Ok(timeout(limit, stream).await.map_err(io::Error::from)??)
     };
     let name = format!("tasklock {}", Owner::this_process());
@@ -116,9 +118,21 @@ async fn log_in(uri: AMQPUri, tls: Option<TlsSettings>, limit: Duration) -> lapi
 /// With TLS 1.3, the broker refuses the client's certificate after the handshake. The client's first write then resets
 /// the connection, and the reason is lost. So this function connects again, and only reads.
 async fn read_alert(uri: AMQPUri, tls: Option<&TlsSettings>) -> Option<lapin::Error> {
-    let stream = uri.connect_async(&default_runtime().ok()?).await.ok()?;
+    let runtime = default_runtime().ok()?;
+    let stream = connect_to_any_address(&uri, |address| AsyncTcpStream::connect(&runtime, address)).await.ok()?;
     let mut stream = pin!(encrypt(stream, tls).await.ok()?);
     poll_fn(|cx| stream.as_mut().poll_read(cx, &mut [0])).await.err().map(Into::into)
+}
+
+/// The driver would try the addresses of a name in turn, so an unresponsive one would use up the whole time.
+async fn connect_to_any_address<S, F>(uri: &AMQPUri, connect: impl Fn(SocketAddr) -> F + Send) -> io::Result<S>
+where
+    F: Future<Output = io::Result<S>> + Send,
+{
+    let addresses = lookup_host((uri.authority.host.as_str(), uri.authority.port)).await?;
+    first_success(TCP_HEAD_START, addresses.map(connect)).await.map_err(|mut errors| {
+        errors.pop().unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host name does not resolve"))
+    })
 }
 
 async fn encrypt<S>(stream: AsyncTcpStream<S>, tls: Option<&TlsSettings>) -> io::Result<AsyncTcpStream<S>>

@@ -17,7 +17,7 @@ use tasklock::{
 };
 use tokio::time::Duration;
 
-use super::{Durable, ONE_CLOCK, Process, Records, Remote, Server, accepts, http_status, program};
+use super::{Durable, HOST_NAME, ONE_CLOCK, Process, Records, Remote, Server, accepts, http_status, program};
 use futures_util::future::LocalBoxFuture;
 
 /// The token of the administrator.
@@ -41,7 +41,7 @@ impl Server for Kubernetes {
         let (etcd, etcd_url) = start_etcd();
         let (folder, port) = (Folder::for_server(), free_port());
         make_own_authority(&folder, "ca", "tasklock-tests");
-        make_signed(&folder, "server", "api", Some("subjectAltName=IP:127.0.0.1"));
+        make_signed(&folder, "server", "api", Some(&format!("subjectAltName=IP:127.0.0.1,DNS:{HOST_NAME}")));
         make_signed(&folder, "admin", "admin/O=system:masters", Some("extendedKeyUsage=clientAuth"));
         fs::write(folder.file("tokens.csv"), format!("{ADMIN},admin,1,system:masters\n")).expect("a file");
         fs::write(folder.file("audit.yaml"), AUDIT).expect("a file");
@@ -62,6 +62,12 @@ impl Server for Kubernetes {
 
     fn url(&self) -> String {
         self.url_at(self.port)
+    }
+
+    fn with_host_name(&self, url: &str) -> String {
+        let (_, kubeconfig) = url.split_once("kubeconfig=").expect("a kubeconfig");
+        let text = fs::read_to_string(kubeconfig).expect("a file").replace("127.0.0.1", HOST_NAME);
+        address(NAMESPACE, &self.write(&serde_json::from_str(&text).expect("JSON")))
     }
 
     fn is_slow(&self) -> bool {

@@ -55,7 +55,7 @@ pub use self::{
     ports::{accepts, first_line, free_port, http_status},
     programs::{built, program, run},
     proxy::{Fate, Proxy, Side},
-    server::{Durable, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
+    server::{Durable, HOST_NAME, ONE_CLOCK, PATIENT, Records, Remote, Server, with_parameters},
 };
 #[cfg(feature = "redis")]
 pub use self::{

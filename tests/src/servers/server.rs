@@ -32,6 +32,11 @@ pub trait Server: Any + Debug + Send + Sync {
         self.url()
     }
 
+    /// Replaces `127.0.0.1` in an address of this server by [`HOST_NAME`].
+    fn with_host_name(&self, url: &str) -> String {
+        url.replace("127.0.0.1", HOST_NAME)
+    }
+
     /// Parameters that the shared scenarios add to the address, also to that of a proxy.
     fn parameters(&self) -> &'static str {
         ""
@@ -116,6 +121,9 @@ pub trait Records: Server {
 
 /// The [`parameters`](Server::parameters) of a server of the record backend. The machine has only one clock.
 pub const ONE_CLOCK: &str = "clock_margin=0s";
+
+/// A name that resolves only in a process with its own `/etc/hosts`.
+pub const HOST_NAME: &str = "store.test";
 
 /// A time limit for requests that even a busy machine meets.
 pub const PATIENT: &str = "timeout=30s";

@@ -37,7 +37,10 @@ async fn a_service_starts_while_its_store_is_down() {
 mod long {
     use tasklock_tests::{
         servers::Server,
-        shared::network::{self, Route},
+        shared::{
+            addresses,
+            network::{self, Route},
+        },
     };
 
     use super::Broker;
@@ -45,5 +48,10 @@ mod long {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn failed_calls_leave_no_memory_behind() {
         network::failed_calls_leave_no_memory_behind(Route::to(<Broker as Server>::shared().await)).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn an_unresponsive_address_of_a_name_is_skipped() {
+        addresses::an_unresponsive_address_of_a_name_is_skipped(Route::to(<Broker as Server>::shared().await)).await;
     }
 }

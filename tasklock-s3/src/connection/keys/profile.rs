@@ -29,7 +29,7 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
     if let Some(token) = files.token_of_profile() {
         token.check().map_err(permanent)?;
     }
-    let http = sdk::observed(sdk::http_client(Some(sdk::authorities())));
+    let http = sdk::observed(sdk::http_client(sdk::authorities()));
     let config =
         ProviderConfig::without_region().with_region(Some(Region::new(region.to_owned()))).with_http_client(http);
     let provider =

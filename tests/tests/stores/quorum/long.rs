@@ -6,6 +6,7 @@ use tasklock_tests::{
     processes::{Store, Worker},
     script::QUORUM_SCRIPT,
     servers::{RedisQuorum, RedisServer},
+    shared::addresses,
 };
 
 /// A node that has lost its data votes again after this time, in milliseconds. It is also the ttl, which must exceed the time limit
@@ -64,4 +65,10 @@ async fn until_it_votes(node: &RedisServer) -> u64 {
 async fn failed_calls_leave_no_memory_behind() {
     let server = RedisQuorum::start("max_ttl=30s").await;
     super::network::failed_calls_leave_no_memory_behind(super::Route::to_quorum(&server)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_unresponsive_address_of_a_name_is_skipped() {
+    let server = RedisQuorum::start("max_ttl=30s").await;
+    addresses::an_unresponsive_address_of_a_name_is_skipped(super::Route::to_quorum(&server)).await;
 }
