@@ -100,7 +100,7 @@ impl StoreAdapter {
                     (Some((value, keep)), Some(values)) => Some(values.update(&claim, value, *keep).await),
                     (Some(_), None) => Some(Err(gone())),
                 };
-                reply.map_or_else(|| no_answer(call.limit.within), |reply| Reply::renewed(reply, &claim))
+                reply.map_or_else(|| no_answer(&call.call, call.limit.within), |reply| Reply::renewed(reply, &claim))
             }
             Call::Release { .. } => Reply::released(self.backend.release(&claim(key, call)).await),
         }
@@ -181,8 +181,17 @@ pub(super) fn runtime_ended() -> BackendError {
     BackendError::fatal("the locker's runtime shut down before the release: call shutdown() first")
 }
 
-pub(super) fn no_answer(within: Duration) -> Reply {
-    BackendError::own_timeout(format!("the store did not answer within {:?}", rounded(within))).into()
+/// Returns the reply for a call that has timed out after `waited`.
+pub(super) fn no_answer(call: &Call, waited: Duration) -> Reply {
+    match call {
+        Call::Renew { .. } => unanswered_renewal(),
+        _ => BackendError::own_timeout(format!("the store did not answer within {:?}", rounded(waited))).into(),
+    }
+}
+
+/// Names no time limit, because that shrinks with the lease: the last retry before a loss may have only milliseconds.
+pub(super) fn unanswered_renewal() -> Reply {
+    BackendError::own_timeout("the store did not answer in time").into()
 }
 
 fn request(key: &Key, call: &StoreCall, intent: Intent, first_sent: Mono) -> Request {

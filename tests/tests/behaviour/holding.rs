@@ -103,6 +103,17 @@ async fn a_failure_that_is_over_explains_no_later_loss() {
     assert!(!error.contains("injected"), "{error}");
 }
 
+/// The last renewal before the deadline has only milliseconds.
+#[tokio::test(start_paused = true)]
+async fn a_loss_does_not_name_the_limit_of_the_last_renewal() {
+    let (lock, faults, _) = faulty();
+    let guard = lock.key("job").ttl(Duration::from_secs(3)).acquire().await.unwrap();
+    faults.always(Op::Renew, Fault::Hang);
+    guard.lost().await;
+    let error = guard.check().unwrap_err().to_string();
+    assert!(error.contains("the store did not answer in time"), "{error}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_error_of_main_shows_what_a_person_needs() {
     let (lock, faults, _) = faulty();
