@@ -52,9 +52,13 @@ impl Driver {
     pub(super) fn is_known_as_held(&self, key: &Key, mode: Mode) -> bool {
         let mut stripe = self.stripes.of(key);
         let Some(slot) = stripe.find(key).and_then(|slot| stripe.slot(slot)) else { return false };
+        // Test this first, because the search for a holder visits all waiters if there is none.
+        if slot.state.is_held() {
+            return true;
+        }
         // All holders have the same mode, so one of them is enough.
         let live_hold = slot.tasks.holds().find(|(hold, _)| hold.is_before_deadline());
-        slot.state.is_held() || live_hold.is_some_and(|(hold, _)| hold.mode().excludes(mode))
+        live_hold.is_some_and(|(hold, _)| hold.mode().excludes(mode))
     }
 
     /// Whether a task of this process is known to hold this lock.
