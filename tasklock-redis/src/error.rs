@@ -2,7 +2,7 @@
 
 pub(crate) mod rights;
 
-use std::{error::Error, io, sync::Arc, time::Duration};
+use std::{error::Error, fmt, io, sync::Arc, time::Duration};
 
 use redis::{ErrorKind, RedisError, ServerErrorKind};
 use tasklock_core::{
@@ -38,6 +38,23 @@ pub(crate) enum Redirect {
     Moved(String),
     /// The slot is still migrating. Send only this request to the node.
     Ask(String),
+}
+
+/// The source of an error that a certificate has caused. It has no details, because they may quote a hidden address.
+#[derive(Debug)]
+pub(crate) struct RejectedCertificate;
+
+impl fmt::Display for RejectedCertificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a certificate was rejected")
+    }
+}
+
+impl Error for RejectedCertificate {}
+
+/// Returns whether the server or this client has rejected the other's certificate.
+pub(crate) fn concerns_certificate(error: &BackendError) -> bool {
+    error.source().is_some_and(|source| source.is::<RejectedCertificate>())
 }
 
 /// Returns the underlying `RedisError`, if any.
@@ -150,7 +167,8 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
 pub(crate) fn of_tls(address: &Shown, error: &io::Error) -> Option<BackendError> {
     let cause = tasklock_core::__private::connect::tls_failure(error)?;
     let repair = cause.advice("redis");
-    Some(BackendError::fatal(format!("redis at {address}: TLS failed: {}: {repair}", address.quote(cause))))
+    let error = BackendError::fatal(format!("redis at {address}: TLS failed: {}: {repair}", address.quote(&cause)));
+    Some(if cause.concerns_certificate() { error.with_source(RejectedCertificate) } else { error })
 }
 
 /// Returns whether the other side may not be Redis: its answer was unreadable, or it closed the connection.

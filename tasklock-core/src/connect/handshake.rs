@@ -48,6 +48,12 @@ enum Cause {
 }
 
 impl TlsFailure {
+    /// Returns whether the server or the client has rejected the other's certificate.
+    #[must_use]
+    pub fn concerns_certificate(&self) -> bool {
+        !matches!(self.cause, Cause::Protocol)
+    }
+
     /// Suggests a fix, for backends that support `ca=`, `cert=`, `key=` and `#insecure`. `plain_scheme` is their scheme
     /// without TLS.
     #[must_use]

@@ -3,13 +3,19 @@
 use std::{collections::HashMap, time::Duration};
 
 use tasklock_core::{
+    __private::connect::warn,
     LockError, Locker,
     backend::{BackendError, StepResult},
 };
 
-use super::{lock::QuorumLock, node::Voter, tally::majority};
+use super::{
+    lock::QuorumLock,
+    node::{CERTIFICATE_ADVICE, Voter},
+    tally::majority,
+};
 use crate::{
     config::quorum::QuorumConfig,
+    error::concerns_certificate,
     protocol::{
         format::DEFAULT_PREFIX,
         quorum::{NodeAnswer, StepKind, VoteKey},
@@ -23,6 +29,8 @@ const GRACE: Duration = Duration::from_millis(250);
 impl QuorumConfig {
     /// Connects to the servers. A majority must be available, and the others may follow later. Build the locker on the
     /// same tokio runtime.
+    ///
+    /// A server whose certificate is rejected counts as unavailable, and causes a warning.
     ///
     /// # Errors
     ///
@@ -117,17 +125,19 @@ impl QuorumLock {
 }
 
 /// Waits until a majority has connected. A wrong setting of a single node, such as its password, is an error
-/// nevertheless.
+/// nevertheless. A rejected certificate then only causes a warning, because certificates expire without any change.
 async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
     let needed = majority(lock.nodes.len());
     let mut round = lock.round(Voter::first_attempt);
     let mut connected = 0;
     let mut unavailable = None;
     let mut wrong_setting = None;
+    let mut certificate_errors = Vec::new();
     let mut note = |result: StepResult<()>| {
         match result {
             Ok(()) => connected += 1,
             Err(error) if error.is_retryable() => unavailable = Some(error),
+            Err(error) if concerns_certificate(&error) => certificate_errors.push(error),
             Err(error) => wrong_setting = Some(error),
         }
         wrong_setting.is_some() || connected >= needed
@@ -143,7 +153,11 @@ async fn wait_for_majority(lock: &QuorumLock) -> StepResult<()> {
         return Err(error);
     }
     if connected >= needed {
+        certificate_errors.iter().for_each(|error| warn(format_args!("{error}; {CERTIFICATE_ADVICE}")));
         return Ok(());
+    }
+    if let Some(error) = certificate_errors.pop() {
+        return Err(error);
     }
     let nodes = lock.nodes.len();
     let why = unavailable.map_or_else(String::new, |error| error.to_string());

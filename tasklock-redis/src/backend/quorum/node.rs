@@ -8,12 +8,13 @@ use std::{
 
 use tasklock_core::{
     __private::{connect::Pauses, lock},
-    backend::{BackendError, BoxFuture, Findings, Keys, StepResult},
+    backend::{Advice, BackendError, BoxFuture, Findings, Keys, StepResult},
 };
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};
 
 use crate::{
     connection::{calls::Calls, checkup, link::Link, server::Server},
+    error::{RejectedCertificate, concerns_certificate},
     protocol::quorum::{NodeAnswer, NodeStep},
 };
 
@@ -27,6 +28,8 @@ const MAX_UNANSWERED: usize = 4096;
 const MAX_REPEATED: usize = 64;
 /// New steps for a node fail while the oldest step in its queue has waited longer than this.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+pub(super) const CERTIFICATE_ADVICE: &str =
+    "repair the certificate: until then, this server does not vote, so the quorum tolerates one failure less";
 
 /// An independent server, and the task that keeps its connections open.
 #[derive(Debug)]
@@ -130,7 +133,12 @@ impl Voter {
     pub(super) fn findings(&self, durable: bool) -> BoxFuture<'static, StepResult<Findings>> {
         let link = open(&self.connection).map(|(link, _)| link);
         Box::pin(async move {
-            let link = link?;
+            let link = match link {
+                Err(error) if concerns_certificate(&error) => {
+                    return Ok(vec![Advice::new(error.to_string(), CERTIFICATE_ADVICE)].into());
+                }
+                link => link?,
+            };
             let persist = "set it to yes, or remove `durable=true`: otherwise, a restart can lead to two holders";
             Ok(checkup::with_address(checkup::findings(&link, durable.then_some(persist)).await?, &link))
         })
@@ -208,7 +216,11 @@ async fn connect(
                 tracing::debug!(target: "tasklock", backend = "redis-quorum", "not connected: {error}");
                 // Treat every error as transient: an operator may fix the password, or the server may still be
                 // starting.
-                if !set_unless_closed(&connection, Connection::Pending(BackendError::transient(error.to_string()))) {
+                let mut pending = BackendError::transient(error.to_string());
+                if concerns_certificate(&error) {
+                    pending = pending.with_source(RejectedCertificate);
+                }
+                if !set_unless_closed(&connection, Connection::Pending(pending)) {
                     return;
                 }
                 if first_attempt.borrow().is_none() {

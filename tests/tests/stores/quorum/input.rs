@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use tasklock::{LockError, Locker, QuorumConfig, QuorumLock, RedisConfig, Ttl, connect, redis::Value};
-use tasklock_tests::servers::{
-    PATIENCE, RedisQuorum, RedisServer, RedisSettings, Server as _, connection_to, free_port,
+use tasklock_tests::{
+    logged,
+    servers::{PATIENCE, RedisQuorum, RedisServer, RedisSettings, Server as _, connection_to, free_port},
 };
 
 #[tokio::test]
@@ -45,6 +46,30 @@ async fn by_tls() {
     lock.acquire("job").await.unwrap().release().await.unwrap();
     let untrusted = connect(quorum.url().replace("redis-quorum", "rediss-quorum")).await.unwrap_err();
     assert!(matches!(untrusted, LockError::Backend(_)), "TLS to ports without TLS: {untrusted:?}");
+}
+
+/// A node's certificate is rejected because the client has the CA of the last node for it.
+#[tokio::test]
+async fn a_rejected_certificate_is_an_error_only_without_a_majority() {
+    let quorum = RedisQuorum::with("", &RedisSettings { tls: true, ..RedisSettings::default() }).await;
+    let last = &quorum.nodes[4];
+    let config = |rejected: usize| {
+        let with_other_ca = |node: &RedisServer| {
+            last.tls_url().replace(&format!(":{}", last.tls_port()), &format!(":{}", node.tls_port()))
+        };
+        let (bad, good) = quorum.nodes.split_at(rejected);
+        let urls = bad.iter().map(with_other_ca).chain(good.iter().map(RedisServer::tls_url));
+        QuorumConfig::new(urls.map(|url| RedisConfig::from_url(&url).unwrap())).unwrap().timeout(PATIENCE).unwrap()
+    };
+    let (log, _gathering) = logged();
+    let lock = Locker::new(config(2).connect().await.unwrap()).unwrap();
+    lock.acquire("job").await.unwrap().release().await.unwrap();
+    assert_eq!(log.count("repair the certificate"), 2, "{:?}", log.lines());
+    let advice = lock.advice().await.unwrap();
+    assert_eq!(advice.iter().filter(|advice| advice.found.contains("TLS failed")).count(), 2, "{advice:?}");
+
+    let error = config(3).connect().await.unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("TLS failed"), "{error}");
 }
 
 #[tokio::test]
