@@ -29,7 +29,7 @@ pub enum LocalError {
         user: u32,
     },
     /// Other users can write to the directory, and could remove any lock.
-    #[error("{} has mode {mode:03o}; a lock directory {limit}", path.display())]
+    #[error("{} has mode {mode:03o}; a lock directory {limit}: run `chmod 700` on it, or name a subdirectory", path.display())]
     Rights {
         /// Path of the directory.
         path: PathBuf,

@@ -53,11 +53,15 @@ impl Value {
         text.finish()
     }
 
-    /// Returns whether the value has expired. A value with more than `MAX_TIME_LIMIT` left also counts as expired,
-    /// because the clock must have been set back.
+    /// Returns whether the value has expired.
+    ///
+    /// On Unix, `now` is the clock of the tokens, which goes back only at a reboot. A value with more than
+    /// `MAX_TIME_LIMIT` left then counts as expired. On Windows, `now` is the wall clock, which a correction may set
+    /// back by a little at any time.
     pub(crate) fn has_expired(&self, now: u64) -> bool {
         let left = |until: u64| Duration::from_micros(until.saturating_sub(now));
-        self.until.is_some_and(|until| left(until).is_zero() || left(until) > MAX_TIME_LIMIT)
+        let is_too_far_ahead = |until| cfg!(unix) && left(until) > MAX_TIME_LIMIT;
+        self.until.is_some_and(|until| until <= now || is_too_far_ahead(until))
     }
 }
 
@@ -128,7 +132,7 @@ mod tests {
             (Some(now), true),
             (Some(now + 1), false),
             (Some(now + day), false),
-            (Some(now + day + 1), true),
+            (Some(now + day + 1), cfg!(unix)),
         ] {
             assert_eq!(value("", until).has_expired(now), has_expired, "{until:?}");
         }

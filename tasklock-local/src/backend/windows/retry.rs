@@ -7,18 +7,26 @@
 
 use std::{error::Error as _, time::Duration};
 
-use tasklock_core::backend::StepResult;
+use tasklock_core::{__private::connect::Pauses, backend::StepResult};
+use tokio::time::Instant;
 
 use crate::error::LocalError;
 
 const ERROR_ACCESS_DENIED: i32 = 5;
-/// The maximum number of tries. Each pause is 1 ms longer than the previous one, so all take about a second.
-const TRIES: u64 = 45;
+/// How long a step is retried.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The least number of tries, because a busy machine or a pause of this process can use up `PATIENCE`.
+const MIN_TRIES: u32 = 45;
+/// The range of the random pauses. They stay short, because a process that pauses longer than the others keeps losing
+/// the gate to them.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(3));
 
 /// Runs `step`, and retries it while another handle blocks it. A failed `step` must have no effect. Returns a permanent
 /// error if Windows has denied access in every try.
 pub(super) async fn with_retries<T>(step: impl Fn() -> StepResult<T>) -> StepResult<T> {
     let mut violation = None;
+    let mut pauses = Pauses::new(PAUSES.0, PAUSES.1);
+    let start = Instant::now();
     let mut tries = 0;
     loop {
         let error = match step() {
@@ -31,9 +39,9 @@ pub(super) async fn with_retries<T>(step: impl Fn() -> StepResult<T>) -> StepRes
             _ => return Err(error),
         }
         tries += 1;
-        if tries == TRIES {
+        if tries >= MIN_TRIES && start.elapsed() >= PATIENCE {
             return Err(violation.unwrap_or(error));
         }
-        tokio::time::sleep(Duration::from_millis(tries)).await;
+        pauses.wait().await;
     }
 }

@@ -78,6 +78,7 @@ fn directories_that_other_users_can_write_are_refused() {
         set_mode(folder.path(), mode);
         let error = open(folder.path()).unwrap_err();
         assert!(matches!(&error, LocalError::Rights { mode: found, .. } if *found == mode & 0o777), "{error}");
+        assert!(error.to_string().contains("`chmod 700`"), "{error}");
     }
     set_mode(folder.path(), 0o755);
     open(folder.path()).unwrap();

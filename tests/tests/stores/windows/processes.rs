@@ -68,7 +68,7 @@ async fn processes_take_turns_while_others_are_killed() {
 #[tokio::test]
 async fn processes_lose_no_change_of_a_value() {
     let folder = Folder::new();
-    let mut workers = workers(&folder, 3).await;
+    let mut workers = workers(&folder, 8).await;
     for worker in &mut workers {
         worker.order("count total 100").await;
     }
@@ -76,7 +76,7 @@ async fn processes_lose_no_change_of_a_value() {
         assert_eq!(worker.answer().await, "counted");
     }
     let lock = tasklock::connect(url(folder.path())).await.unwrap();
-    assert_eq!(lock.value("total").get().await.unwrap().as_deref(), Some("300"));
+    assert_eq!(lock.value("total").get().await.unwrap().as_deref(), Some("800"));
 }
 
 #[tokio::test]
