@@ -150,11 +150,14 @@ async fn lost_is_ready_at_the_first_poll_after_a_pause() {
 async fn a_shorter_extension_counts_at_the_first_poll_after_a_pause() {
     let (lock, ..) = faulty();
     let guards = lock.all(["a", "b"]).acquire().await.unwrap();
-    let mut lost = guards.lost().boxed_local();
-    assert!((&mut lost).now_or_never().is_none());
+    // With this many watchers, a lease prunes its list of them.
+    let mut watchers: Vec<_> = (0..20).map(|_| guards.lost().boxed_local()).collect();
+    assert!(watchers.iter_mut().all(|lost| lost.now_or_never().is_none()));
     guards.get("b").unwrap().extend(MS(2_000)).await.unwrap();
     poll_once(std::pin::pin!(advance(MS(3_000))));
-    assert_eq!(lost.now_or_never().map(|(key, _)| key.name().to_owned()).as_deref(), Some("b"));
+    for lost in watchers {
+        assert_eq!(lost.now_or_never().map(|(key, _)| key.name().to_owned()).as_deref(), Some("b"));
+    }
 }
 
 /// A function with `#[synchronized]` lends its leases to a nested call, whose guard can shorten them.
@@ -253,4 +256,14 @@ async fn a_try_that_a_live_guard_excludes_waits_for_no_release() {
         assert!(kind.try_acquire(&lock).await.is_none(), "{kind:?}");
         assert_eq!(start.elapsed(), Duration::ZERO, "{kind:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_for_a_permit_waits_for_a_release_although_another_permit_is_held() {
+    let (lock, faults, _) = faulty();
+    let permits = lock.semaphore("job", 2);
+    let _kept = permits.acquire().await.unwrap();
+    faults.always(Op::Release, Fault::DelayRequest(MS(100)));
+    drop(permits.acquire().await.unwrap());
+    assert!(permits.try_acquire().await.unwrap().is_some());
 }

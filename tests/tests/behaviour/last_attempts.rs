@@ -1,11 +1,15 @@
 //! A polling waiter makes a last attempt shortly before its wait ends.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    time::Duration,
+};
 
 use tasklock::{
     Guard, LockError, Locker, MemoryLock, RetryPolicy,
+    backend::{AcquireReply, AsyncLock, Request, StepResult},
     locks::KeyLock,
-    testing::{Fault, Faults, Faulty, Op},
+    testing::{Fault, Faults, Faulty, Op, until_quiet},
 };
 use tasklock_tests::{Polled, other};
 use tokio::{
@@ -230,4 +234,43 @@ async fn a_waiter_that_the_store_notifies_makes_no_last_attempt() {
     let waiter = wait_for(Locker::new(backend).unwrap().key("job").wait(MS(500)));
     assert!(waiter.await.unwrap().unwrap_err().is_contended());
     assert_eq!(faults.count(Op::TryAcquire), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permanent_error_of_a_last_attempt_reaches_the_waiter() {
+    let scene = Scene::new().await;
+    let waiter = scene.waiter();
+    sleep(S(8)).await;
+    scene.faults.always(Op::TryAcquire, Fault::Fatal);
+    let error = waiter.await.unwrap().unwrap_err();
+    assert!(!error.is_retryable() && error.to_string().contains("refused for good"), "{error}");
+}
+
+/// A store without notifications, which reports a position in its wait queue only from the third attempt on.
+struct EnqueuesLate {
+    inner: Polled,
+    attempts: AtomicUsize,
+}
+
+impl AsyncLock for EnqueuesLate {
+    tasklock_tests::forward!(inner: capabilities, renew, release, inspect, ping);
+
+    async fn try_acquire(&self, request: &Request) -> StepResult<AcquireReply> {
+        let mut reply = self.inner.try_acquire(request).await?;
+        if let AcquireReply::Busy(busy) = &mut reply {
+            busy.needs_release = self.attempts.fetch_add(1, Relaxed) >= 2;
+        }
+        Ok(reply)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_position_that_only_the_last_attempt_has_taken_is_released() {
+    let store = MemoryLock::new();
+    let _held = other(&store).acquire("job").await.unwrap();
+    let (backend, faults) = Faulty::new(EnqueuesLate { inner: Polled::new(store), attempts: AtomicUsize::new(0) });
+    let lock = Locker::builder(backend).retry(RetryPolicy::fixed(S(6))).wait(WAIT).build().unwrap();
+    assert!(lock.acquire("job").await.unwrap_err().is_contended());
+    until_quiet(&lock).await;
+    assert_eq!((faults.count(Op::TryAcquire), faults.count(Op::Release)), (3, 1));
 }

@@ -12,14 +12,14 @@ use std::{
 
 use tasklock::{
     Locker, MemoryLock,
-    backend::{AcquireReply, AsyncLock, Claim, ReleaseReply, Request, StepResult},
+    backend::{AcquireReply, AsyncLock, Claim, Event, ReleaseReply, Request, StepResult},
     inspect::Stats,
     testing::{Fault, Op, until_quiet},
 };
 use tasklock_tests::{
     faulty,
     local::{files, is_free},
-    other,
+    logged, other,
     servers::Folder,
 };
 use tokio::time::{sleep, timeout};
@@ -143,4 +143,24 @@ async fn in_the_waker_of_a_hung_task() {
         assert!(held.is_held(), "waits {waits}: {:?}", held.check());
         drop(lock.acquire("third").await.unwrap());
     }
+}
+
+struct PanicsInEvent(MemoryLock);
+
+impl AsyncLock for PanicsInEvent {
+    tasklock_tests::forward!(0: capabilities, try_acquire, wait, renew, release, inspect, ping);
+
+    async fn event(&self) -> Event {
+        panic!("the driver has a bug")
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn in_the_listener_for_events() {
+    let (log, _gathering) = logged();
+    let lock = Locker::new(PanicsInEvent(MemoryLock::new())).unwrap();
+    let guard = lock.acquire("job").await.unwrap();
+    sleep(S(60)).await;
+    assert!(guard.is_held());
+    assert_eq!(log.count("the backend panicked, and losses are noticed only at renewals"), 1, "{:?}", log.lines());
 }
