@@ -39,6 +39,8 @@
 //!    standbys. Most other commits do not, because their loss only costs time.
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts,
 //!    confirmations, and releases. The batch skips each key that is busy, and the client sends that step alone.
+//!    Acquisitions, or releases, of several readers or permits of one key form a *group* instead: one statement that
+//!    calls their functions in turn. Its commit waits for the disk if that of any step would.
 //! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token
 //!     that it has ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the
 //!     tokens, and `all` acquires one key at a time. There, only two things remain: a renewal can extend a second grant
@@ -67,8 +69,8 @@
 //! as many.
 //!
 //! When all connections are in use, tasklock batches up to 64 waiting steps into one commit: acquisitions of free
-//! locks, confirmations, or releases without waiters. So you need few connections, even if a distant standby makes
-//! commits slow.
+//! locks, confirmations, releases without waiters, or steps of one key's readers and permits. So you need few
+//! connections, even if a distant standby makes commits slow.
 //!
 //! Clients delete unused rows once a minute. Long transactions and backups do not slow down locks, with two exceptions.
 //! A reader's open transaction that has called `tasklock.check` slightly slows further readers of that key. And each

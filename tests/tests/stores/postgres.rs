@@ -8,6 +8,7 @@ mod deadlocks;
 mod doctor;
 mod failover;
 mod faults;
+mod groups;
 mod growth;
 mod joining;
 mod keeping;

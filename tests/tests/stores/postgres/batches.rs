@@ -11,8 +11,8 @@ use tasklock_tests::{
 use tokio::task::JoinSet;
 
 const LONG: Duration = Duration::from_secs(600);
-const WAITS_FOR_THE_STANDBY: &str = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
-const HELD: &str = "SELECT FROM tasklock.entry WHERE expires > now() AND token IS NOT NULL";
+pub(super) const WAITS_FOR_THE_STANDBY: &str = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+pub(super) const HELD: &str = "SELECT FROM tasklock.entry WHERE expires > now() AND token IS NOT NULL";
 
 /// With one connection and one thread, all tasks but the first find the connection busy.
 async fn narrow(server: &Postgres) -> Locker {
@@ -29,13 +29,13 @@ async fn try_each(lock: &Locker, keys: impl Iterator<Item = String>) -> Vec<Guar
     soon("all tries", tries.join_all()).await.into_iter().filter_map(Result::unwrap).collect()
 }
 
-async fn release_each(guards: Vec<Guard>) {
+pub(super) async fn release_each(guards: Vec<Guard>) {
     for released in guards.into_iter().map(Guard::release).collect::<JoinSet<_>>().join_all().await {
         assert_eq!(released.unwrap(), ReleaseOutcome::Released);
     }
 }
 
-async fn transactions(server: &Postgres) -> usize {
+pub(super) async fn transactions(server: &Postgres) -> usize {
     server.count("SELECT DISTINCT xmin::text FROM tasklock.entry").await
 }
 

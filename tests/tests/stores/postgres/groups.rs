@@ -1,0 +1,137 @@
+//! Readers and permits of one key that wait for a connection share a statement and a commit.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tasklock::{
+    Ttl,
+    backend::{AcquireReply, AsyncLock, Clock, Intent, LeaseId, Mode, Request, StepResult},
+    inspect::Owner,
+    keys::Key,
+    postgres::PostgresLock,
+};
+use tasklock_tests::{
+    eventually,
+    servers::postgres::{Bouncer, client, locker, own_server},
+    soon,
+};
+
+use super::{
+    batches::{HELD, WAITS_FOR_THE_STANDBY, release_each, transactions},
+    late::with_revision,
+};
+
+/// With one connection, all steps but the first find it busy.
+async fn narrow(url: &str) -> PostgresLock {
+    client(&format!("{url}?connections=1&timeout=60s")).await
+}
+
+fn permit(key: &str, of: u32) -> Request {
+    let (key, ttl) = (Key::new(key).unwrap(), Ttl::For(Duration::from_secs(600)));
+    let mut request =
+        Request::new(key, LeaseId::fresh(), ttl, Intent::Try, Owner::this_process(), Clock::current().now());
+    request.mode = Mode::Permit { of: of.try_into().unwrap() };
+    request
+}
+
+async fn attempts(lock: &PostgresLock, requests: &[Request]) -> Vec<StepResult<AcquireReply>> {
+    join_all(requests.iter().map(|request| lock.try_acquire(request))).await
+}
+
+/// Tries ten of five permits in one group, which waits for a ping.
+async fn five_of_ten(lock: &PostgresLock, key: &str) {
+    let requests = [(); 10].map(|()| permit(key, 5));
+    let (_, replies) = tokio::join!(biased; lock.ping(), attempts(lock, &requests));
+    let is_granted: Vec<_> = replies.iter().map(|reply| matches!(reply, Ok(AcquireReply::Granted(_)))).collect();
+    assert_eq!(is_granted, [[true; 5], [false; 5]].concat(), "{replies:?}");
+}
+
+#[tokio::test]
+async fn readers_share_commits_also_behind_a_pooler_and_on_revision_4() {
+    for server in [own_server().await, with_revision(4).await] {
+        let bouncer = Bouncer::start(&server);
+        for url in [server.plain_url(), bouncer.plain_url()] {
+            let (lock, writer) = (locker(&format!("{url}?connections=1")).await, locker(&server.url()).await);
+            let rw = lock.rw("job:'7");
+            let guards = join_all((0..64).map(|_| async { rw.read().await.unwrap() })).await;
+            assert_eq!(server.count(HELD).await, 64);
+            assert!(transactions(&server).await <= 16, "a commit for each reader");
+            let writing = tokio::spawn(async move { writer.acquire("job:'7").await });
+            eventually("the writer waits", async || lock.inspect("job:'7").await.unwrap().waiters == Some(1)).await;
+            release_each(guards).await;
+            soon("the writer's grant", writing).await.unwrap().unwrap().release().await.unwrap();
+        }
+    }
+}
+
+/// The service has switched off the wait for the disk.
+#[tokio::test]
+async fn grants_before_a_busy_answer_survive_a_crash() {
+    let server = own_server().await;
+    server.admin("ALTER ROLE service SET synchronous_commit = off").await;
+    server.set("wal_writer_delay", "10s").await;
+    five_of_ten(&narrow(&server.plain_url()).await, "seats").await;
+    server.kill();
+    server.restart();
+    assert_eq!((server.count(HELD).await, transactions(&server).await), (5, 1));
+}
+
+#[tokio::test]
+async fn grants_before_a_busy_answer_wait_for_the_standby() {
+    let primary = own_server().await;
+    let standby = primary.synchronous_standby().await;
+    let lock = narrow(&primary.plain_url()).await;
+    standby.pause();
+    let granting = tokio::spawn(async move { five_of_ten(&lock, "seats").await });
+    let is_decided = async || granting.is_finished() || primary.count(WAITS_FOR_THE_STANDBY).await > 0;
+    eventually("the commit", is_decided).await;
+    assert!(!granting.is_finished(), "grants that the standby does not have");
+    standby.resume();
+    soon("the grants", granting).await.unwrap();
+    primary.kill();
+    standby.admin("SELECT pg_promote()").await;
+    assert_eq!(standby.count(HELD).await, 5);
+}
+
+#[tokio::test]
+async fn a_group_without_a_grant_waits_for_no_standby() {
+    let primary = own_server().await;
+    let standby = primary.synchronous_standby().await;
+    let lock = narrow(&primary.plain_url()).await;
+    five_of_ten(&lock, "seats").await;
+    standby.pause();
+    let mut requests = [(); 10].map(|()| permit("seats", 5));
+    requests.iter_mut().for_each(|request| request.intent = Intent::Wait);
+    let replies = soon("the answers", attempts(&lock, &requests)).await;
+    assert!(replies.iter().all(|reply| matches!(reply, Ok(AcquireReply::Busy(_)))), "{replies:?}");
+    standby.resume();
+}
+
+#[tokio::test]
+async fn the_error_of_one_step_fails_no_other() {
+    let server = own_server().await;
+    let lock = narrow(&server.plain_url()).await;
+    let requests = [(); 10].map(|()| permit("seats", 10));
+    let refused = requests[5].lease_id;
+    server.admin(&format!("ALTER TABLE tasklock.entry ADD CHECK (lease_id <> '{refused}')")).await;
+    let failed: Vec<_> = attempts(&lock, &requests).await.iter().map(Result::is_err).collect();
+    assert_eq!(failed, (0..10).map(|step| step == 5).collect::<Vec<_>>());
+    assert_eq!(server.count(HELD).await, 9);
+}
+
+/// An operator's open transaction blocks one key.
+#[tokio::test]
+async fn a_blocked_group_delays_no_other_key() {
+    let server = own_server().await;
+    let lock = client(&format!("{}?connections=2&timeout=60s", server.plain_url())).await;
+    let operator = server.client().await;
+    operator.batch_execute("BEGIN; SELECT tasklock.revoke('blocked')").await.unwrap();
+    let [blocked, free] = ["blocked", "free"].map(|key| [(); 10].map(|()| permit(key, 10)));
+    let others = async {
+        soon("the other key", attempts(&lock, &free)).await;
+        assert_eq!(server.count(HELD).await, 10);
+        operator.batch_execute("COMMIT").await.unwrap();
+    };
+    tokio::join!(biased; others, attempts(&lock, &blocked));
+    assert_eq!(server.count(HELD).await, 20);
+}
