@@ -20,18 +20,33 @@ const SETTINGS: &str = "SHOW SESSION VARIABLES WHERE Variable_name IN ('innodb_f
 /// Counts the replicas' sessions, because MySQL has no `Slaves_connected`. Only a user with `PROCESS` sees them.
 const REPLICAS: &str = "SELECT 'dumps', COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
 
-/// Returns those of these rights that the user lacks. The statements change no row.
-pub(crate) async fn missing_privileges(pool: &Pool, table: &Table, rights: &[&str]) -> Result<Option<String>, Failure> {
+/// Returns a statement that needs this right, and changes no row.
+fn needing(right: &str, table: &Table) -> String {
+    match right {
+        "INSERT" => format!("INSERT INTO {table} (lock_key, version, record) SELECT '', '', '' FROM DUAL WHERE FALSE"),
+        "UPDATE" => format!("UPDATE {table} SET version = version, record = record WHERE FALSE"),
+        _ => format!("DELETE FROM {table} WHERE FALSE"),
+    }
+}
+
+/// Reads the table, and returns those rights for writing that the user lacks. That takes one request if there are none.
+pub(crate) async fn check_access(pool: &Pool, table: &Table) -> Result<Option<String>, Failure> {
+    let (rights, read) = (["INSERT", "UPDATE"], Request::read(table, ""));
+    let writes = rights.map(|right| needing(right, table)).join("; ");
+    match pool.query(&Request::checked(format!("{writes}; {}", read.sql))).await {
+        Err(failure) if failure.kind == Kind::MissingPrivilege => {
+            pool.query(&read).await?;
+            missing_privileges(pool, table, &rights).await
+        }
+        checked => checked.map(|_| None),
+    }
+}
+
+/// Returns those of these rights that the user lacks.
+async fn missing_privileges(pool: &Pool, table: &Table, rights: &[&str]) -> Result<Option<String>, Failure> {
     let mut missing = Vec::new();
     for right in rights {
-        let sql = match *right {
-            "INSERT" => {
-                format!("INSERT INTO {table} (lock_key, version, record) SELECT '', '', '' FROM DUAL WHERE FALSE")
-            }
-            "UPDATE" => format!("UPDATE {table} SET version = version, record = record WHERE FALSE"),
-            _ => format!("DELETE FROM {table} WHERE FALSE"),
-        };
-        match pool.query(&Request::plain(sql)).await {
+        match pool.query(&Request::plain(needing(right, table))).await {
             Err(failure) if failure.kind == Kind::MissingPrivilege => missing.push(*right),
             other => drop(other?),
         }

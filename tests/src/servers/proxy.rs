@@ -97,6 +97,17 @@ impl Proxy {
         .await
     }
 
+    /// Starts a proxy, and returns it with the number of its clients' packets.
+    pub async fn counting(server: u16) -> (Self, Arc<AtomicUsize>) {
+        let packets = Arc::new(AtomicUsize::new(0));
+        let counted = packets.clone();
+        let count = move |_: &[u8]| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            ready(Fate::Pass)
+        };
+        (Self::deciding(server, Side::Client, count).await, packets)
+    }
+
     /// Starts a proxy that delays each reply by this time.
     pub async fn delaying(server: u16, delay: Duration) -> Self {
         Self::deciding(server, Side::Server, move |_| ready(Fate::Delay(delay))).await

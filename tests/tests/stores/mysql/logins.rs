@@ -2,7 +2,7 @@
 
 use std::{
     fs, io,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
 };
 
 use tasklock::{
@@ -60,6 +60,14 @@ async fn each_new_connection_gets_the_present_password() {
     for client in &clients {
         client.store().read("key").await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn connecting_takes_few_requests() {
+    let (proxy, requests) = Proxy::counting(MySql::shared().await.port()).await;
+    let url = format!("mysql://service:secret@127.0.0.1:{}/shop?ssl-mode=disabled", proxy.port());
+    let _client = MySqlConfig::from_url(&url).unwrap().connect().await.unwrap();
+    assert!(requests.load(Relaxed) <= 5, "{requests:?}");
 }
 
 #[tokio::test]

@@ -1,11 +1,13 @@
 //! What a service needs, and the errors if something is missing.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use tasklock::{LockError, Locker, postgres::PostgresConfig};
 use tasklock_tests::{
     Scene, eventually,
     servers::{
-        free_port,
-        postgres::{Bouncer, Postgres, Settings, locker, own_server, prepare, url_at},
+        Proxy, free_port,
+        postgres::{Bouncer, Postgres, Settings, client, locker, own_server, prepare, url_at},
     },
     shared::permissions::use_every_feature,
     soon,
@@ -105,4 +107,13 @@ async fn the_documented_grants_cause_no_denial() {
     use_every_feature(&scene).await;
     scene.locker().await.findings().await.unwrap();
     assert!(!server.log().contains("ERROR"), "{}", server.log());
+}
+
+#[tokio::test]
+async fn connecting_takes_few_requests() {
+    let server = own_server().await;
+    let (proxy, requests) = Proxy::counting(server.port()).await;
+    let _client = client(&format!("{}?sslmode=disable", url_at(proxy.port()))).await;
+    // The first sweep may have begun.
+    assert!(requests.load(Relaxed) <= 11, "{requests:?}");
 }
