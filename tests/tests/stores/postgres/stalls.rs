@@ -105,12 +105,17 @@ mod long {
 
     /// A balancer leads nowhere while the primary is frozen. The primary wakes up, and answers all that is outstanding,
     /// before the balancer leads to the promoted standby. `prepare` uses the client before all that.
-    async fn leaves_a_primary_that_wakes_up_before_the_next_login<T>(prepare: impl AsyncFnOnce(&Locker) -> T) {
+    async fn leaves_a_primary_that_wakes_up_before_the_next_login<T>(
+        has_direct: bool,
+        prepare: impl AsyncFnOnce(&Locker) -> T,
+    ) {
         let (log, _gathering) = logged();
         let primary = own_server().await;
         let standby = primary.synchronous_standby().await;
         let balancer = Proxy::to(primary.port()).await;
-        let lock = builder(&format!("{}?timeout=2s", url_at(balancer.port()))).await.ttl(TTL).build().unwrap();
+        let url = url_at(balancer.port());
+        let direct = if has_direct { format!("&direct={url}") } else { String::new() };
+        let lock = builder(&format!("{url}?timeout=2s{direct}")).await.ttl(TTL).build().unwrap();
         let _prepared = prepare(&lock).await;
         // Without this setting, the former primary could grant nothing.
         primary.set("synchronous_standby_names", "").await;
@@ -130,14 +135,19 @@ mod long {
 
     #[tokio::test]
     async fn an_idle_client_leaves_a_primary_that_wakes_up_before_the_next_login() {
-        leaves_a_primary_that_wakes_up_before_the_next_login(async |_| {}).await;
+        leaves_a_primary_that_wakes_up_before_the_next_login(false, async |_| {}).await;
+    }
+
+    #[tokio::test]
+    async fn a_client_with_direct_leaves_a_primary_that_wakes_up_before_the_next_login() {
+        leaves_a_primary_that_wakes_up_before_the_next_login(true, async |_| {}).await;
     }
 
     /// Overlapping statements leave idle connections in the pool, which do not notice the freeze.
     #[tokio::test]
     async fn a_client_with_idle_connections_leaves_a_primary_that_wakes_up_before_the_next_login() {
         let overlap = async |lock: &Locker| join_all((0..8).map(|key| lock.inspect(format!("key:{key}")))).await;
-        leaves_a_primary_that_wakes_up_before_the_next_login(overlap).await;
+        leaves_a_primary_that_wakes_up_before_the_next_login(false, overlap).await;
     }
 
     /// A renewal is overdue when the primary wakes up.
@@ -145,7 +155,7 @@ mod long {
     async fn a_holder_leaves_a_primary_that_wakes_up_before_the_next_login() {
         let renew = Renew::Every(Duration::from_secs(1));
         let hold = async |lock: &Locker| lock.key("held").renew(renew).acquire().await.unwrap();
-        leaves_a_primary_that_wakes_up_before_the_next_login(hold).await;
+        leaves_a_primary_that_wakes_up_before_the_next_login(false, hold).await;
     }
 
     /// Twelve clients use over half of the pooler's 20 connections, so each dead connection must make room for a new one.
