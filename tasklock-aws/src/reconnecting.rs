@@ -102,6 +102,9 @@ impl HttpConnector for PoolConnector {
             let position = route.client.rotation.position();
             let mut unanswered = Some(Unanswered { route: &route, since: Instant::now(), position });
             let reply = when_overdue(route.connector.call(request), || drop(unanswered.take())).await;
+            if reply.is_ok() {
+                route.client.rotation.note_reply(position);
+            }
             match &reply {
                 Err(error) if is_broken_connection(error) => route.replace_pool(),
                 Err(error) if error.is_timeout() => route.client.rotation.skip(position),
@@ -119,7 +122,7 @@ impl HttpConnector for PoolConnector {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if self.since.elapsed() >= UNRESPONSIVE_AFTER {
-            self.route.client.rotation.skip(self.position);
+            self.route.client.rotation.skip_if_silent(self.position);
             self.route.replace_pool();
         }
     }
