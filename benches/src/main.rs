@@ -11,6 +11,7 @@ mod hot;
 mod local;
 mod locking;
 mod memory;
+mod network;
 mod ours;
 mod peers;
 mod pools;
@@ -41,7 +42,7 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --quick       few short rounds: does it run, not what it measures
   --rounds N    rounds per table
   --part NAME   only this part (may be repeated): memory, local, redis, replicas, shared, pools,
-                held, postgres, rabbitmq, dynamodb, records; the default is all but the last two
+                held, postgres, network, rabbitmq, dynamodb, records; the default is all but the last two
   --only TEXT   only subjects whose name contains TEXT (may be repeated)
   --names N     number of new keys for RabbitMQ
 
@@ -54,8 +55,10 @@ usage: tasklock-benches [--quick] [--rounds N] [--part NAME] [--only TEXT] [--na
   --record-peers PATH   the program built from benches/record-peers";
 
 /// The parts, in the order in which they run.
-const PARTS: [&str; 11] =
-    ["memory", "local", "redis", "replicas", "shared", "pools", "held", "postgres", "rabbitmq", "dynamodb", "records"];
+const PARTS: [&str; 12] = [
+    "memory", "local", "redis", "replicas", "shared", "pools", "held", "postgres", "network", "rabbitmq", "dynamodb",
+    "records",
+];
 /// The parts that need a feature, and run only on request.
 const ON_REQUEST: [&str; 2] = ["dynamodb", "records"];
 
@@ -84,6 +87,8 @@ struct Plan {
     wait_span: Duration,
     /// The length of such a round in Redis if all waits are short.
     brief_span: Duration,
+    /// The length of the one round of each workload across a network.
+    network_span: Duration,
     rabbit_rounds: usize,
     rabbit_cycles: usize,
     /// New keys for RabbitMQ. Each one creates a queue.
@@ -112,6 +117,7 @@ impl Plan {
         crowd_span: Duration::from_secs(2),
         wait_span: Duration::from_secs(15),
         brief_span: Duration::from_secs(2),
+        network_span: Duration::from_secs(3),
         rabbit_rounds: 3,
         rabbit_cycles: 200,
         rabbit_names: 300,
@@ -133,6 +139,7 @@ impl Plan {
         crowd_span: Duration::from_millis(300),
         wait_span: Duration::from_millis(300),
         brief_span: Duration::from_millis(150),
+        network_span: Duration::from_millis(100),
         rabbit_rounds: 1,
         rabbit_cycles: 20,
         rabbit_names: 20,
@@ -229,6 +236,7 @@ impl Arguments {
             "pools" => pools::run(runtime, plan, wants)?,
             "held" => held::run(runtime, plan, wants)?,
             "postgres" => postgres::run(runtime, plan, self.postgres_lock.as_deref(), wants)?,
+            "network" => network::run(runtime, plan, wants)?,
             "rabbitmq" => rabbitmq::run(runtime, plan, wants)?,
             #[cfg(feature = "dynamodb")]
             "dynamodb" => dynamodb::run(runtime, plan, [self.dynamodb_lock.as_deref(), self.dlock.as_deref()], wants)?,

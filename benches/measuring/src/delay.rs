@@ -16,43 +16,40 @@ use std::{
 
 use crate::{apart::Apart, subject::Failure};
 
-/// The delay in each direction.
-pub const DELAY: Duration = Duration::from_micros(250);
-
 /// A running proxy. It ends when dropped.
 pub struct Delay {
-    pub url: String,
+    pub port: u16,
     _process: Apart,
 }
 
 impl Delay {
-    /// Starts a proxy in front of the Redis server at this port.
-    pub fn start(server: u16) -> Result<Self, Failure> {
-        let process = Apart::start(Command::new(env::current_exe()?).args(["--child", "delay", &server.to_string()]))?;
-        Ok(Delay { url: format!("redis://127.0.0.1:{}", process.receive()?.trim()), _process: process })
+    /// Starts a proxy in front of the server at this port, with this delay in each direction.
+    pub fn start(server: u16, delay: Duration) -> Result<Self, Failure> {
+        let arguments = ["--child", "delay", &server.to_string(), &delay.as_micros().to_string()];
+        let process = Apart::start(Command::new(env::current_exe()?).args(arguments))?;
+        Ok(Delay { port: process.receive()?.trim().parse()?, _process: process })
     }
 }
 
-/// Runs the proxy until its input ends. Its argument is the port of the server. It prints its own port.
+/// Runs the proxy until its input ends. Its arguments are the port of the server and the delay in µs. It prints its own port.
 pub fn child(arguments: &[String]) -> Result<(), Failure> {
-    let [server] = arguments else { return Err("the proxy needs the port of the server".into()) };
-    let server = server.parse()?;
+    let [server, delay] = arguments else { return Err("the proxy needs the port of the server, and a delay".into()) };
     // By default, Linux ends a sleep up to 50 µs late. If this fails, the measured round trip shows the difference.
     let _ = fs::write("/proc/self/timerslack_ns", "1");
-    println!("{}", listen(server)?);
+    println!("{}", listen(server.parse()?, Duration::from_micros(delay.parse()?))?);
     stdin().lines().for_each(drop);
     Ok(())
 }
 
 /// Forwards connections in the background, and returns the port for them.
-fn listen(server: u16) -> io::Result<u16> {
+fn listen(server: u16, delay: Duration) -> io::Result<u16> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let port = listener.local_addr()?.port();
     thread::spawn(move || {
         listener.incoming().try_for_each(|client| {
             let (client, server) = (client?, TcpStream::connect((Ipv4Addr::LOCALHOST, server))?);
-            forward(client.try_clone()?, server.try_clone()?)?;
-            forward(server, client)
+            forward(client.try_clone()?, server.try_clone()?, delay)?;
+            forward(server, client, delay)
         })
     });
     Ok(port)
@@ -60,13 +57,13 @@ fn listen(server: u16) -> io::Result<u16> {
 
 /// One thread notes when bytes arrive, and another one writes them. So bytes that follow each other are delayed at the
 /// same time, and the proxy does not limit the rate.
-fn forward(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
+fn forward(mut from: TcpStream, mut to: TcpStream, delay: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, in_flight) = mpsc::channel();
     thread::spawn(move || {
         let mut buffer = vec![0; 64 * 1024];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
-            if sender.send((Instant::now() + DELAY, buffer[..length].to_vec())).is_err() {
+            if sender.send((Instant::now() + delay, buffer[..length].to_vec())).is_err() {
                 break;
             }
         }
@@ -85,10 +82,12 @@ fn forward(mut from: TcpStream, mut to: TcpStream) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    const DELAY: Duration = Duration::from_micros(250);
+
     #[test]
     fn bytes_arrive_late_and_in_order() -> Result<(), Failure> {
         let echo = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, listen(echo.local_addr()?.port())?))?;
+        let mut client = TcpStream::connect((Ipv4Addr::LOCALHOST, listen(echo.local_addr()?.port(), DELAY)?))?;
         let (server, _) = echo.accept()?;
         thread::spawn(move || io::copy(&mut &server, &mut &server));
         let (sent, mut received, started) = (Vec::from_iter(0..=255_u8), Vec::new(), Instant::now());

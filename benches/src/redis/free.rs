@@ -11,7 +11,7 @@ use tokio::{runtime::Runtime, task::JoinSet};
 use super::peers::{Kind, MOST_KEYS, Peer};
 use crate::{
     Plan,
-    delay::{DELAY, Delay},
+    delay::Delay,
     report::{Cell, Column, Table},
     stats::{Laps, Spread, interleave, median, micros, processor_time},
     subject::{Failure, KEYS},
@@ -19,12 +19,15 @@ use crate::{
 
 /// The numbers of tasks, and of the keys that these tasks use together.
 const LOADS: [(usize, usize); 5] = [(1, KEYS), (2, KEYS), (8, KEYS), (64, KEYS), (640, MOST_KEYS)];
+/// The delay in each direction.
+const DELAY: Duration = Duration::from_micros(250);
 
 /// Returns a table for each load: first on loopback, then with a delay.
 pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer) -> Result<Vec<Table>, Failure> {
-    let (delay, mut tables) = (Delay::start(server.port())?, Vec::new());
+    let (delay, mut tables) = (Delay::start(server.port(), DELAY)?, Vec::new());
+    let delayed_url = format!("redis://127.0.0.1:{}", delay.port);
     let delayed = format!("{} µs of delay in each direction", DELAY.as_micros());
-    for (id, network, url) in [("free", "loopback", &server.plain_url()), ("delayed", &delayed, &delay.url)] {
+    for (id, network, url) in [("free", "loopback", &server.plain_url()), ("delayed", &delayed, &delayed_url)] {
         let kinds = kinds.iter().filter(|kind| **kind != Kind::Strict);
         let peers = kinds.map(|kind| runtime.block_on(kind.connect(url))).collect::<Result<Vec<_>, _>>()?;
         for (tasks, keys) in LOADS {

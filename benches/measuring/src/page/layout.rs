@@ -13,7 +13,7 @@ pub(super) struct Layout {
 }
 
 /// The parts that the page shows.
-pub(super) const PARTS: [(&str, &[Layout]); 11] = [
+pub(super) const PARTS: [(&str, &[Layout]); 12] = [
     ("redis", REDIS),
     ("replicas", REPLICAS),
     ("shared", SHARED),
@@ -22,6 +22,7 @@ pub(super) const PARTS: [(&str, &[Layout]); 11] = [
     ("memory", MEMORY),
     ("local", LOCAL),
     ("postgres", POSTGRES),
+    ("network", NETWORK),
     ("rabbitmq", RABBITMQ),
     ("dynamodb", DYNAMODB),
     ("records", RECORDS),
@@ -291,6 +292,33 @@ const POSTGRES: &[Layout] = &[
         columns: &[("ops/s", "postgres_peak", "{per_second}")],
     },
 ];
+
+const NETWORK: &[Layout] = &[Layout {
+    name: "network",
+    corner: "share of the limit",
+    rows: &[
+        ("64 tasks, each with its own key", "tasklock, own keys"),
+        ("one key, 16 tasks in 4 clients", "tasklock, one key"),
+        ("64 readers of one key", "tasklock, readers"),
+        ("32 permits, 32 tasks", "tasklock, free permits"),
+        ("the same with tries", "tasklock, tried permits"),
+        ("the same with `distributed-lock-redis`", "distributed-lock-redis, free permits"),
+        ("32 permits, 64 tasks", "tasklock, busy permits"),
+        ("the same with `distributed-lock-redis`", "distributed-lock-redis, busy permits"),
+        ("32 permits, 64 tasks in 4 clients", "tasklock, shared permits"),
+        ("the same with `distributed-lock-redis`", "distributed-lock-redis, shared permits"),
+        ("a pool of 32, 32 tasks", "tasklock, free pool"),
+        ("a pool of 32, 64 tasks in 4 clients", "tasklock, shared pool"),
+        ("`any` of 64 keys, 16 tasks", "tasklock, any"),
+        ("`all` of 4 own keys, 16 tasks", "tasklock, all"),
+    ],
+    columns: &[
+        ("Redis, 2 ms", "network_redis_2_ms", "{share}"),
+        ("Redis, 30 ms", "network_redis_30_ms", "{share}"),
+        ("PostgreSQL, 2 ms", "network_postgres_2_ms", "{share}"),
+        ("PostgreSQL, 30 ms", "network_postgres_30_ms", "{share}"),
+    ],
+}];
 
 const RABBITMQ: &[Layout] = &[
     Layout {
