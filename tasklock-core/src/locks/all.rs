@@ -78,8 +78,8 @@ impl AllKeys {
     ///
     /// After [`LockError::Timeout`] or [`LockError::Held`], the call waits up to 2 s for the release of the keys that
     /// it already has, so that a program may exit next. Only a key whose attempt is in flight can then stay taken.
-    /// After other errors, in an outage, and with [`ReleaseMode::Background`](crate::ReleaseMode::Background), the
-    /// releases run in the background.
+    /// After other errors, in an outage that the locker has already noticed, and with
+    /// [`ReleaseMode::Background`](crate::ReleaseMode::Background), the releases run in the background.
     ///
     /// Time in which this future is not polled counts towards `wait`. So in a buffered stream whose consumer pauses,
     /// the call can time out although its keys are free.
