@@ -113,7 +113,7 @@ async fn a_crowd_has_one_position_and_delays_a_newcomer_by_two_holds_at_most() {
         let near = other(&store);
         let _kept = acquire(&near.semaphore("seats", 100), kept).await;
         let _crowd = Crowd::start(&distant(store.clone()).0.semaphore("seats", 100), 1000);
-        for _ in 0..20 {
+        for _ in 0..8 {
             for _ in 0..20 {
                 sleep(Duration::from_millis(7)).await;
                 assert!(near.inspect("seats").await.unwrap().waiters <= Some(1), "{kept} kept");

@@ -124,6 +124,12 @@ async fn the_error_of_one_step_fails_no_other() {
 async fn a_blocked_group_delays_no_other_key() {
     let server = own_server().await;
     let lock = client(&format!("{}?connections=2&timeout=60s", server.plain_url())).await;
+    // While the pool grows, two statements can share a connection. The third one is the listener's.
+    let has_grown = async || {
+        join_all([lock.ping(), lock.ping()]).await;
+        server.count("SELECT FROM pg_stat_activity WHERE usename = 'service'").await == 3
+    };
+    eventually("two connections", has_grown).await;
     let operator = server.client().await;
     operator.batch_execute("BEGIN; SELECT tasklock.revoke('blocked')").await.unwrap();
     let [blocked, free] = ["blocked", "free"].map(|key| [(); 10].map(|()| permit(key, 10)));
