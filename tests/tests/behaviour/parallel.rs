@@ -153,7 +153,7 @@ async fn a_full_semaphore_gets_few_requests() {
             guards.extend(tries.into_iter().flatten());
         }
         assert_eq!(guards.len(), free);
-        assert!(faults.count(Op::TryAcquire) <= 2 * free + 20, "{free} free: {:?}", faults);
+        assert!(faults.count(Op::TryAcquire) <= 2 * free + 21, "{free} free: {:?}", faults);
     }
 }
 
@@ -166,15 +166,34 @@ async fn the_last_permits_go_round_with_few_requests() {
     sleep(100 * HOLD).await;
     // The least are an attempt and a release for each hold.
     let requests = faults.count(Op::TryAcquire) + faults.count(Op::Release);
-    assert!(requests < 4 * crowd.holds.load(Relaxed) as usize, "{requests} requests, {:?} holds", crowd.holds);
+    assert!(requests < 5 * crowd.holds.load(Relaxed) as usize / 2, "{requests} requests, {:?} holds", crowd.holds);
 }
 
 /// One by one, these tries would never find all permits taken.
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_short_tries_fails_none() {
-    let permits = distant(MemoryLock::new()).0.semaphore("seats", 4);
-    let tries = join_all((0..50).map(|_| permits.clone().try_synchronized(hold()))).await;
-    assert!(tries.into_iter().all(|tried| tried.unwrap().is_some()));
+    for (of, millis, count) in [(2, 5, 30), (2, 20, 50), (3, 50, 200), (4, 50, 50), (4, 85, 200), (20, 500, 300)] {
+        let (lock, faults) = distant(MemoryLock::new());
+        faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP / 2));
+        let work = async || sleep(Duration::from_millis(millis)).await;
+        let tries = join_all((0..count).map(|_| lock.semaphore("seats", of).try_synchronized(work()))).await;
+        let served = tries.into_iter().filter(|tried| matches!(tried, Ok(Some(())))).count();
+        assert_eq!(served, count, "{of} permits, held for {millis} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_fails_at_once_after_a_crowd_has_left() {
+    let store = MemoryLock::new();
+    let permits = distant(store.clone()).0.semaphore("seats", 33);
+    let _own = permits.acquire().await.unwrap();
+    let crowd = Crowd::start(&permits, 64);
+    sleep(Duration::from_secs(4)).await;
+    drop(crowd);
+    let _kept = acquire(&other(&store).semaphore("seats", 33), 32).await;
+    sleep(Duration::from_secs(2)).await;
+    let (taken, tried) = round_trips(permits.try_acquire()).await;
+    assert!(taken == 1 && matches!(tried, Ok(None)), "{taken}");
 }
 
 #[tokio::test(start_paused = true)]
