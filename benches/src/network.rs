@@ -161,14 +161,14 @@ impl Client {
             }
         };
         match kind {
-            Kind::OwnKey => lock.synchronized((key, task), work).await?,
+            Kind::OwnKey => lock.synchronized(format!("{key}:{task}"), work).await?,
             Kind::OneKey => lock.synchronized(key, work).await?,
             Kind::Reader => lock.rw(key).reader().synchronized(work).await?,
             Kind::Permit | Kind::PeersPermit => lock.semaphore(key, PERMITS).synchronized(work).await?,
             Kind::TriedPermit => return Ok(lock.semaphore(key, PERMITS).try_synchronized(work).await?.is_some()),
             Kind::Member => lock.pool(key).synchronized(work).await?,
-            Kind::Any => lock.any((0..64).map(|number| (key, number))).synchronized(work).await?,
-            Kind::All => lock.all((0..4).map(|number| (key, task, number))).synchronized(work).await?,
+            Kind::Any => lock.any((0..64).map(|number| format!("{key}:{number}"))).synchronized(work).await?,
+            Kind::All => lock.all((0..4).map(|number| format!("{key}:{task}:{number}"))).synchronized(work).await?,
         }
         Ok(true)
     }
