@@ -196,7 +196,8 @@ impl Prefix {
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a valid lock key",
     label = "expected text or a `Key`",
-    note = "format it: `format!(\"job:{{id}}\")`"
+    note = "for one key, format it: `format!(\"job:{{id}}\")`",
+    note = "for several keys, call `lock.all([a, b])`"
 )]
 pub trait IntoKey {
     /// Converts this value to a key without a prefix.

@@ -113,6 +113,8 @@ fn a_key_is_a_string() {
 
 #[test]
 fn unknown_options() {
+    assert_eq!(error(r#""team", try"#).0, "unknown option `try`, did you mean `skip_if_locked` or `try_only`?");
+    assert_eq!(error(r#""team", read"#).0, "unknown option `read`, did you mean `shared`?");
     assert_eq!(error(r#""job", tll = x"#), ("unknown option `tll`, did you mean `ttl`?".into(), "tll".into()));
     let (message, _) = error(r#""job", skip_if_lock"#);
     assert!(message.ends_with("did you mean `skip_if_locked`?"), "{message}");
