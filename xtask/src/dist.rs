@@ -69,7 +69,15 @@ fn fill(stage: &Path, program: &Path) -> Result<(), Failure> {
         fs::write(place(path)?, cargo::output(Command::new(program).args(["completions", shell]))?)?;
     }
     let mut documents = Command::new("cp");
-    documents.args(["--recursive", "README.md", "CHANGELOG.md", "LICENSE-APACHE", "LICENSE-MIT", "docs"]);
+    documents.args([
+        "--recursive",
+        "README.md",
+        "CHANGELOG.md",
+        "SECURITY.md",
+        "LICENSE-APACHE",
+        "LICENSE-MIT",
+        "docs",
+    ]);
     cargo::run(documents.arg(place("share/doc/tasklock/docs")?.with_file_name("")).current_dir(workspace()))?;
     Ok(fs::write(place("share/doc/tasklock/THIRD-PARTY-LICENSES")?, licences::of_dependencies()?)?)
 }
