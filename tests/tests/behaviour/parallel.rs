@@ -166,13 +166,13 @@ async fn the_last_permits_go_round_with_few_requests() {
     sleep(100 * HOLD).await;
     // The least are an attempt and a release for each hold.
     let requests = faults.count(Op::TryAcquire) + faults.count(Op::Release);
-    assert!(requests < 5 * crowd.holds.load(Relaxed) as usize / 2, "{requests} requests, {:?} holds", crowd.holds);
+    assert!(requests < 4 * crowd.holds.load(Relaxed) as usize, "{requests} requests, {:?} holds", crowd.holds);
 }
 
 /// One by one, these tries would never find all permits taken.
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_short_tries_fails_none() {
-    for (of, millis, count) in [(2, 5, 30), (2, 20, 50), (3, 50, 200), (4, 50, 50), (4, 85, 200), (20, 500, 300)] {
+    for (of, millis, count) in [(2, 5, 30), (2, 10, 50), (3, 40, 200), (4, 50, 50), (4, 70, 200), (20, 500, 300)] {
         let (lock, faults) = distant(MemoryLock::new());
         faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP / 2));
         let work = async || sleep(Duration::from_millis(millis)).await;

@@ -106,19 +106,19 @@ async fn permits_keep_their_order() {
     let server = RedisServer::start();
     let (lock, there) = (connect(server.url()).await.unwrap(), connect(server.url()).await.unwrap());
     let held = there.acquire("job").await.unwrap();
-    let mut tasks = Vec::new();
+    let (served, mut order) = tokio::sync::mpsc::unbounded_channel();
+    let mut tasks = JoinSet::new();
     for n in 1..=100 {
-        let key = lock.semaphore("job", 3);
-        tasks.push(tokio::spawn(async move { key.acquire().await.unwrap().fencing_token() }));
+        let (key, served) = (lock.semaphore("job", 3), served.clone());
+        tasks.spawn(key.synchronized(async move { served.send(n).unwrap() }));
         eventually("the task is in the wait queue", async || lock.inspect("job").await.unwrap().waiters == Some(n))
             .await;
     }
     held.release().await.unwrap();
-    let mut tokens = Vec::new();
-    for task in tasks {
-        tokens.push(task.await.unwrap());
+    tasks.join_all().await.into_iter().for_each(Result::unwrap);
+    for n in 1..=100 {
+        assert_eq!(order.try_recv(), Ok(n));
     }
-    assert!(tokens.is_sorted(), "{tokens:?}");
 }
 
 /// With strict order, the waiters of all processes get the lock in the order of their requests.
