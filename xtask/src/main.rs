@@ -39,6 +39,7 @@ usage: cargo xtask <task>
   stress         runs the long scenarios, traffic spikes, random tests with fresh
                  seeds, clusters that split, the seeded bugs, the clients of all
                  releases, the newest servers, the fuzzers and the packages
+  stress release runs the parts that each release must pass, and lists their results
   stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
                  tolerance, macros, alone, fresh, platforms, versions, recipes, fuzz or dist;
                  a further argument selects tests, bugs, steps, servers or targets by a

@@ -57,10 +57,16 @@ const OTHERS: &[Program] = &[
     Program::new("lintian", Debian, "lintian"),
     Program::new("man", Debian, "man-db"),
     Program::new("newuidmap", Debian, "uidmap"),
+    Program::new(ARM_LIBC, Debian, "libc6-dev-arm64-cross"),
+    Program::new(ARM_LINKER, Debian, "gcc-aarch64-linux-gnu"),
+    Program::new(QEMU, Debian, "qemu-user"),
     Program::new(MINGW, Debian, "gcc-mingw-w64-x86-64-win32"),
     Program::new(WINE, Debian, "wine64"),
 ];
 
+pub(crate) const ARM_LIBC: &str = "/usr/aarch64-linux-gnu/lib/libc.so";
+pub(crate) const ARM_LINKER: &str = "aarch64-linux-gnu-gcc";
+pub(crate) const QEMU: &str = "qemu-aarch64";
 /// The C compiler and linker for Windows.
 pub(crate) const MINGW: &str = "x86_64-w64-mingw32-gcc";
 pub(crate) const WINE: &str = "/usr/lib/wine/wine64";

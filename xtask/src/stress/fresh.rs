@@ -2,9 +2,9 @@
 //!
 //! Cargo then chooses the newest dependencies that the compiler supports. They may deprecate or break what we use.
 
-use std::{fs, path::Path, process::Command};
+use std::{fs, process::Command};
 
-use super::newest;
+use super::{newest, toolchain::Toolchain};
 use crate::{Failure, cargo, target, workspace};
 
 /// The compilers that the manual states, from the newest to the oldest, with the features that need a later one.
@@ -27,9 +27,7 @@ fn build_with_each_compiler() -> Result<(), Failure> {
     for (compiler, too_new) in OLDER_COMPILERS {
         println!("Rust {compiler}");
         features.retain(|feature| !too_new.contains(&feature.as_str()));
-        let rustup = || cargo::other(Path::new("rustup"));
-        cargo::run(rustup().args(["toolchain", "install", compiler, "--profile=minimal", "--no-self-update"]))?;
-        build(rustup().args(["run", compiler, "cargo", "check"]), &features)?;
+        build(&mut Toolchain::stated(compiler)?.cargo("check")?, &features)?;
     }
     Ok(())
 }

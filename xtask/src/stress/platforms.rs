@@ -1,27 +1,25 @@
-//! `cargo xtask stress platforms`: the stated compilers, macOS and Windows.
+//! `cargo xtask stress platforms`: the stated compilers, macOS, Windows and Arm.
 //!
-//! The code for both systems is only checked. The programs for Windows also run, under [wine].
+//! The code for macOS and Windows is checked. The programs for Windows also run, under [wine], and one for [Arm](arm).
 
+mod arm;
 mod redis;
-mod toolchain;
 mod wine;
 
 use std::{collections::BTreeSet, fs, process::Command, time::Instant};
 
-use self::toolchain::Toolchain;
 use super::{
     fail_with,
     fresh::{OLDER_COMPILERS, all_features},
+    toolchain::{MACOS, Toolchain, WINDOWS},
 };
 use crate::{Failure, cargo, workspace};
 
-const MACOS: &str = "aarch64-apple-darwin";
-const WINDOWS: &str = "x86_64-pc-windows-msvc";
 const CLI: &str = "tasklock-cli";
 
 type Step = fn() -> Result<(), Failure>;
 
-const STEPS: [(&str, Step); 10] = [
+const STEPS: [(&str, Step); 11] = [
     ("compilers", compilers),
     ("macos-tests", || default_tests(MACOS)),
     ("macos-libraries", || libraries(MACOS)),
@@ -32,6 +30,7 @@ const STEPS: [(&str, Step); 10] = [
     ("wine-tests", wine::tests),
     ("wine-quickstart", wine::quickstart),
     ("wine-redis", redis::clients_exclude_each_other),
+    ("arm-quickstart", arm::quickstart),
 ];
 
 /// A filter selects the steps that have it in their names.

@@ -8,8 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{toolchain::folder, wine};
-use crate::{Failure, cargo, programs};
+use super::wine;
+use crate::{Failure, cargo, programs, stress::toolchain::folder};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -34,7 +34,7 @@ pub(super) fn clients_exclude_each_other() -> Result<(), Failure> {
     Ok(())
 }
 
-fn start_server() -> Result<(Process, u16), Failure> {
+pub(super) fn start_server() -> Result<(Process, u16), Failure> {
     programs::ensure(&["redis-server"])?;
     let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
     let mut command = Command::new(programs::path("redis-server")?);
@@ -51,7 +51,7 @@ fn start_server() -> Result<(Process, u16), Failure> {
 }
 
 /// Killed when dropped.
-struct Process(Child);
+pub(super) struct Process(Child);
 
 impl Process {
     fn worker(command: &mut Command, url: &str) -> Result<Self, Failure> {

@@ -4,10 +4,10 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
-use super::toolchain::{Toolchain, folder};
 use crate::{
     Failure, cargo,
     programs::{self, MINGW, WINE},
+    stress::toolchain::{Toolchain, folder},
 };
 
 const TARGET: &str = "x86_64-pc-windows-gnu";
@@ -24,7 +24,11 @@ pub(super) fn tests() -> Result<(), Failure> {
 }
 
 pub(super) fn quickstart() -> Result<(), Failure> {
-    let output = cargo::output(program("quickstart")?.env_remove("TASKLOCK_URL"))?;
+    run_quickstart(program("quickstart")?.env_remove("TASKLOCK_URL"))
+}
+
+pub(super) fn run_quickstart(command: &mut Command) -> Result<(), Failure> {
+    let output = cargo::output(command)?;
     print!("{output}");
     if output.contains("Locks still held: 0.") { Ok(()) } else { Err("quickstart has not reached its end".into()) }
 }

@@ -6,11 +6,16 @@ use std::{
     process::Command,
 };
 
-use super::{MACOS, WINDOWS};
 use crate::{Failure, cargo, programs, target};
 
 /// conda-forge has no standard library of Rust 1.95 for macOS.
 const CROSS_VERSION: &str = "1.96.0";
+/// A version for which conda-forge has the standard library of Linux on Arm.
+const ARM_VERSION: &str = "1.94.0";
+
+pub(super) const MACOS: &str = "aarch64-apple-darwin";
+pub(super) const WINDOWS: &str = "x86_64-pc-windows-msvc";
+pub(super) const ARM: &str = "aarch64-unknown-linux-gnu";
 
 pub(super) struct Toolchain {
     version: String,
@@ -27,6 +32,10 @@ impl Toolchain {
     pub(super) fn cross() -> Result<Self, Failure> {
         let parts = ["rust-src", &format!("rust-std-{MACOS}"), &format!("rust-std-{WINDOWS}")];
         Self::install(CROSS_VERSION.to_owned(), &parts)
+    }
+
+    pub(super) fn for_arm() -> Result<Self, Failure> {
+        Self::install(ARM_VERSION.to_owned(), &[&format!("rust-std-{ARM}")])
     }
 
     fn install(version: String, parts: &[&str]) -> Result<Self, Failure> {
