@@ -3,28 +3,36 @@
 use super::marks::{place, rows};
 use crate::subject::Failure;
 
-/// The label of each row, and the table and column of the page that have its figures.
-const HEADLINES: [(&str, &str, &str); 3] = [
-    ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
-    ("acquisitions per task in that test, fewest and most", "busy", "acquisitions per task, fewest:most"),
-    ("acquire and release an uncontended lock, median, µs", "free", "1 task: median, µs"),
-];
+const TASKLOCK: &str = "**tasklock**";
+const LATENCY: &str = "1 task: median, µs";
 
 /// Writes the figures of `page` into `readme`.
 pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
+    let round_trip = figure(page, "free", "one round trip (`GET`)", LATENCY)?;
+    let uncontended = format!("acquire and release an uncontended lock, median, µs; a round trip takes {round_trip}");
     let mut text = "| measured on one Redis server | tasklock | `rslock` |\n|---|---|---|".to_owned();
-    for (label, table, column) in HEADLINES {
-        let rows = rows(page, table)?;
-        let figure = |library: &str| {
-            let at = rows.first().and_then(|heads| heads.iter().position(|head| *head == column));
-            let cell = at.and_then(|at| rows.iter().find(|row| row[0] == library)?.get(at));
-            let missing = || format!("the README needs {column:?} of {library} in the table {table}");
-            cell.map(|cell| cell.replace(':', " and ")).ok_or_else(missing)
-        };
-        text.push_str(&format!("\n| {label} | {} | {} |", figure("**tasklock**")?, figure("`rslock`")?));
+    for (label, table, column) in [
+        ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
+        ("acquisitions per task in that test, fewest and most", "busy", "acquisitions per task, fewest:most"),
+        (&uncontended, "free", LATENCY),
+    ] {
+        let [ours, theirs] = [TASKLOCK, "`rslock`"].map(|library| figure(page, table, library, column));
+        text.push_str(&format!("\n| {label} | {} | {} |", ours?, theirs?));
     }
+    let permits = figure(page, "network", "32 permits, 32 tasks", "Redis, 30 ms")?;
+    text.push_str(&format!(
+        "\n| 32 permits, as a share of the rate that a round trip of 30 ms allows | {permits} | – |"
+    ));
     readme.replace_range(place(readme, "headlines")?, &text);
     Ok(())
+}
+
+fn figure(page: &str, table: &str, label: &str, column: &str) -> Result<String, Failure> {
+    let rows = rows(page, table)?;
+    let at = rows.first().and_then(|heads| heads.iter().position(|head| *head == column));
+    let cell = at.and_then(|at| rows.iter().find(|row| row[0] == label)?.get(at));
+    let missing = || format!("the README needs {column:?} of {label} in the table {table}");
+    Ok(cell.ok_or_else(missing)?.replace(':', " and "))
 }
 
 #[cfg(test)]

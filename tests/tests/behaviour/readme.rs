@@ -1,0 +1,94 @@
+//! The code in the README's table "I want to …".
+
+use std::{future::ready, time::Duration};
+
+use tasklock::{FencingToken, LockError, Locker, blocking, locks::Once, synchronized};
+
+type Outcome<T = ()> = Result<T, LockError>;
+
+#[synchronized("team", wait = duration)]
+async fn limited(team: &str, duration: Duration) {}
+
+#[synchronized("team", skip_if_locked)]
+async fn skipped(team: &str) -> Outcome {
+    Ok(())
+}
+
+#[synchronized("team", try_only)]
+async fn tried(team: &str) {}
+
+#[synchronized(all("account:{from}", "account:{to}"))]
+async fn transfer(from: u32, to: u32) {}
+
+#[synchronized("team", shared)]
+async fn read(team: &str) {}
+
+#[synchronized("team", permits = 8)]
+async fn admitted(team: &str) {}
+
+#[synchronized("team", guard = lease)]
+async fn fenced(team: &str) -> Outcome<FencingToken> {
+    Ok(lease.fencing_token())
+}
+
+#[synchronized("team", lock = lock, blocking)]
+fn scripted(lock: &blocking::Locker, team: &str) {}
+
+#[test]
+fn each_cell_is_in_this_file() {
+    let (readme, code) = (include_str!("../../../README.md"), include_str!("readme.rs"));
+    let section = readme.split("\n## ").find(|section| section.starts_with("I want to")).unwrap();
+    let rows = section.lines().filter(|line| line.starts_with('|'));
+    let cells: Vec<_> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
+    assert!(cells.len() >= 20);
+    for cell in cells {
+        assert!(code.contains(&cell.replace('\\', "")), "{cell}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_calls_work() -> Outcome {
+    let lock: Locker = tasklock::connect("memory:").await?;
+    let (key, from, to) = ("report", "a", "b");
+    let (duration, day) = (Duration::from_secs(5), Duration::from_secs(24 * 3600));
+    let body = ready(1);
+    assert_eq!(lock.synchronized(key, body).await?, 1);
+    let guard = lock.key(key).wait(duration).acquire().await?;
+    let body = ready(2);
+    assert_eq!(lock.try_synchronized(key, body).await?, None);
+    let earlier = guard.fencing_token();
+    guard.release().await?;
+    lock.all([from, to]).acquire().await?.release().await?;
+    lock.rw(key).read().await?.release().await?;
+    lock.semaphore(key, 8).acquire().await?.release().await?;
+    let token = lock.synchronized_with(key, async |lease| lease.fencing_token()).await?;
+    assert!(token > earlier);
+    let job = ready(3);
+    assert!(matches!(lock.once(key, day).run(job).await?, Once::Ran(3)));
+    let (stop, work) = (tokio::time::sleep(duration), |_| std::future::pending());
+    lock.leader(key).until(stop).run(work).await
+}
+
+#[tokio::test]
+async fn the_options_work() -> Outcome {
+    let lock = tasklock::connect("memory:").await?;
+    let test = async {
+        limited("acme", Duration::from_secs(5)).await?;
+        skipped("acme").await?;
+        tried("acme").await?;
+        transfer(1, 2).await?;
+        read("acme").await?;
+        admitted("acme").await?;
+        assert!(fenced("acme").await? < fenced("acme").await?);
+        Ok(())
+    };
+    tasklock::scope(lock, test).await
+}
+
+#[test]
+fn a_script_works() -> Outcome {
+    let (url, key) = ("memory:", "report");
+    let guard = tasklock::blocking::connect(url)?.acquire(key)?;
+    guard.check()?;
+    scripted(&blocking::connect(url)?, "acme")
+}
