@@ -158,6 +158,25 @@ mod long {
         leaves_a_primary_that_wakes_up_before_the_next_login(false, hold).await;
     }
 
+    /// The pooler accepts a login, but the full server gives it no further connection. So it must reuse the stalled one.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_holder_behind_a_pooler_keeps_its_slot_in_a_full_server() {
+        let server = own_server().await;
+        let (network, mut heartbeats) = Proxy::stopping_at(server.port(), HEARTBEAT).await;
+        let pooler = Bouncer::in_session_mode(network.port());
+        let lock = builder(&format!("{}?timeout=2s", pooler.plain_url())).await.ttl(TTL).build().unwrap();
+        let held = lock.acquire("job").await.unwrap();
+        server.admin("ALTER ROLE service CONNECTION LIMIT 0").await;
+        let connections = network.accepted();
+
+        let stalled = stall(&mut heartbeats).await;
+        // End the pooler's spare connection.
+        server.admin("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = 'DISCARD ALL'").await;
+        eventually("the pooler tries to serve a new login", async || network.accepted() > connections).await;
+        drop(stalled);
+        eventually("a renewal", async || held.extend(TTL).await.is_ok()).await;
+    }
+
     /// Twelve clients use over half of the pooler's 20 connections, so each dead connection must make room for a new one.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn holders_behind_a_pooler_outlast_its_dead_connections() {
