@@ -31,7 +31,7 @@ struct Bug<'a> {
 /// Puts bugs into a copy of the sources, and runs the tests that must find them.
 ///
 /// `selection` is a part of their names, or `--all`. If it is empty, a bug runs only if a change since the last release
-/// concerns it, and no earlier run has found it in its present state.
+/// concerns it, and no earlier run has found it in its present state. With `--new`, only a change of its entry counts.
 pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     let list = fs::read_to_string(workspace().join(LIST))?;
     let mut bugs = parse(&list)?;
@@ -42,8 +42,10 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     copy_workspace(&copy)?;
     match selection {
         "--all" => {}
-        "" => {
-            retain_changed(&mut bugs)?;
+        "" | "--new" => {
+            let release = releases::all()?.pop().ok_or("there is no release")?;
+            let files = if selection.is_empty() { release.changed_files()? } else { Vec::new() };
+            retain_changed(&mut bugs, &release, &files)?;
             bugs.retain(|bug| {
                 let test = bug.fingerprint(&copy).and_then(|name| fs::read_to_string(found.join(name)));
                 test.inspect(|test| println!("earlier {}: {test}", bug.name)).is_err()
@@ -91,13 +93,11 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     }
 }
 
-fn retain_changed(bugs: &mut Vec<Bug<'_>>) -> Result<(), Failure> {
-    let release = releases::all()?.pop().ok_or("there is no release")?;
-    let files = release.changed_files()?;
+fn retain_changed(bugs: &mut Vec<Bug<'_>>, release: &releases::Release, files: &[PathBuf]) -> Result<(), Failure> {
     let list = release.read_or_first(LIST)?;
     let released = parse(&list)?;
     let total = bugs.len();
-    bugs.retain(|bug| bug.has_changed(&released, &files));
+    bugs.retain(|bug| bug.has_changed(&released, files));
     println!("changes since {} concern {} of {total} bugs; --all runs all of them", release.name(), bugs.len());
     Ok(())
 }

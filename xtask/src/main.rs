@@ -46,7 +46,7 @@ usage: cargo xtask <task>
                  part of their names
   stress bugs    runs the seeded bugs whose code or tests have changed since the
                  last release, and continues an interrupted run; --all runs all
-                 of them again
+                 of them again, and --new only the new and changed entries
   servers        installs the programs the tests need, and fails if one is missing
   upgrade        builds the examples of each commit in releases.txt with the present
                  crates, and runs its clients beside the present ones on every
