@@ -49,8 +49,9 @@ fn each_cell_is_in_this_file() {
 #[tokio::test(start_paused = true)]
 async fn the_calls_work() -> Outcome {
     let lock: Locker = tasklock::connect("memory:").await?;
-    let (key, from, to) = ("report", "a", "b");
-    let (duration, day) = (Duration::from_secs(5), Duration::from_secs(24 * 3600));
+    let key = "report";
+    let duration = Duration::from_secs(5);
+    lock.acquire(key).await?.release().await?;
     let body = ready(1);
     assert_eq!(lock.synchronized(key, body).await?, 1);
     let guard = lock.key(key).wait(duration).acquire().await?;
@@ -58,15 +59,17 @@ async fn the_calls_work() -> Outcome {
     assert_eq!(lock.try_synchronized(key, body).await?, None);
     let earlier = guard.fencing_token();
     guard.release().await?;
-    lock.all([from, to]).acquire().await?.release().await?;
+    lock.all(["account:1", "account:2"]).acquire().await?.release().await?;
     lock.rw(key).read().await?.release().await?;
     lock.semaphore(key, 8).acquire().await?.release().await?;
     let token = lock.synchronized_with(key, async |lease| lease.fencing_token()).await?;
     assert!(token > earlier);
-    let job = ready(3);
-    assert!(matches!(lock.once(key, day).run(job).await?, Once::Ran(3)));
-    let (stop, work) = (tokio::time::sleep(duration), |_| std::future::pending());
-    lock.leader(key).until(stop).run(work).await
+    let job = ready(Ok::<_, LockError>(3));
+    assert!(matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(3)));
+    let stop = tokio::time::sleep(duration);
+    let work = |_| std::future::pending();
+    #[allow(clippy::redundant_closure, reason = "the README shows that the argument is a closure")]
+    lock.leader(key).until(stop).run(|term| work(term)).await
 }
 
 #[tokio::test]

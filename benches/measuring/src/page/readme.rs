@@ -9,7 +9,8 @@ const LATENCY: &str = "1 task: median, µs";
 /// Writes the figures of `page` into `readme`.
 pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
     let round_trip = figure(page, "free", "one round trip (`GET`)", LATENCY)?;
-    let uncontended = format!("acquire and release an uncontended lock, median, µs; a round trip takes {round_trip}");
+    let uncontended =
+        format!("acquire and release an uncontended lock, median, µs; a round trip takes {round_trip} µs");
     let mut text = "| measured on one Redis server | tasklock | `rslock` |\n|---|---|---|".to_owned();
     for (label, table, column) in [
         ("p99 wait for a contended lock, ms: 64 tasks in 4 processes hold it for 1 ms", "busy", "p99 wait, ms"),
@@ -21,7 +22,7 @@ pub(super) fn fill(readme: &mut String, page: &str) -> Result<(), Failure> {
     }
     let permits = figure(page, "network", "32 permits, 32 tasks", "Redis, 30 ms")?;
     text.push_str(&format!(
-        "\n| 32 permits, as a share of the rate that a round trip of 30 ms allows | {permits} | – |"
+        "\n| share of the ideal throughput: 32 tasks hold 32 permits for 50 ms, with a round trip of 30 ms | {permits} | – |"
     ));
     readme.replace_range(place(readme, "headlines")?, &text);
     Ok(())
