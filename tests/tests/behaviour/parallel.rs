@@ -172,7 +172,8 @@ async fn the_last_permits_go_round_with_few_requests() {
 /// One by one, these tries would never find all permits taken.
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_short_tries_fails_none() {
-    for (of, millis, count) in [(2, 5, 30), (2, 10, 50), (3, 40, 200), (4, 50, 50), (4, 70, 200), (20, 500, 300)] {
+    let bursts = [(2, 5, 30), (2, 10, 50), (3, 40, 200), (4, 50, 50), (4, 70, 200), (20, 500, 300), (200, 4000, 250)];
+    for (of, millis, count) in bursts {
         let (lock, faults) = distant(MemoryLock::new());
         faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP / 2));
         let work = async || sleep(Duration::from_millis(millis)).await;
@@ -180,6 +181,30 @@ async fn a_burst_of_short_tries_fails_none() {
         let served = tries.into_iter().filter(|tried| matches!(tried, Ok(Some(())))).count();
         assert_eq!(served, count, "{of} permits, held for {millis} ms");
     }
+}
+
+/// One by one, the crowd would fill the semaphore, too. Concurrent calls are slower, because they share connections.
+#[tokio::test(start_paused = true)]
+async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
+    let (lock, faults) = distant(MemoryLock::new());
+    faults.next(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP));
+    faults.always(Op::TryAcquire, Fault::DelayReply(2 * ROUND_TRIP));
+    let permits = lock.semaphore("seats", 16);
+    let task = |_| permits.clone().synchronized(async { sleep(24 * ROUND_TRIP).await });
+    let _crowd: JoinSet<_> = (0..1000).map(task).collect();
+    for _ in 0..20 {
+        sleep(7 * ROUND_TRIP).await;
+        let (taken, tried) = round_trips(permits.try_acquire()).await;
+        assert!(taken <= 24 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
+    }
+}
+
+/// One by one, the permits would take longer than a try may last.
+#[tokio::test(start_paused = true)]
+async fn a_try_that_was_deferred_until_its_limit_blames_no_store() {
+    let permits = distant(MemoryLock::new()).0.semaphore("seats", 500);
+    let _own = acquire(&permits, 500).await;
+    assert!(permits.try_acquire().await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -191,7 +216,10 @@ async fn a_try_fails_at_once_after_a_crowd_has_left() {
     sleep(Duration::from_secs(4)).await;
     drop(crowd);
     let _kept = acquire(&other(&store).semaphore("seats", 33), 32).await;
-    sleep(Duration::from_secs(2)).await;
+    sleep(3 * ROUND_TRIP).await;
+    // Only the permit that is still held defers the first try.
+    let (taken, tried) = round_trips(permits.try_acquire()).await;
+    assert!(taken <= 3 && matches!(tried, Ok(None)), "{taken}");
     let (taken, tried) = round_trips(permits.try_acquire()).await;
     assert!(taken == 1 && matches!(tried, Ok(None)), "{taken}");
 }
