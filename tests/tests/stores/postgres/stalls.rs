@@ -177,6 +177,18 @@ mod long {
         eventually("a renewal", async || held.extend(TTL).await.is_ok()).await;
     }
 
+    /// Behind a pooler, other clients need the spare slots to recover from the same fault.
+    #[tokio::test]
+    async fn a_quiet_client_keeps_one_connection_after_it_has_reconnected() {
+        let server = own_server().await;
+        let (network, mut heartbeats) = Proxy::stopping_at(server.port(), HEARTBEAT).await;
+        let lock = locker(&url_at(network.port())).await;
+        join_all((0..8).map(|key| lock.inspect(format!("key:{key}")))).await;
+        network.cut();
+        let _stalled = stall(&mut heartbeats).await;
+        assert_eq!(server.count(SESSIONS).await, 1);
+    }
+
     /// Twelve clients use over half of the pooler's 20 connections, so each dead connection must make room for a new one.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn holders_behind_a_pooler_outlast_its_dead_connections() {
