@@ -173,6 +173,8 @@ mod long {
         // End the pooler's spare connection.
         server.admin("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query = 'DISCARD ALL'").await;
         eventually("the pooler tries to serve a new login", async || network.accepted() > connections).await;
+        // The connection must stay open. Even a dropped one would for 1.3 s, while its statement is cancelled.
+        tokio::time::sleep(Duration::from_secs(2)).await;
         drop(stalled);
         eventually("a renewal", async || held.extend(TTL).await.is_ok()).await;
     }
