@@ -46,6 +46,26 @@ mod long {
         eventually("a renewal", async || held.extend(TTL).await.is_ok()).await;
     }
 
+    /// On a slow server, a sweep would time out, and so close the connection.
+    #[tokio::test]
+    async fn no_sweep_uses_the_last_connection() {
+        const LATEST_SWEEP: Duration = Duration::from_secs(90);
+        let (log, _gathering) = logged();
+        let server = own_server().await;
+        let fragile = Proxy::closing_at(server.port(), &["SELECT tasklock.sweep()"]).await;
+        let (network, mut heartbeats) = Proxy::stopping_at(fragile.port(), HEARTBEAT).await;
+        let lock = builder(&format!("{}?timeout=2s", url_at(network.port()))).await.ttl(TTL).build().unwrap();
+        let first_sweep = tokio::time::sleep(LATEST_SWEEP);
+        let held = lock.acquire("job").await.unwrap();
+        server.admin("ALTER ROLE service CONNECTION LIMIT 0").await;
+
+        let stalled = stall(&mut heartbeats).await;
+        eventually("the heartbeat times out", async || log.count(NOT_LISTENING) > 0).await;
+        drop(stalled);
+        first_sweep.await;
+        held.extend(TTL).await.unwrap();
+    }
+
     /// The former primary still is writable, and has the lease.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_former_primary_that_wakes_up_is_not_used_again() {
