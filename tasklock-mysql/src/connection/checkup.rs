@@ -29,14 +29,15 @@ fn needing(right: &str, table: &Table) -> String {
     }
 }
 
-/// Reads the table, and returns those rights for writing that the user lacks. That takes one request if there are none.
+/// Reads the table, and returns the write privileges that the user lacks. If it lacks none, that takes one request.
 pub(crate) async fn check_access(pool: &Pool, table: &Table) -> Result<Option<String>, Failure> {
-    let (rights, read) = (["INSERT", "UPDATE"], Request::read(table, ""));
-    let writes = rights.map(|right| needing(right, table)).join("; ");
+    let privileges = ["INSERT", "UPDATE"];
+    let read = Request::read(table, "");
+    let writes = privileges.map(|privilege| needing(privilege, table)).join("; ");
     match pool.query(&Request::checked(format!("{writes}; {}", read.sql))).await {
         Err(failure) if failure.kind == Kind::MissingPrivilege => {
             pool.query(&read).await?;
-            missing_privileges(pool, table, &rights).await
+            missing_privileges(pool, table, &privileges).await
         }
         checked => checked.map(|_| None),
     }

@@ -247,7 +247,8 @@ async fn a_record_that_always_changes_first_is_no_silent_store() {
 #[tokio::test(start_paused = true)]
 async fn a_fleet_checks_a_fast_store_without_long_pauses() {
     fastrand::seed(1);
-    let (store, start) = (Memory::<false>::new(), Instant::now());
+    let store = Memory::<false>::new();
+    let start = Instant::now();
     let clients = [(); 200].map(|()| client(&store));
     assert!(join_all(clients.iter().map(RecordLock::check_conditions)).await.iter().all(Result::is_ok));
     assert!(store.table().records.len() > 1, "no client has lost the shared record");
