@@ -199,6 +199,23 @@ async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn one_slow_grant_does_not_defer_all_later_tries() {
+    let store = MemoryLock::new();
+    let (lock, faults) = distant(store.clone());
+    let _kept = acquire(&other(&store).semaphore("seats", 8), 7).await;
+    faults.next(Op::TryAcquire, Fault::DelayReply(Duration::from_secs(1)));
+    let permits = lock.semaphore("seats", 8);
+    let task = |_| permits.clone().synchronized(async { sleep(10 * ROUND_TRIP).await });
+    let _crowd: JoinSet<_> = (0..1000).map(task).collect();
+    sleep(Duration::from_secs(5)).await;
+    for _ in 0..20 {
+        sleep(7 * ROUND_TRIP).await;
+        let (taken, tried) = round_trips(permits.try_acquire()).await;
+        assert!(taken <= 2 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
+    }
+}
+
 /// One by one, the permits would take longer than a try may last.
 #[tokio::test(start_paused = true)]
 async fn a_try_that_was_deferred_until_its_limit_blames_no_store() {
