@@ -225,6 +225,38 @@ async fn a_try_that_was_deferred_until_its_limit_blames_no_store() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_try_behind_a_deferred_one_gets_a_permit_that_has_become_free() {
+    let store = MemoryLock::new();
+    let permits = distant(store.clone()).0.semaphore("seats", 470);
+    let kept = acquire(&other(&store).semaphore("seats", 470), 20).await;
+    let _own = acquire(&permits, 450).await;
+    let later = async {
+        sleep(7 * ROUND_TRIP).await;
+        drop(kept);
+        sleep(ROUND_TRIP).await;
+        round_trips(permits.try_acquire()).await
+    };
+    let (_first, (taken, tried)) = tokio::join!(permits.try_acquire(), later);
+    assert!(taken <= 2 && matches!(tried, Ok(Some(_))), "{tried:?} after {taken} round trips");
+}
+
+/// One by one, a flood of tries causes a request in each round trip.
+#[tokio::test(start_paused = true)]
+async fn deferred_tries_cause_at_most_one_request_in_each_round_trip() {
+    let store = MemoryLock::new();
+    let (lock, faults) = distant(store.clone());
+    let permits = lock.semaphore("seats", 100);
+    let _kept = acquire(&other(&store).semaphore("seats", 100), 20).await;
+    let _own = acquire(&permits, 80).await;
+    let flood = (0..900).map(async |millis| {
+        sleep(Duration::from_millis(millis)).await;
+        assert!(permits.try_acquire().await.unwrap().is_none());
+    });
+    join_all(flood).await;
+    assert!(faults.count(Op::TryAcquire) <= 80 + 40, "{faults:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_try_fails_at_once_after_a_crowd_has_left() {
     let store = MemoryLock::new();
     let permits = distant(store.clone()).0.semaphore("seats", 33);
