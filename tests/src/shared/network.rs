@@ -90,9 +90,9 @@ pub async fn failed_calls_leave_no_memory_behind(route: Route<'_>) {
     let mut client = Client { worker, proxies, ports: route.ports, keys_of_burst, bursts: 0 };
     client.lowest_memory_in_two_outages().await;
 
-    // A hash table with a constant number of entries may still grow once.
+    // On a busy machine, the memory can rise in two rounds before it stays level. A leak grows in all rounds.
     let mut levels = Vec::new();
-    while levels.len() < 3 {
+    while levels.len() < 5 {
         sleep(RETENTION).await;
         levels.push(client.lowest_memory_in_two_outages().await);
         println!("live bytes: {levels:?}");
