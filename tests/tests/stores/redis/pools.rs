@@ -4,7 +4,6 @@ use std::{
     collections::HashSet,
     fs,
     path::Path,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -17,7 +16,7 @@ use tasklock::{
     backend::LeaseId,
     locks::Pool,
     redis::{self, Value, aio::MultiplexedConnection},
-    testing::{Faulty, Op, poll_times, until_quiet},
+    testing::{Faulty, Op, until_quiet},
 };
 use tasklock_tests::{
     eventually,
@@ -147,8 +146,17 @@ async fn all_keys_except_members_expire() {
         async move { pool.acquire().await }
     });
     eventually("the waiter is in the wait queue", async || pool.health().await.unwrap().waiters == 1).await;
-    let finished = poll_times(pin!(pool.assign(numbered(MANY))), 10).await;
-    assert!(finished.is_none(), "the assignment was complete before it was cancelled");
+    let mut watcher = server.connection().await;
+    // No pause between these requests, so they keep pace with the parts on any machine.
+    let first_part_is_stored = async {
+        let mut exists = redis::cmd("EXISTS");
+        exists.arg("{tasklock:licences}:1:pool:stages");
+        while !exists.query_async::<bool>(&mut watcher).await.unwrap() {}
+    };
+    tokio::select! {
+        () = first_part_is_stored => {}
+        outcome = pool.assign(numbered(MANY)) => panic!("the assignment ended before it was cancelled: {outcome:?}"),
+    }
     // After this answer, the cancelled assignment has no call in progress.
     lock.ping().await.unwrap();
     let mut parts = HashSet::new();
