@@ -5,6 +5,7 @@ mod client;
 mod conflicts;
 mod probe;
 mod slots;
+mod streak;
 mod sweep;
 mod waiting;
 mod writer;

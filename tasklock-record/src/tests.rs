@@ -3,6 +3,7 @@
 mod behaviour;
 mod simulation;
 mod store;
+mod writer;
 
 use tasklock_core::testing::conformance;
 

@@ -1,6 +1,6 @@
 //! [`Call`]: one step that waits for the next write of its key.
 
-use std::future::Future;
+use std::{future::Future, mem};
 
 use tasklock_core::{
     __private::connect::CallContext,
@@ -15,6 +15,34 @@ pub(super) struct Call {
     pub(super) context: CallContext,
     /// Resolves when the caller drops its future.
     pub(super) caller: oneshot::Receiver<()>,
+}
+
+/// The calls for the next write of a key.
+#[derive(Default)]
+pub(super) struct Batch {
+    number: u64,
+    calls: Vec<Call>,
+}
+
+impl Batch {
+    /// Adds a call, and returns the number of its batch.
+    pub(super) fn join(&mut self, call: Call) -> u64 {
+        self.calls.push(call);
+        self.number
+    }
+
+    /// Takes the calls of this batch and begins the next one. Returns no calls if another task has taken them.
+    pub(super) fn take(&mut self, number: u64) -> Vec<Call> {
+        if number != self.number {
+            return Vec::new();
+        }
+        self.number += 1;
+        mem::take(&mut self.calls)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.calls.len()
+    }
 }
 
 pub(super) trait Step: Send {
