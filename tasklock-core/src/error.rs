@@ -186,8 +186,8 @@ impl LockError {
         matches!(self, LockError::Held { .. } | LockError::Timeout { .. })
     }
 
-    /// Returns whether the call timed out because this process has too many concurrent calls to the store. The lock may
-    /// be free. See [`max_in_flight`](crate::LockerBuilder::max_in_flight).
+    /// Returns whether the call timed out because this process has too many concurrent calls, to the store or for this key.
+    /// The lock may be free. See [`max_in_flight`](crate::LockerBuilder::max_in_flight).
     #[must_use]
     pub fn is_overloaded(&self) -> bool {
         matches!(self, LockError::Backend(error) if error.is_overload())

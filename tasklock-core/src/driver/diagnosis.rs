@@ -15,6 +15,8 @@ pub(crate) enum Symptom {
     Held,
     /// The attempt has mostly waited for admission.
     Queued,
+    /// The store has kept answering the attempts of other tasks for this key.
+    Backlogged,
     /// The attempt was sent, and has no answer.
     Unanswered,
 }
@@ -27,6 +29,10 @@ impl Services {
             // `StoreHealth` covers all keys, so only the backend knows whether the server of this key has failed.
             Symptom::Held => catch_unwind(AssertUnwindSafe(|| self.store.backend.known_outage(key))).ok()?,
             Symptom::Queued => Some(admission.not_admitted(waited)),
+            Symptom::Backlogged => Some(BackendError::overloaded(
+                "this process requests the lock faster than the store can grant it. Start fewer calls for this key at once, or allow a \
+                 longer `wait` (`patience` for a try)".to_owned(),
+            )),
             Symptom::Unanswered => {
                 // A process whose timers are late may not have read the answer yet. But any process is a little late
                 // sometimes.

@@ -54,7 +54,8 @@ impl Driver {
         let Some(slot) = stripe.find(key).and_then(|slot| stripe.slot(slot)) else { return false };
         // Test this first, because the search for a holder visits all waiters if there is none.
         if slot.state.is_held() {
-            return true;
+            // A semaphore or a pool that was full has room again after any release.
+            return !matches!(mode, Mode::Permit { .. } | Mode::Member);
         }
         // All holders have the same mode, so one of them is enough.
         let live_hold = slot.tasks.holds().find(|(hold, _)| hold.is_before_deadline());

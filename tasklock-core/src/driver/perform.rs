@@ -198,7 +198,10 @@ impl Performer<'_> {
             (None, AcquireError::Held) => LockError::Held { key, holder },
             (None, AcquireError::Timeout { waited }) => LockError::Timeout { key, waited, holder },
             (None, AcquireError::NoMember) => LockError::NoMember { pool: key, member: Member::default() },
-            (None, AcquireError::NotAdmitted | AcquireError::Store(_) | AcquireError::ShutDown) => LockError::ShutDown,
+            (
+                None,
+                AcquireError::NotAdmitted | AcquireError::Backlogged | AcquireError::Store(_) | AcquireError::ShutDown,
+            ) => LockError::ShutDown,
         };
         match task.stage {
             Stage::Waiting { mailbox: Some(mailbox), .. } => {
@@ -216,6 +219,7 @@ impl Performer<'_> {
         let symptom = match error {
             AcquireError::Timeout { .. } if !is_held_here() => Symptom::Held,
             AcquireError::NotAdmitted => Symptom::Queued,
+            AcquireError::Backlogged => Symptom::Backlogged,
             AcquireError::Store(_) if self.services.closing.has_stopped() => return None,
             AcquireError::Store(Failure::Unknown) if !has_store_error => Symptom::Unanswered,
             AcquireError::Store(failure) => return Some(self.store_error(failure)),

@@ -126,6 +126,8 @@ pub enum AcquireError {
     Store(Failure),
     /// The attempt has waited too long for admission, behind the attempts for other keys. This is never contention.
     NotAdmitted,
+    /// The store has kept answering other attempts for this key, but the task's turn has not come in time.
+    Backlogged,
     ShutDown,
 }
 

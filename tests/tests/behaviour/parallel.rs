@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use tasklock::{
-    Guard, Locker, MemoryLock,
+    Guard, LockError, Locker, MemoryLock,
     backend::AsyncLock,
     inspect::Stats,
     locks::KeyLock,
@@ -169,21 +169,51 @@ async fn the_last_permits_go_round_with_few_requests() {
     assert!(requests < 4 * crowd.holds.load(Relaxed) as usize, "{requests} requests, {:?} holds", crowd.holds);
 }
 
-/// One by one, these tries would never find all permits taken.
+/// Each task awaits its release, so a permit is always free for its next try.
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_short_tries_fails_none() {
-    let bursts = [(2, 5, 30), (2, 10, 50), (3, 40, 200), (4, 50, 50), (4, 70, 200), (20, 500, 300), (200, 4000, 250)];
-    for (of, millis, count) in bursts {
+async fn no_try_fails_with_as_many_permits_as_tasks() {
+    for of in [2, 3, 16, 100] {
         let (lock, faults) = distant(MemoryLock::new());
         faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP / 2));
-        let work = async || sleep(Duration::from_millis(millis)).await;
-        let tries = join_all((0..count).map(|_| lock.semaphore("seats", of).try_synchronized(work()))).await;
-        let served = tries.into_iter().filter(|tried| matches!(tried, Ok(Some(())))).count();
-        assert_eq!(served, count, "{of} permits, held for {millis} ms");
+        (0..500).for_each(|call| faults.next(Op::TryAcquire, Fault::DelayRequest(ROUND_TRIP * (1 + call * 7 % 5) / 3)));
+        let tasks = (0..of).map(async |task| {
+            for round in 0..20 {
+                let work = async { sleep(HOLD * ((task + round) % 3) / 2).await };
+                assert!(lock.semaphore("seats", of).try_synchronized(work).await.unwrap().is_some(), "{of} permits");
+            }
+        });
+        join_all(tasks).await;
     }
 }
 
-/// One by one, the crowd would fill the semaphore, too. Concurrent calls are slower, because they share connections.
+/// The busy answer of one attempt arrives before the grants of the others.
+#[tokio::test(start_paused = true)]
+async fn tries_get_all_free_permits_in_their_order() {
+    let store = MemoryLock::new();
+    let _kept = acquire(&other(&store).semaphore("seats", 20), 10).await;
+    let (lock, faults) = distant(store);
+    (0..10).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(2 * ROUND_TRIP)));
+    let permits = lock.semaphore("seats", 20);
+    let tries = join_all((0..30).map(|_| async { permits.try_acquire().await.unwrap() })).await;
+    assert!(tries[..10].iter().all(Option::is_some) && tries[10..].iter().all(Option::is_none), "{tries:?}");
+}
+
+/// One of the dropped permits goes to a waiter, whose request has found the semaphore full.
+#[tokio::test(start_paused = true)]
+async fn a_try_waits_for_a_dropped_permit_although_the_semaphore_was_full() {
+    let (lock, faults) = distant(MemoryLock::new());
+    let permits = lock.semaphore("seats", 2);
+    let guards = acquire(&permits, 2).await;
+    let mut waiter = Box::pin(permits.acquire());
+    timeout(2 * ROUND_TRIP, &mut waiter).await.unwrap_err();
+    faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP));
+    (0..2).for_each(|_| faults.next(Op::Release, Fault::DelayRequest(4 * ROUND_TRIP)));
+    drop(guards);
+    let (tried, _waited) = tokio::join!(permits.try_acquire(), waiter);
+    assert!(tried.unwrap().is_some());
+}
+
+/// Concurrent calls are slower, because they share connections.
 #[tokio::test(start_paused = true)]
 async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
     let (lock, faults) = distant(MemoryLock::new());
@@ -195,54 +225,20 @@ async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
     for _ in 0..20 {
         sleep(7 * ROUND_TRIP).await;
         let (taken, tried) = round_trips(permits.try_acquire()).await;
-        assert!(taken <= 24 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
+        assert!(taken <= 12 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_slow_grant_does_not_defer_all_later_tries() {
-    let store = MemoryLock::new();
-    let (lock, faults) = distant(store.clone());
-    let _kept = acquire(&other(&store).semaphore("seats", 8), 7).await;
-    faults.next(Op::TryAcquire, Fault::DelayReply(Duration::from_secs(1)));
-    let permits = lock.semaphore("seats", 8);
-    let task = |_| permits.clone().synchronized(async { sleep(10 * ROUND_TRIP).await });
-    let _crowd: JoinSet<_> = (0..1000).map(task).collect();
-    sleep(Duration::from_secs(5)).await;
-    for _ in 0..20 {
-        sleep(7 * ROUND_TRIP).await;
-        let (taken, tried) = round_trips(permits.try_acquire()).await;
-        assert!(taken <= 2 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
-    }
-}
-
-/// One by one, the permits would take longer than a try may last.
-#[tokio::test(start_paused = true)]
-async fn a_try_that_was_deferred_until_its_limit_blames_no_store() {
+async fn a_try_fails_in_one_round_trip_after_its_locker_has_taken_all_permits() {
     let permits = distant(MemoryLock::new()).0.semaphore("seats", 500);
     let _own = acquire(&permits, 500).await;
-    assert!(permits.try_acquire().await.unwrap().is_none());
+    let (taken, tried) = round_trips(permits.try_acquire()).await;
+    assert!(taken == 1 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_behind_a_deferred_one_gets_a_permit_that_has_become_free() {
-    let store = MemoryLock::new();
-    let permits = distant(store.clone()).0.semaphore("seats", 470);
-    let kept = acquire(&other(&store).semaphore("seats", 470), 20).await;
-    let _own = acquire(&permits, 450).await;
-    let later = async {
-        sleep(7 * ROUND_TRIP).await;
-        drop(kept);
-        sleep(ROUND_TRIP).await;
-        round_trips(permits.try_acquire()).await
-    };
-    let (_first, (taken, tried)) = tokio::join!(permits.try_acquire(), later);
-    assert!(taken <= 2 && matches!(tried, Ok(Some(_))), "{tried:?} after {taken} round trips");
-}
-
-/// One by one, a flood of tries causes a request in each round trip.
-#[tokio::test(start_paused = true)]
-async fn deferred_tries_cause_at_most_one_request_in_each_round_trip() {
+async fn a_flood_of_tries_causes_at_most_one_request_in_each_round_trip() {
     let store = MemoryLock::new();
     let (lock, faults) = distant(store.clone());
     let permits = lock.semaphore("seats", 100);
@@ -257,23 +253,6 @@ async fn deferred_tries_cause_at_most_one_request_in_each_round_trip() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_try_fails_at_once_after_a_crowd_has_left() {
-    let store = MemoryLock::new();
-    let permits = distant(store.clone()).0.semaphore("seats", 33);
-    let _own = permits.acquire().await.unwrap();
-    let crowd = Crowd::start(&permits, 64);
-    sleep(Duration::from_secs(4)).await;
-    drop(crowd);
-    let _kept = acquire(&other(&store).semaphore("seats", 33), 32).await;
-    sleep(3 * ROUND_TRIP).await;
-    // Only the permit that is still held defers the first try.
-    let (taken, tried) = round_trips(permits.try_acquire()).await;
-    assert!(taken <= 3 && matches!(tried, Ok(None)), "{taken}");
-    let (taken, tried) = round_trips(permits.try_acquire()).await;
-    assert!(taken == 1 && matches!(tried, Ok(None)), "{taken}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_short_outage_fails_no_try() {
     let (lock, faults) = distant(MemoryLock::new());
     (0..7).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP)));
@@ -282,6 +261,77 @@ async fn a_short_outage_fails_no_try() {
     drop(join_all((0..31).map(|_| async { permits.try_acquire().await.unwrap().unwrap() })).await);
     until_quiet(&lock).await;
     assert!(lock.inspect("seats").await.unwrap().is_free());
+}
+
+/// A connection closes: the attempts in flight fail, and so do the first withdrawals of those attempts.
+#[tokio::test(start_paused = true)]
+async fn failed_withdrawals_of_parallel_attempts_fail_no_try() {
+    let (lock, faults) = distant(MemoryLock::new());
+    (0..7).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP)));
+    (0..8).for_each(|_| faults.next(Op::TryAcquire, Fault::LoseReply));
+    (0..7).for_each(|_| faults.next(Op::Release, Fault::Refuse));
+    let permits = lock.semaphore("seats", 31);
+    let tries = join_all((0..24).map(|_| permits.try_acquire())).await;
+    assert!(tries.iter().all(|tried| matches!(tried, Ok(Some(_)))), "{tries:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn parallel_attempts_leave_half_of_the_users_limit_to_other_keys() {
+    let (backend, faults) = Faulty::new(MemoryLock::new());
+    faults.always(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP));
+    let lock = Locker::builder(backend).max_in_flight(8).build().unwrap();
+    let _crowd = Crowd::start(&lock.semaphore("seats", 100), 200);
+    for _ in 0..20 {
+        sleep(HOLD).await;
+        assert_eq!(lock.stats().queued_calls, 0);
+        assert_eq!(round_trips(lock.acquire("free")).await.0, 1);
+    }
+}
+
+/// A store without a queue grants one permit per round trip, and tries with differing affinities share no request.
+#[tokio::test(start_paused = true)]
+async fn tries_that_outrun_the_grants_report_overload() {
+    let permits = distant(Polled::new(MemoryLock::new())).0.semaphore("seats", 400);
+    let pool = distant(MemoryLock::new()).0.pool("pool");
+    pool.assign((0..400).map(|member| member.to_string())).await.unwrap();
+    let try_member = async |task: u32| pool.clone().affinity(task.to_string()).try_acquire().await.map(drop);
+    let of_permits = join_all((0..400).map(async |_| permits.try_acquire().await.map(drop))).await;
+    let of_pool = join_all((0..400).map(try_member)).await;
+    for tries in [of_permits, of_pool] {
+        let errors: Vec<_> = tries.into_iter().filter_map(Result::err).collect();
+        assert!(!errors.is_empty() && errors.iter().all(LockError::is_overloaded), "{errors:?}");
+    }
+}
+
+/// As on a busy record, each attempt takes most of a wait.
+#[tokio::test(start_paused = true)]
+async fn brief_waits_blame_no_store_that_keeps_granting() {
+    let (lock, faults) = distant(MemoryLock::new());
+    faults.always(Op::TryAcquire, Fault::DelayReply(7 * ROUND_TRIP));
+    let permits = lock.semaphore("seats", 16).wait(10 * ROUND_TRIP);
+    let calls = (0..400).map(async |number| {
+        sleep(ROUND_TRIP * number / 4).await;
+        permits.clone().synchronized(hold()).await.err()
+    });
+    let errors: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
+    let blame = errors.iter().find(|error| !error.is_contended() && !error.is_overloaded());
+    assert!(blame.is_none() && errors.iter().any(LockError::is_overloaded), "{blame:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_freezes_under_load_is_blamed() {
+    for wait in [Duration::ZERO, Duration::from_secs(2), Duration::from_secs(30)] {
+        let (lock, faults) = distant(MemoryLock::new());
+        let permits = lock.semaphore("seats", 1000).wait(wait);
+        let freeze = async {
+            sleep(4 * ROUND_TRIP).await;
+            faults.always(Op::TryAcquire, Fault::Hang);
+        };
+        let (calls, ()) = tokio::join!(join_all((0..200).map(|_| permits.acquire())), freeze);
+        let errors: Vec<_> = calls.into_iter().filter_map(Result::err).collect();
+        let blames = |error: &LockError| !error.is_overloaded() && !error.is_contended();
+        assert!(!errors.is_empty() && errors.iter().all(blames), "{wait:?}: {errors:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
