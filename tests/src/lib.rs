@@ -15,6 +15,7 @@ mod pages;
 pub mod partitions;
 pub mod pools;
 pub mod processes;
+pub mod records;
 pub mod saved;
 mod scene;
 #[cfg(feature = "redis")]

@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | short | what a backend or its server decides, and a short pass through jobs, shards and the CLI | every store | no store |
 //! | long | the core's logic on a real store, and series of faults | memory and Redis | every store |
-//! | load | a traffic spike | no store | every store |
+//! | load | a traffic spike; the table of load | no store | every store; the table on five |
 
 #![allow(clippy::missing_panics_doc)]
 
@@ -29,6 +29,7 @@ pub mod progress;
 pub mod race;
 #[cfg(target_os = "linux")]
 pub mod shards;
+pub mod steady_load;
 pub mod suites;
 #[cfg(target_os = "linux")]
 pub mod tickets;
@@ -52,12 +53,13 @@ const SHORT_TTL: &str = "2s";
 /// | `processes` to `jobs` | the fields of [`Has`](crate::shared::suites::Has); a test compares them with the backend's capabilities |
 /// | `remote`, `durable` | whether the type implements [`Remote`](crate::servers::Remote) and [`Durable`](crate::servers::Durable) |
 /// | `long: true` (optional) | `cargo xtask test` runs the long scenarios, too |
+/// | `steady_load: true` (optional) | `cargo xtask stress load` runs [the table of load](crate::shared::steady_load) |
 #[macro_export]
 macro_rules! shared_tests {
     ($type:ty {
         server: $server:ident, column: $column:literal,
         processes: $processes:tt, ttl: $ttl:tt, permanent: $permanent:tt, queue: $queue:tt, readers: $readers:tt, jobs: $jobs:tt,
-        remote: $remote:tt, durable: $durable:tt $(, long: $long:tt)? $(,)?
+        remote: $remote:tt, durable: $durable:tt $(, long: $long:tt)? $(, steady_load: $steady_load:tt)? $(,)?
     }) => {
         mod shared {
             #[allow(unused_imports)]
@@ -133,6 +135,7 @@ macro_rules! shared_tests {
                 #[allow(unused_imports)]
                 use super::*;
                 $crate::shared_tests! { @if [$processes $ttl] own $type: keeping::a_peak_costs_no_held_lock }
+                $($crate::shared_tests! { @if [$steady_load] own $type: steady_load::a_busy_key_harms_no_other_lock })?
             }
         }
     };

@@ -27,4 +27,5 @@ shared_tests!(Emulator {
     jobs: true,
     remote: true,
     durable: false,
+    steady_load: true,
 });

@@ -36,6 +36,7 @@ shared_tests!(Etcd {
     jobs: true,
     remote: true,
     durable: true,
+    steady_load: true,
 });
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -27,6 +27,7 @@ shared_tests!(MySql {
     jobs: true,
     remote: true,
     durable: true,
+    steady_load: true,
 });
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

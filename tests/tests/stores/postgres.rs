@@ -41,4 +41,5 @@ shared_tests!(Postgres {
     jobs: true,
     remote: true,
     durable: true,
+    steady_load: true,
 });

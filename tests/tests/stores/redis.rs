@@ -49,4 +49,5 @@ shared_tests!(RedisServer {
     remote: true,
     durable: false,
     long: true,
+    steady_load: true,
 });

@@ -1,10 +1,6 @@
 //! The stores of the sweep, as a process reaches them through its [`Network`].
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use tasklock::{
     Locker, MemoryLock, Ttl,
@@ -16,9 +12,11 @@ use tasklock::{
     keys::Key,
     testing::AnyLock,
 };
-use tasklock_record::{Page, Record, RecordLock, RecordOptions, RecordStore, Reply, StoreTime, Stored, Write};
-use tasklock_tests::Seen;
-use tokio::time::Instant;
+use tasklock_record::{Page, Record, RecordLock, RecordOptions, RecordStore, Reply, Stored, Write};
+use tasklock_tests::{
+    Seen,
+    records::{Conflicts, Table},
+};
 
 use super::network::Network;
 
@@ -46,8 +44,8 @@ pub(super) struct Process {
 
 impl Store {
     pub(super) fn new(kind: Kind) -> Self {
-        let table = Table { records: Mutex::default(), start: Instant::now(), is_bare: kind == Kind::BareConflicts };
-        Store { kind, memory: MemoryLock::new(), table: Arc::new(table) }
+        let conflicts = if kind == Kind::BareConflicts { Conflicts::Bare } else { Conflicts::WithRecord };
+        Store { kind, memory: MemoryLock::new(), table: Table::new(conflicts) }
     }
 
     pub(super) fn process(&self, network: &Network) -> Process {
@@ -139,37 +137,11 @@ impl Transfer for Remote<MemoryLock> {
     }
 }
 
-struct Table {
-    records: Mutex<HashMap<String, Record>>,
-    start: Instant,
-    is_bare: bool,
-}
-
-impl Table {
-    fn reply<T>(&self, value: T) -> StepResult<Reply<T>> {
-        let now = Duration::from_secs(1_800_000_000 + self.start.elapsed().as_secs());
-        Ok(Reply::new(value, Some(StoreTime::new(now, Duration::from_secs(1)))))
-    }
-
-    fn read(&self, key: &str) -> Option<Stored<u128>> {
-        self.records.lock().unwrap().get(key).map(|record| Stored::new(record.clone(), record.write_id()))
-    }
-
-    fn write(&self, record: Record, version: Option<u128>) -> StepResult<Reply<Write<u128>>> {
-        let (present, written) = (self.read(record.key()), record.write_id());
-        if present.as_ref().map(|present| present.version) != version {
-            return self.reply(Write::Conflict(present.filter(|_| !self.is_bare)));
-        }
-        self.records.lock().unwrap().insert(record.key().to_owned(), record);
-        self.reply(Write::Written(written))
-    }
-}
-
 impl RecordStore for Remote<Arc<Table>> {
     type Version = u128;
 
     async fn read(&self, key: &str) -> StepResult<Reply<Option<Stored<u128>>>> {
-        send!(self, |table, key| table.reply(table.read(&key))).await
+        send!(self, |table, key| table.read(&key)).await
     }
 
     async fn create(&self, record: &Record) -> StepResult<Reply<Write<u128>>> {
@@ -181,6 +153,6 @@ impl RecordStore for Remote<Arc<Table>> {
     }
 
     async fn list(&self, _: &str, _: Option<&str>) -> StepResult<Page> {
-        Ok(Page::new(self.store.records.lock().unwrap().values().cloned().collect(), None))
+        Ok(self.store.list())
     }
 }
