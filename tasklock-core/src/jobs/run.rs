@@ -15,7 +15,8 @@
 //! | `at_most_once` | `Claiming`: under the lock, before the job begins | stays recorded | stays recorded, so no process finishes the job |
 //!
 //! The record is written with a compare-and-swap, and names this run. So the run recognizes its own write after a lost
-//! reply, and a paused process cannot claim a tick concurrently with the next holder. A claim with an unknown outcome
+//! reply, and a paused process cannot claim a tick concurrently with the next holder. The job begins only after a
+//! confirmed write, so a run that finds its own claim writes it again. A claim with an unknown outcome
 //! is never dropped in silence: the run acquires the lock again to settle it, or ends with an error that names the
 //! tick.
 //!

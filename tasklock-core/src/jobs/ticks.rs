@@ -54,6 +54,15 @@ pub(super) enum Write {
     InDoubt,
 }
 
+/// What follows the write of a tick.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    /// The job of an `at_most_once` run begins.
+    Claim,
+    /// The job has ended.
+    Conclusion,
+}
+
 impl Record {
     pub(super) async fn read(&self) -> Result<Ticks, LockError> {
         self.0.get().await.map(Ticks::read)
@@ -68,12 +77,15 @@ impl Record {
     /// Adds a tick unless it is done, and returns what the record then says. `write` says whether a write may have
     /// taken effect.
     ///
-    /// The mark lets a run recognize its own write, whatever the reply to that write was.
+    /// The mark lets a run recognize its own write, whatever the reply to that write was. But a read does not prove that
+    /// this write survives a failover: a primary shows a cancelled commit that its standby lacks. So a claim writes the
+    /// record again, until the store has confirmed a write.
     pub(super) async fn add(
         &self,
         tick: u64,
         run: u64,
         now: u64,
+        purpose: Purpose,
         seen: &LastSeen,
         write: &mut Write,
     ) -> Result<Known, LockError> {
@@ -84,6 +96,7 @@ impl Record {
             };
             match ticks.know(tick, now) {
                 Known::Missing => ticks.add(tick, run, now),
+                Known::Done(Some(marked)) if marked == run && purpose == Purpose::Claim => {}
                 known => return Ok(known),
             }
             let before = mem::replace(write, Write::InDoubt);

@@ -274,3 +274,14 @@ async fn the_record_of_another_key_is_left_alone() {
     assert!(error.to_string().contains(r#"belongs to the lock "other""#), "{error}");
     assert_eq!(requests(&store).1, 0);
 }
+
+/// A job relies on this write to learn that its claim is durable.
+#[tokio::test(start_paused = true)]
+async fn a_swap_for_the_same_text_writes() {
+    let store = Memory::<false>::new();
+    let value = locker(&store).value(KEY);
+    value.set("same", Ttl::Never).await.unwrap();
+    requests(&store);
+    assert!(value.set_if(tasklock_core::When::Equal("same".to_owned()), "same", Ttl::Never).await.unwrap());
+    assert_eq!(requests(&store), (0, 1));
+}

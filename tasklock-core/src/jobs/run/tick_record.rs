@@ -10,7 +10,7 @@ use crate::{
     jobs::{
         retry_rule::{REJECTION_TIMEOUT, RetryRule},
         tick::{time_of, utc},
-        ticks::{Known, REMEMBERED, Ticks, Write},
+        ticks::{Known, Purpose, REMEMBERED, Ticks, Write},
         warning::Warning,
     },
 };
@@ -41,9 +41,10 @@ impl Run<'_> {
         let warn = |text| self.warn(text);
         let record = self.job.record()?;
         let mut retries = RetryRule::after_success(&warn).for_outage(self.context.record_timeout);
+        let purpose = if self.rules.at_most_once { Purpose::Claim } else { Purpose::Conclusion };
         let since = Instant::now();
         loop {
-            match record.add(self.tick, self.id, self.trusted_now(), &self.seen_ticks, write).await {
+            match record.add(self.tick, self.id, self.trusted_now(), purpose, &self.seen_ticks, write).await {
                 Ok(known) => return Ok(known),
                 Err(error) => {
                     self.warn_of_outage(&error, since);
