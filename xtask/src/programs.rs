@@ -32,6 +32,7 @@ const NEEDED: &[Program] = &[
     Program::new("minio", CondaForge, "minio-server"),
     Program::new("openssl", Debian, "openssl"),
     Program::new("pgbouncer", Debian, "pgbouncer"),
+    Program::new("pgpool", Debian, "pgpool2"),
     Program::new("postgres", Debian, "postgresql"),
     Program::new("prometheus", DebianUnpacked, "prometheus"),
     Program::new("promtool", DebianUnpacked, "prometheus"),

@@ -1,11 +1,13 @@
 //! Postgres servers and connection poolers for tests.
 
 mod bouncer;
+mod pgpool;
 mod programs;
 mod server;
 
 pub use self::{
     bouncer::Bouncer,
+    pgpool::Pgpool,
     server::{Postgres, Settings},
 };
 

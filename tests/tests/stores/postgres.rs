@@ -26,6 +26,7 @@ mod psql;
 mod server;
 mod setup;
 mod stalls;
+mod standbys;
 mod tickets;
 
 use tasklock_tests::{servers::postgres::Postgres, shared_tests};

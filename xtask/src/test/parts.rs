@@ -55,7 +55,11 @@ pub(super) const PARTS: &[Part] = &[
     },
     Part {
         modules: Some(&["postgres"]),
-        ..Part::store("postgres", "-p tasklock-postgres -F postgres-pools", &["postgres", "pgbouncer", "openssl"])
+        ..Part::store(
+            "postgres",
+            "-p tasklock-postgres -F postgres-pools",
+            &["postgres", "pgbouncer", "pgpool", "openssl"],
+        )
     },
     Part {
         modules: Some(&["dynamodb"]),

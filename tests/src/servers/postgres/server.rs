@@ -98,10 +98,15 @@ impl Postgres {
     /// Starts a replica, and waits until commits wait for it.
     pub async fn synchronous_standby(&self) -> Self {
         let standby = self.replica();
+        self.wait_for_standby().await;
+        standby
+    }
+
+    /// Makes commits wait for a replica that has been started.
+    pub async fn wait_for_standby(&self) {
         self.set("synchronous_standby_names", "*").await;
         let is_synchronous = "SELECT FROM pg_stat_replication WHERE sync_state = 'sync'";
         eventually("a synchronous standby", async || self.count(is_synchronous).await == 1).await;
-        standby
     }
 
     /// Changes a setting of the running server, and waits until new sessions have it.
