@@ -39,14 +39,14 @@ impl ResumedGuard {
         &self.lease
     }
 
-    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. A failure never releases
-    /// the lock.
+    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. A failure of the store
+    /// never releases the lock.
     ///
     /// # Errors
     ///
     /// | error | cause |
     /// |---|---|
-    /// | [`LockError::Lost`] | the lock is no longer held, or has reached its `max_hold`; the ticket has ended |
+    /// | [`LockError::Lost`] | the lock is no longer held, or has passed its deadline or its `max_hold`; the ticket has ended |
     /// | [`LockError::Backend`] | the store failed for longer than `patience`; attempts continue in the background until the lease expires |
     ///
     /// # Cancel safety
@@ -80,10 +80,12 @@ impl ResumedGuard {
 
     /// Prepares to park the lock, even if the guard counts as lost, as during a shutdown. This is safe, because the
     /// transfer succeeds only if the lock has had no other holder.
+    ///
+    /// After the deadline or `max_hold`, releases the lock instead. A `release` of the ticket may have found the lease
+    /// expired meanwhile, and the transfer would revive that ticket.
     fn begin_parking(&mut self) -> Result<Parking, LockError> {
         let Lease(hold) = &self.lease;
-        // After `max_hold`, release the lock instead of parking it.
-        let guard = self.guard.take().filter(|_| hold.clock.now() < hold.max_until());
+        let guard = self.guard.take().filter(|_| hold.is_before_deadline());
         let Some(guard) = guard else { return Err(hold.lost_error()) };
         let owner = self.ticket.owner(State::Parked, hold.owner().name(), hold.owner());
         Parking::of(guard, &self.ticket, owner, Occasion::Again)

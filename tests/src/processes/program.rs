@@ -12,7 +12,7 @@
 //! | `inspect KEY` | inspects the lock | `held PID` of the holder, or `free` |
 //! | `break KEY` | revokes the lease | `broken`, or `free` |
 //! | `resume KEY TICKET` | resumes a parked lock | `taken TOKEN`, or `in use` |
-//! | `park` | parks the resumed lock again | `parked` |
+//! | `park` | parks the resumed lock again | `parked`, or `lost` |
 //! | `member POOL` | acquires a member of the pool | `member TOKEN MEMBER` |
 //! | `drop KEY` | releases the lock | the outcome of the release |
 //! | `write KEY` | checks the guard, without a write | `write TOKEN HELD` |
@@ -147,7 +147,10 @@ impl Process {
                 Err(LockError::Held { .. }) => "in use".to_owned(),
                 Err(error) => failed(&error),
             },
-            ["park"] => self.resumed.take().ok_or(NO_GUARD)?.park().await.map(|()| "parked".to_owned())?,
+            ["park"] => match self.resumed.take().ok_or(NO_GUARD)?.park().await {
+                Err(LockError::Lost { .. }) => "lost".to_owned(),
+                parked => parked.map(|()| "parked".to_owned())?,
+            },
             ["inspect", key] => match self.lock.inspect(*key).await {
                 Ok(state) => state.holder.map_or("free".to_owned(), |holder| format!("held {}", holder.owner.pid())),
                 Err(error) => failed(&error),

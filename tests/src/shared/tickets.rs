@@ -2,10 +2,10 @@
 
 use futures_util::future::join_all;
 use serde_json::Value;
-use tasklock::{LockError, Locker, Ticket, backend::AsyncLock as _};
+use tasklock::{LockError, Locker, ReleaseOutcome, Ticket, backend::AsyncLock as _};
 
-use super::{LONG, LONG_TTL};
-use crate::{Scene, servers::Server, status, text};
+use super::{LONG, LONG_TTL, SHORT_TTL};
+use crate::{Scene, servers::Server, soon, status, text};
 
 /// Each step is a new process. A store without tickets refuses the first step, although its lock is held.
 pub async fn a_ticket_passes_through_shell_steps_or_is_refused(server: &dyn Server) {
@@ -31,6 +31,23 @@ pub async fn a_ticket_passes_through_shell_steps_or_is_refused(server: &dyn Serv
     assert_eq!(status(&scene.show(&format!("release {with_ticket}")).await), 0);
     assert_eq!(status(&scene.run(&format!("run {with_ticket}"), "true").await), 79);
     assert_eq!(status(&scene.run("run deploy --try", "true").await), 0);
+}
+
+/// Most stores keep an expired lease until another client acquires the lock, so a late transfer would still find it.
+pub async fn a_frozen_resumer_revives_no_released_ticket(server: &dyn Server) {
+    let scene = Scene::on(server);
+    let lock = scene.locker().await;
+    let ticket = Ticket::new(LONG).unwrap();
+    lock.acquire("deploy").await.unwrap().park(&ticket, "").await.unwrap();
+    let mut resumer = scene.worker(SHORT_TTL).await;
+    resumer.number(&format!("resume deploy {ticket}"), "taken").await;
+    resumer.stop();
+    let parked = lock.ticket("deploy", &ticket).take_over(true).wait(LONG);
+    assert_eq!(soon("the lease expires", parked.release()).await.unwrap(), ReleaseOutcome::AlreadyLost);
+    resumer.resume();
+    assert_eq!(resumer.ask("park").await, "lost");
+    assert!(matches!(parked.resume().await, Err(LockError::TicketEnded { .. })));
+    drop(soon("the next deploy", lock.acquire("deploy")).await.unwrap());
 }
 
 /// A queue delivers one message to 20 workers at once.
