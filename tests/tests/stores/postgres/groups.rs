@@ -141,3 +141,29 @@ async fn a_blocked_group_delays_no_other_key() {
     tokio::join!(biased; others, attempts(&lock, &blocked));
     assert_eq!(server.count(HELD).await, 20);
 }
+
+/// The role may not call a function of each group, or the server cancels each group, as `statement_timeout` does.
+#[tokio::test]
+async fn no_group_follows_a_rejected_or_cancelled_one() {
+    let faults = [
+        ("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC", "ERROR:  permission denied"),
+        (
+            "CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
+               IF current_query() LIKE 'WITH step%' THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF; \
+               RETURN NEW; END $$; \
+             ALTER FUNCTION cancel() SECURITY DEFINER; \
+             CREATE TRIGGER cancel BEFORE INSERT ON tasklock.entry FOR EACH ROW EXECUTE FUNCTION cancel()",
+            "ERROR:  canceling statement",
+        ),
+    ];
+    for (fault, logged) in faults {
+        let server = own_server().await;
+        server.admin(fault).await;
+        let lock = narrow(&server.plain_url()).await;
+        for key in ["a", "b", "c"] {
+            five_of_ten(&lock, key).await;
+        }
+        let log = std::fs::read_to_string(server.folder().file("log")).unwrap();
+        assert_eq!(log.matches(logged).count(), 1, "{log}");
+    }
+}
