@@ -21,6 +21,7 @@ use std::{
 
 use aws_sdk_dynamodb::{
     Client,
+    config::retry::RetryConfig,
     error::{ProvideErrorMetadata, SdkError},
     operation::{get_item::builders::GetItemFluentBuilder, update_item::UpdateItemError},
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
@@ -47,6 +48,8 @@ pub(crate) struct Connection {
     /// The client for writes, and the timeout that this crate applies in place of the SDK's. The SDK's timeout would
     /// also abort a slow renewal.
     writer: (Client, Duration),
+    /// The same without the SDK's retries.
+    unrepeated_writer: (Client, Duration),
     pub(crate) table: String,
     /// Whether the SDK client retries failed requests. If so, a reply may belong to a retry.
     pub(crate) repeats: bool,
@@ -77,8 +80,11 @@ impl Connection {
             }
             None => (client.clone(), Duration::MAX),
         };
+        let unrepeated =
+            Client::from_conf(writer.0.config().to_builder().retry_config(RetryConfig::disabled()).build());
         Connection {
             client,
+            unrepeated_writer: (unrepeated, writer.1),
             writer,
             table,
             repeats,
@@ -122,12 +128,13 @@ impl Connection {
         self.repeat(|| with_fresh_signature(DynamoError::is_clock_error, send_once)).await
     }
 
-    /// Writes, and retries the write after temporary errors that had no effect.
+    /// Writes, and retries the write after temporary errors that had no effect. The SDK must not retry it, because that
+    /// would hide a lost reply.
     pub(crate) async fn write_at_most_once(&self, key: &str, change: Change) -> Result<Written, DynamoError> {
-        let had_no_effect = |error: &DynamoError| {
-            self.is_temporary(error) && !self.repeats && !matches!(error, DynamoError::Unanswered { .. })
-        };
-        retry_if(had_no_effect, || self.write(key, change.clone(), ReturnValue::None)).await
+        let had_no_effect =
+            |error: &DynamoError| self.is_temporary(error) && !matches!(error, DynamoError::Unanswered { .. });
+        let send = || self.write_once(&self.unrepeated_writer, key, change.clone(), ReturnValue::None);
+        Ok(retry_if(had_no_effect, || with_fresh_signature(DynamoError::is_clock_error, send)).await?.0)
     }
 
     /// Checks access to the table by reading a key that no lock uses.
@@ -150,20 +157,21 @@ impl Connection {
         change: Change,
         reply: ReturnValue,
     ) -> Result<(Written, Option<ReplyTime>), DynamoError> {
-        with_fresh_signature(DynamoError::is_clock_error, || self.write_once(key, change.clone(), reply.clone())).await
+        let send = || self.write_once(&self.writer, key, change.clone(), reply.clone());
+        with_fresh_signature(DynamoError::is_clock_error, send).await
     }
 
     async fn write_once(
         &self,
+        (client, limit): &(Client, Duration),
         key: &str,
         change: Change,
         reply: ReturnValue,
     ) -> Result<(Written, Option<ReplyTime>), DynamoError> {
-        let Connection { writer: (client, limit), table, .. } = self;
         let date = DateReader::start();
         let write = client
             .update_item()
-            .table_name(table)
+            .table_name(&self.table)
             .key(layout::KEY, layout::key(key))
             .update_expression(change.update)
             .condition_expression(change.condition)

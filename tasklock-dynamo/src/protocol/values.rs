@@ -30,7 +30,7 @@ impl Locks {
             // This read also replaces a dead connection. The write could not, because it is not retried.
             let seen = self.stored_value(&key).await?;
             if seen.was_written_as(revision) {
-                // The previous write succeeded, but the SDK retried it and reported the failure of that retry.
+                // The previous write succeeded, but a proxy sent it twice and reported the failure of the copy.
                 return Ok(true);
             }
             if !change.when.holds(seen.text()) {

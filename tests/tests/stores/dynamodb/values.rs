@@ -3,7 +3,9 @@
 use std::{cell::Cell, collections::HashSet, time::Duration};
 
 use serde_json::json;
-use tasklock::{Locker, Ttl, When, dynamodb::aws_sdk_dynamodb::config::retry::RetryConfig, locks::Once};
+use tasklock::{
+    LockError, Locker, Ttl, When, backend::Applied, dynamodb::aws_sdk_dynamodb::config::retry::RetryConfig, locks::Once,
+};
 use tasklock_tests::{
     servers::dynamodb::{Emulator, Fault, Kind},
     soon,
@@ -36,17 +38,29 @@ async fn concurrent_changes_lose_no_update() {
     assert_eq!(count.get().await.unwrap().as_deref(), Some("100"));
 }
 
-/// The reply is lost, so the SDK repeats the request. The repeated request finds the first one's change.
+/// A retry by the SDK could find another client's later change, and report `false` or write again.
 #[tokio::test]
-async fn a_repeated_change_reports_success() {
+async fn a_lost_reply_is_an_unknown_outcome_although_the_client_retries() {
     let emulator = Emulator::start().await;
     let store = emulator.store_with(RetryConfig::standard().with_max_attempts(3), Duration::from_secs(3));
     let value = Locker::new(store).unwrap().value("version");
     emulator.proxy().next(Kind::Value, Fault::LoseReply);
+    let lost = value.set_if(When::Less(7), "7", MINUTE).await;
+    assert!(matches!(&lost, Err(LockError::Backend(error)) if error.applied() == Applied::Unknown), "{lost:?}");
+    assert_eq!(emulator.proxy().count(Kind::Value), 1);
+
+    emulator.proxy().next(Kind::Value, Fault::Answer(400, "ProvisionedThroughputExceededException"));
+    assert!(value.delete_if(When::Equal("7".to_owned())).await.unwrap(), "a rejected write is retried");
+}
+
+#[tokio::test]
+async fn a_change_that_arrives_twice_reports_success() {
+    let emulator = Emulator::start().await;
+    let value = Locker::new(emulator.store()).unwrap().value("version");
+    emulator.proxy().next(Kind::Value, Fault::Twice);
     assert!(value.set_if(When::Less(7), "7", MINUTE).await.unwrap());
-    emulator.proxy().next(Kind::Value, Fault::LoseReply);
+    emulator.proxy().next(Kind::Value, Fault::Twice);
     assert!(value.delete_if(When::Equal("7".to_owned())).await.unwrap());
-    assert_eq!(emulator.proxy().count(Kind::Value), 4);
 }
 
 #[tokio::test]
