@@ -82,6 +82,16 @@ async fn worker(scene: &Scene<'_>) -> Worker {
     Worker::ready(command).await
 }
 
+/// Each address leads to another server. Returns a worker once it has connected.
+pub async fn connect_by_name(scene: &Scene<'_>, port: u16, servers: [u16; 2]) -> Worker {
+    let first = Address::listen(ADDRESSES[0], &[port], &servers[..1]);
+    let second = Address::listen(ADDRESSES[1], &[port], &servers[1..]);
+    select! {
+        worker = worker(scene) => worker,
+        _ = join_all([first.forward(), second.forward()]) => unreachable!("they forward for ever"),
+    }
+}
+
 /// A holder reconnects and keeps its lock, and a new client connects.
 pub async fn an_unresponsive_address_of_a_name_is_skipped(route: Route<'_>) {
     let ports: Vec<_> = route.ports.iter().map(|_| free_port()).collect();

@@ -159,3 +159,27 @@ async fn certificates_work_as_people_save_them() {
         server.connect(&format!("{url}?{}", parameters.join("&"))).await;
     }
 }
+
+mod long {
+    use std::time::Duration;
+
+    use tasklock_tests::{
+        Scene,
+        servers::{HOST_NAME, free_port},
+        shared::addresses::connect_by_name,
+    };
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_slow_login_finishes_although_the_second_address_denies_the_user() {
+        let first = MySql::shared().await;
+        first.user("of_first", "ALL ON shop.tasklock");
+        // The handshake and the login have two replies, so they outlast their head start of 2 s.
+        let slow = Proxy::delaying(first.port(), Duration::from_millis(1_500)).await;
+        let second = MySql::start().await;
+        let port = free_port();
+        let url = format!("mysql://of_first:secret@{HOST_NAME}:{port}/shop?ssl-mode=disabled");
+        connect_by_name(&Scene::on(first).at(url), port, [slow.port(), second.port()]).await;
+    }
+}
