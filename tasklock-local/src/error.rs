@@ -29,7 +29,7 @@ pub enum LocalError {
         user: u32,
     },
     /// Other users can write to the directory, and could remove any lock.
-    #[error("{} has mode {mode:03o}; a lock directory {limit}: run `chmod 700` on it, or name a subdirectory", path.display())]
+    #[error("{} has mode {mode:03o}; a lock directory {limit}: {}", path.display(), advice_for_mode(*mode))]
     Rights {
         /// Path of the directory.
         path: PathBuf,
@@ -134,6 +134,11 @@ pub enum LocalError {
         /// Name of the backend.
         backend: &'static str,
     },
+}
+
+/// A directory that all users may write to, such as `/tmp`, must stay as it is.
+fn advice_for_mode(mode: u32) -> &'static str {
+    if mode & 0o002 == 0 { "run `chmod 700` on it, or name a subdirectory" } else { "name a subdirectory" }
 }
 
 impl LocalError {

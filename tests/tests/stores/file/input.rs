@@ -78,7 +78,8 @@ fn directories_that_other_users_can_write_are_refused() {
         set_mode(folder.path(), mode);
         let error = open(folder.path()).unwrap_err();
         assert!(matches!(&error, LocalError::Rights { mode: found, .. } if *found == mode & 0o777), "{error}");
-        assert!(error.to_string().contains("`chmod 700`"), "{error}");
+        assert!(error.to_string().ends_with("name a subdirectory"), "{error}");
+        assert_eq!(error.to_string().contains("`chmod 700`"), mode == 0o770, "{error}");
     }
     set_mode(folder.path(), 0o755);
     open(folder.path()).unwrap();
