@@ -206,8 +206,9 @@ async fn trial(lock: &Locker, key: &str) -> Result<Trial, LockError> {
     let guard = lock.key(key).wait(Duration::from_secs(5)).acquire().await?;
     let acquiring = before..SystemTime::now();
     let token = guard.fencing_token();
+    let ttl = Duration::from_secs(30).min(lock.capabilities().max_ttl.unwrap_or(Duration::MAX));
     let start = Instant::now();
-    guard.extend(Duration::from_secs(30)).await?;
+    guard.extend(ttl).await?;
     let renewal = start.elapsed();
     guard.release().await?;
     Ok(Trial { token, acquiring, renewal })

@@ -42,3 +42,11 @@ async fn a_try_succeeds_after_all_connections_were_closed() {
     let server = RedisQuorum::start("max_ttl=24h").await;
     network::a_try_succeeds_after_all_connections_were_closed(Route::to_quorum(&server)).await;
 }
+
+#[cfg(feature = "cli")]
+#[tokio::test]
+async fn doctor_keeps_within_a_short_maximum_ttl() {
+    let server = RedisQuorum::start("max_ttl=10s&ttl=10s").await;
+    let output = tasklock_tests::Shell::new(server.url()).show("doctor").await;
+    assert_eq!(tasklock_tests::status(&output), 0, "{output:?}");
+}
