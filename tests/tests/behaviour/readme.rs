@@ -3,6 +3,7 @@
 use std::{future::ready, time::Duration};
 
 use tasklock::{FencingToken, LockError, Locker, blocking, locks::Once, synchronized};
+use tokio::time::timeout;
 
 type Outcome<T = ()> = Result<T, LockError>;
 
@@ -10,7 +11,8 @@ type Outcome<T = ()> = Result<T, LockError>;
 async fn limited(team: &str, duration: Duration) {}
 
 #[synchronized("team", skip_if_locked)]
-async fn skipped(team: &str) -> Outcome {
+async fn skipped(team: &str, runs: &mut u32) -> Outcome {
+    *runs += 1;
     Ok(())
 }
 
@@ -72,16 +74,38 @@ async fn the_calls_work() -> Outcome {
     lock.leader(key).until(stop).run(|term| work(term)).await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_options_work() -> Outcome {
     let lock = tasklock::connect("memory:").await?;
+    let other = lock.clone();
+    let duration = Duration::from_secs(5);
     let test = async {
-        limited("acme", Duration::from_secs(5)).await?;
-        skipped("acme").await?;
-        tried("acme").await?;
-        transfer(1, 2).await?;
+        let reader = other.rw("team=acme").read().await?;
         read("acme").await?;
-        admitted("acme").await?;
+        assert!(
+            matches!(limited("acme", duration).await, Err(LockError::Timeout { waited, .. }) if waited == duration)
+        );
+        let mut runs = 0;
+        skipped("acme", &mut runs).await?;
+        assert_eq!(runs, 0);
+        assert!(matches!(tried("acme").await, Err(LockError::Held { .. })));
+        reader.release().await?;
+        skipped("acme", &mut runs).await?;
+        assert_eq!(runs, 1);
+
+        for key in ["account:1", "account:2"] {
+            let _guard = other.acquire(key).await?;
+            assert!(timeout(duration, transfer(1, 2)).await.is_err(), "{key}");
+        }
+        transfer(1, 2).await?;
+
+        let mut permits = Vec::new();
+        for _ in 0..8 {
+            admitted("acme").await?;
+            permits.push(other.semaphore("team=acme", 8).acquire().await?);
+        }
+        assert!(timeout(duration, admitted("acme")).await.is_err());
+        drop(permits);
         assert!(fenced("acme").await? < fenced("acme").await?);
         Ok(())
     };
