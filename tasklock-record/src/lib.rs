@@ -38,7 +38,8 @@
 //!    within 3 s.
 //! 10. *The steps of one process for one key share one write.* After a conflict, renewals repeat at once, and other
 //!     steps pause. A step fails after 8 conflicts in a row that have left the record unchanged. A process that is
-//!     never idle pauses for two round trips after 8 successful writes, so that other processes can write.
+//!     never idle pauses after 8 successful writes, for two round trips and at most 500 ms, so that other processes
+//!     can write.
 //! 11. *A conflict may be the reply to a second copy of a write.* If the record then has the ID of that write, the
 //!     steps keep their replies, and are not applied again.
 //!

@@ -55,7 +55,7 @@ impl Driver {
         // Test this first, because the search for a holder visits all waiters if there is none.
         if slot.state.is_held() {
             // A semaphore or a pool that was full has room again after any release.
-            return !matches!(mode, Mode::Permit { .. } | Mode::Member);
+            return slot.state.is_held_exclusively() || !matches!(mode, Mode::Permit { .. } | Mode::Member);
         }
         // All holders have the same mode, so one of them is enough.
         let live_hold = slot.tasks.holds().find(|(hold, _)| hold.is_before_deadline());

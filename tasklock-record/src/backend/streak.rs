@@ -12,7 +12,7 @@ const PAUSE_ROUND_TRIPS: u32 = 2;
 /// A task that loops has at most two steps at once: the release of its dropped guard, and its next attempt.
 const STEPS_OF_ONE_TASK: usize = 2;
 
-/// The number of successful writes since the writer of a key last paused or was idle.
+/// The number of successful writes in a row that served several tasks, since the last pause.
 #[derive(Default)]
 pub(super) struct Streak(u8);
 

@@ -288,6 +288,17 @@ async fn parallel_attempts_leave_half_of_the_users_limit_to_other_keys() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_wait_behind_the_limit_on_attempts_is_no_contention() {
+    let (backend, faults) = Faulty::new(MemoryLock::new());
+    faults.always(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP));
+    let lock = Locker::builder(backend).max_in_flight(8).wait(41 * ROUND_TRIP / 2).build().unwrap();
+    let permits = lock.semaphore("seats", 200);
+    let errors: Vec<_> =
+        join_all((0..200).map(|_| permits.acquire())).await.into_iter().filter_map(Result::err).collect();
+    assert!(!errors.is_empty() && errors.iter().all(LockError::is_overloaded), "{errors:?}");
+}
+
 /// A store without a queue grants one permit per round trip, and tries with differing affinities share no request.
 #[tokio::test(start_paused = true)]
 async fn tries_that_outrun_the_grants_report_overload() {
@@ -303,15 +314,18 @@ async fn tries_that_outrun_the_grants_report_overload() {
     }
 }
 
-/// As on a busy record, each attempt takes most of a wait.
+/// As on a busy record, some attempts take most of a wait.
 #[tokio::test(start_paused = true)]
 async fn brief_waits_blame_no_store_that_keeps_granting() {
     let (lock, faults) = distant(MemoryLock::new());
-    faults.always(Op::TryAcquire, Fault::DelayReply(7 * ROUND_TRIP));
+    (0..7).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP)));
+    for _ in 0..400 {
+        [1, 2, 9].into_iter().for_each(|slow| faults.next(Op::TryAcquire, Fault::DelayReply(slow * ROUND_TRIP)));
+    }
     let permits = lock.semaphore("seats", 16).wait(10 * ROUND_TRIP);
     let calls = (0..400).map(async |number| {
         sleep(ROUND_TRIP * number / 4).await;
-        permits.clone().synchronized(hold()).await.err()
+        permits.clone().synchronized(async { sleep(6 * ROUND_TRIP).await }).await.err()
     });
     let errors: Vec<_> = join_all(calls).await.into_iter().flatten().collect();
     let blame = errors.iter().find(|error| !error.is_contended() && !error.is_overloaded());
@@ -320,7 +334,7 @@ async fn brief_waits_blame_no_store_that_keeps_granting() {
 
 #[tokio::test(start_paused = true)]
 async fn a_store_that_freezes_under_load_is_blamed() {
-    for wait in [Duration::ZERO, Duration::from_secs(2), Duration::from_secs(30)] {
+    for wait in [Duration::ZERO, 12 * ROUND_TRIP, Duration::from_secs(2), Duration::from_secs(30)] {
         let (lock, faults) = distant(MemoryLock::new());
         let permits = lock.semaphore("seats", 1000).wait(wait);
         let freeze = async {
