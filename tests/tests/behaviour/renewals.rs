@@ -11,7 +11,7 @@ use tasklock::{
 use tasklock_tests::{Script, Seen, faulty, faulty_with, is_lost, logged, other};
 use tokio::{
     runtime::Runtime,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 const TTL: Duration = Duration::from_secs(30);
@@ -411,4 +411,35 @@ async fn after_a_pause_lost_is_ready_before_the_work_continues() {
     // The first poll moves the clock, and the renewer gets no turn.
     tasklock_tests::poll_once(std::pin::pin!(tokio::time::advance(TTL * 2)));
     assert!(tasklock_tests::poll_once(lost));
+}
+
+#[tokio::test(start_paused = true)]
+async fn leases_that_began_at_different_times_share_their_renewals() {
+    let store = Script::new(|_| AcquireReply::Granted(Grant::new(None, Validity::Session)));
+    let lock = Locker::new(store.clone()).unwrap();
+    let mut guards = Vec::new();
+    for number in 0..500 {
+        guards.push(lock.acquire(number.to_string()).await.unwrap());
+        sleep(Duration::from_millis(20)).await;
+    }
+    let before = store.renewals();
+    let period = TTL / 3;
+    for _ in 0..600 {
+        sleep(Duration::from_millis(100)).await;
+        // The margin of a deadline is 1 % and 2 ms, and a timer may be 1 ms late.
+        let least = TTL - period - TTL / 100 - Duration::from_millis(4);
+        assert!(guards.iter().all(|guard| guard.remaining() >= least), "a renewal is late");
+    }
+    assert!(store.renewals() - before <= 5 * 60, "{} calls", store.renewals() - before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_renewals_are_no_more_frequent() {
+    let (lock, faults, _) = faulty();
+    sleep(Duration::from_millis(249)).await;
+    let _guard = lock.acquire("job").await.unwrap();
+    sleep(TTL / 3 * 15 / 16).await;
+    assert_eq!(faults.count(Op::Renew), 0);
+    sleep(TTL / 3 * 99 + Duration::from_secs(5)).await;
+    assert_eq!(faults.count(Op::Renew), 100);
 }
