@@ -40,7 +40,9 @@
 //! 9. *Batch.* Steps that would wait for a connection share one statement and one commit: first attempts,
 //!    confirmations, and releases. The batch skips each key that is busy, and the client sends that step alone.
 //!    Acquisitions, or releases, of several readers or permits of one key form a *group* instead: one statement that
-//!    calls their functions in turn. Its commit waits for the disk if that of any step would.
+//!    calls their functions in turn. Its commit waits for the disk if that of any step would. Reads of locks, or of
+//!    values, are joined with `UNION ALL`. Each read also calls a volatile function, so that Pgpool-II sends it to the
+//!    primary.
 //! 10. *Late requests.* A renewal, also with a value, names the token of its grant, and a release returns the token
 //!     that it has ended. A refused `acquire_all` rolls back. Before revision 5, the client's statements compare the
 //!     tokens, and `all` acquires one key at a time. There, only two things remain: a renewal can extend a second grant

@@ -77,6 +77,12 @@ impl Bouncer {
         format!("{}?{PATIENT}", self.plain_url())
     }
 
+    /// The pooler's port.
+    #[must_use]
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// The address for the role `service`.
     #[must_use]
     pub fn plain_url(&self) -> String {
