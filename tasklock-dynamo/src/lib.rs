@@ -29,7 +29,7 @@
 //! | `hs` (M) | one entry per member, keyed by `m` plus its lease ID: its write count `b`, its ttl `ld` or 0, the fields of `holder` with its own stamp, and perhaps a note `nt` |
 //! | `nt` (M), in an entry of `hs` | a *note*: the member's write number `b` happened no later than second `s` on DynamoDB's clock, and second `c` on the observing client's clock |
 //! | `ht` (M) | for each member: its token, or 0 for `gt` |
-//! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members out, and its lease ID |
+//! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members and other waiting writers out, and its lease ID |
 //!
 //! A value attached to a lock is a separate item. Its key is the key of the lock, the character U+0001 and `value`.
 //!
@@ -71,6 +71,11 @@
 //!     unchanged. The write sets `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp, and for
 //!     version 0.1.2 a note with the new `hb` as `b`. Earlier clients ignore both, and observe a parked lock for its
 //!     whole ttl.
+//! 13. *Claim the next turn.* An exclusive waiter *marks* the item with `ww` and `wr` once it has seen one owner, and no
+//!     other, for 5 s, with two new grants. Another owner or a free lock restarts that count. The waiter then polls at
+//!     least every 1.3 s, and repeats the mark until a minute after the last such grant. Unless the request is a try,
+//!     step 1 requires that no other lease ID has a mark that ends within the next 8 s. A later end comes from a wrong
+//!     clock. Each exclusive grant removes the mark, and the exclusive requests of clients before 0.1.7 ignore it.
 //!
 //! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB
 //! returns the current item, and the member chooses again.
@@ -82,7 +87,7 @@
 //! | renew | the lease ID is a member, with the token of its grant | raises its `b`, its stamp, and `hb` |
 //! | leave | the lease ID is a member with this token, as in step 5, and the client knew correctly whether it is the last member | removes the member; the last member removes `own` and the group |
 //! | downgrade | `own` is the lease ID | a new group ID, with this one member; raises `hb` |
-//! | wait as a writer | the group exists | sets `ww` to 4 s from now |
+//! | wait as a writer | the lock is held | sets `ww` to 4 s from now |
 //! | note | the group exists; `b` and the token of each member that gets a note are unchanged | sets `nt` for up to 25 members; `hb` stays |
 //!
 //! `ld` never decreases while a group exists. A member is dead if its stamp has expired, or if a client has seen its
@@ -134,7 +139,7 @@
 //! | replace a holder whose stamp has expired | 2 writes | 1.25 |
 //! | repair a stamp, for example after the process was frozen | 1 more write | 0.63 |
 //! | acquire or release a reader or permit, after another process's change | usually 2 writes | 1.25 |
-//! | wait as a writer for readers or permits | 1 more write every 2 to 3 s | 0.63 |
+//! | wait as a writer for readers or permits, or behind an owner that loops | 1 more write every 2 to 3 s | 0.63 |
 //! | find readers or permits unrenewed for half their ttl | 1 more write per 25 without a note | 0.63 |
 //! | each further poll; `inspect`; read a value | 1 consistent read | 0.13 |
 //! | wait for a task of the same process | none in the first 10 s | 0 |
@@ -143,10 +148,15 @@
 //! | park a lock; renew, resume or release a ticket | 1 or 2 consistent reads, 1 write | 0.75 to 0.88 |
 //! | change a value | 1 consistent read, 1 write | 0.75 |
 //! | run a job with `once`, after its first run | 6 writes, 8 consistent reads | 4.75 |
+//! | the same on ten instances | each instance that does not run the job also polls, acquires and releases the lock | 35 to 50 |
 //! | `connect` | 1 read, 1 rejected write | 0.69 |
 //! | `guard.set_value` | 2 writes at double price | 2.50 |
 //! | list the held locks | 1 read per 4 KB of the table, and per held lock | 0.13 per read |
 //! | `ping` | 1 read | 0.06 |
+//!
+//! With `no_wait()` or `retry(RetryPolicy::fixed(Duration::from_secs(30)))`, an instance that does not run a job writes
+//! only once. With `no_wait()`, it does not take over if that run fails. With the slow polls, it takes over up to 30 s
+//! later.
 //!
 //! A waiter polls within 50 ms after the holder changes, and then backs off. Waiters poll even for a permit that their
 //! own process holds, so for many short calls within one process, add a `tokio::sync::Semaphore`.

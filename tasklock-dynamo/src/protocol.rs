@@ -4,6 +4,7 @@ mod attempt;
 mod notes;
 mod observations;
 mod renewal;
+mod starvation;
 mod transaction;
 mod transfer;
 mod values;

@@ -11,7 +11,7 @@ use aws_sdk_dynamodb::types::AttributeValue;
 use tasklock_core::{
     __private::ceil_millis,
     FencingToken,
-    backend::{Claim, LeaseId, Mode, Request, wall_micros},
+    backend::{Claim, Intent, LeaseId, Mode, Request, wall_micros},
     inspect::Owner,
 };
 
@@ -31,8 +31,10 @@ pub(crate) const MAX_MEMBERS: usize = 100;
 pub(crate) const MAX_REMOVED_PER_WRITE: usize = 8;
 /// The maximum number of members that get a `Note` in one write, also because of the 4 KB limit.
 pub(crate) const MAX_NOTES_PER_WRITE: usize = 25;
-/// How long the mark of a waiting writer blocks new members.
+/// How long the mark of a waiting writer blocks new members and other waiting writers.
 pub(crate) const WRITER_MARK_TTL: Duration = Duration::from_secs(4);
+/// Other writers ignore a mark that lasts longer, because it comes from a wrong clock.
+const LONGEST_MARK: Duration = WRITER_MARK_TTL.saturating_mul(2);
 
 /// The attributes of a group.
 pub(super) const GROUP: &str = "grp, gm, gt, hs, ht";
@@ -119,6 +121,13 @@ impl WaitingWriter {
 
     pub(crate) fn left(self) -> Duration {
         Duration::from_micros(self.until.saturating_sub(wall_micros()))
+    }
+
+    /// Whether this request must leave the next turn to the marked writer. `Draft::require_turn` has the same rule.
+    pub(crate) fn precedes(self, request: &Request) -> bool {
+        let left = self.left();
+        let is_current = !left.is_zero() && left <= LONGEST_MARK;
+        request.intent != Intent::Try && self.lease_id != request.lease_id && is_current
     }
 }
 
@@ -209,10 +218,11 @@ impl Change {
         draft.finish()
     }
 
-    /// Keeps new members out for [`WRITER_MARK_TTL`].
+    /// Keeps new members and other waiting writers out for [`WRITER_MARK_TTL`].
     pub(crate) fn mark_writer(lease_id: LeaseId) -> Self {
         let mut draft = Draft::default();
-        draft.set("ww = :until, wr = :me").require(EXISTS).value(":me", text(lease_id.to_string()));
+        draft.set("ww = :until, wr = :me").require("attribute_exists(own)");
+        draft.value(":me", text(lease_id.to_string()));
         draft.value(":until", number(wall_micros() + 1_000 * ceil_millis(WRITER_MARK_TTL)));
         draft.finish()
     }
@@ -247,6 +257,16 @@ impl Draft {
             self.value(":token", number(token.get())).value(":zero", number(0));
         }
         self
+    }
+
+    /// Requires that no other writer has marked the item, unless the request is a try.
+    pub(super) fn require_turn(&mut self, request: &Request) -> &mut Self {
+        if request.intent == Intent::Try {
+            return self;
+        }
+        let now = wall_micros();
+        self.require("(attribute_not_exists(wr) OR wr = :me OR NOT ww BETWEEN :now AND :latest)");
+        self.value(":now", number(now)).value(":latest", number(now + 1_000 * ceil_millis(LONGEST_MARK)))
     }
 
     fn require_no_waiting_writer(&mut self) -> &mut Self {

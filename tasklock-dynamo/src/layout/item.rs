@@ -61,7 +61,7 @@ pub(crate) struct StoredLease {
     pub(crate) token: u64,
     /// `None` if the lease never expires.
     pub(crate) ttl: Option<Duration>,
-    pub(super) owner: Owner,
+    pub(crate) owner: Owner,
     /// In seconds since 1970.
     pub(super) acquired_at: Option<u64>,
     /// When the holder last wrote, by its own clock, in seconds since 1970. No grant depends on it alone.

@@ -44,7 +44,7 @@ impl Change {
     /// Acquires the lock if it is free, or if `stale` is still the last heartbeat of its holder.
     pub(crate) fn acquire(request: &Request, stale: Option<Heartbeat>, stamp: Stamp) -> Self {
         let mut draft = Draft::default();
-        draft.set("own = :me").take_lock(request, stale).remove(GROUP).remove(WRITER);
+        draft.set("own = :me").take_lock(request, stale).require_turn(request).remove(GROUP).remove(WRITER);
         draft.value(":holder", stamp.added_to(details(&request.owner)));
         draft.finish()
     }

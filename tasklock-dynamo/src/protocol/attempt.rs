@@ -7,6 +7,7 @@ use tasklock_core::{
     FencingToken,
     backend::{AcquireReply, Busy, Grant, Intent, Mode, Mono, Request, Validity},
 };
+use tokio::time::timeout;
 
 use super::{CONFLICT, Locks, MAX_WRITES, observations::Observation};
 use crate::{
@@ -113,15 +114,23 @@ impl Locks {
         })
     }
 
-    /// If the request is a writer that waits for a group, marks the item to block new members. Otherwise, a steady
-    /// stream of readers would starve the writer.
+    /// Marks the item for a writer that waits for a group, or behind an owner that loops. Otherwise, new members or that
+    /// owner would starve the writer.
     async fn mark_if_writer(&self, request: &Request, mut busy: Busy) -> Result<Busy, DynamoError> {
         let waits = request.mode == Mode::Exclusive && request.intent != Intent::Try;
-        let seen = self.observations.last(&request.key).filter(|seen| waits && seen.lock.group.is_some());
-        let Some(seen) = seen else { return Ok(busy) };
+        let needs_mark =
+            |seen: &Arc<Observation>| seen.lock.group.is_some() || seen.reign.starves(request.first_sent, self.now());
+        let Some(seen) = self.observations.last(&request.key).filter(|seen| waits && needs_mark(seen)) else {
+            return Ok(busy);
+        };
         if seen.lock.writer.is_none_or(|writer| writer.left() < WRITER_MARK_TTL / 2) {
             let mark = Change::mark_writer(request.lease_id);
-            self.connection.write(request.key.as_str(), mark, ReturnValue::None).await?;
+            let write = self.connection.write(request.key.as_str(), mark, ReturnValue::None);
+            match seen.lock.group {
+                Some(_) => drop(write.await?),
+                // A failed or slow mark must not turn the end of this wait into an error of the store.
+                None => drop(timeout(WRITER_MARK_TTL / 4, write).await),
+            }
             busy.needs_release = true;
         }
         busy.retry_in = Some(busy.retry_in.unwrap_or(Duration::MAX).min(WRITER_MARK_TTL / 3));
@@ -159,6 +168,9 @@ fn admission(request: &Request, seen: &Observation, stamp: Stamp, now: Mono) -> 
     let lock = &seen.lock;
     let stale = seen.stale_heartbeat(now);
     if request.mode != Mode::Exclusive && lock.writer.is_some_and(|writer| !writer.left().is_zero()) {
+        return None;
+    }
+    if lock.writer.is_some_and(|writer| writer.precedes(request)) {
         return None;
     }
     if lock.lease.is_none() || stale.is_some() {

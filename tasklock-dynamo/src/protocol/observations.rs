@@ -8,6 +8,7 @@ use std::{
 
 use tasklock_core::{__private::lock, backend::Mono, keys::Key};
 
+use super::starvation::Reign;
 use crate::layout::{
     Heartbeat, StoredLease, StoredLock,
     note::{Note, ReplyTime},
@@ -37,6 +38,7 @@ pub(crate) struct Observation {
     last_seen: Mono,
     /// DynamoDB's time and the local wall clock at `last_seen`, if the reply had a `Date`.
     time: Option<ReplyTime>,
+    pub(super) reign: Reign,
 }
 
 /// What this client knows about the time since the last heartbeat of a holder.
@@ -61,7 +63,8 @@ impl Observations {
     pub(crate) fn record(&self, key: &Key, item: StoredLock, time: Option<ReplyTime>, now: Mono) -> Arc<Observation> {
         if item.lease.is_none() {
             self.forget(key);
-            return Arc::new(Observation { lock: item, silences: Vec::new(), last_seen: now, time });
+            let reign = Reign::begin(now);
+            return Arc::new(Observation { lock: item, silences: Vec::new(), last_seen: now, time, reign });
         }
         let mut table = lock(&self.0);
         if !table.observations.contains_key(key) {
@@ -81,7 +84,9 @@ impl Observations {
             silence
         };
         let silences = item.holders().iter().map(silence).collect();
-        let new = Arc::new(Observation { silences, lock: item, last_seen: now, time });
+        let reign = known.and_then(|known| known.reign.continued(&known.lock, known.last_seen, &item));
+        let reign = reign.unwrap_or(Reign::begin(now));
+        let new = Arc::new(Observation { silences, lock: item, last_seen: now, time, reign });
         table.observations.insert(key.clone(), new.clone());
         new
     }

@@ -32,11 +32,19 @@ impl Clocks {
     /// Each time in a request is the present time of its client.
     pub(crate) fn translate_request(self, request: &mut Value, elapsed: Duration) {
         change_times(request, &|_| simulated(elapsed) + self.client);
+        shift_marks(request, self.lead_in_micros(elapsed));
     }
 
     pub(crate) fn translate_reply(self, reply: &mut Value, elapsed: Duration) {
         let real = real();
         change_times(reply, &|time| time - (simulated(elapsed) + self.client) + real);
+        shift_marks(reply, -self.lead_in_micros(elapsed));
+    }
+
+    /// How far the simulated clock of the client is ahead of the real one.
+    fn lead_in_micros(self, elapsed: Duration) -> i64 {
+        let simulated = (*START + self.client) * 1_000_000 + i64::try_from(elapsed.as_micros()).unwrap();
+        simulated - i64::try_from(wall_micros()).unwrap()
     }
 }
 
@@ -50,15 +58,24 @@ fn simulated(elapsed: Duration) -> i64 {
 
 /// Changes the times of stamps, members and notes that come from the clock of a client.
 fn change_times(value: &mut Value, change: &dyn Fn(i64) -> i64) {
+    change_numbers(value, &["wt", ":written", "c"], change);
+}
+
+/// Shifts the times of a writer's mark, and of the conditions on it.
+fn shift_marks(value: &mut Value, micros: i64) {
+    change_numbers(value, &["ww", ":until", ":now", ":latest"], &|time| time + micros);
+}
+
+fn change_numbers(value: &mut Value, names: &[&str], change: &dyn Fn(i64) -> i64) {
     for element in value.as_array_mut().into_iter().flatten() {
-        change_times(element, change);
+        change_numbers(element, names, change);
     }
     for (name, field) in value.as_object_mut().into_iter().flatten() {
-        if matches!(name.as_str(), "wt" | ":written" | "c") {
+        if names.contains(&name.as_str()) {
             let time = field["N"].as_str().unwrap().parse().unwrap();
             field["N"] = change(time).to_string().into();
         } else {
-            change_times(field, change);
+            change_numbers(field, names, change);
         }
     }
 }

@@ -13,3 +13,4 @@ mod stamp_worlds;
 mod stamps;
 mod table;
 mod tickets;
+mod turns;

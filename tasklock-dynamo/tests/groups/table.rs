@@ -45,6 +45,10 @@ pub(crate) struct Network {
     pub(crate) late: Vec<Value>,
     /// Without those of `check`.
     pub(crate) requests: usize,
+    /// The writes that set the mark of a waiting writer.
+    pub(crate) marks: usize,
+    /// What happens to each of those writes.
+    pub(crate) fault_of_marks: Option<Fault>,
     /// The request with this number is throttled.
     pub(crate) throttled: Option<usize>,
     pub(crate) dates: Dates,
@@ -183,7 +187,11 @@ impl Table {
         if request.get("UpdateExpression").is_none() {
             return Some(self.database.get_item(from_value(request).unwrap()).map(|reply| to_value(reply).unwrap()));
         }
-        let fault = self.network().next.take();
+        let mut fault = self.network().next.take();
+        if request["ExpressionAttributeValues"].get(":until").is_some() {
+            self.network().marks += 1;
+            fault = fault.or(self.network().fault_of_marks);
+        }
         if matches!(fault, Some(Fault::Delay | Fault::Repeat)) {
             self.network().late.push(request.clone());
         }
