@@ -28,6 +28,10 @@ enum Kind {
     Permits,
     FourSemaphores,
     Pool,
+    /// One task that acquires its key again at once, so that no task of its locker ever waits.
+    LoneLooper,
+    /// 500 keys that are acquired within 10 s and then kept, with the default ttl.
+    HeldKeys,
 }
 
 /// Tasks that loop, or calls that arrive at a steady rate.
@@ -83,10 +87,22 @@ pub struct Network {
 /// Runs the table on a server that is 30 ms away.
 pub async fn a_busy_key_harms_no_other_lock(server: &impl Remote) {
     let network = Network { round_trip: Duration::from_millis(30), time: Time::Real };
+    let (_relay, scene) = distant(server, network).await;
+    run(network, &Callers::ALL, async || scene.builder_at(&scene.url).await).await;
+}
+
+/// Runs the row of many held keys at 100 ms, where the store must renew several leases in one request.
+pub async fn distant_renewals_leave_room_for_other_calls(server: &impl Remote) {
+    let network = Network { round_trip: Duration::from_millis(100), time: Time::Real };
+    let (_relay, scene) = distant(server, network).await;
+    let row = Row { kind: Kind::HeldKeys, callers: Callers::Loop, network };
+    run_rows("any", [row].into_iter(), &async || scene.builder_at(&scene.url).await).await;
+}
+
+async fn distant(server: &impl Remote, network: Network) -> (Proxy, Scene<'_>) {
     let relay = Proxy::distant(server.port(), move || network.round_trip).await;
-    let scene = Scene::on(server);
-    let url = with_parameters(&server.url_at(relay.port()), server.parameters());
-    run(network, &Callers::ALL, async || scene.builder_at(&url).await).await;
+    let scene = Scene::on(server).at(with_parameters(&server.url_at(relay.port()), server.parameters()));
+    (relay, scene)
 }
 
 /// Runs the rows with these callers. Each call of `connect` must return a new client of one store.
@@ -96,13 +112,19 @@ pub async fn run(network: Network, callers: &[Callers], connect: impl AsyncFn() 
     let has_pools = !matches!(lock.pool("any").len().await, Err(LockError::Unsupported { .. }));
     let kinds = KINDS.into_iter().filter(|kind| *kind != Kind::Pool || has_pools);
     let rows = kinds.flat_map(|kind| callers.iter().map(move |&callers| Row { kind, callers, network }));
+    let special = [Kind::HeldKeys, Kind::LoneLooper].map(|kind| Row { kind, callers: Callers::Loop, network });
+    let special = special.into_iter().filter(|row| callers.contains(&row.callers));
+    run_rows(store, special.chain(rows), &connect).await;
+}
+
+async fn run_rows(store: &str, rows: impl Iterator<Item = Row>, connect: &impl AsyncFn() -> LockerBuilder) {
     let runs = stream::iter(rows).map(async |row| {
-        let mut failures = row.run(&connect).await;
+        let mut failures = row.run(connect).await;
         println!("{:?}, {:?}: {failures:?}", row.kind, row.callers);
         failures.retain(|promise, _| !limits::may_fail(store, row, *promise));
         failures.iter().map(|(promise, why)| format!("{:?}, {:?}, {promise:?}: {why}", row.kind, row.callers)).collect()
     });
     let failures: Vec<Vec<_>> = runs.buffered(AT_ONCE).collect().await;
     let failures = failures.concat();
-    assert!(failures.is_empty(), "{} cells fail with {network:?}:\n{}", failures.len(), failures.join("\n"));
+    assert!(failures.is_empty(), "{} cells fail:\n{}", failures.len(), failures.join("\n"));
 }

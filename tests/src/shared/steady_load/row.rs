@@ -25,6 +25,10 @@ const PROMPT_TRY: u32 = 12;
 const FREE_KEY_WAIT: u32 = 20;
 const TURN_WAIT: u32 = 500;
 
+const HELD_KEYS: u32 = 500;
+/// The time in which those keys are acquired, which is also the period of their renewals.
+const HELD_KEYS_PERIOD: Duration = Duration::from_secs(10);
+
 /// The busy locker and three others. Each keeps a share of the busy key, unless the key is exclusive.
 const LOCKERS: u32 = 4;
 
@@ -57,7 +61,7 @@ struct Seen {
 impl Row {
     /// Returns the promises that this load breaks.
     pub(super) async fn run(self, connect: &impl AsyncFn() -> LockerBuilder) -> BTreeMap<Promise, String> {
-        let locker = async |_| connect().await.ttl(self.round_trips(TTL)).build().expect("a locker");
+        let locker = async |_| connect().await.ttl(self.ttl()).build().expect("a locker");
         let lockers = join_all((0..LOCKERS).map(locker)).await;
         if self.kind == Kind::Pool {
             let members = (0..self.permits()).map(|member| member.to_string());
@@ -69,13 +73,13 @@ impl Row {
 
         let mut kept = JoinSet::new();
         let mut keepers = Vec::new();
-        for lock in lockers.iter().filter(|_| self.kind != Kind::OneKey) {
+        for lock in lockers.iter().filter(|_| !self.is_exclusive()) {
             for key in 0..self.keys() {
                 keepers.push(load.keep(lock, key, &mut kept).await);
             }
         }
         let callers = tokio::spawn(load.clone().call_until_over());
-        load.acquire_free_keys(self.round_trips(2 * TTL)).await;
+        load.acquire_free_keys(self.round_trips(2 * TTL).max(self.ttl())).await;
         if self.kind == Kind::Readers {
             // A writer waits for all readers.
             keepers.clear();
@@ -94,7 +98,19 @@ impl Row {
     }
 
     fn keys(self) -> u32 {
-        if self.kind == Kind::FourSemaphores { 4 } else { 1 }
+        match self.kind {
+            Kind::FourSemaphores => 4,
+            Kind::HeldKeys => HELD_KEYS,
+            _ => 1,
+        }
+    }
+
+    fn is_exclusive(self) -> bool {
+        matches!(self.kind, Kind::OneKey | Kind::LoneLooper | Kind::HeldKeys)
+    }
+
+    fn ttl(self) -> Duration {
+        if self.kind == Kind::HeldKeys { 3 * HELD_KEYS_PERIOD } else { self.round_trips(TTL) }
     }
 
     fn key(self, number: u32) -> String {
@@ -104,7 +120,7 @@ impl Row {
     /// How many callers can hold one key together. Readers have no such limit, and get the load of a semaphore.
     fn places(self) -> u32 {
         match (self.kind, self.callers) {
-            (Kind::OneKey, _) => 1,
+            _ if self.is_exclusive() => 1,
             // More than `max_in_flight` on a store of records.
             (Kind::Permits, Callers::Loop) => 80,
             _ => 16,
@@ -112,7 +128,7 @@ impl Row {
     }
 
     fn permits(self) -> u32 {
-        if self.kind == Kind::OneKey { 1 } else { self.places() + LOCKERS }
+        if self.is_exclusive() { 1 } else { self.places() + LOCKERS }
     }
 
     async fn hold(
@@ -124,7 +140,7 @@ impl Row {
     ) -> Result<(), LockError> {
         let key = self.key(key);
         match self.kind {
-            Kind::OneKey => lock.key(key).wait(wait).synchronized(body).await,
+            Kind::OneKey | Kind::LoneLooper | Kind::HeldKeys => lock.key(key).wait(wait).synchronized(body).await,
             Kind::Readers => lock.rw(key).reader().wait(wait).synchronized(body).await,
             Kind::Permits | Kind::FourSemaphores => {
                 lock.semaphore(key, self.permits()).wait(wait).synchronized(body).await
@@ -155,7 +171,10 @@ impl Load {
     /// Makes the load, and returns when its last call has ended.
     async fn call_until_over(self: Arc<Self>) {
         let row = self.row;
-        let wanted = 2 * row.places() * row.keys();
+        let wanted = match row.kind {
+            Kind::LoneLooper | Kind::HeldKeys => row.keys(),
+            _ => 2 * row.places() * row.keys(),
+        };
         let mut arrival = Instant::now();
         let mut callers = JoinSet::new();
         for number in 0.. {
@@ -178,6 +197,10 @@ impl Load {
         let mut up_to = |count| row.round_trips(count).mul_f64(random.next(1_000) as f64 / 1_000.0);
         let hold = up_to(2 * AVERAGE_HOLD);
         match row.callers {
+            Callers::Loop if row.kind == Kind::HeldKeys => {
+                sleep(HELD_KEYS_PERIOD * key / HELD_KEYS).await;
+                self.call(key, PATIENCE, row.ttl()).await;
+            }
             Callers::Loop => {
                 while !self.seen().is_over {
                     self.call(key, PATIENCE, up_to(2 * AVERAGE_HOLD)).await;
@@ -263,7 +286,8 @@ impl Load {
 
     fn failures(&self) -> BTreeMap<Promise, String> {
         let Seen { holds, tries, slow_tries, .. } = *self.seen();
-        assert!(holds > LOCKERS * self.row.keys(), "the load has hardly run: {holds} holds in {:?}", self.row);
+        let kept = if self.row.is_exclusive() { 1 } else { LOCKERS };
+        assert!(holds > kept * self.row.keys(), "the load has hardly run: {holds} holds in {:?}", self.row);
         if slow_tries * 20 > tries {
             self.fail(Promise::PromptTries, format!("{slow_tries} of {tries} tries are slow"));
         }

@@ -56,7 +56,14 @@ mod long {
 }
 
 mod load {
+    use tasklock_tests::shared::steady_load;
+
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+    async fn distant_renewals_leave_room_for_other_calls() {
+        steady_load::distant_renewals_leave_room_for_other_calls(&own_server().await).await;
+    }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_peak_costs_no_held_lock_on_one_connection_with_slow_commits() {
