@@ -160,10 +160,13 @@ async fn no_group_follows_a_rejected_or_cancelled_one() {
         let server = own_server().await;
         server.admin(fault).await;
         let lock = narrow(&server.plain_url()).await;
+        let start = std::time::Instant::now();
         for key in ["a", "b", "c"] {
             five_of_ten(&lock, key).await;
         }
         let log = std::fs::read_to_string(server.folder().file("log")).unwrap();
-        assert_eq!(log.matches(logged).count(), 1, "{log}");
+        // After a cancellation, the first pause lasts 1 s.
+        let allowed = 1..=1 + start.elapsed().as_secs() as usize;
+        assert!(allowed.contains(&log.matches(logged).count()), "{log}");
     }
 }

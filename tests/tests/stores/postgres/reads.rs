@@ -3,6 +3,7 @@
 use std::{
     future::ready,
     sync::{Arc, Mutex},
+    time::Instant,
 };
 
 use futures_util::{FutureExt as _, future::join_all};
@@ -29,6 +30,10 @@ struct Narrow {
 
 impl Narrow {
     async fn connect(port: u16) -> Self {
+        Self::with_timeout(port, "60s").await
+    }
+
+    async fn with_timeout(port: u16, timeout: &str) -> Self {
         let reads = Arc::new(Mutex::new(Vec::new()));
         let noted = reads.clone();
         let note = move |packet: &[u8]| {
@@ -39,7 +44,7 @@ impl Narrow {
             ready(Fate::Pass)
         };
         let proxy = Proxy::deciding(port, Side::Client, note).await;
-        let lock = locker(&format!("{}?connections=1&timeout=60s", url_at(proxy.port()))).await;
+        let lock = locker(&format!("{}?connections=1&timeout={timeout}", url_at(proxy.port()))).await;
         Narrow { lock, reads, _proxy: proxy }
     }
 
@@ -132,22 +137,23 @@ async fn a_read_uses_no_statement_that_was_sent_before_it() {
     assert_eq!([earlier.unwrap(), later.unwrap()], ["earlier", "later"].map(|text| Some(text.to_owned())));
 }
 
-/// The server rejects or cancels each joined read, as a limit on the size or the time of statements does.
+/// The server rejects each joined read, cancels it, or takes longer than `timeout`.
 #[tokio::test]
-async fn refused_reads_are_repeated_alone_and_not_joined_again() {
-    for code in ["54001", "57014"] {
+async fn reads_that_fail_together_are_retried_alone() {
+    for fault in ["RAISE SQLSTATE '54001'", "RAISE SQLSTATE '57014'", "PERFORM pg_sleep(60)"] {
         let server = own_server().await;
         server
             .admin(&format!(
                 "CREATE OR REPLACE FUNCTION tasklock.get_value(a_key text) RETURNS text LANGUAGE plpgsql AS $$ BEGIN \
-                   IF current_query() LIKE '%UNION ALL%' THEN RAISE SQLSTATE '{code}'; END IF; RETURN a_key; END $$"
+                   IF current_query() LIKE '%UNION ALL%' THEN {fault}; END IF; RETURN a_key; END $$"
             ))
             .await;
-        let narrow = Narrow::connect(server.port()).await;
+        let narrow = Narrow::with_timeout(server.port(), if fault.contains("sleep") { "2s" } else { "60s" }).await;
         let expected: Vec<_> = (0..20).map(|number| Some(key(number))).collect();
-        assert_eq!(narrow.values().await, expected);
-        assert!(narrow.statements().iter().any(|reads| *reads > 1));
-        assert_eq!(narrow.values().await, expected);
-        assert_eq!(narrow.statements(), [1; 20]);
+        let start = Instant::now();
+        assert_eq!([narrow.values().await, narrow.values().await], [expected.clone(), expected]);
+        // The shortest pause lasts 1 s.
+        let joined = narrow.statements().into_iter().filter(|reads| *reads > 1).count();
+        assert!((1..=1 + start.elapsed().as_secs() as usize).contains(&joined), "{fault}: {joined}");
     }
 }
