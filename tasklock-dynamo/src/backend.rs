@@ -110,7 +110,8 @@ impl DynamoLock {
     /// Uses your own client, with its region, endpoint, credentials, timeouts and retries.
     ///
     /// Prefer a client with retries disabled. A delayed retry can acquire a lock again after its release, which blocks
-    /// the lock for one ttl although no task holds it. Changes of values never use the SDK's retries.
+    /// the lock for one ttl although no task holds it. The SDK retries the change of a value only after a rejection,
+    /// such as throttling.
     ///
     /// # Errors
     ///

@@ -21,7 +21,6 @@ use std::{
 
 use aws_sdk_dynamodb::{
     Client,
-    config::retry::RetryConfig,
     error::{ProvideErrorMetadata, SdkError},
     operation::{get_item::builders::GetItemFluentBuilder, update_item::UpdateItemError},
     types::{ReturnValue, ReturnValuesOnConditionCheckFailure},
@@ -33,7 +32,11 @@ use tasklock_core::{
 };
 
 pub(crate) use self::date::{DateReader, Snapshot};
-use self::{endpoint::Endpoint, repeat::retry_if, store_clock::StoreClock};
+use self::{
+    endpoint::Endpoint,
+    repeat::{OnlyRejections, retry_if},
+    store_clock::StoreClock,
+};
 use crate::{
     error::DynamoError,
     layout::{self, Change, Item, note::ReplyTime},
@@ -48,7 +51,7 @@ pub(crate) struct Connection {
     /// The client for writes, and the timeout that this crate applies in place of the SDK's. The SDK's timeout would
     /// also abort a slow renewal.
     writer: (Client, Duration),
-    /// The same without the SDK's retries.
+    /// The same, but the SDK retries only a write that DynamoDB has rejected.
     unrepeated_writer: (Client, Duration),
     pub(crate) table: String,
     /// Whether the SDK client retries failed requests. If so, a reply may belong to a retry.
@@ -80,8 +83,7 @@ impl Connection {
             }
             None => (client.clone(), Duration::MAX),
         };
-        let unrepeated =
-            Client::from_conf(writer.0.config().to_builder().retry_config(RetryConfig::disabled()).build());
+        let unrepeated = Client::from_conf(writer.0.config().to_builder().retry_classifier(OnlyRejections).build());
         Connection {
             client,
             unrepeated_writer: (unrepeated, writer.1),
@@ -128,7 +130,7 @@ impl Connection {
         self.repeat(|| with_fresh_signature(DynamoError::is_clock_error, send_once)).await
     }
 
-    /// Writes, and retries the write after temporary errors that had no effect. The SDK must not retry it, because that
+    /// Writes, and retries the write after temporary errors that had no effect. No other retry is allowed, because it
     /// would hide a lost reply.
     pub(crate) async fn write_at_most_once(&self, key: &str, change: Change) -> Result<Written, DynamoError> {
         let had_no_effect =

@@ -2,6 +2,10 @@
 
 use std::{future::Future, time::Duration};
 
+use aws_sdk_dynamodb::config::{
+    interceptors::InterceptorContext,
+    retry::{ClassifyRetry, RetryAction},
+};
 use tasklock_core::__private::connect::Pauses;
 
 const ATTEMPTS: u32 = 4;
@@ -20,4 +24,19 @@ where
         pauses.wait().await;
     }
     request().await
+}
+
+/// Keeps the SDK from retrying a request that may have taken effect. It still retries throttled ones, as configured.
+#[derive(Debug)]
+pub(crate) struct OnlyRejections;
+
+impl ClassifyRetry for OnlyRejections {
+    fn classify_retry(&self, context: &InterceptorContext) -> RetryAction {
+        let is_rejected = context.response().is_some_and(|response| response.status().is_client_error());
+        if is_rejected { RetryAction::NoActionIndicated } else { RetryAction::RetryForbidden }
+    }
+
+    fn name(&self) -> &'static str {
+        "only rejections"
+    }
 }

@@ -42,14 +42,17 @@ async fn concurrent_changes_lose_no_update() {
 #[tokio::test]
 async fn a_lost_reply_is_an_unknown_outcome_although_the_client_retries() {
     let emulator = Emulator::start().await;
-    let store = emulator.store_with(RetryConfig::standard().with_max_attempts(3), Duration::from_secs(3));
+    let retries = RetryConfig::standard().with_max_attempts(9).with_max_backoff(Duration::from_millis(1));
+    let store = emulator.store_with(retries, Duration::from_secs(3));
     let value = Locker::new(store).unwrap().value("version");
     emulator.proxy().next(Kind::Value, Fault::LoseReply);
     let lost = value.set_if(When::Less(7), "7", MINUTE).await;
     assert!(matches!(&lost, Err(LockError::Backend(error)) if error.applied() == Applied::Unknown), "{lost:?}");
     assert_eq!(emulator.proxy().count(Kind::Value), 1);
 
-    emulator.proxy().next(Kind::Value, Fault::Answer(400, "ProvisionedThroughputExceededException"));
+    // More often than the backend itself retries.
+    (0..6)
+        .for_each(|_| emulator.proxy().next(Kind::Value, Fault::Answer(400, "ProvisionedThroughputExceededException")));
     assert!(value.delete_if(When::Equal("7".to_owned())).await.unwrap(), "a rejected write is retried");
 }
 
