@@ -75,7 +75,8 @@
 //!     other, for 5 s, with two new grants. Another owner or a free lock restarts that count. The waiter then polls at
 //!     least every 1.3 s, and repeats the mark until a minute after the last such grant. Unless the request is a try,
 //!     step 1 requires that no other lease ID has a mark that ends within the next 8 s. A later end comes from a wrong
-//!     clock. Each exclusive grant removes the mark, and the exclusive requests of clients before 0.1.7 ignore it.
+//!     clock. This holds only if `holder` has a stamp, so the mark of a writer behind readers blocks no other writer,
+//!     except after a downgrade. Each exclusive grant removes the mark, and the exclusive requests of clients before 0.1.7 ignore it.
 //!
 //! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB
 //! returns the current item, and the member chooses again.
@@ -139,7 +140,7 @@
 //! | replace a holder whose stamp has expired | 2 writes | 1.25 |
 //! | repair a stamp, for example after the process was frozen | 1 more write | 0.63 |
 //! | acquire or release a reader or permit, after another process's change | usually 2 writes | 1.25 |
-//! | wait as a writer for readers or permits, or behind an owner that loops | 1 more write every 2 to 3 s | 0.63 |
+//! | wait as a writer for readers or permits, or behind an owner that loops | 1 more write every 2 to 3 s; one per poll if that owner ignores the mark | 0.63 |
 //! | find readers or permits unrenewed for half their ttl | 1 more write per 25 without a note | 0.63 |
 //! | each further poll; `inspect`; read a value | 1 consistent read | 0.13 |
 //! | wait for a task of the same process | none in the first 10 s | 0 |

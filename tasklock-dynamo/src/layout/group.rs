@@ -62,6 +62,8 @@ pub(crate) struct WaitingWriter {
     pub(crate) lease_id: LeaseId,
     /// When the mark expires, in microseconds since 1970.
     until: u64,
+    /// Whether the last grant was exclusive: only then does `holder` have a stamp. A mark behind a group blocks no writer.
+    blocks_writers: bool,
 }
 
 impl Group {
@@ -116,7 +118,8 @@ impl WaitingWriter {
     /// Parses the mark in an item. Returns `None` if it is missing or has expired.
     pub(super) fn read(item: &Item) -> Option<Self> {
         let until = read_number(item, "ww").ok()?.filter(|until| *until >= wall_micros())?;
-        Some(WaitingWriter { lease_id: parse_lease_id(item.get("wr")?.as_s().ok()?)?, until })
+        let blocks_writers = item.get("holder").and_then(|holder| holder.as_m().ok()?.get("st")).is_some();
+        Some(WaitingWriter { lease_id: parse_lease_id(item.get("wr")?.as_s().ok()?)?, until, blocks_writers })
     }
 
     pub(crate) fn left(self) -> Duration {
@@ -125,9 +128,8 @@ impl WaitingWriter {
 
     /// Whether this request must leave the next turn to the marked writer. `Draft::require_turn` has the same rule.
     pub(crate) fn precedes(self, request: &Request) -> bool {
-        let left = self.left();
-        let is_current = !left.is_zero() && left <= LONGEST_MARK;
-        request.intent != Intent::Try && self.lease_id != request.lease_id && is_current
+        let is_current = (Duration::from_micros(1)..=LONGEST_MARK).contains(&self.left());
+        self.blocks_writers && is_current && request.intent != Intent::Try && self.lease_id != request.lease_id
     }
 }
 
@@ -265,7 +267,7 @@ impl Draft {
             return self;
         }
         let now = wall_micros();
-        self.require("(attribute_not_exists(wr) OR wr = :me OR NOT ww BETWEEN :now AND :latest)");
+        self.require("(attribute_not_exists(holder.st) OR wr = :me OR NOT ww BETWEEN :now AND :latest)");
         self.value(":now", number(now)).value(":latest", number(now + 1_000 * ceil_millis(LONGEST_MARK)))
     }
 

@@ -160,6 +160,15 @@ async fn a_mark_keeps_only_waiting_writers_of_this_version_from_a_free_lock() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_mark_behind_a_reader_blocks_no_writer() {
+    let table = Table::new();
+    let reader = locker(&table, "reader").rw(KEY).read().await.unwrap();
+    mark_and_die(&table, table.process(Clocks::RIGHT)).await;
+    reader.release().await.unwrap();
+    let _writer = locker(&table, "writer").key(KEY).wait(Duration::from_millis(200)).acquire().await.unwrap();
+}
+
 /// A gap includes the hold of 1 s that ends it.
 #[tokio::test(start_paused = true)]
 async fn a_dead_waiter_delays_a_loop_by_the_time_of_its_mark() {
