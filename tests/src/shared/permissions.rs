@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tasklock::{Ttl, When, backend::AsyncLock as _};
 
-use super::{holding::deadlock_in, race::race_on, suites::Has};
+use super::{holding::deadlock_in, suites::Has};
 use crate::{Scene, servers::built, soon, status};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -13,13 +13,36 @@ const MINUTE: Duration = Duration::from_secs(60);
 /// The checks of settings are left out, because some of them have optional permissions.
 pub async fn use_every_feature(scene: &Scene<'_>) {
     tokio::join!(
-        race_on(scene),
+        lock_each_kind(scene),
         deadlock_in(scene),
         change_and_break_leases(scene),
         keep_values(scene),
         run_jobs(scene)
     );
     manage_a_pool(scene).await;
+}
+
+/// These are the calls of `doctor --stress`. Its race has too many tasks for a busy machine: their requests queue for longer
+/// than its waits last.
+async fn lock_each_kind(scene: &Scene<'_>) {
+    let (one, two) = (scene.locker().await, scene.locker().await);
+    let guards = one.all(["kind:a", "kind:b"]).acquire().await.unwrap();
+    assert!(two.try_acquire("kind:a").await.unwrap().is_none());
+    assert!(two.all(["kind:b", "kind:a"]).try_acquire().await.unwrap().is_none());
+    let any = two.any(["kind:a", "kind:b"]);
+    let (next, released) = tokio::join!(any.synchronized(async {}), guards.release());
+    assert!(next.is_ok() && released.is_ok(), "{next:?}, {released:?}");
+    if one.capabilities().shared {
+        let readers = (one.rw("kind:rw").read().await.unwrap(), two.rw("kind:rw").read().await.unwrap());
+        let permit = one.semaphore("kind:permits", 1).acquire().await.unwrap();
+        for waiter in [two.key("kind:rw"), two.semaphore("kind:permits", 1)] {
+            assert!(waiter.wait(Duration::from_millis(50)).acquire().await.is_err());
+        }
+        for guard in [readers.0, readers.1, permit] {
+            guard.extend(MINUTE).await.unwrap();
+            guard.release().await.unwrap();
+        }
+    }
 }
 
 async fn change_and_break_leases(scene: &Scene<'_>) {

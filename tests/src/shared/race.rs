@@ -10,7 +10,7 @@ use crate::{
 
 /// Every kind of lock that the store has is granted, and none of them twice.
 pub async fn the_race_finds_no_violation(server: &dyn Server) {
-    race_on(&Scene::on(server)).await;
+    assert_no_violation(&start(&Scene::on(server)).await.finish().await);
 }
 
 /// A store that keeps its data is only unavailable for a while.
@@ -21,10 +21,6 @@ pub async fn a_restart_during_the_race_is_an_outage(server: &dyn Durable) {
     server.restart().await;
     eventually("the store serves all clients again", async || race.report().gaps.is_empty()).await;
     assert_no_violation(&race.finish().await);
-}
-
-pub(super) async fn race_on(scene: &Scene<'_>) {
-    assert_no_violation(&start(scene).await.finish().await);
 }
 
 /// Returns when each contest has had a winner.
