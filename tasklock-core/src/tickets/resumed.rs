@@ -39,8 +39,8 @@ impl ResumedGuard {
         &self.lease
     }
 
-    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. A failure of the store
-    /// never releases the lock.
+    /// Parks the lock again, with the same ticket and message. The ttl of the ticket restarts. If this call finds the
+    /// store failing, it never releases the lock.
     ///
     /// # Errors
     ///
