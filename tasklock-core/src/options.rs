@@ -319,7 +319,7 @@ macro_rules! setters {
         /// first observes the holder, so it can exceed its `wait` by one ttl of that holder.
         ///
         /// This option is only needed for leases that do not record their expiry, such as those of clients before 0.1.3
-        /// on DynamoDB. The manual's page "Limits and timings" lists these cases.
+        /// on DynamoDB. The manual's page "Limits of single stores" lists these cases.
         pub fn take_over(self, take_over: bool) -> Self {
             self.set(|options| options.take_over = take_over)
         }

@@ -1,4 +1,4 @@
-//! The cells that the present code need not pass. The manual's page "Limits and timings" states them for users.
+//! The cells that the present code need not pass. The manual's page "Limits of single stores" states them for users.
 
 use super::{
     cell::{Cell, Row::*},
