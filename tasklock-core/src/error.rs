@@ -141,7 +141,8 @@ pub enum LockError {
     },
     /// A `#[synchronized]` function ran without a locker.
     #[error(
-        "no locker is configured: call `tasklock::install_default`, wrap the call in `tasklock::scope`, or write `lock = …`"
+        "no locker is configured: call `tasklock::install_default`, or write `lock = …`. In a test, wrap the call in \
+         `tasklock::scope`, and each spawned task, too"
     )]
     NoLocker,
     /// [`install_default`](crate::install_default) was called twice, and the runtime of the first locker still runs.

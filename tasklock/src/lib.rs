@@ -78,6 +78,8 @@
 //! | on several machines, with RabbitMQ | `amqp://host` | `rabbitmq` |
 //! | on several machines, with etcd | `etcd://a,b,c` | `etcd` |
 //!
+//! DynamoDB is tested only on an emulator, and Windows only under wine. For macOS, the code is only compiled.
+//!
 //! # Where to go next
 //!
 //! | task | start at |

@@ -74,7 +74,7 @@ const FIRST_STEPS: &str = "\
 Examples:
   Configure the store on each machine, and check it:
     sudo install -d -m 755 /etc/tasklock
-    echo redis://host | sudo tee /etc/tasklock/url
+    echo 'redis://host' | sudo tee /etc/tasklock/url
     sudo chmod 644 /etc/tasklock/url
     tasklock doctor
   Run a program under the lock `backup`:

@@ -7,6 +7,11 @@ use tokio::time::timeout;
 
 type Outcome<T = ()> = Result<T, LockError>;
 
+#[synchronized("teamspace")]
+async fn rebuild_index(teamspace: &str) {
+    std::future::pending::<()>().await;
+}
+
 #[synchronized("team", wait = duration)]
 async fn limited(team: &str, duration: Duration) {}
 
@@ -19,14 +24,14 @@ async fn skipped(team: &str, runs: &mut u32) -> Outcome {
 #[synchronized("team", try_only)]
 async fn tried(team: &str) {}
 
-#[synchronized(all("account:{from}", "account:{to}"))]
-async fn transfer(from: u32, to: u32) {}
+#[synchronized(all("teamspace={from}", "teamspace={to}"))]
+async fn transfer(from: &str, to: &str) {}
 
 #[synchronized("team", shared)]
 async fn read(team: &str) {}
 
-#[synchronized("team", permits = 8)]
-async fn admitted(team: &str) {}
+#[synchronized(key = "vendor", permits = 8)]
+async fn admitted() {}
 
 #[synchronized("team", guard = lease)]
 async fn fenced(team: &str) -> Outcome<FencingToken> {
@@ -42,7 +47,7 @@ fn each_cell_is_in_this_file() {
     let section = readme.split("\n## ").find(|section| section.starts_with("I want to")).unwrap();
     let rows = section.lines().filter(|line| line.starts_with('|'));
     let cells: Vec<_> = rows.flat_map(|row| row.split('`').skip(1).step_by(2)).collect();
-    assert!(cells.len() >= 20);
+    assert!(cells.len() >= 20 && readme.contains("#[synchronized(\"teamspace\")] //"));
     for cell in cells {
         assert!(code.contains(&cell.replace('\\', "")), "{cell}");
     }
@@ -61,17 +66,42 @@ async fn the_calls_work() -> Outcome {
     assert_eq!(lock.try_synchronized(key, body).await?, None);
     let earlier = guard.fencing_token();
     guard.release().await?;
-    lock.all(["account:1", "account:2"]).acquire().await?.release().await?;
     lock.rw(key).read().await?.release().await?;
     lock.semaphore(key, 8).acquire().await?.release().await?;
-    let token = lock.synchronized_with(key, async |lease| lease.fencing_token()).await?;
-    assert!(token > earlier);
+    let token = lock.synchronized_with(key, async |lease| lease.fencing_token().get()).await?;
+    assert!(token > earlier.get());
     let job = ready(Ok::<_, LockError>(3));
-    assert!(matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(3)));
+    assert!(matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(value) if value == 3));
     let stop = tokio::time::sleep(duration);
     let work = |_| std::future::pending();
     #[allow(clippy::redundant_closure, reason = "the README shows that the argument is a closure")]
-    lock.leader(key).until(stop).run(|term| work(term)).await
+    let led = lock.leader(key).until(stop).run(|term| work(term)).await;
+    let guard = lock.acquire(key).await?;
+    let (_, ()) = tokio::join!(lock.shutdown(), async move { drop(guard.lost().await) });
+    assert!(matches!(lock.acquire(key).await, Err(LockError::ShutDown)));
+    led
+}
+
+/// The README's first example holds its lock while both forms of the row for several keys want it.
+#[tokio::test(start_paused = true)]
+async fn several_keys_exclude_the_first_example() -> Outcome {
+    let lock = tasklock::connect("memory:").await?;
+    let duration = Duration::from_secs(5);
+    let callers = async {
+        for (from, to) in [("acme", "other"), ("other", "acme")] {
+            let call = async { lock.all([format!("teamspace={from}"), format!("teamspace={to}")]).acquire().await };
+            assert!(timeout(duration, call).await.is_err() && timeout(duration, transfer(from, to)).await.is_err());
+        }
+        transfer("one", "other").await
+    };
+    let test = async {
+        tokio::select! {
+            biased;
+            rebuilt = rebuild_index("acme") => unreachable!("{rebuilt:?}"),
+            called = callers => called,
+        }
+    };
+    tasklock::scope(lock.clone(), test).await
 }
 
 #[tokio::test(start_paused = true)]
@@ -93,18 +123,12 @@ async fn the_options_work() -> Outcome {
         skipped("acme", &mut runs).await?;
         assert_eq!(runs, 1);
 
-        for key in ["account:1", "account:2"] {
-            let _guard = other.acquire(key).await?;
-            assert!(timeout(duration, transfer(1, 2)).await.is_err(), "{key}");
-        }
-        transfer(1, 2).await?;
-
         let mut permits = Vec::new();
         for _ in 0..8 {
-            admitted("acme").await?;
-            permits.push(other.semaphore("team=acme", 8).acquire().await?);
+            admitted().await?;
+            permits.push(other.semaphore("vendor", 8).acquire().await?);
         }
-        assert!(timeout(duration, admitted("acme")).await.is_err());
+        assert!(timeout(duration, admitted()).await.is_err());
         drop(permits);
         assert!(fenced("acme").await? < fenced("acme").await?);
         Ok(())
