@@ -71,7 +71,9 @@ async fn the_calls_work() -> Outcome {
     let token = lock.synchronized_with(key, async |lease| lease.fencing_token().get()).await?;
     assert!(token > earlier.get());
     let job = ready(Ok::<_, LockError>(3));
-    assert!(matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(value) if value == 3));
+    assert!(
+        matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(value) if value == 3)
+    );
     let stop = tokio::time::sleep(duration);
     let work = |_| std::future::pending();
     #[allow(clippy::redundant_closure, reason = "the README shows that the argument is a closure")]
