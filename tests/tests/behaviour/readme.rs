@@ -79,7 +79,7 @@ async fn the_calls_work() -> Outcome {
     #[allow(clippy::redundant_closure, reason = "the README shows that the argument is a closure")]
     let led = lock.leader(key).until(stop).run(|term| work(term)).await;
     let guard = lock.acquire(key).await?;
-    let (_, ()) = tokio::join!(lock.shutdown(), async move { drop(guard.lost().await) });
+    let (_, ()) = tokio::join!(lock.shutdown(), async move { _ = guard.lost().await });
     assert!(matches!(lock.acquire(key).await, Err(LockError::ShutDown)));
     led
 }
