@@ -28,7 +28,7 @@ enum Kind {
     Permits,
     FourSemaphores,
     Pool,
-    /// One task that acquires its key again at once, so that no task of its locker ever waits.
+    /// One task that holds its key for 1 s and acquires it again at once, so that no task of its locker ever waits.
     LoneLooper,
     /// 500 keys that are acquired within 10 s and then kept, with the default ttl.
     HeldKeys,
@@ -124,7 +124,9 @@ async fn run_rows(store: &str, rows: impl Iterator<Item = Row>, connect: &impl A
         failures.retain(|promise, _| !limits::may_fail(store, row, *promise));
         failures.iter().map(|(promise, why)| format!("{:?}, {:?}, {promise:?}: {why}", row.kind, row.callers)).collect()
     });
-    let failures: Vec<Vec<_>> = runs.buffered(AT_ONCE).collect().await;
+    // The readers of one row keep a whole processor busy in the SDK and the emulator.
+    let at_once = if store == "dynamodb" { 1 } else { AT_ONCE };
+    let failures: Vec<Vec<_>> = runs.buffered(at_once).collect().await;
     let failures = failures.concat();
     assert!(failures.is_empty(), "{} cells fail:\n{}", failures.len(), failures.join("\n"));
 }

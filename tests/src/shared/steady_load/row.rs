@@ -25,6 +25,7 @@ const PROMPT_TRY: u32 = 12;
 const FREE_KEY_WAIT: u32 = 20;
 const TURN_WAIT: u32 = 500;
 
+const LONE_HOLD: Duration = Duration::from_secs(1);
 const HELD_KEYS: u32 = 500;
 /// The time in which those keys are acquired, which is also the period of their renewals.
 const HELD_KEYS_PERIOD: Duration = Duration::from_secs(10);
@@ -203,7 +204,8 @@ impl Load {
             }
             Callers::Loop => {
                 while !self.seen().is_over {
-                    self.call(key, PATIENCE, up_to(2 * AVERAGE_HOLD)).await;
+                    let hold = if row.kind == Kind::LoneLooper { LONE_HOLD } else { up_to(2 * AVERAGE_HOLD) };
+                    self.call(key, PATIENCE, hold).await;
                 }
             }
             Callers::Try => self.call(key, Duration::ZERO, hold).await,
@@ -253,7 +255,8 @@ impl Load {
     }
 
     async fn take_turn(&self, lock: &Locker) {
-        let wait = self.row.round_trips(TURN_WAIT);
+        // On DynamoDB, each poll that finds the lock free and loses the race postpones the waiter's claim.
+        let wait = if self.row.kind == Kind::LoneLooper { PATIENCE } else { self.row.round_trips(TURN_WAIT) };
         let outcome = match self.row.kind {
             Kind::Readers => lock.key(self.row.key(0)).wait(wait).synchronized(async {}).await,
             _ => self.row.hold(lock, 0, wait, self.occupy(0, async {})).await,
