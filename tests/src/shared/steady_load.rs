@@ -1,7 +1,7 @@
 //! The table of load: on a healthy store, a busy key makes only its own callers wait or fail.
 //!
 //! A row is a kind of lock and its callers, which want about twice as much as the lock can serve (`row.rs`). A column is a
-//! [`Promise`]. `limits.rs` lists the cells that may fail. No row may ever have more holders than permits.
+//! `Promise`. `limits.rs` lists the cells that may fail. No row may ever have more holders than permits.
 
 mod limits;
 mod row;
