@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::join_all};
 use tasklock::{
+    __private::connect::{CallContext, Priority},
     Locker, Ttl,
     backend::{AsyncLock as _, ValueStore as _},
     keys::Key,
@@ -25,7 +26,7 @@ use tokio::sync::{mpsc::unbounded_channel, oneshot};
 struct Narrow {
     lock: Locker,
     reads: Arc<Mutex<Vec<String>>>,
-    _proxy: Proxy,
+    proxy: Proxy,
 }
 
 impl Narrow {
@@ -45,7 +46,7 @@ impl Narrow {
         };
         let proxy = Proxy::deciding(port, Side::Client, note).await;
         let lock = locker(&format!("{}?connections=1&timeout={timeout}", url_at(proxy.port()))).await;
-        Narrow { lock, reads, _proxy: proxy }
+        Narrow { lock, reads, proxy }
     }
 
     /// Returns how many reads each statement since the last call had.
@@ -108,6 +109,17 @@ async fn a_lone_read_sends_its_own_statement_also_after_a_wait() {
     assert!(pinged.is_ok() && inspected.is_ok());
     let reads = narrow.reads.lock().unwrap();
     assert!(reads.len() == 2 && reads[0] == reads[1], "{reads:?}");
+}
+
+#[tokio::test]
+async fn reads_with_the_priority_of_renewals_stay_alone() {
+    let server = own_server().await;
+    let narrow = Narrow::connect(server.port()).await;
+    let backend = client(&format!("{}?connections=1&timeout=60s", url_at(narrow.proxy.port()))).await;
+    let key = Key::new("job").unwrap();
+    let read = |_| CallContext::new(Priority::Held).scope(backend.value(&key));
+    assert!(join_all((0..5).map(read)).await.iter().all(Result::is_ok));
+    assert_eq!(narrow.statements(), [1; 5]);
 }
 
 #[tokio::test]
