@@ -61,13 +61,16 @@ pub struct ValueChange {
     pub when: When,
     /// The new value, and how long the store keeps it. `None` deletes the value.
     pub to: Option<(String, Ttl)>,
+    /// Asks for a write even if the value stays the same: a read cannot show that the store has it durably.
+    #[doc(hidden)]
+    pub must_write: bool,
 }
 
 impl ValueChange {
     /// Creates the change.
     #[must_use]
     pub fn new(when: When, to: Option<(String, Ttl)>) -> Self {
-        ValueChange { when, to }
+        ValueChange { when, to, must_write: false }
     }
 }
 

@@ -126,7 +126,7 @@ impl Record {
 
     /// Writes the record with a compare-and-swap. Returns `false` if it has changed since it was read.
     async fn replace(&self, ticks: &Ticks) -> Result<bool, LockError> {
-        self.0.set_if(ticks.text.clone().map_or(When::Absent, When::Equal), ticks.to_string(), Ttl::Never).await
+        self.0.write_if(ticks.text.clone().map_or(When::Absent, When::Equal), ticks.to_string()).await
     }
 }
 

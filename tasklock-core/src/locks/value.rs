@@ -153,7 +153,13 @@ impl LockValue {
         let keep = keep.into();
         check_keep(keep)?;
         check_value(&value)?;
-        self.change(ValueChange { when, to: Some((value, keep)) }).await
+        self.change(ValueChange::new(when, Some((value, keep)))).await
+    }
+
+    /// Like [`set_if`](LockValue::set_if) with [`Ttl::Never`], but the store writes even an unchanged value.
+    pub(crate) async fn write_if(&self, when: When, value: String) -> Result<bool, LockError> {
+        check_value(&value)?;
+        self.change(ValueChange { when, to: Some((value, Ttl::Never)), must_write: true }).await
     }
 
     /// Deletes the value if it meets the condition `when`, in one atomic step. Returns whether a value was deleted.
@@ -166,7 +172,7 @@ impl LockValue {
     ///
     /// As [`set_if`](LockValue::set_if).
     pub async fn delete_if(&self, when: When) -> Result<bool, LockError> {
-        self.change(ValueChange { when, to: None }).await
+        self.change(ValueChange::new(when, None)).await
     }
 
     async fn change(&self, change: ValueChange) -> Result<bool, LockError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tasklock_core::{
-    Ttl, When,
+    Ttl,
     backend::{Claim, RenewReply, ValueChange},
 };
 
@@ -21,8 +21,7 @@ impl Draft<'_> {
         if !change.when.holds(present) || (present.is_none() && change.to.is_none()) {
             return false;
         }
-        // A job swaps its record for the same text, to learn that the store has it durably. A read cannot show that.
-        self.must_write |= matches!(change.when, When::Equal(_));
+        self.must_write |= change.must_write;
         self.record.value = change.to.as_ref().map(|(text, keep)| self.new_value(text, *keep));
         true
     }

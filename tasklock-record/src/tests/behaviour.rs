@@ -1,13 +1,17 @@
 //! What the conformance suite does not ask: the number of requests, dead waiters, the sweep, and odd stores.
 
-use std::{mem::take, time::Duration};
+use std::{
+    mem::take,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::future::join_all;
 use tasklock_core::{
-    Locker, Ttl,
+    Locker, Ttl, When,
     backend::{AcquireReply, AsyncLock, Claim, Clock, Intent, LeaseId, Mode, RenewReply, Request},
     inspect::Owner,
     keys::Key,
+    testing::{Fault, Faulty, Op},
 };
 use tokio::time::{Instant, sleep};
 
@@ -275,13 +279,32 @@ async fn the_record_of_another_key_is_left_alone() {
     assert_eq!(requests(&store).1, 0);
 }
 
-/// A job relies on this write to learn that its claim is durable.
+/// So a role that may only read can still make this call.
 #[tokio::test(start_paused = true)]
-async fn a_swap_for_the_same_text_writes() {
+async fn a_swap_for_the_same_text_writes_nothing() {
     let store = Memory::<false>::new();
     let value = locker(&store).value(KEY);
     value.set("same", Ttl::Never).await.unwrap();
     requests(&store);
-    assert!(value.set_if(tasklock_core::When::Equal("same".to_owned()), "same", Ttl::Never).await.unwrap());
-    assert_eq!(requests(&store), (0, 1));
+    assert!(value.set_if(When::Equal("same".to_owned()), "same", Ttl::Never).await.unwrap());
+    assert_eq!(requests(&store), (1, 0));
+}
+
+/// Only this write tells the job that its claim is durable.
+#[tokio::test(start_paused = true)]
+async fn a_claim_in_doubt_is_written_again_although_its_text_is_the_same() {
+    let mut writes = Vec::new();
+    for reply in [Fault::DelayReply(Duration::ZERO), Fault::LoseReply] {
+        let store = Memory::<false>::new();
+        let (backend, faults) = Faulty::new(client(&store));
+        let lock = Locker::new(backend).unwrap();
+        let due = SystemTime::now();
+        _ = lock.once(KEY, due - HOUR).run(async {}).await.unwrap();
+        requests(&store);
+        // The status precedes the claim.
+        faults.skip(Op::Change, 1);
+        faults.next(Op::Change, reply);
+        _ = lock.once(KEY, due).at_most_once().run(async { writes.push(requests(&store).1) }).await.unwrap();
+    }
+    assert_eq!(writes[1], writes[0] + 1);
 }

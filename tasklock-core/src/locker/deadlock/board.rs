@@ -76,7 +76,7 @@ impl Visit {
                 // Write even without a new mark, because the write keeps the part from expiring.
                 let to = Some((encode(&(&marks | &self.wanted)), keep.into()));
                 let when = text.map_or(When::Absent, When::Equal);
-                if !values::change(locker, key.clone(), ValueChange { when, to }).await? {
+                if !values::change(locker, key.clone(), ValueChange::new(when, to)).await? {
                     continue;
                 }
             }

@@ -59,7 +59,7 @@ pub(super) async fn read(locker: &Locker, held: &Key) -> Result<Vec<Edge>, LockE
 pub(super) async fn write(locker: &Locker, held: &Key, pages: Vec<String>, keep: Duration) -> Result<(), LockError> {
     for (page, text) in pages.into_iter().enumerate().rev() {
         let to = Some((text, keep.into()));
-        change(locker, key_of(held, page), ValueChange { when: When::Always, to }).await?;
+        change(locker, key_of(held, page), ValueChange::new(When::Always, to)).await?;
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ pub(super) async fn write(locker: &Locker, held: &Key, pages: Vec<String>, keep:
 /// Deletes the pages, unless a later holder has replaced them. After an error, they expire.
 pub(super) async fn delete(locker: &Locker, held: Key, pages: Vec<String>) -> Result<(), LockError> {
     for (page, text) in pages.into_iter().enumerate() {
-        change(locker, key_of(&held, page), ValueChange { when: When::Equal(text), to: None }).await?;
+        change(locker, key_of(&held, page), ValueChange::new(When::Equal(text), None)).await?;
     }
     Ok(())
 }
