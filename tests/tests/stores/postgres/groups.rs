@@ -12,7 +12,7 @@ use tasklock::{
 };
 use tasklock_tests::{
     eventually,
-    servers::postgres::{Bouncer, client, locker, own_server},
+    servers::postgres::{Bouncer, Postgres, client, locker, own_server},
     soon,
 };
 
@@ -142,31 +142,53 @@ async fn a_blocked_group_delays_no_other_key() {
     assert_eq!(server.count(HELD).await, 20);
 }
 
-/// The role may not call a function of each group, or the server cancels each group, as `statement_timeout` does.
+fn logged(server: &Postgres, text: &str) -> usize {
+    std::fs::read_to_string(server.folder().file("log")).unwrap().matches(text).count()
+}
+
+/// The role may not call a function of each group.
 #[tokio::test]
-async fn no_group_follows_a_rejected_or_cancelled_one() {
-    let faults = [
-        ("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC", "ERROR:  permission denied"),
-        (
+async fn no_group_follows_a_rejected_one() {
+    let server = own_server().await;
+    server.admin("REVOKE EXECUTE ON FUNCTION set_config FROM PUBLIC").await;
+    let lock = narrow(&server.plain_url()).await;
+    for key in ["a", "b", "c"] {
+        five_of_ten(&lock, key).await;
+    }
+    assert_eq!(logged(&server, "ERROR:  permission denied"), 1);
+}
+
+/// The server cancels the groups of some keys, as `statement_timeout` does.
+#[tokio::test]
+async fn groups_pause_only_after_eight_cancellations_in_a_row() {
+    let server = own_server().await;
+    server
+        .admin(
             "CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-               IF current_query() LIKE 'WITH step%' THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF; \
+               IF current_query() LIKE 'WITH step%slow%' THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF; \
                RETURN NEW; END $$; \
              ALTER FUNCTION cancel() SECURITY DEFINER; \
              CREATE TRIGGER cancel BEFORE INSERT ON tasklock.entry FOR EACH ROW EXECUTE FUNCTION cancel()",
-            "ERROR:  canceling statement",
-        ),
-    ];
-    for (fault, logged) in faults {
-        let server = own_server().await;
-        server.admin(fault).await;
-        let lock = narrow(&server.plain_url()).await;
-        let start = std::time::Instant::now();
-        for key in ["a", "b", "c"] {
-            five_of_ten(&lock, key).await;
+        )
+        .await;
+    let lock = narrow(&server.plain_url()).await;
+    let fail_seven_groups = async || {
+        for _ in 0..7 {
+            let requests = [(); 10].map(|()| permit("slow", 5));
+            let (_, replies) = tokio::join!(biased; lock.ping(), attempts(&lock, &requests));
+            assert!(replies.iter().all(Result::is_err), "{replies:?}");
         }
-        let log = std::fs::read_to_string(server.folder().file("log")).unwrap();
-        // After a cancellation, the first pause lasts 1 s.
-        let allowed = 1..=1 + start.elapsed().as_secs() as usize;
-        assert!(allowed.contains(&log.matches(logged).count()), "{log}");
+    };
+    fail_seven_groups().await;
+    five_of_ten(&lock, "other").await;
+    assert_eq!(transactions(&server).await, 1, "the other key has formed no group");
+
+    fail_seven_groups().await;
+    let start = std::time::Instant::now();
+    for key in ["slow:a", "slow:b", "slow:c"] {
+        five_of_ten(&lock, key).await;
     }
+    // The first pause lasts 1 s.
+    let allowed = 15..=15 + start.elapsed().as_secs() as usize;
+    assert!(allowed.contains(&logged(&server, "ERROR:  canceling statement")));
 }
