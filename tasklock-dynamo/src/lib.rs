@@ -76,7 +76,8 @@
 //!     least every 1.3 s, and repeats the mark until a minute after the last such grant. Unless the request is a try,
 //!     step 1 requires that no other lease ID has a mark that ends within the next 8 s. A later end comes from a wrong
 //!     clock. This holds only if `holder` has a stamp, so the mark of a writer behind readers blocks no other writer,
-//!     except after a downgrade. Each exclusive grant removes the mark, and the exclusive requests of clients before 0.1.7 ignore it.
+//!     except after a downgrade. Each exclusive grant removes the mark, and the exclusive requests of clients
+//!     before 0.1.7 ignore it.
 //!
 //! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB
 //! returns the current item, and the member chooses again.
