@@ -76,7 +76,8 @@ impl Deref for Scene<'_> {
     }
 }
 
-/// Waits until the wait queue at the store has this length.
+/// Waits until the wait queue at the store has this length. `lock` also counts its own waiters, even before they reach
+/// the store, so pass another locker if their arrival matters.
 pub async fn until_waiting(lock: &Locker, key: &str, count: u64) {
     let has_length = async || lock.inspect(key).await.is_ok_and(|state| state.waiters == Some(count));
     eventually(&format!("{key} has {count} waiters"), has_length).await;

@@ -18,7 +18,7 @@ use tasklock_tests::{
         Fate, Proxy, Side,
         postgres::{Bouncer, client, locker, own_server, url_at},
     },
-    until_waiting,
+    wait_queue::waiting,
 };
 use tokio::sync::{mpsc::unbounded_channel, oneshot};
 
@@ -77,11 +77,8 @@ async fn each_read_gets_its_own_rows_also_behind_a_pooler() {
             other.value(key(number)).set(key(number), Ttl::Never).await.unwrap();
         }
     }
-    let _writer = tokio::spawn({
-        let other = other.clone();
-        async move { other.acquire(key(5)).await }
-    });
-    until_waiting(&other, &key(5), 1).await;
+    let observer = locker(&server.url()).await;
+    let _writer = waiting(&other, &key(5), &observer, 0).await;
 
     for port in [server.port(), bouncer.port()] {
         let narrow = Narrow::connect(port).await;

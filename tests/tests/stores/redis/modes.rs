@@ -3,9 +3,9 @@
 
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
-    eventually,
     script::{Lock, Peer, SCRIPT, Said, TTL, said},
     servers::PATIENCE,
+    wait_queue,
 };
 
 async fn read(lock: &mut Lock, peer: &Peer) -> Said {
@@ -337,12 +337,8 @@ async fn a_live_writer_keeps_its_position() {
     let locker = tasklock::connect(lock.server.url()).await.unwrap();
     let key = "{tasklock:job}:1:owner";
     token(step_on(&mut lock, "wait shared", key, &reader.member).await);
-    let waiting = tokio::spawn({
-        let locker = locker.clone();
-        async move { locker.acquire("job").await }
-    });
-    eventually("the waiter is in the wait queue", async || locker.inspect("job").await.unwrap().waiters == Some(1))
-        .await;
+    let observer = tasklock::connect(lock.server.url()).await.unwrap();
+    let waiting = wait_queue::waiting(&locker, "job", &observer, 0).await;
     let members: Vec<String> = lock.server.ask(&["ZRANGE", "{tasklock:job}:1:queue", "0", "-1"]).await;
     let leases = "{tasklock:job}:1:leases";
     let lease: f64 = lock.server.ask(&["ZSCORE", leases, &members[0]]).await;
