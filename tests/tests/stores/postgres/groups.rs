@@ -158,9 +158,10 @@ async fn no_group_follows_a_rejected_one() {
     assert_eq!(logged(&server, "ERROR:  permission denied"), 1);
 }
 
-/// The server cancels the groups of some keys, as `statement_timeout` does.
+/// The server cancels each group of one key, as `statement_timeout` does while that key is blocked. Alone, the key's steps
+/// would fill the connections.
 #[tokio::test]
-async fn groups_pause_only_after_eight_cancellations_in_a_row() {
+async fn cancelled_groups_cause_no_pause() {
     let server = own_server().await;
     server
         .admin(
@@ -172,23 +173,12 @@ async fn groups_pause_only_after_eight_cancellations_in_a_row() {
         )
         .await;
     let lock = narrow(&server.plain_url()).await;
-    let fail_seven_groups = async || {
-        for _ in 0..7 {
-            let requests = [(); 10].map(|()| permit("slow", 5));
-            let (_, replies) = tokio::join!(biased; lock.ping(), attempts(&lock, &requests));
-            assert!(replies.iter().all(Result::is_err), "{replies:?}");
-        }
-    };
-    fail_seven_groups().await;
+    for _ in 0..20 {
+        let requests = [(); 10].map(|()| permit("slow", 5));
+        let (_, replies) = tokio::join!(biased; lock.ping(), attempts(&lock, &requests));
+        assert!(replies.iter().all(Result::is_err), "{replies:?}");
+    }
+    assert_eq!(logged(&server, "ERROR:  canceling statement"), 20);
     five_of_ten(&lock, "other").await;
     assert_eq!(transactions(&server).await, 1, "the other key has formed no group");
-
-    fail_seven_groups().await;
-    let start = std::time::Instant::now();
-    for key in ["slow:a", "slow:b", "slow:c"] {
-        five_of_ten(&lock, key).await;
-    }
-    // The first pause lasts 1 s.
-    let allowed = 15..=15 + start.elapsed().as_secs() as usize;
-    assert!(allowed.contains(&logged(&server, "ERROR:  canceling statement")));
 }
