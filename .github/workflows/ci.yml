@@ -93,7 +93,7 @@ jobs:
       - run: cargo clippy --workspace --all-targets --all-features -- -D warnings
       - run: cargo xtask test macros
 
-  # Against the latest release, whatever the version numbers say. The feature `testing` may change in any version.
+  # A version that Cargo takes for compatible with the last release must be so. The feature `testing` may change in any version.
   semver:
     runs-on: ubuntu-latest
     env:
@@ -106,7 +106,7 @@ jobs:
       - run: cargo install --locked cargo-semver-checks
       - run: |
           release=$(grep -E '^[0-9a-f]+$' releases.txt | tail -n 1)
-          check() { cargo semver-checks --baseline-rev "$release" --release-type minor "$@"; }
+          check() { cargo semver-checks --baseline-rev "$release" "$@"; }
           check --package tasklock-core --default-features --features axum
           check --package tasklock --default-features --features axum,dynamodb,local,postgres-tls,rabbitmq,redis-tls
           # A crate that the release lacks has nothing to be compared with.

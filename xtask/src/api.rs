@@ -1,4 +1,5 @@
-//! `cargo xtask api`: the list of everything that programs may rely on. No entry of a release may disappear.
+//! `cargo xtask api`: the list of everything that programs may rely on. An entry of the last release may change or
+//! disappear only if the changelog names it.
 
 mod command;
 mod html;
@@ -15,7 +16,9 @@ use crate::{
 };
 
 const LIST: &str = "api/public.txt";
-const EXCEPTIONS: &str = "api/exceptions.txt";
+const CHANGELOG: &str = "CHANGELOG.md";
+/// The crate `tasklock` exports all items of the core, so the list has them only under that name.
+const CORE: &str = "tasklock_core";
 const HEADER: &str = "# Public items, features, flags and JSON fields. `cargo xtask api --update` writes this file.\n";
 
 type Entries = BTreeSet<String>;
@@ -26,18 +29,16 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         [only] if only == "--update" => true,
         _ => return Err(USAGE.into()),
     };
-    let releases = releases::all()?;
+    let release = releases::last()?;
     let present = present()?;
     if updates {
         let lines: String = present.iter().flat_map(|entry| [entry, "\n"]).collect();
         fs::write(workspace().join(LIST), format!("{HEADER}{lines}"))?;
     }
-    let exceptions = parse(&fs::read_to_string(workspace().join(EXCEPTIONS))?);
-    for release in &releases {
-        check_release(release.name(), &parse(&release.read_or_first(LIST)?), &present, &exceptions)?;
-    }
+    let news = added_lines(&release.read(CHANGELOG)?, &fs::read_to_string(workspace().join(CHANGELOG))?);
+    check_release(&parse(&release.read(LIST)?), &present, &news)?;
     check_list(&parse(&fs::read_to_string(workspace().join(LIST))?), &present)?;
-    println!("{LIST}: {} entries, and no entry of a release is missing", present.len());
+    println!("{LIST}: {} entries, and {CHANGELOG} names each change since {}", present.len(), release.name());
     Ok(())
 }
 
@@ -51,7 +52,8 @@ fn present() -> Result<Entries, Failure> {
     for package in &cargo::published_packages()? {
         found.extend(features(package));
         let is_library = |target: &&Value| target["kind"][0] == "lib" || target["kind"][0] == "proc-macro";
-        for library in elements(&package["targets"]).filter(is_library).map(|target| text(&target["name"])) {
+        let libraries = elements(&package["targets"]).filter(is_library).map(|target| text(&target["name"]));
+        for library in libraries.filter(|library| *library != CORE) {
             items::collect(&target()?.join("doc").join(library), library, &mut found)?;
         }
     }
@@ -66,26 +68,56 @@ fn features(package: &Value) -> impl Iterator<Item = String> {
     )
 }
 
-fn check_release(name: &str, released: &Entries, present: &Entries, exceptions: &Entries) -> Result<(), Failure> {
-    let is_kept =
-        |entry: &str| exceptions.contains(entry) || without_async(entry).is_some_and(|same| present.contains(&same));
-    let gone = show("-", released.difference(present).filter(|entry| !is_kept(entry)));
-    if gone.is_empty() {
+fn added_lines(before: &str, after: &str) -> String {
+    let known: BTreeSet<_> = before.split_inclusive('\n').collect();
+    after.split_inclusive('\n').filter(|line| !known.contains(line)).collect()
+}
+
+/// `news` is the text that the changelog has gained since the release.
+fn check_release(released: &Entries, present: &Entries, news: &str) -> Result<(), Failure> {
+    let items: BTreeSet<_> = present.iter().map(|entry| item(entry)).collect();
+    let mut unnamed = String::new();
+    for entry in released.difference(present) {
+        let name = name(entry, &items);
+        if !news.contains(&format!("`{name}`")) && !news.contains(&format!("::{name}`")) {
+            unnamed += &format!("`{name}` for {entry}\n");
+        }
+    }
+    if unnamed.is_empty() {
         return Ok(());
     }
     Err(format!(
-        "these entries of the release {name} have changed or disappeared:\n{gone}\
-         Programs may rely on them, so restore them. If no program can break, add the entries to {EXCEPTIONS}."
+        "entries of the last release have changed or disappeared. Restore them, or give their upgrade steps in \
+         {CHANGELOG}, with these names:\n{unnamed}"
     )
     .into())
 }
 
-/// Spells an `async fn` as a function that returns a future. Callers cannot tell them apart.
-fn without_async(entry: &str) -> Option<String> {
-    let (item, function) = entry.split_once("pub async fn ")?;
-    let (parameters, rest) = function.split_once(") -> ")?;
-    let (output, bounds) = rest.split_at(rest.find(" where ").unwrap_or(rest.len()));
-    Some(format!("{item}pub fn {parameters}) -> impl Future<Output = {output}>{bounds}"))
+/// The type, function, command or feature to which an entry belongs.
+fn item(entry: &str) -> &str {
+    entry.split_once("  ").map_or(entry, |(item, _)| item)
+}
+
+/// Returns the name of an entry in the changelog, such as `Locker::acquire` or `tasklock run --wait`. If the whole
+/// item is missing from the present `items`, its own name stands for all its entries.
+fn name(entry: &str, items: &BTreeSet<&str>) -> String {
+    let path = item(entry);
+    let member = if items.contains(path) { entry[path.len()..].trim_start() } else { "" };
+    if let Some(feature) = path.strip_prefix("feature ") {
+        return feature.to_owned();
+    }
+    if let Some(command) = path.strip_prefix("command ") {
+        let flag = member.split([' ', ':']).next().filter(|word| word.starts_with('-'));
+        return flag.map_or(command.to_owned(), |flag| format!("{command} {flag}"));
+    }
+    let short = path.rsplit("::").next().unwrap_or(path);
+    const BEFORE_NAME: [&str; 6] = ["#[non_exhaustive]", "pub", "const", "async", "fn", "type"];
+    let first = member.split([' ', ':', '(', '<']).find(|word| !BEFORE_NAME.contains(word)).unwrap_or_default();
+    // These words begin an entry about the item itself.
+    if ["", "struct", "enum", "trait", "impl", "dyn", "use", short].contains(&first) {
+        return short.to_owned();
+    }
+    format!("{short}::{first}")
 }
 
 fn check_list(listed: &Entries, present: &Entries) -> Result<(), Failure> {
@@ -97,7 +129,7 @@ fn check_list(listed: &Entries, present: &Entries) -> Result<(), Failure> {
 }
 
 fn parse(list: &str) -> Entries {
-    entries(list).map(Into::into).collect()
+    entries(list).filter(|entry| !entry.starts_with(CORE)).map(Into::into).collect()
 }
 
 fn show<'a>(sign: &str, entries: impl Iterator<Item = &'a String>) -> String {
@@ -117,19 +149,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_released_entry_may_disappear_only_as_an_exception() {
-        let check = |present, exceptions| check_release("abc", &parse("one\ntwo"), &parse(present), &parse(exceptions));
-        assert!(check("one\ntwo\nthree", "").is_ok());
-        assert!(check("one\nthree", "").unwrap_err().to_string().contains("\n- two\n"));
-        assert!(check("one\nthree", "# a reason\ntwo").is_ok());
+    fn a_released_entry_may_change_only_if_the_changelog_names_it() {
+        let released = parse("a::T  pub fn one()\na::T  pub fn two()");
+        let check = |present, news| check_release(&released, &parse(present), news);
+        assert!(check("a::T  pub fn one()\na::T  pub fn two()\na::T  pub fn three()", "").is_ok());
+        let changed = "a::T  pub fn one()\na::T  pub fn two(u8)";
+        assert!(check(changed, "").unwrap_err().to_string().contains("\n`T::two` for a::T  pub fn two()\n"));
+        assert!(check(changed, "`T`, `T::one`, `two` and `OtherT::two`").is_err());
+        assert!(check(changed, "`T::two` takes a number.").is_ok());
+        assert!(check("", "`a::T` is gone.").is_ok());
     }
 
     #[test]
-    fn an_async_function_may_become_one_that_returns_its_future() {
-        let released = parse("T  pub async fn f<F>(F) -> u8 where F: Send");
-        let check = |present| check_release("abc", &released, &parse(present), &parse(""));
-        assert!(check("T  pub fn f<F>(F) -> impl Future<Output = u8> where F: Send").is_ok());
-        assert!(check("T  pub fn f<F>(F) -> impl Future<Output = u16> where F: Send").is_err());
+    fn an_old_line_of_the_changelog_names_nothing() {
+        assert_eq!(added_lines("# Changelog\n`old`\n", "# Changelog\n`new`\n`old`\n"), "`new`\n");
+    }
+
+    #[test]
+    fn each_kind_of_entry_has_a_name() {
+        for (entry, expected) in [
+            ("tasklock::Locker  pub async fn all<K>(&self, K) -> AllKeys", "Locker::all"),
+            ("tasklock::inspect::Stats  pub background: usize", "Stats::background"),
+            ("tasklock::LockError  #[non_exhaustive] TicketEnded: key: Key", "LockError::TicketEnded"),
+            ("tasklock::Ttl  pub enum Ttl { For, Never }", "Ttl"),
+            ("tasklock::Ttl  impl<T> From<T> for Ttl", "Ttl"),
+            ("tasklock::connect  pub async fn connect(&str)", "connect"),
+            ("command tasklock jobs  --json: field .hung", "tasklock jobs --json"),
+            ("feature tasklock/mysql", "tasklock/mysql"),
+        ] {
+            assert_eq!(name(entry, &BTreeSet::from([item(entry)])), expected);
+        }
     }
 
     #[test]

@@ -43,7 +43,7 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
     match selection {
         "--all" => {}
         "" | "--new" => {
-            let release = releases::all()?.pop().ok_or("there is no release")?;
+            let release = releases::last()?;
             let files = if selection.is_empty() { release.changed_files()? } else { Vec::new() };
             retain_changed(&mut bugs, &release, &files)?;
             bugs.retain(|bug| {
@@ -94,7 +94,7 @@ pub(crate) fn find(selection: &str) -> Result<(), Failure> {
 }
 
 fn retain_changed(bugs: &mut Vec<Bug<'_>>, release: &releases::Release, files: &[PathBuf]) -> Result<(), Failure> {
-    let list = release.read_or_first(LIST)?;
+    let list = release.read(LIST)?;
     let released = parse(&list)?;
     let total = bugs.len();
     bugs.retain(|bug| bug.has_changed(&released, files));

@@ -12,13 +12,18 @@ use crate::{Failure, cargo, workspace};
 #[derive(Debug)]
 pub(crate) struct Release {
     pub(crate) commit: String,
+    /// The position in `releases.txt`, from 1.
+    pub(crate) number: u32,
 }
 
 /// Returns all releases, oldest first.
 pub(crate) fn all() -> Result<Vec<Release>, Failure> {
     let list = fs::read_to_string(workspace().join("releases.txt"))?;
-    let releases = entries(&list).map(Release::find).collect::<Result<Vec<_>, _>>()?;
-    if releases.is_empty() { Err("releases.txt names no commit".into()) } else { Ok(releases) }
+    (1..).zip(entries(&list)).map(|(number, name)| Release::find(number, name)).collect()
+}
+
+pub(crate) fn last() -> Result<Release, Failure> {
+    Ok(all()?.pop().ok_or("releases.txt names no commit")?)
 }
 
 /// The lines of a list, without comments and empty lines.
@@ -27,9 +32,9 @@ pub(crate) fn entries(list: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Release {
-    fn find(name: &str) -> Result<Self, Failure> {
+    fn find(number: u32, name: &str) -> Result<Self, Failure> {
         match cargo::output(git().args(["rev-parse", "--verify", "--quiet", &format!("{name}^{{commit}}")])) {
-            Ok(commit) => Ok(Release { commit: commit.trim().to_owned() }),
+            Ok(commit) => Ok(Release { commit: commit.trim().to_owned(), number }),
             Err(failure) => Err(format!(
                 "releases.txt names the commit {name}, but git cannot find it ({failure}).\n\
                  This check needs a clone with the whole history: run `git fetch --unshallow`. \
@@ -58,15 +63,9 @@ impl Release {
         Ok(names.lines().map(PathBuf::from).collect())
     }
 
-    /// Returns a file of this release. If the release is older than the file, returns the first version of the file.
-    pub(crate) fn read_or_first(&self, path: &str) -> Result<String, Failure> {
-        let show = |commit: &str| cargo::output(git().args(["show", &format!("{commit}:{path}")]));
-        if !cargo::output(git().args(["ls-tree", &self.commit, "--", path]))?.is_empty() {
-            return show(&self.commit);
-        }
-        let since = format!("{}..HEAD", self.commit);
-        let added = cargo::output(git().args(["log", "--format=%H", "--diff-filter=A", &since, "--", path]))?;
-        show(added.lines().last().ok_or(format!("no commit since {} has {path}", self.name()))?)
+    /// Returns a file of this release.
+    pub(crate) fn read(&self, path: &str) -> Result<String, Failure> {
+        cargo::output(git().args(["show", &format!("{}:{path}", self.commit)]))
     }
 }
 
@@ -82,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_missing_commit_names_the_way_out() {
-        let failure = Release::find("0123456789012345678901234567890123456789").unwrap_err().to_string();
+        let failure = Release::find(1, "0123456789012345678901234567890123456789").unwrap_err().to_string();
         assert!(failure.contains("git fetch --unshallow") && failure.contains("fetch-depth: 0"), "{failure}");
     }
 

@@ -22,8 +22,14 @@
 //! | `once KEY TICK` | runs a job for the tick | `ran` or `done` |
 //! | `begin-job KEY TICK` | starts a job with `at_most_once` | `running` |
 //! | `end-job` | lets that job succeed | the result of its call |
-//! | `jobs` | lists the jobs | `KEY:TICK:PID` of each last run |
+//! | `jobs` | lists the jobs | `KEY:TICK:PID` of each last run that has details |
 //! | `forget KEY` | deletes all records of the job | `true` if it had ticks |
+//! | `fail KEY TICK` | runs a job that fails | `failed` |
+//! | `schedule KEY` | runs one tick of a schedule for every second | `ran` |
+//! | `status KEY` | reads the status of the job | see `jobs::status` |
+//! | `shards KEY SECONDS` | works on two shards with this ttl, until the process ends | the lower token, once it owns both |
+//! | `park KEY` | parks the guard for an hour | the ticket |
+//! | `end-ticket KEY TICKET` | renews, resumes and releases the parked lock | `ended TOKEN` |
 //! | `assign POOL MEMBER…` | fills the pool | `assigned` |
 //! | `members POOL` | reads the pool | the sorted members |
 //! | `member POOL TENANT` | acquires a member with an affinity, without waiting; `drop POOL` releases it | `MEMBER TOKEN` or `busy` |
@@ -112,10 +118,7 @@ impl Peer {
                 watch_lease(self.guard(key)?, Duration::from_secs(seconds.parse()?)).await?;
                 "kept".into()
             }
-            ["drop", key] => {
-                let guard = self.guards.get_mut(key).and_then(Vec::pop).ok_or("no such guard")?;
-                format!("{:?}", guard.release().await?)
-            }
+            ["drop", key] => format!("{:?}", self.take_guard(key)?.release().await?),
             ["break", key] => lock.break_lock(key).await?.to_string(),
             ["lost", key] => match self.guard(key)?.extend(TTL).await {
                 Ok(()) | Err(LockError::Lost { .. }) => {
@@ -163,10 +166,10 @@ impl Peer {
                 format!("{:?}", call.await??)
             }
             ["once", key, tick] => if runs(&lock, key, tick.parse()?).await? { "ran" } else { "done" }.into(),
-            #[cfg(feature = "second-release")]
+            #[cfg(feature = "release-2")]
             ["jobs"] => {
                 let mut jobs = Vec::new();
-                for (key, run) in lock.jobs("").await? {
+                for (key, run) in lock.jobs("").await?.into_iter().filter(|(_, run)| run.owner.is_some()) {
                     let (tick, owner) =
                         (run.tick.duration_since(UNIX_EPOCH)?.as_secs(), run.owner.ok_or("no details")?);
                     run.ended.zip(run.took).filter(|_| !run.failed).ok_or("wrong details")?;
@@ -174,8 +177,31 @@ impl Peer {
                 }
                 jobs.join(" ")
             }
-            #[cfg(feature = "second-release")]
+            #[cfg(feature = "release-2")]
             ["forget", key] => lock.job(key).forget_all().await?.to_string(),
+            #[cfg(feature = "release-3")]
+            ["fail", key, tick] => crate::jobs::fail(&lock, key, tick.parse()?).await?,
+            #[cfg(feature = "release-3")]
+            ["schedule", key] => crate::jobs::run_one_tick(&lock, key).await?,
+            #[cfg(feature = "release-3")]
+            ["status", key] => crate::jobs::status(&lock, key).await?,
+            #[cfg(feature = "release-3")]
+            ["shards", key, ttl] => crate::jobs::own_shards(&lock, key, Duration::from_secs(ttl.parse()?)).await?,
+            #[cfg(feature = "release-6")]
+            ["park", key] => {
+                let ticket = tasklock::Ticket::new(Duration::from_secs(3600))?;
+                self.take_guard(key)?.park(&ticket, "a message").await?;
+                ticket.to_string()
+            }
+            #[cfg(feature = "release-6")]
+            ["end-ticket", key, ticket] => {
+                let parked = lock.ticket(key, &ticket.parse()?);
+                parked.renew().await?;
+                let guard = parked.resume().await?;
+                let answer = format!("ended {}", guard.fencing_token());
+                guard.release().await?;
+                answer
+            }
             ["assign", pool, ref members @ ..] => {
                 lock.pool(pool).assign(members).await?;
                 "assigned".into()
@@ -208,6 +234,10 @@ impl Peer {
         let answer = format!("taken {}", guard.fencing_token());
         self.guards.entry(key.to_owned()).or_default().push(guard);
         answer
+    }
+
+    fn take_guard(&mut self, key: &str) -> Result<Guard, Failure> {
+        Ok(self.guards.get_mut(key).and_then(Vec::pop).ok_or("no such guard")?)
     }
 
     fn guard(&self, key: &str) -> Result<&Guard, Failure> {

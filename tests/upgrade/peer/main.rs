@@ -1,10 +1,12 @@
 //! A client that is built with each release of tasklock and with the present code. It may use only the API of the oldest
-//! release, except under the feature `second-release`.
+//! release, except under the features `release-N`.
 //!
 //! The program connects to `TASKLOCK_URL`, prints `ready`, and answers one command per line: see [`commands`]. Any error
 //! ends it, unless the line begins with `catch`. With the argument `found-quorum` or `create-table`, it sets up a store instead.
 
 mod commands;
+#[cfg(feature = "release-3")]
+mod jobs;
 mod load;
 mod macros;
 

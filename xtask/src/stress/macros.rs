@@ -1,5 +1,5 @@
-//! `cargo xtask stress macros`: the present macro compiles each random function that the macro of any release compiles. It
-//! adds no warning to those of the newest release, and coverage counts the lines of each kind of body.
+//! `cargo xtask stress macros`: the present macro compiles each random function that the macro of the last release compiles.
+//! It adds no warning, and coverage counts the lines of each kind of body.
 //!
 //! All functions form one crate, with a file for each. An error of one phase of the compiler can hide those of later phases. So the
 //! check removes the functions with errors, and compiles again until no error is left.
@@ -43,29 +43,26 @@ pub(super) fn run(_filters: &[String]) -> Result<(), Failure> {
     let functions: Vec<_> = KNOWN.map(str::to_owned).into_iter().chain(random).collect();
 
     let present = Crate::create("present", &workspace(), &functions)?;
-    let releases = releases::all()?;
-    let newest = &releases[releases.len().saturating_sub(1)..];
-    for (releases, lints) in [(&releases[..], NO_LINTS), (newest, ALL_LINTS)] {
-        compare(&present, releases, &functions, lints)
+    let released = Crate::of(&releases::last()?, &functions)?;
+    for lints in [NO_LINTS, ALL_LINTS] {
+        compare(&present, &released, functions.len(), lints)
             .map_err(|failure| format!("{failure}. To replay: TASKLOCK_SEED={seed} cargo xtask stress macros"))?;
     }
     check_coverage()
 }
 
-/// Fails if one of these releases compiles a function under these lints, and the present macro does not.
-fn compare(present: &Crate, releases: &[Release], functions: &[String], lints: &str) -> Result<(), Failure> {
-    let compiled = present.compiling(functions.len(), lints)?;
-    println!("with {lints}, the present macro compiles {} of {} functions", compiled.len(), functions.len());
-    let mut released = BTreeSet::new();
-    for release in releases {
-        let of_release = Crate::of(release, functions)?.compiling(functions.len(), lints)?;
-        let broken = released.difference(&of_release).count();
-        println!("release {} compiles {}, and breaks {broken} of earlier releases", release.name(), of_release.len());
-        released.extend(of_release);
-    }
+/// Fails if the release compiles a function under these lints, and the present macro does not.
+fn compare(present: &Crate, released: &Crate, count: usize, lints: &str) -> Result<(), Failure> {
+    let compiled = present.compiling(count, lints)?;
+    let released = released.compiling(count, lints)?;
+    println!(
+        "with {lints}, the present macro compiles {} of {count} functions, and the release {}",
+        compiled.len(),
+        released.len()
+    );
     let lacks_known = lints == NO_LINTS && !(0..KNOWN.len()).all(|known| released.contains(&known));
     if released.len() < FUNCTIONS / 4 || lacks_known {
-        return Err("the releases compile too few of the functions: the check is broken".into());
+        return Err("the release compiles too few of the functions: the check is broken".into());
     }
 
     let broken: BTreeSet<_> = released.difference(&compiled).copied().collect();

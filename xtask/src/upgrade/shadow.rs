@@ -10,6 +10,8 @@
 //! | `examples-HASH/` | the examples of the release, as members | the present code |
 //! | `macros-HASH/` | a member for the programs that the release's tests of the macros compile | the present code |
 //!
+//! Only the last release needs the command and the last two folders.
+//!
 //! Cargo identifies a package by its name, version and path within the workspace. The crates of a release therefore get
 //! a path and a version of their own.
 
@@ -26,8 +28,8 @@ use crate::{
 };
 
 const PEER: &str = "tests/upgrade";
-/// The programs in `tests/macros/tests` that must compile. Each release has one of the last two.
-const MACRO_TESTS: [&str; 3] = ["suite/main.rs", "ui/valid.rs", "ui/pass/everywhere.rs"];
+/// The programs in `tests/macros/tests` that must compile.
+const MACRO_TESTS: [&str; 2] = ["suite/main.rs", "ui/valid.rs"];
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -37,7 +39,7 @@ pub(super) struct Shadow {
 }
 
 impl Shadow {
-    pub(super) fn create(release: &Release) -> Result<Self, Failure> {
+    pub(super) fn with_peer(release: &Release) -> Result<Self, Failure> {
         let shadow = Shadow { root: target()?.join("upgrade").join(release.name()), hash: release.name().to_owned() };
         if shadow.root.exists() {
             fs::remove_dir_all(&shadow.root)?;
@@ -45,11 +47,17 @@ impl Shadow {
         fs::create_dir_all(&shadow.root)?;
         shadow.link_present()?;
         shadow.add_release(release)?;
-        let mut members = shadow.add_examples(release)?;
-        members.push(shadow.add_macro_tests()?);
-        members.push(shadow.add_peer()?);
-        let added = format!("\nexclude = [\"{}\"]\nmembers = [\"{}\",", shadow.name("release"), members.join("\", \""));
-        edit(&shadow.root.join("Cargo.toml"), "\nmembers = [", &added)?;
+        let excluded = format!("\nexclude = [\"{}\"]\nmembers = [", shadow.name("release"));
+        edit(&shadow.root.join("Cargo.toml"), "\nmembers = [", &excluded)?;
+        shadow.add_peer(release)?;
+        Ok(shadow)
+    }
+
+    pub(super) fn with_all_programs(release: &Release) -> Result<Self, Failure> {
+        let shadow = Self::with_peer(release)?;
+        shadow.add_examples(release)?;
+        shadow.add_macro_tests()?;
+        shadow.add_command()?;
         Ok(shadow)
     }
 
@@ -60,15 +68,7 @@ impl Shadow {
         cargo::run(self.cargo("check")?.args(programs)).map_err(broken)
     }
 
-    /// Returns the path of the program. The command of a release after the first one lies beside it, as `command`.
-    pub(super) fn build_peer(&self) -> Result<PathBuf, Failure> {
-        if !self.is_first_release() {
-            self.build("command")?;
-        }
-        self.build("peer")
-    }
-
-    /// Returns the path of the program.
+    /// Builds `peer` or `command`. Returns its path; both lie in one folder.
     pub(super) fn build(&self, program: &str) -> Result<PathBuf, Failure> {
         // For an example, cargo also unites the features of dev-dependencies, as it does for the tests.
         cargo::run(self.cargo("build")?.args(["--example", program]))?;
@@ -109,11 +109,10 @@ impl Shadow {
         Ok(())
     }
 
-    /// The sources stay unchanged. Returns the folders of the packages.
-    fn add_examples(&self, release: &Release) -> Result<Vec<String>, Failure> {
+    /// The sources stay unchanged.
+    fn add_examples(&self, release: &Release) -> Result<(), Failure> {
         fs::rename(self.root.join(self.name("release")).join("examples"), self.root.join(self.name("examples")))?;
         let files = cargo::output(git().args(["ls-tree", "-r", "--name-only", &release.commit, "examples"]))?;
-        let mut members = Vec::new();
         for folder in files.lines().filter_map(|file| file.strip_suffix("/Cargo.toml")) {
             let member = folder.replacen("examples", &self.name("examples"), 1);
             let manifest = self.root.join(&member).join("Cargo.toml");
@@ -129,13 +128,13 @@ impl Shadow {
             if script.exists() {
                 fs::remove_file(script)?;
             }
-            members.push(member);
+            self.add_member(&member)?;
         }
-        if members.is_empty() { Err(format!("the release {} has no examples", self.hash).into()) } else { Ok(members) }
+        Ok(())
     }
 
-    /// The sources stay in the release. Returns the folder of the package.
-    fn add_macro_tests(&self) -> Result<String, Failure> {
+    /// The sources stay in the release.
+    fn add_macro_tests(&self) -> Result<(), Failure> {
         let name = self.name("macros");
         let released = format!("{}/tests/macros", self.name("release"));
         let of_release = fs::read_to_string(self.root.join(&released).join("Cargo.toml"))?;
@@ -143,41 +142,48 @@ impl Shadow {
         let mut manifest =
             format!("[package]\nname = \"{name}\"\nedition.workspace = true\n\n[dev-dependencies]\n{dependencies}\n");
         for (number, program) in MACRO_TESTS.iter().enumerate() {
-            let path = format!("{released}/tests/{program}");
-            if self.root.join(&path).exists() {
-                manifest += &format!("[[test]]\nname = \"released_{number}\"\npath = \"../{path}\"\n");
-            }
+            manifest += &format!("[[test]]\nname = \"released_{number}\"\npath = \"../{released}/tests/{program}\"\n");
         }
-        fs::create_dir(self.root.join(&name))?;
-        fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
-        Ok(name)
+        self.add_package(&name, &manifest)
     }
 
-    /// Returns the folder of the package.
-    fn add_peer(&self) -> Result<String, Failure> {
+    fn add_peer(&self, release: &Release) -> Result<(), Failure> {
         let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
-        let features = section(&present, "features").filter(|_| !self.is_first_release()).unwrap_or_default();
+        let is_released =
+            |line: &&str| (1..=release.number).any(|number| line.starts_with(&format!("release-{number} ")));
+        let features: String =
+            section(&present, "features").unwrap_or_default().split_inclusive('\n').filter(is_released).collect();
         let released = format!("tasklock = {{ path = \"../{}/tasklock\"", self.name("release"));
         let dependencies =
             replace(section(&present, "dependencies").unwrap_or_default(), "tasklock = { workspace = true", &released)?;
         let name = self.name("peer");
-        let mut manifest = format!(
+        let manifest = format!(
             "[package]\nname = \"{name}\"\nedition.workspace = true\n\n[lints.rust]\nunexpected_cfgs = \"allow\"\n\n\
              [features]\n{features}\n[dependencies]\n{dependencies}\n\
              [[example]]\nname = \"peer\"\npath = \"../{PEER}/peer/main.rs\"\n"
         );
-        if !self.is_first_release() {
-            let command = self.root.join(self.name("release")).join("tasklock-cli");
-            manifest =
-                with_command(&manifest, &fs::read_to_string(command.join("Cargo.toml"))?, &self.name("release"))?;
-        }
-        fs::create_dir(self.root.join(&name))?;
-        fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
-        Ok(name)
+        self.add_package(&name, &manifest)
     }
 
-    fn is_first_release(&self) -> bool {
-        !self.root.join(self.name("release")).join("tasklock-record").exists()
+    /// Adds the release's command to the package of the peer, with the dependencies that only the command has.
+    fn add_command(&self) -> Result<(), Failure> {
+        let release = self.name("release");
+        let command = fs::read_to_string(self.root.join(&release).join("tasklock-cli/Cargo.toml"))?;
+        let lines = section(&command, "dependencies").unwrap_or_default().split_inclusive('\n');
+        let own: String = lines.filter(|line| !line.starts_with("tasklock ") && !line.starts_with("tokio ")).collect();
+        let example = format!("[[example]]\nname = \"command\"\npath = \"../{release}/tasklock-cli/src/main.rs\"\n");
+        let manifest = self.root.join(self.name("peer")).join("Cargo.toml");
+        edit(&manifest, "\n[dependencies]\n", &format!("\n{example}\n[dependencies]\n{own}"))
+    }
+
+    fn add_package(&self, folder: &str, manifest: &str) -> Result<(), Failure> {
+        fs::create_dir(self.root.join(folder))?;
+        fs::write(self.root.join(folder).join("Cargo.toml"), manifest)?;
+        self.add_member(folder)
+    }
+
+    fn add_member(&self, folder: &str) -> Result<(), Failure> {
+        edit(&self.root.join("Cargo.toml"), "\nmembers = [", &format!("\nmembers = [\"{folder}\", "))
     }
 
     fn name(&self, part: &str) -> String {
@@ -198,18 +204,6 @@ fn check_origin(sources: &str, release: &str) -> Result<(), Failure> {
         return Ok(());
     }
     Err(format!("the peer must have only the crates of {release}, but it has {crates:#?}").into())
-}
-
-/// Adds the command of a release to the manifest of its peer, with the dependencies that only the command has.
-fn with_command(peer: &str, command: &str, release: &str) -> Result<String, Failure> {
-    let own = section(command, "dependencies").unwrap_or_default();
-    let own: String = own
-        .split_inclusive('\n')
-        .filter(|line| !line.starts_with("tasklock ") && !line.starts_with("tokio "))
-        .collect();
-    let peer = replace(peer, "\n[dependencies]\n", &format!("\n[dependencies]\n{own}"))?;
-    let peer = replace(&peer, "features = [\"dynamodb\"", "features = [\"cron\", \"dynamodb\"")?;
-    Ok(format!("{peer}\n[[example]]\nname = \"command\"\npath = \"../{release}/tasklock-cli/src/main.rs\"\n"))
 }
 
 /// Removes the dependencies on the test harness of a release, and the features that name them. No example uses them.

@@ -1,4 +1,4 @@
-//! The command of each later release shares a job and shards with the present one.
+//! The command of the last release shares a job and shards with the present one.
 
 use std::path::Path;
 
@@ -14,82 +14,61 @@ async fn tasklock(shell: &Shell, program: &Path, words: &str) -> (i32, String) {
 
 #[tokio::test]
 async fn old_and_new_commands_share_a_job() {
-    let (new, released): (_, Vec<_>) =
-        (built("tasklock"), Version::released().iter().filter_map(Version::tasklock).collect());
-    assert!(!released.is_empty(), "no release has a command");
-    for old in &released {
-        for (first, second, flag) in
-            [(old, &new, ""), (&new, old, ""), (old, &new, " --at-most-once"), (&new, old, " --at-most-once")]
-        {
-            let shell = Shell::of_files();
-            // Each expression has one tick in the past year.
-            let once = async |program, day: u8, command| {
-                tasklock(&shell, program, &format!("once job{flag} --cron 0\t0\t{day}\t1\t* -- {command}")).await
-            };
-            let (ran, done) = ((0, "ran\n".to_owned()), (0, String::new()));
-            assert_eq!(
-                [once(first, 2, "echo ran").await, once(second, 2, "echo ran").await],
-                [ran.clone(), done.clone()]
-            );
-            assert_eq!(
-                [once(second, 1, "echo ran").await, once(first, 1, "echo ran").await],
-                [ran.clone(), done.clone()]
-            );
-            assert_eq!([once(first, 2, "echo ran").await, once(second, 2, "echo ran").await], [done.clone(), done]);
-            assert_eq!(tasklock(&shell, second, "forget job --all").await.0, 0);
+    let (new, old) = (built("tasklock"), &Version::released_command());
+    for (first, second, flag) in
+        [(old, &new, ""), (&new, old, ""), (old, &new, " --at-most-once"), (&new, old, " --at-most-once")]
+    {
+        let shell = Shell::of_files();
+        // Each expression has one tick in the past year.
+        let once = async |program, day: u8, command| {
+            tasklock(&shell, program, &format!("once job{flag} --cron 0\t0\t{day}\t1\t* -- {command}")).await
+        };
+        let (ran, done) = ((0, "ran\n".to_owned()), (0, String::new()));
+        assert_eq!([once(first, 2, "echo ran").await, once(second, 2, "echo ran").await], [ran.clone(), done.clone()]);
+        assert_eq!([once(second, 1, "echo ran").await, once(first, 1, "echo ran").await], [ran.clone(), done.clone()]);
+        assert_eq!([once(first, 2, "echo ran").await, once(second, 2, "echo ran").await], [done.clone(), done]);
+        assert_eq!(tasklock(&shell, second, "forget job --all").await.0, 0);
 
-            assert_eq!(once(&new, 1, "false").await.0, 1);
-            assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 1);
-            assert_eq!(tasklock(&shell, old, "once job --every 1s -- echo ran").await, ran);
-            assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 0);
-            assert!(tasklock(&shell, old, "jobs").await.1.contains("\njob "));
-        }
+        assert_eq!(once(&new, 1, "false").await.0, 1);
+        assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 1);
+        assert_eq!(tasklock(&shell, old, "once job --every 1s -- echo ran").await, ran);
+        assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 0);
+        assert!(tasklock(&shell, old, "jobs").await.1.contains("\njob "));
     }
 }
 
 #[tokio::test]
 async fn old_and_new_commands_share_shards() {
-    let new = built("tasklock");
-    let mut with_shards = Vec::new();
-    for old in Version::released().iter().filter_map(Version::tasklock) {
-        if tasklock(&Shell::of_files(), &old, "help shards").await.0 == 0 {
-            with_shards.push(old);
-        }
-    }
-    assert!(!with_shards.is_empty(), "no release has shards");
+    let (new, old) = (built("tasklock"), &Version::released_command());
+    for (first, second) in [(old, &new), (&new, old)] {
+        let shell = Shell::of_files();
+        let start = |program: &Path, name: &str, flags: &[&str]| {
+            // The kernel's own lock shows two programs of one shard.
+            let script =
+                format!("exec 9> s$TASKLOCK_SHARD; flock -n 9 || echo > twice; echo {name} >&9; exec sleep 1000");
+            let mut command = shell.program(program);
+            command.args(["shards", "outbox", "--count", "6", "--ttl", "3"]).args(flags);
+            command.args(["--", "sh", "-c", &script]).spawn().unwrap()
+        };
+        let until_owned_by = async |names: &str| {
+            eventually(&format!("the owners are {names}"), async || {
+                let mut owners: Vec<_> = (0..6).map(|shard| shell.read(&format!("s{shard}"))).collect();
+                owners.sort();
+                owners.concat().replace('\n', "") == names
+            })
+            .await;
+            let check = async || tasklock(&shell, &new, "fleet outbox --count 6 --check").await.0 == 0;
+            eventually("each shard has an owner", check).await;
+        };
 
-    for old in &with_shards {
-        for (first, second) in [(old, &new), (&new, old)] {
-            let shell = Shell::of_files();
-            let start = |program: &Path, name: &str, flags: &[&str]| {
-                // The kernel's own lock shows two programs of one shard.
-                let script =
-                    format!("exec 9> s$TASKLOCK_SHARD; flock -n 9 || echo > twice; echo {name} >&9; exec sleep 1000");
-                let mut command = shell.program(program);
-                command.args(["shards", "outbox", "--count", "6", "--ttl", "3"]).args(flags);
-                command.args(["--", "sh", "-c", &script]).spawn().unwrap()
-            };
-            let until_owned_by = async |names: &str| {
-                eventually(&format!("the owners are {names}"), async || {
-                    let mut owners: Vec<_> = (0..6).map(|shard| shell.read(&format!("s{shard}"))).collect();
-                    owners.sort();
-                    owners.concat().replace('\n', "") == names
-                })
-                .await;
-                let check = async || tasklock(&shell, &new, "fleet outbox --count 6 --check").await.0 == 0;
-                eventually("each shard has an owner", check).await;
-            };
-
-            let mut replaced = start(first, "a", &[]);
-            until_owned_by("aaaaaa").await;
-            let _staying = start(second, "b", &[]);
-            until_owned_by("aaabbb").await;
-            replaced.kill().await.unwrap();
-            until_owned_by("bbbbbb").await;
-            // An old instance does not know the limit, and gives up three shards. It must take two of them back.
-            let _limited = start(&new, "c", &["--max-shards", "1"]);
-            until_owned_by("bbbbbc").await;
-            assert_eq!(shell.read("twice"), "");
-        }
+        let mut replaced = start(first, "a", &[]);
+        until_owned_by("aaaaaa").await;
+        let _staying = start(second, "b", &[]);
+        until_owned_by("aaabbb").await;
+        replaced.kill().await.unwrap();
+        until_owned_by("bbbbbb").await;
+        let _limited = start(&new, "c", &["--max-shards", "1"]);
+        until_owned_by("bbbbbc").await;
+        assert_eq!(shell.read("twice"), "");
     }
 }

@@ -1,4 +1,4 @@
-//! The present code migrates a PostgreSQL database that a release has set up and is using.
+//! The present code migrates a PostgreSQL database that a release has set up, while the last release uses it.
 
 use std::collections::HashSet;
 
@@ -22,12 +22,15 @@ const SCHEMA: &str = "
 #[tokio::test]
 async fn a_database_in_use_is_migrated_with_nothing_lost() {
     let present = Database::set_up(&Version::present()).await.query(SCHEMA).await;
-    for old in Version::released() {
-        println!("{old:?}");
-        let database = Database::set_up(&old).await;
+    for creator in Version::released() {
+        println!("{creator:?}");
+        let database = Database::set_up(&creator).await;
         let is_older = database.query(SCHEMA).await != present;
-        assert!(is_older || old.is(Since::Third), "the schema of this release must be older, or nothing is migrated");
-        migrate_in_use(&database, &old, &present).await;
+        assert!(
+            is_older || creator.is(Since::Tickets),
+            "the schema of this release must be older, or nothing is migrated"
+        );
+        migrate_in_use(&database, &Version::last_release(), &present).await;
     }
 }
 

@@ -21,12 +21,15 @@ pub(crate) struct Version {
     number: u32,
 }
 
-/// The oldest release that can run a scenario.
+/// The first release that stores a kind of data, by its position in `releases.txt`.
 #[derive(Clone, Copy)]
 pub(crate) enum Since {
     First = 1,
-    Second,
-    Third,
+    /// The stores of records, and the details of jobs.
+    Records = 2,
+    /// Shards, the status of jobs, and all groups on DynamoDB and on files.
+    Shards = 3,
+    Tickets = 6,
 }
 
 impl Version {
@@ -50,21 +53,18 @@ impl Version {
         self.number >= since as u32
     }
 
-    /// Each release from `since` on with the present code, in both orders.
-    pub(crate) fn pairs(since: Since) -> Vec<[Self; 2]> {
-        let releases = Self::released().into_iter().filter(|old| old.is(since));
-        let pairs: Vec<_> = releases.flat_map(Self::with_the_present).collect();
-        assert!(!pairs.is_empty(), "no release can run this test");
-        pairs
+    pub(crate) fn last_release() -> Self {
+        Self::released().pop().expect("a release")
     }
 
-    pub(crate) fn with_the_present(self) -> [[Self; 2]; 2] {
-        [[self.clone(), Self::present()], [Self::present(), self]]
+    /// The last release and the present code, in both orders.
+    pub(crate) fn pairs() -> [[Self; 2]; 2] {
+        [[Self::last_release(), Self::present()], [Self::present(), Self::last_release()]]
     }
 
-    /// The command `tasklock` of a release, unless it is the first one.
-    pub(crate) fn tasklock(&self) -> Option<PathBuf> {
-        Some(self.program.with_file_name("command")).filter(|command| command.exists())
+    /// The command `tasklock` of the last release.
+    pub(crate) fn released_command() -> PathBuf {
+        Self::last_release().program.with_file_name("command")
     }
 
     pub(crate) async fn start(&self, url: &str) -> Worker {

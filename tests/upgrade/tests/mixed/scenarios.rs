@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Stores escape some characters of a key, and shorten long keys.
-fn keys() -> [String; 3] {
+pub(crate) fn keys() -> [String; 3] {
     ["job:7".into(), "Zoë/{a}%2F=\"'\\*..#;,".into(), "Long.".repeat(60)]
 }
 
@@ -141,8 +141,13 @@ pub(crate) async fn permits_are_counted(_: &Store, first: &mut Worker, second: &
     expect(first, "try permit exports", "busy").await;
 }
 
+/// A value with characters that stores escape.
+pub(crate) fn text() -> String {
+    "Zoë said:\t\"it's 100 % {done}\" \\ ".repeat(20) + "end"
+}
+
 pub(crate) async fn values_are_read_whole(_: &Store, first: &mut Worker, second: &mut Worker) {
-    let text = "Zoë said:\t\"it's 100 % {done}\" \\ ".repeat(20) + "end";
+    let text = text();
     for key in keys() {
         expect(second, &format!("get {key}"), "none").await;
         expect(first, &format!("set {key} {text}"), "set").await;

@@ -6,7 +6,7 @@ use tasklock::backend::LeaseId;
 use tasklock_tests::{
     processes::Worker,
     servers::{
-        Folder, RedisServer, Server,
+        Folder, RedisServer, Server, built,
         dynamodb::{Emulator, REGION, TABLE},
         etcd::Etcd,
         kubernetes::Kubernetes,
@@ -16,9 +16,10 @@ use tasklock_tests::{
         s3::Minio,
         with_parameters,
     },
+    status, text,
 };
 
-use crate::peer::Version;
+use crate::peer::{Version, isolated};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum Kind {
@@ -40,6 +41,15 @@ impl Kind {
         !matches!(self, Kind::Quorum | Kind::RabbitMq)
     }
 
+    pub(crate) fn has_tickets(self) -> bool {
+        self.has_values() && self.has_ttl()
+    }
+
+    /// Whether a lease outlasts its process.
+    pub(crate) fn has_ttl(self) -> bool {
+        !matches!(self, Kind::Files | Kind::Sockets | Kind::RabbitMq)
+    }
+
     pub(crate) fn counts_waiters(self) -> bool {
         matches!(self, Kind::Redis | Kind::Postgres | Kind::Kubernetes | Kind::S3 | Kind::MySql | Kind::Etcd)
     }
@@ -49,6 +59,7 @@ pub(crate) struct Store {
     pub(crate) kind: Kind,
     pub(crate) folder: Folder,
     pub(crate) url: String,
+    pub(crate) database: Option<Database>,
     _servers: Vec<RedisServer>,
     _emulator: Option<Emulator>,
 }
@@ -57,6 +68,7 @@ impl Store {
     /// The address has only the options that a busy machine needs, so a changed default fails the tests.
     pub(crate) async fn set_up(kind: Kind, version: &Version) -> Self {
         let (folder, mut servers, mut emulator) = (Folder::new(), Vec::new(), None);
+        let mut database = None;
         let url = match kind {
             Kind::Files => format!("file://{}", folder.file("locks").display()),
             Kind::Sockets => format!("socket://{}", folder.file("locks").display()),
@@ -71,7 +83,7 @@ impl Store {
                 version.run(&["found-quorum", &url]).await;
                 url
             }
-            Kind::Postgres => Database::set_up(version).await.url("service"),
+            Kind::Postgres => database.insert(Database::set_up(version).await).url("service"),
             Kind::DynamoDb => {
                 let endpoint = format!("http://{}", emulator.insert(Emulator::empty()).address());
                 version.run(&["create-table", TABLE, REGION, &endpoint]).await;
@@ -84,11 +96,18 @@ impl Store {
             Kind::MySql => on_shared::<MySql>().await,
             Kind::Etcd => on_shared::<Etcd>().await,
         };
-        Store { kind, folder, url, _servers: servers, _emulator: emulator }
+        Store { kind, folder, url, database, _servers: servers, _emulator: emulator }
     }
 
     pub(crate) async fn start(&self, version: &Version) -> Worker {
         version.start(&self.url).await
+    }
+
+    /// Runs the present command. Returns its exit status and its output.
+    pub(crate) async fn tasklock(&self, words: &str) -> (i32, String) {
+        let mut command = isolated(&built("tasklock"));
+        let output = command.env("TASKLOCK_URL", &self.url).args(words.split(' ')).output().await.unwrap();
+        (status(&output), text(&output.stdout).trim_end().to_owned())
     }
 }
 

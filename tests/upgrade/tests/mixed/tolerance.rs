@@ -1,7 +1,7 @@
 //! The table of tolerance: each operation meets a slow store and a dead connection, with the default time limits and a round trip of 30 ms.
 //!
-//! The present code must pass each cell, unless [`limits`] lists it. The releases run side by side with it, and check that list: a cell
-//! that a release passes three times is no limit, unless exclusion or another cell forbids it.
+//! The present code must pass each cell, unless [`limits`] lists it. The last release runs side by side with it, and checks that list: a
+//! cell that it passes three times is no limit.
 
 mod cell;
 mod limits;
@@ -20,7 +20,6 @@ use tasklock_tests::{
 
 use self::{
     cell::{Cell, Pool, Row},
-    limits::Reason,
     network::Fault,
 };
 use crate::{peer::Version, store::Kind};
@@ -61,34 +60,25 @@ fn cells(kind: Kind) -> Vec<Cell> {
 }
 
 async fn check_table(kind: Kind, route: &Route<'_>) {
-    let problems = join_all(cells(kind).into_iter().map(|cell| check_cell(kind, route, cell))).await.concat();
+    let results = join_all(cells(kind).into_iter().map(|cell| check_cell(kind, route, cell))).await;
+    let problems: Vec<_> = results.into_iter().flatten().collect();
     assert!(problems.is_empty(), "{kind:?}:\n{}", problems.join("\n"));
 }
 
-/// Prints the result of each version, and returns the violations.
-async fn check_cell(kind: Kind, route: &Route<'_>, cell: Cell) -> Vec<String> {
-    let releases = Version::released();
-    let present = Version::present();
-    let runs = releases.iter().chain([&present]).map(|version| cell.run(route, version));
-    let mut results = join_all(runs).await;
-    let marks: Vec<_> = results.iter().map(|result| if result.is_ok() { "passes" } else { "FAILS " }).collect();
-    let last_error = results.iter().rev().find_map(|result| result.clone().err()).unwrap_or_default();
-    println!("{}  {kind:?} {cell}  {last_error}", marks.join(" "));
+/// Prints the result of each version, and returns the violation.
+async fn check_cell(kind: Kind, route: &Route<'_>, cell: Cell) -> Option<String> {
+    let (release, present) = (Version::last_release(), Version::present());
+    let (of_release, of_present) = tokio::join!(cell.run(route, &release), cell.run(route, &present));
+    let marks = [&of_release, &of_present].map(|result| if result.is_ok() { "passes" } else { "FAILS " });
+    let error = of_present.clone().and(of_release.clone()).err().unwrap_or_default();
+    println!("{}  {kind:?} {cell}  {error}", marks.join(" "));
 
-    let of_present = results.pop().expect("a result for each version");
-    let mut problems = Vec::new();
-    match limits::reason(kind, cell) {
-        None => problems.extend(of_present.err().map(|error| format!("{cell}: {error}"))),
-        Some(Reason::NoReleasePasses) => {
-            for (release, _) in releases.iter().zip(results).filter(|(_, result)| result.is_ok()) {
-                if tokio::try_join!(cell.run(route, release), cell.run(route, release)).is_ok() {
-                    problems.push(format!("{cell} is listed as a limit, but {release:?} has passed it three times"));
-                }
-            }
-        }
-        Some(Reason::Exclusion | Reason::Conflict) => {}
+    if !limits::is_limit(kind, cell) {
+        return of_present.err().map(|error| format!("{cell}: {error}"));
     }
-    problems
+    of_release.ok()?;
+    tokio::try_join!(cell.run(route, &release), cell.run(route, &release)).ok()?;
+    Some(format!("{cell} is listed as a limit, but the release has passed it three times"))
 }
 
 macro_rules! on {

@@ -6,28 +6,19 @@ use super::{
 };
 use crate::store::Kind::{self, *};
 
-pub(super) enum Reason {
-    /// No release passes the cell three times.
-    NoReleasePasses,
-    /// A release passes the cell, but the present code would risk two holders.
-    Exclusion,
-    /// A release passes the cell, but only in a way that fails another one.
-    Conflict,
-}
-
-pub(super) fn reason(kind: Kind, Cell { row, fault, .. }: Cell) -> Option<Reason> {
+pub(super) fn is_limit(kind: Kind, Cell { row, fault, .. }: Cell) -> bool {
     let delay = if let OneSlow(delay) | AllSlow(delay) = fault { delay.as_secs_f64() } else { 0.0 };
     let exceeds_timeout = match kind {
         DynamoDb => delay > 3.0,
         Postgres | Etcd => delay > 5.0,
         _ => false,
     };
-    let is_limit = match (kind, row, fault) {
+    match (kind, row, fault) {
         // The lag of a stamp shortens the lease.
-        (DynamoDb, Keep, AllSlow(_)) if delay > 9.0 => return Some(Reason::Exclusion),
-        (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 4.5 => return Some(Reason::Exclusion),
+        (DynamoDb, Keep, AllSlow(_)) if delay > 9.0 => true,
+        (DynamoDb, KeepWithGrace, AllSlow(_)) if delay > 4.5 => true,
         // Without a read, the write would time out and still arrive. But a swap needs that read to find a dead connection.
-        (DynamoDb, JobEnd, AllSlow(_)) if exceeds_timeout => return Some(Reason::Conflict),
+        (DynamoDb, JobEnd, AllSlow(_)) if exceeds_timeout => true,
 
         // A swap or a break is never retried, so it needs an earlier request that finds the dead connection.
         (DynamoDb, Swap, Closed | Silent | OneSlow(_)) | (MySql, Swap | Break, Closed) => false,
@@ -43,6 +34,5 @@ pub(super) fn reason(kind: Kind, Cell { row, fault, .. }: Cell) -> Option<Reason
         // The lock ends with its connection, and a try takes several requests.
         (RabbitMq, Keep | KeepWithGrace, Closed | Silent) | (RabbitMq, Try, AllSlow(_)) => true,
         _ => false,
-    };
-    is_limit.then_some(Reason::NoReleasePasses)
+    }
 }
