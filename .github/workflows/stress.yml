@@ -24,6 +24,7 @@ jobs:
         part:
           - long
           - load
+          - defaults
           - random
           - partitions
           - bugs

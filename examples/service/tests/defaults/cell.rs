@@ -1,0 +1,210 @@
+//! One cell of the table: a store, a ledger, three instances of the service, and their clients.
+
+use std::{
+    array, env, io,
+    path::{self, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tasklock_tests::{
+    Random,
+    servers::{Folder, PATIENCE, Process, Server, accepts, free_port, program},
+    soon,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    task::{JoinSet, spawn_blocking},
+    time::{Instant, sleep},
+};
+
+use crate::ledger::{ACCOUNTS, Figures, Ledger};
+
+pub(crate) const INSTANCES: usize = 3;
+/// Three for each account, so that a holder usually has a waiter.
+const CLIENTS: u64 = 3 * ACCOUNTS;
+/// A client's pause after a call that has failed, or has reached no instance.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Clone, Copy)]
+pub(crate) enum Route {
+    /// A deposit under `#[synchronized]`.
+    Attribute,
+    /// A deposit under `LockLayer`.
+    Layer,
+    /// A debit and a credit, under the locks of both accounts.
+    Transfer,
+}
+
+/// A request, and what its client does next.
+#[derive(Clone, Copy)]
+pub(crate) enum Call {
+    /// The client waits for the response.
+    Stays(Route),
+    /// The client disconnects during the commit.
+    Leaves(Route),
+}
+
+/// The length of a leader's work.
+pub(crate) enum Terms {
+    /// The work returns after about a second.
+    Short,
+    /// The work runs until it is cancelled.
+    Endless,
+}
+
+pub(crate) struct Cell<S> {
+    instances: [Instance; INSTANCES],
+    ledger: Ledger,
+    _store: S,
+    is_over: AtomicBool,
+    failed_calls: AtomicI64,
+    departures: AtomicI64,
+}
+
+impl<S: Server> Cell<S> {
+    pub(crate) async fn start(terms: Terms) -> Arc<Self> {
+        let (store, ledger) = (S::start().await, Ledger::start().await);
+        let updates_per_term = match terms {
+            Terms::Short => 10,
+            Terms::Endless => u32::MAX,
+        };
+        let mut variables = store.environment();
+        variables.push(("TASKLOCK_URL", store.url()));
+        variables.push(("LEDGER_URL", ledger.server.admin_url()));
+        variables.push(("UPDATES_PER_TERM", updates_per_term.to_string()));
+        Arc::new(Cell {
+            instances: array::from_fn(|_| Instance::start(&variables)),
+            ledger,
+            _store: store,
+            is_over: AtomicBool::new(false),
+            failed_calls: AtomicI64::new(0),
+            departures: AtomicI64::new(0),
+        })
+    }
+
+    /// Repeats `event` until enough has happened, while the clients make random calls of `traffic`. Then prints the figures, and
+    /// checks what every row must keep.
+    pub(crate) async fn run(
+        self: &Arc<Self>,
+        traffic: &[Call],
+        is_enough: fn(&Figures) -> bool,
+        event: impl AsyncFn(),
+    ) -> Figures {
+        let start = Instant::now();
+        let clients: JoinSet<()> =
+            (0..CLIENTS).map(|client| self.clone().make_calls(client, traffic.to_vec())).collect();
+        let mut has_enough = false;
+        while !has_enough && start.elapsed() < 2 * PATIENCE {
+            event().await;
+            has_enough = is_enough(&self.figures().await);
+        }
+        self.is_over.store(true, Relaxed);
+        clients.join_all().await;
+
+        let figures = self.figures().await;
+        println!("{figures}; {} s", start.elapsed().as_secs());
+        assert!(figures.is_safe(), "the locks have not protected the ledger\n{}", self.logs());
+        assert!(has_enough, "too little has happened to prove anything\n{}", self.logs());
+        figures
+    }
+
+    /// Waits until an instance commits the first half of a transfer.
+    pub(crate) async fn until_debit(&self, instance: usize) {
+        soon("a transfer", self.ledger.until_committing(&format!("debit {instance}-%"))).await;
+    }
+
+    /// Sends SIGTERM to an instance, waits for its end, and starts its successor.
+    pub(crate) async fn replace(self: &Arc<Self>, instance: usize) {
+        let cell = self.clone();
+        let replace = move || {
+            cell.instances[instance].process.stop();
+            cell.instances[instance].process.restart();
+        };
+        spawn_blocking(replace).await.expect("a new instance");
+    }
+
+    /// The last lines of each instance's output.
+    pub(crate) fn logs(&self) -> String {
+        let mut text = String::new();
+        for (number, instance) in self.instances.iter().enumerate() {
+            let log = instance.process.log();
+            let older = log.lines().count().saturating_sub(3);
+            text.extend(log.lines().skip(older).map(|line| format!("instance {number}: {line}\n")));
+        }
+        text
+    }
+
+    async fn figures(&self) -> Figures {
+        self.ledger.figures(self.failed_calls.load(Relaxed), self.departures.load(Relaxed)).await
+    }
+
+    /// One client. It always finishes its call, so that the end of a row cancels no transfer.
+    async fn make_calls(self: Arc<Self>, client: u64, traffic: Vec<Call>) {
+        let mut random = Random(client);
+        for number in (0..u64::MAX).take_while(|_| !self.is_over.load(Relaxed)) {
+            let instance = random.next(INSTANCES as u64) as usize;
+            // A load balancer would skip an instance that is down, so this is no failed call.
+            let Ok(stream) = TcpStream::connect(("127.0.0.1", self.instances[instance].port)).await else {
+                sleep(RETRY_PAUSE).await;
+                continue;
+            };
+            let name = format!("{instance}-{client}-{number}");
+            let call = self.call(stream, random.one_of(&traffic), client % ACCOUNTS, &name);
+            if soon("a response", call).await.is_err() {
+                self.failed_calls.fetch_add(1, Relaxed);
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+
+    async fn call(&self, mut stream: TcpStream, call: Call, account: u64, name: &str) -> io::Result<()> {
+        let (Call::Stays(route) | Call::Leaves(route)) = call;
+        let path = match route {
+            Route::Attribute => format!("attribute/{account}"),
+            Route::Layer => format!("layer/{account}"),
+            // The accounts form pairs, whose transfers go in both directions.
+            Route::Transfer => format!("transfer/{account}/{}", account ^ 1),
+        };
+        let request = format!("POST /{path}/{name} HTTP/1.1\r\nhost: test\r\nconnection: close\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+
+        let (own_commit, mut response) = (format!("% {name}"), String::new());
+        tokio::select! {
+            read = stream.read_to_string(&mut response) => {
+                read?;
+                if !response.starts_with("HTTP/1.1 200 ") {
+                    return Err(io::Error::other(response));
+                }
+            }
+            () = self.ledger.until_committing(&own_commit), if matches!(call, Call::Leaves(_)) => {
+                drop(stream);
+                // A delayed client may have missed the commit, and then its departure does not count.
+                let was_in_time = self.ledger.is_committing(&own_commit).await;
+                self.departures.fetch_add(was_in_time.into(), Relaxed);
+            }
+        }
+        Ok(())
+    }
+}
+
+struct Instance {
+    process: Process,
+    port: u16,
+}
+
+impl Instance {
+    fn start(variables: &[(&str, String)]) -> Self {
+        let service = env::var_os("TASKLOCK_TEST_SERVICE").map_or(env!("CARGO_BIN_EXE_ledger").into(), PathBuf::from);
+        let port = free_port();
+        // Like Kubernetes, `timeout` passes SIGTERM on, and kills a service that is still running 30 s later.
+        let mut command = program("timeout");
+        command.args(["--foreground", "--kill-after=30", "1h"]).arg(path::absolute(service).expect("a path"));
+        command.envs(variables.iter().cloned()).env("ADDR", format!("127.0.0.1:{port}"));
+        Instance { process: Process::start(Folder::for_server(), command, move || accepts(port)), port }
+    }
+}

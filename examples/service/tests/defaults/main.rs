@@ -1,0 +1,64 @@
+//! The table of defaults: a service without any option keeps its data right through ordinary events.
+//!
+//! A row is one event under traffic, and a column is a store. Each cell runs three instances of `src/bin/ledger.rs`, or of the
+//! program in `TASKLOCK_TEST_SERVICE`. To add a row, write its function and name it in `table!`.
+
+#![cfg(target_os = "linux")]
+// The rows run with `block_on`.
+#![allow(clippy::future_not_send)]
+
+mod cell;
+mod ledger;
+
+use std::time::Duration;
+
+use tasklock_tests::servers::{RedisServer, Server, dynamodb::Emulator, postgres::Postgres};
+use tokio::time::sleep;
+
+use crate::{
+    cell::{Call, Cell, INSTANCES, Route, Terms},
+    ledger::Figures,
+};
+
+macro_rules! table {
+    ($($row:ident),*) => {$(
+        mod $row {
+            table!(@cells $row: redis RedisServer, postgres Postgres, dynamodb Emulator);
+        }
+    )*};
+    (@cells $row:ident: $($store:ident $server:ident),*) => {$(
+        #[tokio::test]
+        async fn $store() {
+            super::$row::<super::$server>().await;
+        }
+    )*};
+}
+
+table!(clients_leave, rolling_deploy);
+
+/// A quarter of the clients disconnect during their commit. Meanwhile, each leader's work returns, and its process lives on.
+async fn clients_leave<S: Server>() {
+    let calls = |route| [Call::Stays(route), Call::Stays(route), Call::Stays(route), Call::Leaves(route)];
+    let traffic = [calls(Route::Attribute), calls(Route::Layer)].concat();
+    let is_enough = |so_far: &Figures| so_far.updates >= 200 && so_far.departures >= 40 && so_far.terms >= 5;
+    let cell = Cell::<S>::start(Terms::Short).await;
+    let figures = cell.run(&traffic, is_enough, async || sleep(Duration::from_millis(250)).await).await;
+    assert_eq!(figures.failed_calls, 0, "clients that stayed got errors\n{}", cell.logs());
+}
+
+/// The instances are replaced one by one, each during a transfer. No client leaves, because a cancelled transfer cannot finish.
+async fn rolling_deploy<S: Server>() {
+    let traffic = [Route::Attribute, Route::Layer, Route::Transfer, Route::Transfer].map(Call::Stays);
+    let is_enough = |so_far: &Figures| {
+        let has_deployed_twice = so_far.shutdowns >= 6 && so_far.transfers_at_shutdown >= 4;
+        has_deployed_twice && so_far.updates >= 100 && so_far.terms >= 3
+    };
+    let cell = Cell::<S>::start(Terms::Endless).await;
+    let deploy = async || {
+        for instance in 0..INSTANCES {
+            cell.until_debit(instance).await;
+            cell.replace(instance).await;
+        }
+    };
+    cell.run(&traffic, is_enough, deploy).await;
+}
