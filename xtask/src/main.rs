@@ -36,11 +36,11 @@ usage: cargo xtask <task>
                  macros, tower, local, redis, postgres, dynamodb, rabbitmq, record,
                  kubernetes, s3, mysql, etcd, cli, examples, docs, tools, or all;
                  further arguments go to each test program, and --no-run only builds
-  stress         runs the long scenarios, traffic spikes, random tests with fresh
-                 seeds, clusters that split, the seeded bugs, the clients of all
-                 releases, the newest servers, the fuzzers and the packages
+  stress         runs the long scenarios, traffic spikes, the table of defaults, random
+                 tests with fresh seeds, clusters that split, the seeded bugs, the clients
+                 of all releases, the newest servers, the fuzzers and the packages
   stress release runs the parts that each release must pass, and lists their results
-  stress PART    runs one of these: long, load, random, partitions, bugs, upgrade,
+  stress PART    runs one of these: long, load, defaults, random, partitions, bugs, upgrade,
                  tolerance, macros, alone, fresh, platforms, versions, recipes, fuzz or dist;
                  a further argument selects tests, bugs, steps, servers or targets by a
                  part of their names
@@ -48,12 +48,12 @@ usage: cargo xtask <task>
                  last release, and continues an interrupted run; --all runs all
                  of them again, and --new only the new and changed entries
   servers        installs the programs the tests need, and fails if one is missing
-  upgrade        builds the examples of each commit in releases.txt with the present
+  upgrade        opens the data of each commit in releases.txt, or with --newest of
+                 the last one; builds the examples of the last one with the present
                  crates, and runs its clients beside the present ones on every
-                 store; --newest runs only the clients of the newest release;
-                 further arguments go to the test program
-  api [--update] checks that api/public.txt is up to date, and that it has every
-                 entry of each release; --update writes the file first
+                 store; further arguments go to the test program
+  api [--update] checks that api/public.txt is up to date, and that the changelog
+                 names each change since the last release; --update writes the file
   simulate       runs the engine in random worlds, and prints the events before a
                  violation: [--worlds N] [--seed S]; --trace prints all events of
                  the world S

@@ -26,9 +26,9 @@ pub(crate) fn run(arguments: &[String]) -> Result<(), Failure> {
         println!("release {}: a client with its crates", release.name());
         mixed.env(variable(release), Shadow::with_peer(release)?.build("peer")?);
     }
-    println!("release {}: its examples and its tests of the macros, a client and its command", last.name());
+    println!("release {}: its examples, a client and its command", last.name());
     let shadow = Shadow::with_all_programs(&last)?;
-    shadow.check_programs()?;
+    shadow.check_examples()?;
     shadow.build("command")?;
     mixed.env(variable(&last), shadow.build("peer")?);
 

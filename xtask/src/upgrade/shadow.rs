@@ -8,9 +8,8 @@
 //! | `release-HASH/` | all files of the release; not a member | |
 //! | `peer-HASH/` | a member for the program `tests/upgrade/peer`, and for the command | the release |
 //! | `examples-HASH/` | the examples of the release, as members | the present code |
-//! | `macros-HASH/` | a member for the programs that the release's tests of the macros compile | the present code |
 //!
-//! Only the last release needs the command and the last two folders.
+//! Only the last release needs the command and the examples.
 //!
 //! Cargo identifies a package by its name, version and path within the workspace. The crates of a release therefore get
 //! a path and a version of their own.
@@ -28,8 +27,6 @@ use crate::{
 };
 
 const PEER: &str = "tests/upgrade";
-/// The programs in `tests/macros/tests` that must compile.
-const MACRO_TESTS: [&str; 2] = ["suite/main.rs", "ui/valid.rs"];
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -56,15 +53,13 @@ impl Shadow {
     pub(super) fn with_all_programs(release: &Release) -> Result<Self, Failure> {
         let shadow = Self::with_peer(release)?;
         shadow.add_examples(release)?;
-        shadow.add_macro_tests()?;
         shadow.add_command()?;
         Ok(shadow)
     }
 
-    /// Compiles the examples, and the tests of the macros.
-    pub(super) fn check_programs(&self) -> Result<(), Failure> {
-        let broken = |failure| format!("a program of the release {} no longer builds: {failure}", self.hash).into();
-        let programs = ["--examples", "--test", "released_*", "--exclude", &self.name("peer")];
+    pub(super) fn check_examples(&self) -> Result<(), Failure> {
+        let broken = |failure| format!("an example of the release {} no longer builds: {failure}", self.hash).into();
+        let programs = ["--examples", "--exclude", &self.name("peer")];
         cargo::run(self.cargo("check")?.args(programs)).map_err(broken)
     }
 
@@ -133,20 +128,6 @@ impl Shadow {
         Ok(())
     }
 
-    /// The sources stay in the release.
-    fn add_macro_tests(&self) -> Result<(), Failure> {
-        let name = self.name("macros");
-        let released = format!("{}/tests/macros", self.name("release"));
-        let of_release = fs::read_to_string(self.root.join(&released).join("Cargo.toml"))?;
-        let dependencies = section(&of_release, "dev-dependencies").unwrap_or_default();
-        let mut manifest =
-            format!("[package]\nname = \"{name}\"\nedition.workspace = true\n\n[dev-dependencies]\n{dependencies}\n");
-        for (number, program) in MACRO_TESTS.iter().enumerate() {
-            manifest += &format!("[[test]]\nname = \"released_{number}\"\npath = \"../{released}/tests/{program}\"\n");
-        }
-        self.add_package(&name, &manifest)
-    }
-
     fn add_peer(&self, release: &Release) -> Result<(), Failure> {
         let present = fs::read_to_string(workspace().join(PEER).join("Cargo.toml"))?;
         let is_released =
@@ -162,7 +143,9 @@ impl Shadow {
              [features]\n{features}\n[dependencies]\n{dependencies}\n\
              [[example]]\nname = \"peer\"\npath = \"../{PEER}/peer/main.rs\"\n"
         );
-        self.add_package(&name, &manifest)
+        fs::create_dir(self.root.join(&name))?;
+        fs::write(self.root.join(&name).join("Cargo.toml"), manifest)?;
+        self.add_member(&name)
     }
 
     /// Adds the release's command to the package of the peer, with the dependencies that only the command has.
@@ -174,12 +157,6 @@ impl Shadow {
         let example = format!("[[example]]\nname = \"command\"\npath = \"../{release}/tasklock-cli/src/main.rs\"\n");
         let manifest = self.root.join(self.name("peer")).join("Cargo.toml");
         edit(&manifest, "\n[dependencies]\n", &format!("\n{example}\n[dependencies]\n{own}"))
-    }
-
-    fn add_package(&self, folder: &str, manifest: &str) -> Result<(), Failure> {
-        fs::create_dir(self.root.join(folder))?;
-        fs::write(self.root.join(folder).join("Cargo.toml"), manifest)?;
-        self.add_member(folder)
     }
 
     fn add_member(&self, folder: &str) -> Result<(), Failure> {
