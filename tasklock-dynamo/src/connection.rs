@@ -39,7 +39,7 @@ use self::{
 };
 use crate::{
     error::DynamoError,
-    layout::{self, Change, Item, note::ReplyTime},
+    layout::{self, Change, Item, reply_time::ReplyTime},
 };
 
 /// The number of items that one page of a scan reads. DynamoDB takes some milliseconds for them.

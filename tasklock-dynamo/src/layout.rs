@@ -5,7 +5,7 @@ mod draft;
 pub(crate) mod group;
 mod item;
 pub(crate) mod lock;
-pub(crate) mod note;
+pub(crate) mod reply_time;
 pub(crate) mod stamp;
 pub(crate) mod value;
 

@@ -13,21 +13,20 @@
 //! | `tok` (N) | last fencing token |
 //! | `gone`, `gone_before` (SS) | withdrawn lease IDs: those of the quarter-hour `gone_at`, and earlier ones |
 //! | `gone_at` (N) | quarter-hour of the last withdrawal |
-//! | `holder` (M) | name, host, pid, application and time of the last holder, and its stamp; after a transfer also a note `nt`, as for a member below |
+//! | `holder` (M) | name, host, pid, application and time of the last holder, and its stamp |
 //! | `st`, `wt` (N), in `holder` | the *stamp*: the second of the last grant or renewal, by DynamoDB's clock and by the holder's |
 //! | `fmt` (N) | format: 1 |
 //! | `purge_at` (N) | time of deletion by DynamoDB: 30 days after the last use; the year 9999 if the lease never expires |
 //!
-//! The readers or permit holders of a lock are the *members* of a *group*. Older clients without group support see one
-//! holder, and leave these attributes unchanged:
+//! The readers or permit holders of a lock are the *members* of a *group*. The attributes above describe it as one
+//! holder, and these describe its members:
 //!
 //! | attribute | content |
 //! |---|---|
 //! | `grp` (S) | a random group ID, which also stands in for the lease ID in `own`. The group exists only while both are equal. |
 //! | `gm` (S) | `shared` or `permit` |
 //! | `gt` (N) | the token at the start of the group |
-//! | `hs` (M) | one entry per member, keyed by `m` plus its lease ID: its write count `b`, its ttl `ld` or 0, the fields of `holder` with its own stamp, and perhaps a note `nt` |
-//! | `nt` (M), in an entry of `hs` | a *note*: the member's write number `b` happened no later than second `s` on DynamoDB's clock, and second `c` on the observing client's clock |
+//! | `hs` (M) | one entry per member, keyed by `m` plus its lease ID: its write count `b`, its ttl `ld` or 0, the fields of `holder` with its own stamp |
 //! | `ht` (M) | for each member: its token, or 0 for `gt` |
 //! | `ww` (N), `wr` (S) | the time in microseconds until which a waiting writer keeps new members and other waiting writers out, and its lease ID |
 //!
@@ -68,16 +67,13 @@
 //! 10. *Set a value as the holder.* One transaction has the write of step 4 and the write of the value.
 //! 11. *List locks.* Consistent scans read 500 items each, and return the keys of items with `own`.
 //! 12. *Transfer.* A consistent read returns the holder and DynamoDB's time. Condition: `own`, `tok` and `hb` are
-//!     unchanged. The write sets `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp, and for
-//!     version 0.1.2 a note with the new `hb` as `b`. Earlier clients ignore both, and observe a parked lock for its
-//!     whole ttl.
+//!     unchanged. The write sets `own`, `ld` and `holder`, and raises `hb` and `tok`. It writes a stamp.
 //! 13. *Claim the next turn.* An exclusive waiter *marks* the item with `ww` and `wr` once it has seen one owner, and no
 //!     other, for 5 s, with two new grants. Another owner or a free lock restarts that count. The waiter then polls at
 //!     least every 1.3 s, and repeats the mark until a minute after the last such grant. Unless the request is a try,
 //!     step 1 requires that no other lease ID has a mark that ends within the next 8 s. A later end comes from a wrong
 //!     clock. This holds only if `holder` has a stamp, so the mark of a writer behind readers blocks no other writer,
-//!     except after a downgrade. Each exclusive grant removes the mark, and the exclusive requests of clients
-//!     before 0.1.7 ignore it.
+//!     except after a downgrade. Each exclusive grant removes the mark.
 //!
 //! A group member chooses its write based on the last item that its client has seen. If the condition fails, DynamoDB
 //! returns the current item, and the member chooses again.
@@ -90,7 +86,6 @@
 //! | leave | the lease ID is a member with this token, as in step 5, and the client knew correctly whether it is the last member | removes the member; the last member removes `own` and the group |
 //! | downgrade | `own` is the lease ID | a new group ID, with this one member; raises `hb` |
 //! | wait as a writer | the lock is held | sets `ww` to 4 s from now |
-//! | note | the group exists; `b` and the token of each member that gets a note are unchanged | sets `nt` for up to 25 members; `hb` stays |
 //!
 //! `ld` never decreases while a group exists. A member is dead if its stamp has expired, or if a client has seen its
 //! `b` and its token unchanged for its ttl. A join or a renewal also removes dead members, on condition that they are
@@ -114,21 +109,8 @@
 //! 5. A reply without a `Date` confirms no stamp. The holder then writes the year 9999 as `st`, so no stamp ends this
 //!    lease.
 //!
-//! Clients before 0.1.3 neither read nor write stamps. Their grants replace `holder`, so they never inherit a stamp.
-//!
-//! ## Notes
-//!
-//! For members without a usable stamp, and for older clients, processes share their observations through *notes*:
-//!
-//! 1. An attempt writes a note for each member whose `wt` differs from the client's clock by more than half the
-//!    member's ttl plus 1 s. `s` is the header `Date` of the reply that has shown `b`, plus 1 s for its resolution,
-//!    plus the round trip.
-//! 2. A note is valid only while its `b` equals the member's. It is part of the entry, so every version removes it with
-//!    its member.
-//! 3. The member is also dead if two clocks agree that its ttl and a margin of 5 s have passed: the `Date` of a reply
-//!    since `s`, and the client's clock since `c` or `wt`, whichever is earlier. So a single wrong clock ends no lease.
-//! 4. A client neither writes nor uses notes after a reply without a `Date`. It replaces a note whose `s` is in the
-//!    future.
+//! A stored lease may lack a stamp, and then ends only by observation. An attribute `nt` in `holder` or in an entry of `hs`
+//! is ignored.
 //!
 //! # Cost
 //!
@@ -142,7 +124,6 @@
 //! | repair a stamp, for example after the process was frozen | 1 more write | 0.63 |
 //! | acquire or release a reader or permit, after another process's change | usually 2 writes | 1.25 |
 //! | wait as a writer for readers or permits, or behind an owner that loops | 1 more write every 2 to 3 s; one per poll if that owner ignores the mark | 0.63 |
-//! | find readers or permits unrenewed for half their ttl | 1 more write per 25 without a note | 0.63 |
 //! | each further poll; `inspect`; read a value | 1 consistent read | 0.13 |
 //! | wait for a task of the same process | none in the first 10 s | 0 |
 //! | withdraw an unanswered attempt | 1 to 3 writes | 0.63 to 1.88 |
@@ -183,11 +164,10 @@
 //!   `Holder::overdue`, and `remaining` has the rest of that time. Slow round trips of the holder, clock skew between
 //!   clients, or up to 5 s between DynamoDB's servers, delay the takeover by the same amount.
 //! - *A holder without a stamp dies*: a process must watch it for its ttl, for which `take_over` extends a shorter
-//!   `wait`. A member is also freed by the first attempt at least one ttl plus 8 s after its note. `inspect` writes no
-//!   note. With skewed clients, each renewal of a live member may cost a note.
+//!   `wait`.
 //! - *A proxy or an emulator sends a wrong `Date`, or none*: a dead holder may stay until a process has watched it for
 //!   its ttl.
-//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a stamp or a note can end
+//! - *The header `Date` is wrong by more than 5 s, and the clock of a client is wrong, too*: a stamp can end
 //!   any lease before its deadline, also an exclusive one. The next holder has a higher token.
 //! - *A process dies while its attempt is in flight*: the lock may stay taken for one ttl, without a holder.
 //! - *An item is deleted*: its holder loses the lock at the next renewal.

@@ -1,7 +1,6 @@
 //! The steps of the protocol that the [crate] describes. Each step reads and writes items of the table.
 
 mod attempt;
-mod notes;
 mod observations;
 mod renewal;
 mod starvation;

@@ -16,7 +16,7 @@ use tasklock_core::{
 };
 
 use super::store_clock::StoreClock;
-use crate::layout::{Item, note::ReplyTime};
+use crate::layout::{Item, reply_time::ReplyTime};
 
 /// An item from a reply, together with the time of that reply.
 pub(crate) struct Snapshot {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tasklock_core::backend::{Mono, wall_micros};
 
 use crate::layout::{
-    note::{RESOLUTION, ReplyTime},
+    reply_time::{RESOLUTION, ReplyTime},
     stamp::Stamp,
 };
 

@@ -1,9 +1,8 @@
-//! A *group* consists of the readers or permit holders of a lock, called its *members*. Older clients see a group as
-//! one holder.
+//! A *group* consists of the readers or permit holders of a lock, called its *members*.
 //!
-//! Older clients replace a holder if its ID (`own`) and heartbeat (`hb`) have not changed for its ttl (`ld`). So each
-//! grant and renewal raises `hb`, and `ld` never falls below the ttl of a member. Older clients also leave a group's
-//! attributes behind when they replace or break it, so a group exists only while `own` equals the group's ID (`grp`).
+//! The format also describes a group as one holder, with an ID (`own`), a heartbeat (`hb`) and a ttl (`ld`). So each
+//! grant and renewal raises `hb`, and `ld` never falls below the ttl of a member. A stored item may have the attributes
+//! of a group that has ended, so a group exists only while `own` equals the group's ID (`grp`).
 
 use std::{collections::HashMap, time::Duration};
 
@@ -21,7 +20,6 @@ use super::{
         Change, Heartbeat, Item, PURGE_AT, StoredLease, details, number, parse_lease_id, purge_at, read_number,
         read_owner, text,
     },
-    note::{NOTE, Note},
     stamp::Stamp,
 };
 
@@ -29,8 +27,6 @@ use super::{
 pub(crate) const MAX_MEMBERS: usize = 100;
 /// The maximum number of dead members that one write removes. DynamoDB limits a condition expression to 4 KB.
 pub(crate) const MAX_REMOVED_PER_WRITE: usize = 8;
-/// The maximum number of members that get a `Note` in one write, also because of the 4 KB limit.
-pub(crate) const MAX_NOTES_PER_WRITE: usize = 25;
 /// How long the mark of a waiting writer blocks new members and other waiting writers.
 pub(crate) const WRITER_MARK_TTL: Duration = Duration::from_secs(4);
 /// Other writers ignore a mark that lasts longer, because it comes from a wrong clock.
@@ -48,8 +44,6 @@ pub(crate) struct Group {
     has_permits: bool,
     /// In the order of their tokens. Never empty.
     pub(crate) members: Vec<StoredLease>,
-    /// The notes that are still valid, because their members have not renewed since the note was written.
-    pub(crate) notes: HashMap<LeaseId, Note>,
     /// The token at the start of the group.
     first_token: u64,
     /// The attribute `ld`. `None` if the group never expires.
@@ -93,14 +87,8 @@ impl Group {
         let mut members: Vec<_> =
             entries.iter().map(member).collect::<Option<_>>().ok_or("an entry of `hs` is incomplete")?;
         members.sort_unstable_by_key(|member| member.token);
-        let note = |member: &StoredLease| {
-            let Heartbeat { lease_id, count } = member.heartbeat;
-            let entry = entries.get(&name_of(lease_id))?.as_m().ok()?;
-            Some((lease_id, Note::read(entry, count)?))
-        };
-        let notes = members.iter().filter_map(note).collect();
         let has_permits = item.get("gm") == Some(&mode_name(true));
-        Ok(Some(Group { has_permits, members, notes, first_token, longest_ttl }))
+        Ok(Some(Group { has_permits, members, first_token, longest_ttl }))
     }
 
     /// Returns the group size that a request in `mode` allows, or 0 if `mode` conflicts with the group's mode.
@@ -204,19 +192,6 @@ impl Change {
         draft.value(":one", number(1)).value(":me", text(lease_id.to_string())).value(":token", number(writer.token));
         draft.begin_group(lease_id, Mode::Shared, entry(&writer.owner, writer.acquired_at, ttl, stamp));
         draft.require_no_later_stamp("holder", stamp);
-        draft.finish()
-    }
-
-    /// Stores `note` for each of these members. `hb` stays unchanged, because a note does not show that a holder is
-    /// alive.
-    pub(crate) fn note_members(seen: &Group, members: &[&StoredLease], note: Note) -> Self {
-        let mut draft = Draft::default();
-        draft.require(EXISTS).require_unchanged(seen, members);
-        for (n, member) in members.iter().enumerate() {
-            let name = name_of(member.heartbeat.lease_id);
-            draft.set(format!("hs.{name}.{NOTE} = :note{n}"));
-            draft.value(format!(":note{n}"), note.stored(member.heartbeat.count));
-        }
         draft.finish()
     }
 

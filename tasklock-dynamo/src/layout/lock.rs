@@ -15,7 +15,7 @@ use super::{
         Change, FORMAT, FORMAT_IS_KNOWN, Heartbeat, ITEM_LIFETIME, Item, PURGE_AT, StoredLease, check_format, damaged,
         details, number, parse_lease_id, purge_at, read_number, read_owner, text, values,
     },
-    note::{NOTE, Note, ReplyTime},
+    reply_time::ReplyTime,
     stamp::Stamp,
 };
 use crate::error::DynamoError;
@@ -33,8 +33,6 @@ pub(crate) struct StoredLock {
     pub(crate) lease: Option<StoredLease>,
     pub(crate) group: Option<Group>,
     pub(crate) writer: Option<WaitingWriter>,
-    /// The note that a transfer stored, unless the exclusive holder has written since.
-    note: Option<Note>,
     /// The token of the last grant.
     pub(crate) last_token: u64,
     withdrawn: Vec<String>,
@@ -58,17 +56,14 @@ impl Change {
         draft.finish()
     }
 
-    /// Transfers the lock to `to`, if `from` has not written since it was read. The note is stored inside `holder`, so
-    /// the next acquisition removes it, whatever the client's version.
+    /// Transfers the lock to `to`, if `from` has not written since it was read.
     pub(crate) fn transfer(from: &StoredLease, to: &Request, time: Option<ReplyTime>) -> Self {
         let Heartbeat { lease_id, count } = from.heartbeat;
-        let mut holder = details(&to.owner);
-        holder.extend(time.map(|time| (NOTE.to_owned(), Note::at(time).stored(count + 1))));
         let stamp = Stamp::new(time.map(|time| time.latest));
         let mut draft = Draft::default();
         draft.set("own = :next, hb = hb + :one, tok = tok + :one, holder = :holder").store_ttl(to.ttl.duration());
         draft.value(":next", text(to.lease_id.to_string())).value(":one", number(1));
-        draft.value(":holder", stamp.added_to(holder));
+        draft.value(":holder", stamp.added_to(details(&to.owner)));
         draft.require("hb = :beat").value(":beat", number(count));
         draft.require_holder(lease_id, Some(FencingToken::new(from.token)));
         draft.finish()
@@ -158,13 +153,7 @@ impl StoredLock {
         let heartbeat = Heartbeat { lease_id, count };
         let stamp = item.get("holder").and_then(|holder| Stamp::read(holder.as_m().ok()?));
         let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at, stamp };
-        let note = item.get("holder").and_then(|holder| Note::read(holder.as_m().ok()?, count));
-        Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, note, ..free })
-    }
-
-    /// Returns the note of this holder, if it has not written since.
-    pub(crate) fn note_of(&self, holder: &StoredLease) -> Option<Note> {
-        self.group.as_ref().map_or(self.note, |group| group.notes.get(&holder.heartbeat.lease_id).copied())
+        Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, ..free })
     }
 
     /// Returns the only holder, or the members of the group.
@@ -221,11 +210,7 @@ pub fn fuzz(text: &str) {
     let Ok(lock) = StoredLock::read("table", "key", Some(&item)) else { return };
     let now = ReplyTime::new(Duration::from_micros(wall_micros()), Duration::ZERO);
     for holder in lock.holders() {
-        let note = lock.note_of(holder);
-        _ = (
-            holder.describe_holder(note.and_then(|note| note.time_left(holder, now))).to_string(),
-            now.suspects(holder),
-            holder.stamp.zip(holder.ttl).map(|(stamp, ttl)| stamp.time_left(ttl, now)),
-        );
+        let left = holder.stamp.zip(holder.ttl).map(|(stamp, ttl)| stamp.time_left(ttl, now));
+        _ = holder.describe_holder(left).to_string();
     }
 }

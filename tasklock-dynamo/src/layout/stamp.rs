@@ -20,7 +20,7 @@ pub(crate) use super::item::Stamp;
 use super::{
     draft::Draft,
     item::{Item, YEAR_9999, number, read_number},
-    note::{RESOLUTION, ReplyTime, ceil_seconds},
+    reply_time::{RESOLUTION, ReplyTime, ceil_seconds},
 };
 
 /// What the reply to a write shows about its stamp.
@@ -41,7 +41,7 @@ impl Stamp {
         Stamp { by_store: store_time.map_or(YEAR_9999, ceil_seconds), by_holder: wall_micros() / 1_000_000 }
     }
 
-    /// Reads the stamp in `holder`, or in the entry of a member. Versions before 0.1.3 write none.
+    /// Reads the stamp in `holder`, or in the entry of a member. A stored lease may have none.
     pub(super) fn read(fields: &Item) -> Option<Self> {
         let field = |name| read_number(fields, name).ok().flatten();
         Some(Stamp { by_store: field("st")?, by_holder: field("wt")? })

@@ -39,7 +39,7 @@ impl Locks {
         check_mode(request.mode)?;
         let key = request.key.as_str();
         let mut status = match request.intent {
-            Intent::Poll { .. } => self.status(request, self.connection.read(key).await?).await?,
+            Intent::Poll { .. } => self.status(request, self.connection.read(key).await?)?,
             _ => {
                 let stamp = self.connection.clock().stamp_for_grant(self.now());
                 Status::Open { change: self.first_attempt(request, stamp), stamp, is_free: true }
@@ -58,7 +58,7 @@ impl Locks {
                 // Some emulators do not return the item.
                 Written::Refused(None) => self.connection.read(key).await?,
             };
-            status = self.status(request, item).await?;
+            status = self.status(request, item)?;
         }
         Err(CONFLICT)
     }
@@ -87,13 +87,9 @@ impl Locks {
         Ok(AcquireReply::Granted(grant))
     }
 
-    /// Determines the lock's status for this request. First writes notes for group members that have stopped renewing.
-    pub(super) async fn status(&self, request: &Request, item: Option<Snapshot>) -> Result<Status, DynamoError> {
-        let mut seen = self.observe(&request.key, item.as_ref())?;
-        // Write the notes before acquiring, so that they do not use up part of the new lease.
-        if seen.lock.holder(request.lease_id).is_none() {
-            seen = self.note_silent_members(&request.key, seen).await;
-        }
+    /// Determines the lock's status for this request.
+    pub(super) fn status(&self, request: &Request, item: Option<Snapshot>) -> Result<Status, DynamoError> {
+        let seen = self.observe(&request.key, item.as_ref())?;
         let now = self.now();
         let lock = &seen.lock;
         if lock.is_withdrawn(request.lease_id) {

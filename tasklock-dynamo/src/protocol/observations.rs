@@ -9,15 +9,12 @@ use std::{
 use tasklock_core::{__private::lock, backend::Mono, keys::Key};
 
 use super::starvation::Reign;
-use crate::layout::{
-    Heartbeat, StoredLease, StoredLock,
-    note::{Note, ReplyTime},
-};
+use crate::layout::{Heartbeat, StoredLease, StoredLock, reply_time::ReplyTime};
 
 /// The locks that other clients hold, and the groups that this client has seen.
 ///
-/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client, its stamp or a
-/// [`Note`]. A lock is *stale* if all its holders are dead. All calls share these observations. So a call that does not
+/// A holder is *dead* if its heartbeat has not changed for its whole ttl, by the clock of this client or its
+/// stamp. A lock is *stale* if all its holders are dead. All calls share these observations. So a call that does not
 /// wait can replace a dead holder that an earlier call has observed.
 #[derive(Debug, Default)]
 pub(crate) struct Observations(Mutex<Table>);
@@ -36,8 +33,6 @@ pub(crate) struct Observation {
     silences: Vec<Silence>,
     /// When the reply with this item had arrived.
     last_seen: Mono,
-    /// DynamoDB's time and the local wall clock at `last_seen`, if the reply had a `Date`.
-    time: Option<ReplyTime>,
     pub(super) reign: Reign,
 }
 
@@ -46,8 +41,6 @@ pub(crate) struct Observation {
 struct Silence {
     /// When the first reply with the heartbeat had arrived.
     first_seen: Mono,
-    /// When the lease expires according to the holder's note.
-    noted_end: Option<Mono>,
     /// When the lease expires according to the holder's stamp.
     stamped_end: Option<Mono>,
 }
@@ -64,7 +57,7 @@ impl Observations {
         if item.lease.is_none() {
             self.forget(key);
             let reign = Reign::begin(now);
-            return Arc::new(Observation { lock: item, silences: Vec::new(), last_seen: now, time, reign });
+            return Arc::new(Observation { lock: item, silences: Vec::new(), last_seen: now, reign });
         }
         let mut table = lock(&self.0);
         if !table.observations.contains_key(key) {
@@ -74,19 +67,17 @@ impl Observations {
         let known = table.observations.get(key).filter(|known| known.lock.group.is_some() == item.group.is_some());
         let silence = |holder| {
             let earlier = known.and_then(|known| known.silence(holder));
-            let mut silence = earlier.unwrap_or(Silence { first_seen: now, noted_end: None, stamped_end: None });
-            let noted_end = left_by_note(&item, holder, time).map(|left| now.after(left));
+            let mut silence = earlier.unwrap_or(Silence { first_seen: now, stamped_end: None });
             let stamped_end = left_by_stamp(holder, time).map(|left| now.after(left));
             // Keep the earliest expiry. `Date` is coarse, so estimates vary, and `take_over` would mistake a later
             // expiry for a renewal.
-            silence.noted_end = silence.noted_end.into_iter().chain(noted_end).min();
             silence.stamped_end = silence.stamped_end.into_iter().chain(stamped_end).min();
             silence
         };
         let silences = item.holders().iter().map(silence).collect();
         let reign = known.and_then(|known| known.reign.continued(&known.lock, known.last_seen, &item));
         let reign = reign.unwrap_or(Reign::begin(now));
-        let new = Arc::new(Observation { silences, lock: item, last_seen: now, time, reign });
+        let new = Arc::new(Observation { silences, lock: item, last_seen: now, reign });
         table.observations.insert(key.clone(), new.clone());
         new
     }
@@ -132,17 +123,6 @@ impl Observation {
         self.silences().map(move |(holder, silence)| (holder, silence.left(holder, now)))
     }
 
-    /// Returns a note for this observation, and the holders that have stopped renewing but have no note yet. Returns
-    /// `None` if the reply had no `Date`.
-    pub(crate) fn without_note(&self) -> Option<(Note, impl Iterator<Item = &StoredLease>)> {
-        let time = self.time?;
-        let needs_note = move |(holder, silence): &(&StoredLease, &Silence)| {
-            let is_undecided = silence.noted_end.is_none() && !silence.is_dead(holder, self.last_seen);
-            is_undecided && time.suspects(holder)
-        };
-        Some((Note::at(time), self.silences().filter(needs_note).map(|(holder, _)| holder)))
-    }
-
     /// Returns the holders that were dead when the item was seen.
     pub(crate) fn dead(&self) -> impl Iterator<Item = &StoredLease> {
         self.holders(self.last_seen).filter(|(_, left)| *left == Some(Duration::ZERO)).map(|(holder, _)| holder)
@@ -171,18 +151,8 @@ impl Silence {
     /// Returns the time until the holder is dead, or `None` if its lease never expires.
     fn left(self, holder: &StoredLease, now: Mono) -> Option<Duration> {
         let observed = holder.ttl?.saturating_sub(now.since(self.first_seen));
-        let ends = self.noted_end.into_iter().chain(self.stamped_end);
-        Some(ends.map(|end| end.since(now)).fold(observed, Duration::min))
+        Some(self.stamped_end.map_or(observed, |end| observed.min(end.since(now))))
     }
-
-    fn is_dead(self, holder: &StoredLease, now: Mono) -> bool {
-        self.left(holder, now) == Some(Duration::ZERO)
-    }
-}
-
-/// Returns the time from a reply until a holder's lease expires according to its note.
-fn left_by_note(item: &StoredLock, holder: &StoredLease, time: Option<ReplyTime>) -> Option<Duration> {
-    item.note_of(holder)?.time_left(holder, time?)
 }
 
 /// Returns the time from a reply until a holder's lease expires according to its stamp.

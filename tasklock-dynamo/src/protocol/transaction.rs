@@ -18,7 +18,7 @@ use super::{
 use crate::{
     connection::{DateReader, Snapshot},
     error::DynamoError,
-    layout::{self, Change, note::ReplyTime, stamp::Stamp},
+    layout::{self, Change, reply_time::ReplyTime, stamp::Stamp},
 };
 
 const ACTION: &str = "TransactWriteItems";
@@ -113,7 +113,7 @@ impl Locks {
     ) -> Result<AcquireAllReply, DynamoError> {
         let read = |request: Request| async move {
             let item = self.connection.read(request.key.as_str()).await?;
-            match self.status(&request, item).await? {
+            match self.status(&request, item)? {
                 Status::Granted(grant) => {
                     let check = stamp.check(request.ttl.duration(), sent, time);
                     Ok(checked_grant(&request, grant.token, check))
@@ -146,7 +146,7 @@ impl Locks {
                 Some(item) => Some(Snapshot { item: item.clone(), time }),
                 None => self.connection.read(request.key.as_str()).await?,
             };
-            match self.status(request, item).await? {
+            match self.status(request, item)? {
                 Status::Granted(grant) => granted.push(grant),
                 Status::Busy(held) => busy.push((n, held)),
                 Status::Open { is_free: false, .. } => busy.push((n, Busy::new(None, Some(Duration::ZERO)))),

@@ -12,7 +12,7 @@ use crate::{connection::Written, error::DynamoError, layout::Change};
 impl Locks {
     /// Transfers the lock from `from` to `to`.
     ///
-    /// Reads the item first, because the note and the stamp need a DynamoDB time from after the start of this call.
+    /// Reads the item first, because the stamp needs a DynamoDB time from after the start of this call.
     /// With the time of an earlier reply, the lease would expire too soon.
     pub(crate) async fn transfer(&self, from: &Claim, to: &Request) -> Result<TransferReply, DynamoError> {
         let key = from.key.as_str();

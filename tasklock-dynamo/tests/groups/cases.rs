@@ -11,10 +11,7 @@ use tasklock_core::{
 use tasklock_dynamo::DynamoLock;
 use tokio::time::{Instant, advance, sleep};
 
-use crate::{
-    released::Released,
-    table::{Fault, KEY, PERMIT, Table, address, request, seconds},
-};
+use crate::table::{Fault, KEY, PERMIT, Table, address, request, seconds};
 
 pub(crate) async fn is_granted(client: &DynamoLock, request: &Request) -> bool {
     // As after `connect`, the client knows DynamoDB's time. So its grant needs no confirmation.
@@ -51,7 +48,7 @@ fn age(table: &Table) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_released_client_waits_for_the_longest_ttl() {
+async fn a_group_lasts_for_the_longest_ttl() {
     for (long_is_first, long) in
         [(true, seconds(60).into()), (false, seconds(60).into()), (true, Ttl::Never), (false, Ttl::Never)]
     {
@@ -59,15 +56,16 @@ async fn a_released_client_waits_for_the_longest_ttl() {
         let short = Ttl::For(seconds(2));
         let here = table.client();
         let there = table.client();
-        let mut old = Released::new(&table);
+        let observer = table.client();
         let [first, second] = if long_is_first { [long, short] } else { [short, long] };
         let claims = [hold(&here, Mode::Shared, first).await, hold(&there, Mode::Shared, second).await];
         assert!(is_renewed(if long_is_first { &there } else { &here }, &claims[usize::from(long_is_first)]).await);
         let is_permanent = table.item()["purge_at"]["N"] == "253402300799";
+        assert_eq!(table.item()["ld"]["N"].as_str(), long.duration().map(|_| "60000"));
         let mut tries = Vec::new();
         for pause in [0, 59, 1] {
             sleep(seconds(pause)).await;
-            tries.push(old.try_acquire(LeaseId::fresh(), seconds(2)).is_some());
+            tries.push(is_granted(&observer, &request(Mode::Exclusive, seconds(2))).await);
         }
         assert_eq!((tries, is_permanent), (vec![false, false, long != Ttl::Never], long == Ttl::Never));
     }
@@ -77,14 +75,34 @@ async fn a_released_client_waits_for_the_longest_ttl() {
 async fn an_observation_from_before_a_purge_takes_no_group() {
     let table = Table::new();
     let client = table.client();
-    let mut old = Released::new(&table);
+    let observer = table.client();
     let first = hold(&client, Mode::Shared, seconds(2)).await;
-    assert!(old.try_acquire(LeaseId::fresh(), seconds(2)).is_none());
+    let first_id = table.item()["own"].take();
+    assert!(!is_granted(&observer, &request(Mode::Exclusive, seconds(2))).await);
     client.release(&first).await.unwrap();
     sleep(seconds(10)).await;
     table.purge();
     hold(&client, Mode::Shared, seconds(2)).await;
-    assert!(old.try_acquire(LeaseId::fresh(), seconds(2)).is_none());
+    assert!(!is_granted(&observer, &request(Mode::Exclusive, seconds(2))).await);
+    assert_ne!(table.item()["own"], first_id);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_attributes_of_an_ended_group_admit_no_reader() {
+    let table = Table::new();
+    let former = table.client();
+    let claim = hold(&former, Mode::Shared, seconds(2)).await;
+    let mut replace = address();
+    replace["UpdateExpression"] = "SET own = :writer, hb = hb + :one, tok = tok + :one".into();
+    replace["ExpressionAttributeValues"] =
+        serde_json::json!({":writer": {"S": LeaseId::fresh().to_string()}, ":one": {"N": "1"}});
+    table.write(replace).unwrap();
+    for client in [&former, &table.client()] {
+        assert!(!is_granted(client, &request(Mode::Shared, seconds(2))).await);
+    }
+    assert!(!is_renewed(&former, &claim).await);
+    let state = table.client().inspect(&claim.key).await.unwrap();
+    assert!(state.holders().all(|holder| holder.lease_id != Some(claim.lease_id)), "{state:?}");
 }
 
 /// A late write removes a member that seemed dead. Meanwhile, that member has renewed its lease, or has joined again.
@@ -171,19 +189,20 @@ async fn a_join_and_a_renewal_are_signs_of_life() {
         let table = Table::new();
         let holder = table.client();
         let new = table.client();
-        let mut old = Released::new(&table);
         let reader = request(Mode::Shared, seconds(10));
         let writer = request(Mode::Exclusive, seconds(2));
         assert!(is_granted(&holder, &reader).await);
-        assert!(!is_granted(&new, &writer).await && old.try_acquire(writer.lease_id, seconds(2)).is_none());
+        assert!(!is_granted(&new, &writer).await);
         sleep(seconds(9)).await;
+        let heartbeat = table.item()["hb"].take();
         match step {
             "join" => drop(hold(&holder, Mode::Shared, seconds(10)).await),
             "renewal" => assert!(is_renewed(&holder, &Claim::of(&reader)).await),
             _ => assert!(holder.release(&Claim::of(&reader)).await.is_ok() && is_granted(&holder, &reader).await),
         }
+        assert_ne!(table.item()["hb"], heartbeat, "{step}");
         sleep(seconds(9)).await;
-        assert!(!is_granted(&new, &writer).await && old.try_acquire(writer.lease_id, seconds(2)).is_none(), "{step}");
+        assert!(!is_granted(&new, &writer).await, "{step}");
     }
 }
 

@@ -56,9 +56,9 @@ fn simulated(elapsed: Duration) -> i64 {
     *START + i64::try_from(elapsed.as_secs()).unwrap()
 }
 
-/// Changes the times of stamps, members and notes that come from the clock of a client.
+/// Changes the times of stamps and members that come from the clock of a client.
 fn change_times(value: &mut Value, change: &dyn Fn(i64) -> i64) {
-    change_numbers(value, &["wt", ":written", "c"], change);
+    change_numbers(value, &["wt", ":written"], change);
 }
 
 /// Shifts the times of a writer's mark, and of the conditions on it.

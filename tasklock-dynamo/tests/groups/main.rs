@@ -1,14 +1,11 @@
-//! Readers, permits and stamps beside clients that know none of them, on an emulator, with paused time.
+//! Readers, permits and stamps, on an emulator, with paused time.
 //! `cargo xtask stress bugs group` and `… stamp` remove each rule of the protocol, and these tests must fail.
 
 #![allow(clippy::unwrap_used)]
 
 mod cases;
 mod clocks;
-mod notes;
 mod random;
-mod released;
-mod short_processes;
 mod stamp_worlds;
 mod stamps;
 mod table;

@@ -1,4 +1,4 @@
-//! New and released clients in random order, with lost, late and repeated writes, deaths, breaks and purges.
+//! Clients in random order, with lost, late and repeated writes, deaths, breaks and purges.
 
 use std::{slice, time::Duration};
 
@@ -12,20 +12,14 @@ use tokio::time::sleep;
 
 use crate::{
     clocks::Clocks,
-    released::Released,
     table::{Dice, Fault, PERMIT, Table, request, seconds},
 };
 
 const SEEDS: u64 = 2;
 const STEPS: usize = 600;
 
-enum Backend {
-    New(DynamoLock),
-    Released(Released),
-}
-
 struct Client {
-    backend: Backend,
+    backend: DynamoLock,
     request: Request,
     /// The token of the grant, and the time until which the client relies on it.
     lease: Option<(u64, Mono)>,
@@ -37,23 +31,22 @@ struct World {
     table: Table,
     clients: Vec<Client>,
     highest_token: u64,
-    /// The grants and renewals beside another holder, and all grants to released clients.
-    counts: (usize, usize),
+    /// The grants and renewals beside another holder.
+    shared: usize,
 }
 
 impl World {
     fn new(seed: u64) -> Self {
         let table = Table::new();
         let backend = |number| match number {
-            0 | 1 => Backend::Released(Released::new(&table)),
-            2 | 3 => Backend::New(table.client()),
-            // These clients write and use notes. Their clocks are an hour behind, right, and an hour ahead.
-            _ => Backend::New(table.process(Clocks { client: (number - 5) * 3_600, ..Clocks::RIGHT })),
+            0..4 => table.client(),
+            // These clients use stamps. Their clocks are an hour behind, right, and an hour ahead.
+            _ => table.process(Clocks { client: (number - 5) * 3_600, ..Clocks::RIGHT }),
         };
         let client =
             |number| Client { backend: backend(number), request: request(Mode::Exclusive, seconds(4)), lease: None };
         let clients = (0..7).map(client).collect();
-        World { seed, dice: Dice(seed), table, clients, highest_token: 0, counts: (0, 0) }
+        World { seed, dice: Dice(seed), table, clients, highest_token: 0, shared: 0 }
     }
 
     async fn step(&mut self) {
@@ -77,8 +70,8 @@ impl World {
             // The task dies, and its process keeps what it has observed.
             (Some(_), 4) => self.begin_anew(index),
             (Some(_), 5 | 6) => {
-                let Client { backend, request, .. } = &mut self.clients[index];
-                if request.mode == Mode::Exclusive && matches!(backend, Backend::New(_)) {
+                let request = &mut self.clients[index].request;
+                if request.mode == Mode::Exclusive {
                     request.mode = Mode::Shared;
                 }
                 self.renew(index).await;
@@ -94,7 +87,6 @@ impl World {
         let mode = [Mode::Exclusive, Mode::Shared, PERMIT, usual, usual, usual, usual, usual][self.dice.below(8)];
         let ttl = seconds([2, 4, 4, 12][self.dice.below(4)]);
         let client = &mut self.clients[index];
-        let mode = if matches!(client.backend, Backend::New(_)) { mode } else { Mode::Exclusive };
         (client.request, client.lease) = (request(mode, ttl), None);
     }
 
@@ -104,21 +96,11 @@ impl World {
         // The mark of a waiting writer ends by the wall clock, which does not follow paused time.
         request.intent =
             if polls && request.mode != Mode::Exclusive { Intent::Poll { attempt: 1 } } else { Intent::Try };
-        let (token, until) = match backend {
-            Backend::Released(client) => {
-                let Some(token) = client.try_acquire(request.lease_id, request.ttl.duration().unwrap()) else { return };
-                self.counts.1 += 1;
-                (token, request.until(Clock::current().now()))
-            }
-            Backend::New(client) => {
-                let Some(AcquireReply::Granted(grant)) = answer(client.try_acquire(request).await) else { return };
-                let (token, Validity::Until(until)) = (grant.token.unwrap().get(), grant.validity) else { panic!() };
-                if grant.provisional {
-                    return self.clients[index].lease = Some((token, Mono::from_nanos(0)));
-                }
-                (token, until)
-            }
-        };
+        let Some(AcquireReply::Granted(grant)) = answer(backend.try_acquire(request).await) else { return };
+        let (token, Validity::Until(until)) = (grant.token.unwrap().get(), grant.validity) else { panic!() };
+        if grant.provisional {
+            return self.clients[index].lease = Some((token, Mono::from_nanos(0)));
+        }
         assert!(token > self.highest_token, "violation in world {}: a token has fallen", self.seed);
         self.highest_token = token;
         self.rely(index, token, until);
@@ -130,41 +112,29 @@ impl World {
         let until = request.until(Clock::current().now());
         let mut claim = Claim::of(request);
         claim.token = Some(FencingToken::new(token));
-        match backend {
-            Backend::Released(client) if client.renew(request.lease_id, request.ttl.duration().unwrap()) => {}
-            Backend::Released(_) => return,
-            Backend::New(client) => match answer(client.renew(slice::from_ref(&claim)).await.remove(0)) {
-                Some(RenewReply::Held { token: now, .. }) if now.is_none_or(|now| now.get() == token) => {}
-                Some(_) => {
-                    assert!(!self.clients[index].relies(), "violation in world {}: a lease was lost early", self.seed);
-                    return self.release(index).await;
-                }
-                None => return,
-            },
+        match answer(backend.renew(slice::from_ref(&claim)).await.remove(0)) {
+            Some(RenewReply::Held { token: now, .. }) if now.is_none_or(|now| now.get() == token) => {}
+            Some(_) => {
+                assert!(!self.clients[index].relies(), "violation in world {}: a lease was lost early", self.seed);
+                return self.release(index).await;
+            }
+            None => return,
         }
         self.rely(index, token, until);
     }
 
     async fn release(&mut self, index: usize) {
         let Client { backend, request, lease } = &self.clients[index];
-        match backend {
-            Backend::Released(client) => client.release(request.lease_id),
-            Backend::New(client) => {
-                let mut claim = Claim::of(request);
-                claim.in_doubt = lease.is_none();
-                answer(client.release(&claim).await);
-            }
-        }
+        let mut claim = Claim::of(request);
+        claim.in_doubt = lease.is_none();
+        answer(backend.release(&claim).await);
         self.begin_anew(index);
     }
 
     /// The former holders rely on their leases again if a renewal succeeds.
     async fn break_lock(&mut self, index: usize) {
         let Client { backend, request, .. } = &self.clients[index];
-        match backend {
-            Backend::Released(client) => client.break_lock(),
-            Backend::New(client) => drop(client.revoke(&request.key, None).await.unwrap()),
-        }
+        backend.revoke(&request.key, None).await.unwrap();
         self.clients.iter_mut().flat_map(|client| &mut client.lease).for_each(|lease| lease.1 = Mono::from_nanos(0));
     }
 
@@ -177,7 +147,7 @@ impl World {
             _ => holders.iter().all(|mode| *mode == Mode::Shared),
         };
         assert!(is_allowed, "violation in world {}: {holders:?} hold the lock", self.seed);
-        self.counts.0 += usize::from(holders.len() > 1);
+        self.shared += usize::from(holders.len() > 1);
     }
 }
 
@@ -195,13 +165,12 @@ fn answer<T>(reply: StepResult<T>) -> Option<T> {
 #[tokio::test(start_paused = true)]
 async fn no_holders_conflict_and_no_token_falls() {
     let mut shared = 0;
-    let mut released = 0;
     for seed in seeds(SEEDS) {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.step().await;
         }
-        (shared, released) = (shared + world.counts.0, released + world.counts.1);
+        shared += world.shared;
     }
-    assert!(shared >= 50 && released >= 5, "the worlds are too quiet: {shared}, {released}");
+    assert!(shared >= 50, "the worlds are too quiet: {shared}");
 }

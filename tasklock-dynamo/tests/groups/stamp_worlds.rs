@@ -9,8 +9,8 @@ use serde_json::Value;
 use tasklock_core::{
     Ttl,
     backend::{
-        AcquireAll as _, AcquireAllReply, AcquireReply, AsyncLock as _, Claim, Clock, LeaseId, Mode, RenewReply,
-        Validity, ValueStore as _,
+        AcquireAll as _, AcquireAllReply, AcquireReply, AsyncLock as _, Claim, Clock, Mode, RenewReply, Validity,
+        ValueStore as _,
     },
     keys::Key,
     testing::seeds,
@@ -20,7 +20,6 @@ use tokio::time::sleep;
 
 use crate::{
     clocks::Clocks,
-    released::Released,
     table::{Dates, Dice, Fault, KEY, PERMIT, Table, request, seconds},
 };
 
@@ -56,8 +55,6 @@ struct World {
     table: Table,
     processes: Vec<DynamoLock>,
     leases: Vec<Lease>,
-    /// The last lease of a released client, and its end.
-    released: Option<(LeaseId, Duration)>,
     /// The attribute `hb`, and since when it has this value.
     heartbeat: (Value, Duration),
     /// How often a new process had to replace dead holders.
@@ -76,7 +73,6 @@ impl World {
             processes: (0..PROCESSES).map(|_| table.process(clocks)).collect(),
             table,
             leases: Vec::new(),
-            released: None,
             heartbeat: (Value::Null, Duration::ZERO),
             replacements: 0,
         }
@@ -118,9 +114,6 @@ impl World {
 
     async fn act(&mut self) {
         let action = self.dice.below(16);
-        if action < 2 {
-            return self.act_as_released_client();
-        }
         if action < 4 || self.leases.is_empty() {
             return self.acquire().await;
         }
@@ -135,17 +128,6 @@ impl World {
             }
             _ => self.renew(lease).await,
         }
-    }
-
-    fn act_as_released_client(&mut self) {
-        // A late write would leave a lease that no process of these worlds observes for long enough.
-        self.table.network().next = None;
-        let mut client = Released::new(&self.table);
-        if let Some((lease_id, _)) = self.released.take() {
-            return client.release(lease_id);
-        }
-        let lease_id = LeaseId::fresh();
-        self.released = client.try_acquire(lease_id, TTL).map(|_| (lease_id, self.table.elapsed() + TTL));
     }
 
     async fn acquire(&mut self) {
@@ -191,8 +173,7 @@ impl World {
 
     async fn check_living(&self) {
         let state = self.table.process(Clocks::RIGHT).inspect(&Key::new(KEY).unwrap()).await.unwrap();
-        let leases = self.leases.iter().map(|lease| (lease.claim.lease_id, lease.until));
-        for (lease_id, until) in leases.chain(self.released) {
+        for (lease_id, until) in self.leases.iter().map(|lease| (lease.claim.lease_id, lease.until)) {
             let shown = state.holders().find(|holder| holder.lease_id == Some(lease_id));
             let remaining = shown.and_then(|holder| holder.remaining).unwrap_or_default();
             self.require(self.table.elapsed() + remaining >= until, "a lease ends before its deadline");
@@ -202,7 +183,7 @@ impl World {
     async fn check_dead(&mut self) {
         let item = self.table.item();
         let has_dates = matches!(self.wrong, Wrong::Nothing | Wrong::Freezes);
-        let has_stamps = has_dates && item.get("own").is_some() && item["holder"]["M"]["name"]["S"] != "released";
+        let has_stamps = has_dates && item.get("own").is_some();
         if !has_stamps || self.table.elapsed() < self.heartbeat.1 + TTL + SLACK {
             return;
         }

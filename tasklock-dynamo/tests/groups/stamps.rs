@@ -5,7 +5,7 @@ use std::{mem::take, slice, time::Duration};
 use serde_json::json;
 use tasklock_core::{
     Locker,
-    backend::{AcquireReply, Applied, AsyncLock as _, Clock, LeaseId, Mode, RenewReply, Validity, ValueStore as _},
+    backend::{AcquireReply, Applied, AsyncLock as _, Clock, Mode, RenewReply, Validity, ValueStore as _},
     locks::Once,
 };
 use tasklock_dynamo::DynamoLock;
@@ -14,7 +14,6 @@ use tokio::time::{Instant, sleep};
 use crate::{
     cases::{hold, is_granted, is_renewed},
     clocks::Clocks,
-    released::Released,
     table::{Dates, Fault, KEY, PERMIT, Table, address, request, seconds},
 };
 
@@ -301,17 +300,4 @@ async fn a_pause_within_a_round_trip_puts_no_stamp_far_ahead() {
     assert!(matches!(client.try_acquire(&wanted).await, Ok(AcquireReply::Granted(_))));
     sleep(EXPIRED + seconds(10)).await;
     assert!(is_free(&table).await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_released_client_inherits_no_stamp() {
-    for mode in [Mode::Exclusive, Mode::Shared] {
-        let table = Table::new();
-        let mut released = Released::new(&table);
-        hold(&table.process(Clocks::RIGHT), mode, TTL).await;
-        assert!(released.try_acquire(LeaseId::fresh(), TTL).is_none());
-        sleep(EXPIRED).await;
-        assert!(released.try_acquire(LeaseId::fresh(), TTL).is_some());
-        assert!(!is_free(&table).await);
-    }
 }

@@ -89,8 +89,7 @@ impl Table {
         Table { database, network: Arc::default(), started: Instant::now() }
     }
 
-    /// Returns a client that has seen nothing. Its replies have no `Date`, so it ignores notes, as some clients of
-    /// 0.1.0 do.
+    /// Returns a client that has seen nothing. Its replies have no `Date`, so it ignores stamps.
     pub(crate) fn client(&self) -> DynamoLock {
         self.connect(None)
     }
@@ -216,18 +215,6 @@ impl Table {
     /// Deletes the item, as the time to live does after 30 days without use.
     pub(crate) fn purge(&self) {
         self.database.delete_item(from_value(address()).unwrap()).unwrap();
-    }
-
-    /// Makes all leases look like those of version 0.1.2.
-    pub(crate) fn remove_stamps(&self) {
-        let item = self.item();
-        let members = item["hs"]["M"].as_object().into_iter().flatten();
-        let stamped = members.filter(|(_, entry)| entry["M"].get("st").is_some()).map(|(name, _)| format!("hs.{name}"));
-        for path in stamped.chain(item.get("holder").map(|_| "holder".to_owned())) {
-            let mut write = address();
-            write["UpdateExpression"] = format!("REMOVE {path}.st").into();
-            self.write(write).unwrap();
-        }
     }
 
     /// Dates the last write of a single holder back. [`Clocks`] does not translate the purge time.

@@ -1,13 +1,12 @@
-//! The note of a parked lock. Each attempt comes from a new process.
+//! The stamp of a parked lock. Each attempt comes from a new process.
 
 use std::time::Duration;
 
-use tasklock_core::{LockError, Locker, Ticket, backend::LeaseId};
+use tasklock_core::{LockError, Locker, Ticket};
 use tokio::time::sleep;
 
 use crate::{
     clocks::Clocks,
-    released::Released,
     table::{KEY, Table, seconds},
 };
 
@@ -22,7 +21,7 @@ fn process(table: &Table, clocks: Clocks) -> Locker {
 async fn park(table: &Table, clocks: Clocks) -> Ticket {
     let ticket = Ticket::new(PARKED_FOR).unwrap();
     let guard = process(table, clocks).acquire(KEY).await.unwrap();
-    // The time of the acquisition would be too early for the note.
+    // The time of the acquisition would be too early for the stamp.
     sleep(seconds(9)).await;
     guard.park(&ticket, "").await.unwrap();
     ticket
@@ -38,8 +37,6 @@ async fn a_new_process_ends_an_abandoned_ticket_at_once() {
     let ticket = park(&table, Clocks::RIGHT).await;
     sleep(PARKED_FOR / 2).await;
     process(&table, Clocks::RIGHT).ticket(KEY, &ticket).renew().await.unwrap();
-    // Version 0.1.2 writes and reads only the note.
-    table.remove_stamps();
     sleep(PARKED_FOR).await;
     assert!(!is_free(&table, Clocks::RIGHT).await);
     sleep(SLACK).await;
@@ -66,22 +63,10 @@ async fn one_wrong_clock_ends_no_ticket() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_renewals_of_a_resumed_lock_cancel_its_note() {
+async fn the_renewals_of_a_resumed_lock_raise_its_stamp() {
     let table = Table::new();
     let ticket = park(&table, Clocks::RIGHT).await;
     let guard = process(&table, Clocks::RIGHT).ticket(KEY, &ticket).resume().await.unwrap();
     sleep(seconds(100)).await;
     assert!(!is_free(&table, Clocks::RIGHT).await && guard.is_held());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_released_client_observes_a_parked_lock_and_inherits_no_note() {
-    let table = Table::new();
-    park(&table, Clocks::RIGHT).await;
-    sleep(PARKED_FOR + SLACK).await;
-    let mut released = Released::new(&table);
-    assert_eq!(released.try_acquire(LeaseId::fresh(), seconds(30)), None);
-    sleep(PARKED_FOR).await;
-    assert!(released.try_acquire(LeaseId::fresh(), seconds(30)).is_some());
-    assert!(!is_free(&table, Clocks::RIGHT).await);
 }

@@ -10,17 +10,16 @@ use std::{
 
 use tasklock_core::{
     LockError, Locker,
-    backend::{AcquireReply, AsyncLock as _, Intent, LeaseId, Mode},
+    backend::{AcquireReply, AsyncLock as _, Intent, Mode},
 };
 use tasklock_dynamo::DynamoLock;
 use tokio::{
     task::JoinSet,
-    time::{Instant, advance, sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
     clocks::Clocks,
-    released::Released,
     table::{Fault, KEY, Table, request, seconds},
 };
 
@@ -139,25 +138,15 @@ async fn marks_need_two_new_grants_and_end_a_minute_after_the_last() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mark_keeps_only_waiting_writers_of_this_version_from_a_free_lock() {
-    for is_old in [false, true] {
-        let table = Table::new();
-        let running = Loop::of_one(&table).await;
-        mark_and_die(&table, table.process(Clocks::RIGHT)).await;
-        drop(running);
-        sleep(Duration::from_millis(10)).await;
-        let lock = locker(&table, "other");
-        assert!(lock.key(KEY).wait(seconds(1)).acquire().await.unwrap_err().is_contended());
-        let mut old = Released::new(&table);
-        if is_old {
-            assert!(old.try_acquire(LeaseId::fresh(), seconds(30)).is_some());
-            advance(seconds(5)).await;
-            assert!(lock.key(KEY).wait(seconds(1)).acquire().await.is_err(), "two holders");
-        } else {
-            let _guard = lock.try_acquire(KEY).await.unwrap().expect("a free lock");
-            assert!(old.try_acquire(LeaseId::fresh(), seconds(30)).is_none(), "two holders");
-        }
-    }
+async fn a_mark_keeps_only_waiting_writers_from_a_free_lock() {
+    let table = Table::new();
+    let running = Loop::of_one(&table).await;
+    mark_and_die(&table, table.process(Clocks::RIGHT)).await;
+    drop(running);
+    sleep(Duration::from_millis(10)).await;
+    let lock = locker(&table, "other");
+    assert!(lock.key(KEY).wait(seconds(1)).acquire().await.unwrap_err().is_contended());
+    assert!(lock.try_acquire(KEY).await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -44,7 +44,7 @@ const PROGRAMS: [Program; 4] = [
             "traffic::during_faults",
         ],
     },
-    Program { name: "groups", scale: 8, tests: &["random::", "short_processes::", "stamp_worlds::"] },
+    Program { name: "groups", scale: 8, tests: &["random::", "stamp_worlds::"] },
     Program { name: "tasklock_record", scale: 4, tests: &["tests::simulation::"] },
     Program { name: "tasklock-simulator", scale: 100, tests: &["tests::no_world"] },
 ];

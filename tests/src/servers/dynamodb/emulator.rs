@@ -194,7 +194,7 @@ impl Emulator {
         self.database.put_item(from(&json!({"TableName": TABLE, "Item": item}))).expect("an item");
     }
 
-    /// Makes the leases of a lock look like those of version 0.1.2, which end only by observation or by notes.
+    /// Removes the stamps of a lock, so that its leases end only by observation.
     ///
     /// # Panics
     ///

@@ -3,4 +3,3 @@
 mod cancellation;
 mod conformance;
 mod keeping;
-mod short_processes;

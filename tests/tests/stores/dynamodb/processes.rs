@@ -62,7 +62,7 @@ async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
     assert!(next > first);
 }
 
-/// Each run of a cron line is a new process, which has observed nothing. The holder has an older version.
+/// Each run of a cron line is a new process, which has observed nothing. The lease has no stamp.
 #[tokio::test]
 async fn a_new_process_that_only_tries_replaces_a_killed_holder() {
     let emulator = Emulator::start().await;

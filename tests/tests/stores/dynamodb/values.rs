@@ -100,8 +100,7 @@ async fn a_holder_sets_values_under_contention() {
     assert_eq!(here.value("job").get().await.unwrap().as_deref(), Some("49"));
 }
 
-/// The value has an item of its own, because earlier versions of tasklock shorten the life of the lock's item with each
-/// release.
+/// The value has an item of its own, because the lock's item is deleted 30 days after its last use.
 #[tokio::test]
 async fn a_permanent_value_outlives_its_lock() {
     let emulator = Emulator::start().await;
