@@ -1,22 +1,14 @@
 //! Reads `~/.aws/config` and `~/.aws/credentials` for the AWS SDK.
 //!
-//! On its own, the SDK *rejects* both files if one has a BOM or indented keys. It *skips* a file that is not UTF-8, and
-//! logs in with the next source of credentials. Earlier versions of tasklock let the SDK read the files, and an upgrade
-//! must not change a client's identity. So each file has two readings: the *earlier* one of the SDK, and the *clean*
-//! one that its author means.
-//!
-//! | earlier reading | result |
-//! |---|---|
-//! | rejected | The clean reading is used, because no client has logged in with the file. |
-//! | gives the profile the same identity as the clean reading | No error. |
-//! | gives the profile another identity, or none | An error names the file, because only the operator knows which one is right. |
+//! On its own, the SDK rejects both files if one has a BOM or indented keys, and it skips a file that is not UTF-8. So
+//! it gets the text that the file's author means.
 
 use std::{
     env, fmt,
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{named, printable, read_if_present, warn};
+use tasklock_core::__private::connect::{named, read_if_present, warn};
 
 use crate::{
     identity::{Profiles, TOKEN_FILE},
@@ -32,7 +24,6 @@ pub struct Files {
 }
 
 /// The content of both files, for the SDK.
-#[derive(PartialEq, Eq)]
 pub struct Texts {
     /// Stands for `~/.aws/config`.
     pub config: String,
@@ -42,9 +33,7 @@ pub struct Texts {
 
 pub(crate) struct File {
     path: PathBuf,
-    earlier: Document,
-    clean: Document,
-    is_utf8: bool,
+    document: Document,
 }
 
 impl Files {
@@ -63,77 +52,33 @@ impl Files {
     /// Checks the files of a client that takes its credentials from the profile, if the profile has any.
     pub fn check(&self) -> Result<(), String> {
         for file in [&self.config, &self.credentials] {
-            if let Some(line) = file.clean.invalid_line.filter(|_| file.was_rejected()) {
+            if let Some(line) = file.document.invalid_line {
                 return Err(format!(
                     "line {line} of {} is invalid: write a header such as `[default]`, or `name = value` below a header",
                     named(&file.path)
                 ));
             }
         }
-        let clean = self.clean_profiles();
-        let earlier = Profiles { config: self.config.accepted(), credentials: self.credentials.accepted() };
-        let identity = clean.identity(&self.profile);
-        if identity == earlier.identity(&self.profile) {
-            return Ok(());
-        }
-        let with_earlier_credentials = Profiles { credentials: earlier.credentials, ..clean };
-        let is_config = with_earlier_credentials.identity(&self.profile) == identity;
-        let file = if is_config { &self.config } else { &self.credentials };
-        let (cause, repair) = file.cause_and_fix();
-        Err(format!(
-            "{} would supply the credentials of the profile `{}`, but {cause}: to log in with these credentials, {repair}; to \
-             keep the identity of earlier versions of tasklock, remove them from the file",
-            named(&file.path),
-            printable(&self.profile),
-        ))
+        Ok(())
     }
 
     /// Returns whether any file defines the profile.
     #[must_use]
     pub fn has_profile(&self) -> bool {
-        self.clean_profiles().get(&self.profile).is_some()
-    }
-
-    /// Returns whether the SDK rejects the files as they are.
-    #[must_use]
-    pub fn were_rejected(&self) -> bool {
-        self.config.was_rejected() || self.credentials.was_rejected()
+        self.profiles().get(&self.profile).is_some()
     }
 
     /// Returns the files as their author means them. Call [`check`](Files::check) first, unless other credentials come
     /// first.
     #[must_use]
-    pub fn clean(&self) -> Texts {
-        Texts { config: self.config.clean_text(), credentials: self.credentials.clean_text() }
-    }
-
-    /// Returns the files with the meaning that they had for earlier versions.
-    #[must_use]
-    pub fn earlier(&self) -> Texts {
-        Texts { config: self.config.earlier_text(), credentials: self.credentials.earlier_text() }
-    }
-
-    /// Warns if [`earlier`](Files::earlier) lacks settings of the profile.
-    pub fn warn_of_ignored_settings(&self) {
-        let earlier = Profiles { config: &self.config.earlier, credentials: &self.credentials.earlier };
-        let is_complete = earlier.get(&self.profile) == self.clean_profiles().get(&self.profile);
-        if !self.has_profile() || (is_complete && !self.were_rejected()) {
-            return;
-        }
-        for file in [&self.config, &self.credentials].into_iter().filter(|file| !file.keeps_its_meaning()) {
-            let (cause, repair) = file.cause_and_fix();
-            warn(format_args!(
-                "settings of the profile `{}` are ignored, because {} {cause}: check its region and endpoint, and {repair}",
-                printable(&self.profile),
-                named(&file.path),
-            ));
-        }
+    pub fn texts(&self) -> Texts {
+        Texts { config: self.config.text(), credentials: self.credentials.text() }
     }
 
     /// Returns the source of a token that the SDK reads to log in with the profile.
     #[must_use]
     pub fn token_of_profile(&self) -> Option<TokenSource> {
-        let source = self.clean_profiles().identity(&self.profile).pop()?;
+        let source = self.profiles().source(&self.profile)?;
         match source.get("credential_source") {
             Some(name) if name.eq_ignore_ascii_case("EcsContainer") => TokenSource::of_container(),
             _ => source.get(TOKEN_FILE).map(|file| TokenSource::WebIdentity(file.into())),
@@ -144,12 +89,12 @@ impl Files {
     /// environment.
     #[must_use]
     pub fn token_source(&self) -> Option<TokenSource> {
-        let has_credentials = !self.clean_profiles().identity(&self.profile).is_empty();
+        let has_credentials = self.profiles().source(&self.profile).is_some();
         if has_credentials { self.token_of_profile() } else { TokenSource::of_environment() }
     }
 
-    fn clean_profiles(&self) -> Profiles<'_> {
-        Profiles { config: &self.config.clean, credentials: &self.credentials.clean }
+    fn profiles(&self) -> Profiles<'_> {
+        Profiles { config: &self.config.document, credentials: &self.credentials.document }
     }
 }
 
@@ -177,50 +122,12 @@ impl File {
     }
 
     pub(crate) fn new(path: PathBuf, content: &[u8]) -> Self {
-        let utf8 = std::str::from_utf8(content);
-        let earlier = Document::parse(utf8.unwrap_or_default().to_owned());
-        let is_utf8 = utf8.is_ok() && !content.contains(&0);
-        File { path, earlier, clean: Document::parse(normalize(content)), is_utf8 }
+        File { path, document: Document::parse(normalize(content)) }
     }
 
-    fn was_rejected(&self) -> bool {
-        self.earlier.invalid_line.is_some()
-    }
-
-    /// Returns the reading whose identity must be preserved: the earlier one, unless the SDK rejected it.
-    fn accepted(&self) -> &Document {
-        if self.was_rejected() { &self.clean } else { &self.earlier }
-    }
-
-    fn keeps_its_meaning(&self) -> bool {
-        let is_valid = !self.was_rejected() && self.clean.invalid_line.is_none();
-        is_valid && self.earlier.sections == self.clean.sections
-    }
-
-    /// Returns the clean text, or the earlier text if the clean one has an invalid line. So a file that the SDK skipped
-    /// stays skipped in that case.
-    fn clean_text(&self) -> String {
-        if self.clean.invalid_line.is_some() { &self.earlier } else { &self.clean }.text.clone()
-    }
-
-    /// Returns a text with the earlier meaning. It prefers the clean text if both mean the same, because only the clean
-    /// text has no indented comments, which would corrupt the value above them.
-    fn earlier_text(&self) -> String {
-        if self.keeps_its_meaning() { &self.clean } else { &self.earlier }.text.clone()
-    }
-
-    /// Returns why the SDK has not read the whole file, and the repair.
-    fn cause_and_fix(&self) -> (String, &'static str) {
-        const SYNTAX: &str =
-            "write `[profile name]` and `name = value` on lines of their own, without quotes or indentation";
-        match self.earlier.invalid_line {
-            _ if !self.is_utf8 => ("is not in UTF-8".to_owned(), "save the file as UTF-8"),
-            Some(_) if self.earlier.text.starts_with('\u{feff}') => {
-                ("begins with a byte order mark".to_owned(), "save the file as UTF-8 without a BOM")
-            }
-            Some(line) => (format!("has syntax that the AWS SDK rejects, on line {line}"), SYNTAX),
-            None => ("has lines that the AWS SDK skips".to_owned(), SYNTAX),
-        }
+    /// Returns no text for an invalid file, because the SDK would then reject the other file, too.
+    fn text(&self) -> String {
+        if self.document.invalid_line.is_some() { String::new() } else { self.document.text.clone() }
     }
 }
 
@@ -246,6 +153,5 @@ fn home() -> Option<String> {
 pub fn fuzz(content: &[u8]) {
     let file = || File::new(PathBuf::from("config"), content);
     let files = Files::new(file(), file(), "default");
-    _ = (files.check(), files.has_profile(), files.token_of_profile(), files.clean(), files.earlier());
-    files.warn_of_ignored_settings();
+    _ = (files.check(), files.has_profile(), files.token_of_profile(), files.texts());
 }

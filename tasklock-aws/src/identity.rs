@@ -3,16 +3,6 @@
 use crate::syntax::{Document, Section};
 
 const STATIC_CREDENTIALS: &[&str] = &["aws_access_key_id", "aws_secret_access_key", "aws_session_token"];
-/// The settings for assuming a role. The last two select the STS endpoint that issues the credentials.
-const ROLE_SETTINGS: &[&str] = &[
-    "role_arn",
-    "role_session_name",
-    "external_id",
-    "source_profile",
-    "credential_source",
-    "endpoint_url",
-    "services",
-];
 pub(crate) const TOKEN_FILE: &str = "web_identity_token_file";
 /// The sources that need no other profile. The SDK uses the first one that has any setting.
 const SOURCES: [&[&str]; 6] = [
@@ -42,14 +32,13 @@ impl Profiles<'_> {
         Some(config.into_iter().chain(credentials).flat_map(Section::clone).collect())
     }
 
-    /// Returns the settings of each role in the `source_profile` chain, followed by those of the credential source at
-    /// its end. The list is empty if the profile supplies no credentials.
-    pub(crate) fn identity(self, name: &str) -> Vec<Section> {
-        let mut steps = Vec::new();
+    /// Returns the settings of the credential source at the end of the `source_profile` chain, or `None` if the profile
+    /// supplies no credentials. They are empty for a role without a source.
+    pub(crate) fn source(self, name: &str) -> Option<Section> {
         let mut visited = vec![name.to_owned()];
         let mut profile = self.get(name).unwrap_or_default();
+        let has_role = profile.contains_key("role_arn");
         while profile.contains_key("role_arn") {
-            steps.push(select_settings(&profile, ROLE_SETTINGS));
             let source = profile.get("source_profile").filter(|_| !profile.contains_key(TOKEN_FILE));
             let Some(source) = source.filter(|source| !visited.contains(source)).cloned() else { break };
             profile = self.get(&source).unwrap_or_default();
@@ -60,10 +49,7 @@ impl Profiles<'_> {
             }
         }
         let source = SOURCES.iter().map(|names| select_settings(&profile, names)).find(|settings| !settings.is_empty());
-        let session = source.as_ref().and_then(|source| source.get("sso_session"));
-        steps.extend(session.and_then(|session| self.config.sections.get(&format!("sso-session {session}"))).cloned());
-        steps.extend(source);
-        steps
+        source.or(has_role.then(Section::new))
     }
 }
 

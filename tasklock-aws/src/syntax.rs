@@ -95,11 +95,7 @@ impl Document {
         if value.is_empty() || value.starts_with('\n') {
             setting(content)?;
         }
-        // The SDK appends an indented comment, too. No credentials work with that value, so the comment can be dropped
-        // safely.
-        if !content.starts_with(COMMENT) {
-            *value = format!("{value}\n{content}");
-        }
+        *value = format!("{value}\n{content}");
         Some(())
     }
 }
@@ -115,6 +111,5 @@ fn without_comment(line: &str) -> &str {
 fn setting(line: &str) -> Option<(String, &str)> {
     let (name, value) = without_comment(line).split_once('=')?;
     let name = name.trim_matches(BLANKS);
-    // Trim all whitespace. The SDK keeps a no-break space around a value, but that cannot select a different identity.
     (!name.is_empty()).then(|| (name.to_ascii_lowercase(), value.trim()))
 }

@@ -1,11 +1,9 @@
-//! Which files give an error. `tests/src/aws.rs` checks the identity at real stores.
+//! How files are read. `tests/src/aws.rs` checks the identity at real stores.
 
 use super::{
     files::{File, Files},
     syntax::{Document, normalize},
 };
-
-const KEYS: &str = "aws_access_key_id = id\naws_secret_access_key = hunter2\n";
 
 fn files(config: &[u8], credentials: &[u8]) -> Files {
     Files::new(File::new("config".into(), config), File::new("credentials".into(), credentials), "work")
@@ -33,45 +31,15 @@ fn a_tidy_file_has_the_values_of_the_aws_cli() {
 }
 
 #[test]
-fn a_skipped_file_is_an_error_if_it_would_supply_the_credentials() {
+fn each_encoding_gives_the_same_settings() {
     let role = "[profile work]\nrole_arn = arn\nsource_profile = base\n";
-    let session = "[sso-session team]\nsso_start_url = url\n";
+    let utf16: Vec<_> = format!("\u{feff}{role}").encode_utf16().flat_map(u16::to_le_bytes).collect();
     let utf32: Vec<_> = format!("\u{feff}{role}").chars().flat_map(|c| u32::from(c).to_le_bytes()).collect();
-    let keys = |profile| format!("[{profile}]\n{KEYS}");
-    for (config, credentials, culprit) in [
-        (latin1(role), keys("work").into_bytes(), "`config`"),
-        (utf32, keys("work").into(), "`config`"),
-        (latin1(&format!("{role}invalid")), keys("work").into(), "`config`"),
-        (latin1("[profile work]\ncredential_process = login"), keys("work").into(), "`config`"),
-        (latin1(session), "[work]\nsso_session = team".into(), "`config`"),
-        (format!("# comment\r{}", role.replace('\n', "\r")).into(), keys("work").into(), "`config`"),
-        (role.replace("work", "\"work\"").into(), keys("work").into(), "`config`"),
-        (role.into(), latin1(&keys("base")), "`credentials`"),
-        (latin1("[profile work]\nregion = a"), latin1(&keys("work")), "`credentials`"),
-        (keys("profile work").replace("= id", "= other").into(), latin1(&keys("work")), "`credentials`"),
-    ] {
-        let problem = files(&config, &credentials).check().unwrap_err();
-        assert!(problem.starts_with(culprit) && !problem.contains("hunter2"), "{problem}");
-    }
-}
-
-#[test]
-fn a_skipped_file_is_no_error_if_the_identity_is_the_same_without_it() {
-    let work = format!("[work]\n{KEYS}");
-    let role = "[work]\nrole_arn = arn\nsource_profile = base\n";
-    for (config, credentials) in [
-        ("[profile work]\nregion = a\n# role_arn = arn", work.as_str()),
-        ("[profile work]\nregion = a", ""),
-        ("[profile other]\nrole_arn = arn\n[default]\ncredential_process = login", &work),
-        ("[work]\nrole_arn = arn", &work),
-        ("[profile work]\naws_access_key_id = replaced", &work),
-        ("[profile base]\ncredential_process = login", &format!("{role}[base]\n{KEYS}")),
-        ("no settings at all", &work),
-    ] {
-        let files = files(&latin1(config), credentials.as_bytes());
-        assert_eq!(files.check(), Ok(()), "{config}");
-        assert_eq!(files.earlier().config, "");
-        assert_eq!(Document::parse(files.clean().config).invalid_line, None);
+    for config in [latin1(role), utf16, utf32, role.replace('\n', "\r").into(), role.replace("work", "\"work\"").into()]
+    {
+        let files = files(&config, b"");
+        assert_eq!(files.check(), Ok(()));
+        assert_eq!(files.texts().config.trim(), role.replace(" = ", "=").trim());
     }
 }
 
@@ -80,21 +48,13 @@ fn a_skipped_file_is_no_error_if_the_identity_is_the_same_without_it() {
 fn spaces_and_comments_are_no_part_of_a_value() {
     let files = files(b"", "[work]\naws_access_key_id =\u{a0}id\n  # comment\n".as_bytes());
     assert_eq!(files.check(), Ok(()));
-    assert_eq!(files.earlier().credentials.trim(), "[work]\naws_access_key_id=id");
-}
-
-#[test]
-fn a_value_keeps_its_meaning_beside_a_comment() {
-    for value in [" # none", "\t; none", " a # b = c", "#a", " a#b", " a: b ; c"] {
-        let files = files(b"", format!("[work]\n{KEYS}aws_session_token ={value}\n").as_bytes());
-        assert_eq!(files.check(), Ok(()), "{value:?}");
-    }
+    assert_eq!(files.texts().credentials.trim(), "[work]\naws_access_key_id=id");
 }
 
 #[test]
 fn a_circle_of_roles_ends() {
     let circle = "[work]\nrole_arn = a\nsource_profile = base\n[base]\nrole_arn = b\nsource_profile = work\n";
-    assert_eq!(files(b"", circle.as_bytes()).check(), Ok(()));
+    assert!(files(b"", circle.as_bytes()).token_of_profile().is_none());
 }
 
 #[test]

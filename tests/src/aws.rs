@@ -211,11 +211,11 @@ async fn read_request(client: &mut BufReader<TcpStream>) -> Option<String> {
 }
 
 /// Without the config file, the profile has the keys of somebody else.
-pub async fn a_skipped_file_with_a_role_is_an_error(machine: &Machine) {
+pub async fn a_role_is_read_in_each_encoding(machine: &Machine) {
     machine.save(".aws/credentials", OTHER_KEYS);
     for config in [saved::with_latin1_comment(ROLE), saved::as_utf16(ROLE)] {
         machine.save(".aws/config", config);
-        machine.fails("AWS_PROFILE=work", &[".aws/config` would supply the credentials", "is not in UTF-8"]).await;
+        assert_eq!(machine.logs_in("AWS_PROFILE=work").await, "");
     }
     let Mock { key, secret, .. } = &*machine.mock;
     machine.logs_in(&format!("AWS_PROFILE=work AWS_ACCESS_KEY_ID={key} AWS_SECRET_ACCESS_KEY={secret}")).await;
@@ -225,7 +225,7 @@ pub async fn a_skipped_file_with_a_role_is_an_error(machine: &Machine) {
     machine.logs_in("AWS_PROFILE=own").await;
 }
 
-/// No earlier version has logged in with one of these files.
+/// The SDK alone would reject each of these files.
 pub async fn files_that_the_sdk_rejects_are_read(machine: &Machine) {
     let indented = machine.profile("work").replace("\naws", "\n    # comment\n    aws");
     machine.save(".aws/credentials", indented);

@@ -151,9 +151,7 @@ async fn a_password_file_may_have_utf16_or_odd_bytes() {
     let file = Temporary::new("encoded");
     let mut login = Login::default();
     login.set_file(&file.0);
-    for (content, password) in
-        [(&b"\xff\xfep\0w\0\r\0\n\0"[..], &b"pw"[..]), (b"\xff\xfe\xe4\r \n \n", b"\xff\xfe\xe4\r ")]
-    {
+    for (content, password) in [(&b"\xff\xfep\0w\0\r\0\n\0"[..], &b"pw"[..]), (b"\xff\xe4\r \n \n", b"\xff\xe4\r ")] {
         fs::write(&file.0, content).unwrap();
         assert_eq!(login.credentials().await.unwrap().password().unwrap(), password);
     }

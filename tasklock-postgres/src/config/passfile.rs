@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, decoded, read_file, warn};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, decoded, read_file};
 
 /// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is
 /// none.
@@ -17,24 +17,11 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         }
         _ => {}
     }
-    let content = read_file(file, PASSWORD_LIMIT)?;
+    let content = decoded(&read_file(file, PASSWORD_LIMIT)?);
     let port = port.to_string();
-    let search = |content: &[u8]| {
-        // Classic Mac editors end each line with a bare CR.
-        let line_end = if content.contains(&b'\n') { b'\n' } else { b'\r' };
-        let mut lines = content.split(|byte| *byte == line_end).filter(|line| !line.starts_with(b"#"));
-        lines.find_map(|line| password_if_matching(line, [hosts, &[&port], &[database], &[user]]))
-    };
-    // For psql, a BOM hides the first line. If a later line fits, that password may be the one that works.
-    let as_psql = search(&content);
-    let as_meant = search(&decoded(&content));
-    if as_psql.is_some() && as_psql != as_meant {
-        warn(format_args!(
-            "line 1 of `{}` is ignored, because the file begins with a byte order mark: save it as UTF-8 without a BOM",
-            file.display()
-        ));
-    }
-    as_psql.or(as_meant).ok_or_else(|| format!("no line of `{}` matches", file.display()))
+    let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
+    let password = lines.find_map(|line| password_if_matching(line, [hosts, &[&port], &[database], &[user]]));
+    password.ok_or_else(|| format!("no line of `{}` matches", file.display()))
 }
 
 fn password_if_matching(line: &[u8], wanted: [&[&str]; 4]) -> Option<Vec<u8>> {

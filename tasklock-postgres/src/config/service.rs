@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, as_text, read_file, warn, warn_of_other_encoding};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, as_text, read_file, warn_of_other_encoding};
 
 use crate::config::{environment::Environment, libpq};
 
@@ -20,35 +20,12 @@ pub(super) fn read(service: &str, environment: &Environment) -> Result<Parameter
     let own = named.or_else(|| environment.file(".pg_service.conf").filter(|file| file.exists()));
     let folders = environment.get("PGSYSCONFDIR").map_or(SYSTEM_CONFIG_DIRS.to_vec(), |folder| vec![folder]);
     let of_system = folders.into_iter().map(|folder| PathBuf::from(folder).join("pg_service.conf"));
-    // psql overlooks a service because of a BOM or UTF-16. Use such a service only as a fallback: if a later file
-    // defines it, too, clients must keep using that file's server.
-    let mut hidden: Option<(PathBuf, String)> = None;
     for file in own.into_iter().chain(of_system.filter(|file| file.exists())) {
-        let content = read_file(&file, PASSWORD_LIMIT)?;
-        let as_psql = String::from_utf8_lossy(&content);
-        if let Some(parameters) = parse_service(&file, &as_psql, service)? {
-            if let Some((first, _)) = hidden {
-                warn(format_args!(
-                    "the service `{service}` of `{}` is ignored in favor of `{}`: save the first file as UTF-8 without a BOM",
-                    first.display(),
-                    file.display()
-                ));
-            }
+        if let Some(parameters) = parse_service(&file, &as_text(&read_file(&file, PASSWORD_LIMIT)?), service)? {
             return Ok(parameters);
         }
-        let text = as_text(&content);
-        if hidden.is_none() && text.lines().any(|line| is_header(line, service)) {
-            hidden = Some((file, text));
-        }
     }
-    let parameters = hidden.map(|(file, text)| parse_service(&file, &text, service)).transpose()?.flatten();
-    parameters.ok_or_else(|| {
-        format!("the service `{service}` is not defined: add it to `~/.pg_service.conf`, or set `PGSERVICEFILE`")
-    })
-}
-
-fn is_header(line: &str, service: &str) -> bool {
-    line.trim_start().starts_with(&format!("[{service}]"))
+    Err(format!("the service `{service}` is not defined: add it to `~/.pg_service.conf`, or set `PGSERVICEFILE`"))
 }
 
 fn parse_service(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
@@ -57,7 +34,7 @@ fn parse_service(file: &Path, text: &str, service: &str) -> Result<Option<Parame
 
 fn parse_section(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
     let mut lines = text.lines().map(str::trim).zip(1..);
-    let Some((header, number)) = lines.find(|(line, _)| is_header(line, service)) else {
+    let Some((header, number)) = lines.find(|(line, _)| line.starts_with(&format!("[{service}]"))) else {
         return Ok(None);
     };
     // psql takes the rest of such a file for a part of the header, and connects to its default server.

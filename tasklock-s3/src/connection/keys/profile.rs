@@ -18,7 +18,7 @@ pub(crate) async fn region(name: &str) -> StepResult<Option<String>> {
     let files =
         read_checked_files(name).map_err(|problem| BackendError::fatal(format!("no credentials for S3: {problem}")))?;
     let provider =
-        ProfileFileRegionProvider::builder().profile_files(sdk::files(files.clean())).profile_name(name).build();
+        ProfileFileRegionProvider::builder().profile_files(sdk::files(files.texts())).profile_name(name).build();
     Ok(provider.region().await.map(|region| region.to_string()))
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
     let config =
         ProviderConfig::without_region().with_region(Some(Region::new(region.to_owned()))).with_http_client(http);
     let provider =
-        ProfileFileCredentialsProvider::builder().configure(&config).profile_files(sdk::files(files.clean()));
+        ProfileFileCredentialsProvider::builder().configure(&config).profile_files(sdk::files(files.texts()));
     let loaded = sdk::load(&provider.profile_name(name).build()).await;
     let loaded = loaded.and_then(|keys| keys.ok_or_else(|| BackendError::fatal("no AWS file has credentials for it")));
     let keys = loaded.map_err(|error| {
@@ -45,8 +45,6 @@ pub(super) async fn keys(name: &str, region: &str) -> Result<(AwsCredential, Opt
     Ok((AwsCredential { key_id, secret_key, token: keys.session_token().map(str::to_owned) }, keys.expiry()))
 }
 
-/// Reads the AWS files, and checks the identity that they give the profile. After this check, all settings of the
-/// profile apply, because none of them selects another bucket.
 fn read_checked_files(name: &str) -> Result<Files, String> {
     let files = Files::read(name);
     files.check().map(|()| files)

@@ -50,9 +50,9 @@ async fn credentials_outside_ascii_reach_the_store() {
 }
 
 #[tokio::test]
-async fn a_skipped_file_with_a_role_is_an_error() {
+async fn a_role_is_read_in_each_encoding() {
     let (_emulator, machine) = start().await;
-    aws::a_skipped_file_with_a_role_is_an_error(&machine).await;
+    aws::a_role_is_read_in_each_encoding(&machine).await;
 }
 
 #[tokio::test]
@@ -112,24 +112,15 @@ async fn no_container_replaces_a_profile_in_silence() {
         assert!(run.keys == [CONTAINER_KEY] && run.messages.contains(variable), "{run:?}");
     }
     machine.save(".aws/credentials", saved::as_utf16(&machine.profile("default")));
-    machine.fails(CONTAINER, &[".aws/credentials` would supply the credentials of the profile `default`"]).await;
+    assert_eq!(machine.logs_in(CONTAINER).await, "");
 }
 
-/// With the endpoint of the file, this client would no longer exclude those of earlier versions.
 #[tokio::test]
-async fn a_skipped_file_moves_no_client_to_another_table() {
+async fn a_file_in_another_encoding_supplies_the_region() {
     let (_emulator, machine) = start().await;
     machine.save(".aws/credentials", machine.profile("default"));
     let (_, endpoint) = machine.url().split_once("endpoint=").unwrap();
-    let config = format!(
-        "[default]\nregion = {REGION}\nservices = own\n[services own]\ndynamodb =\n  endpoint_url = http://127.0.0.1:1\n"
-    );
-    machine.save(".aws/config", saved::with_latin1_comment(&config));
-    let warning =
-        machine.logs_in(&format!("TASKLOCK_URL=dynamodb://{TABLE}?region={REGION} AWS_ENDPOINT_URL={endpoint}")).await;
-    assert!(warning.contains("are ignored, because") && warning.contains(".aws/config` is not in UTF-8"), "{warning}");
-
-    // Without the file no region is known, so no earlier version has connected.
+    machine.save(".aws/config", saved::with_latin1_comment(&format!("[default]\nregion = {REGION}\n")));
     assert_eq!(machine.logs_in(&format!("TASKLOCK_URL=dynamodb://{TABLE}?endpoint={endpoint}")).await, "");
 }
 

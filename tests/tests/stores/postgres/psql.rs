@@ -124,16 +124,15 @@ const OTHERS: &str = r"
     | {url}?nonsense=1 | refused unknown parameter
 ";
 
-/// A file that psql reads differently keeps that meaning if it works, so that no client changes its server or password.
+/// Each file has the meaning that its author intends, whereas a BOM hides the first line from psql.
 const SAVED: &str = r"
     PGPASSFILE={files}/bom.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
     PGPASSFILE={files}/utf16.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
-    PGPASSFILE={files}/stale.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls
-    PGPASSFILE={files}/cr.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
+    PGPASSFILE={files}/first.pgpass | postgres://guarded@localhost:{port}/shop | guarded shop tls | refused
     PGSERVICEFILE={files}/cr.conf | {url}?service=saved | refused bare carriage return | service shop tls
     PGSERVICEFILE={files}/bom.conf | service=saved | service shop tls | refused
     PGSERVICEFILE={files}/utf16.conf | service=saved | service shop tls | refused
-    PGSERVICEFILE={files}/bom.conf PGSYSCONFDIR={files} | service=saved | service postgres tls
+    PGSERVICEFILE={files}/bom.conf PGSYSCONFDIR={files} | service=saved | service shop tls | service postgres tls
     | {url}?sslmode=verify-full&sslrootcert={files}/utf16.pem | service shop tls | refused
     | {url}?sslmode=verify-full&sslrootcert={files}/bundle.pem | service shop tls
     since 16: SSL_CERT_FILE={files}/bundle.pem | {url}?sslrootcert=system | service shop tls
@@ -289,8 +288,7 @@ async fn files_as_people_save_them() {
     for (file, content) in [
         ("bom.pgpass", saved::with_bom("*:*:*:*:a+b/c\n")),
         ("utf16.pgpass", saved::as_utf16("*:*:*:*:a+b/c\n")),
-        ("stale.pgpass", saved::with_bom("*:*:*:*:wrong\n*:*:*:*:a+b/c\n")),
-        ("cr.pgpass", b"*:*:*:*:a+b/c\r*:*:*:*:wrong\r".to_vec()),
+        ("first.pgpass", saved::with_bom("*:*:*:*:a+b/c\n*:*:*:*:wrong\n")),
         ("cr.conf", service("shop").replace('\n', "\r").into_bytes()),
         ("bom.conf", saved::with_bom(&service("shop"))),
         ("utf16.conf", saved::as_utf16(&service("shop"))),

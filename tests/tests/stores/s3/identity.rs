@@ -38,8 +38,8 @@ async fn credentials_outside_ascii_are_named() {
 }
 
 #[tokio::test]
-async fn a_skipped_file_with_a_role_is_an_error() {
-    aws::a_skipped_file_with_a_role_is_an_error(&machine().await).await;
+async fn a_role_is_read_in_each_encoding() {
+    aws::a_role_is_read_in_each_encoding(&machine().await).await;
 }
 
 #[tokio::test]
