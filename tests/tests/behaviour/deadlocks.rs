@@ -1,7 +1,6 @@
 //! Bodies that wait for each other. Each locker on a common store stands for a process.
 
 mod limits;
-mod older_clients;
 mod random;
 mod sizes;
 

@@ -27,7 +27,6 @@ mod replicas;
 mod restricted;
 mod revocation;
 mod script_batches;
-mod script_versions;
 mod scripts;
 mod sentinel;
 mod sets;
