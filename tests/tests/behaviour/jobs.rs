@@ -135,7 +135,6 @@ async fn a_call_that_waits_for_an_earlier_tick_is_overdue() {
     assert_eq!(warnings(&log, 2, "is overdue"), 1);
 }
 
-/// An older version leaves the store in this state, too.
 #[tokio::test]
 async fn a_tick_is_done_even_without_its_details() {
     let ((lock, faults, _), (log, _gathering)) = (faulty(), logged());
