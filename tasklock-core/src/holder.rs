@@ -26,8 +26,7 @@ struct Details {
     application: String,
 }
 
-/// The `application` of a ticket's lease is one of these prefixes, followed by the ticket. Clients of older versions
-/// show it like any other application name.
+/// The `application` of a ticket's lease is one of these prefixes, followed by the ticket.
 pub(crate) const PARKED: &str = "ticket:parked:";
 pub(crate) const RESUMED: &str = "ticket:resumed:";
 /// The suffix of a ticket that never expires.

@@ -24,8 +24,8 @@
 //! 2. *Acquire.* The first client gets the lock. Later clients enter the queue, or return at once if they only try. The
 //!    same lease ID always receives the same grant.
 //! 3. *Release.* The release grants the lock to the first waiter for 1 s, and notifies this waiter. A renewal confirms
-//!    the grant before the task starts. Some clients of 0.1.0 start without the confirmation. For those, the
-//!    notification has the server's time of the grant, and the release waits for the disk.
+//!    the grant before the task starts. The waiter announces that by a negative inbox number, so the release need not
+//!    wait for the disk.
 //! 4. *Dead waiters.* Each client keeps an advisory lock on the connection that receives its notifications. If nobody
 //!    holds this lock, the next step removes the waiters of that client.
 //! 5. *Hanging waiters.* A release also notifies the second waiter. It calls `acquire` after 1 s, in case the first one

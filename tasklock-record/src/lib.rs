@@ -75,9 +75,8 @@
 //!   observation. `--try` waits for that, as does a try with `take_over`.
 //! - *A proxy repeats a create after more than an hour*, when the sweep has deleted the record: on a store whose
 //!   version is the content or the write ID, an equally late write can then succeed, with an old token.
-//! - *A proxy repeats a write after more than 8 later writes, or after a write by a client of an older version*: the
-//!   step is applied again. A release may then report a lost lock. A break or a change of a value may report that it
-//!   had no effect, although it had one.
+//! - *A proxy repeats a write after more than 8 later writes*: the step is applied again. A release may then report a lost
+//!   lock. A break or a change of a value may report that it had no effect, although it had one.
 //!
 // `tests/src/pages.rs` runs the example, because it needs the crate `tasklock`.
 #![cfg_attr(not(doctest), doc = include_str!("example.markdown"))]

@@ -27,8 +27,7 @@ pub struct Record {
     key: String,
     /// The random ID of the last write.
     pub(crate) write: Id,
-    /// The IDs of earlier writes, latest first. Clients of older versions ignore this field, and drop it when they
-    /// write.
+    /// The IDs of earlier writes, latest first. A stored record may lack this field.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     earlier: Vec<Id>,
     /// The time of the last write. Like all times here, it counts microseconds since 1970.

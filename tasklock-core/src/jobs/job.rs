@@ -144,7 +144,7 @@ impl Job {
         let Status { running, progress, failure, .. } = status;
         let Progress { period, failed_attempts } = if running.is_some() { progress } else { Progress::default() };
         let period = (period > 0).then(|| Duration::from_millis(period));
-        // Older versions record a failure only in the details of the last run, not in the status.
+        // A stored job may have a failure only in the details of its last run, and not in its status.
         let is_only_in_details =
             |run: &JobRun| run.failed && failure.as_ref().is_none_or(|it| time_of(it.start.tick) < run.tick);
         let is_failing =
@@ -224,8 +224,7 @@ impl Job {
         times: Option<&Times>,
         period: Option<Duration>,
     ) -> Result<Option<Times>, LockError> {
-        // An older version may have deleted the job but left its status, so a missing record of ticks also marks the
-        // job as new.
+        // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
         let is_new = !ticks.exist();
         self.change_status(seen, is_new, |status| {
             status.begin(start, ticks.latest());
@@ -328,8 +327,7 @@ impl Job {
         self.value("ticks").map(Record)
     }
 
-    /// Returns the value that describes the last run. It is separate from the record of ticks, because older versions
-    /// keep only the ticks when they rewrite that record.
+    /// Returns the value that describes the last run.
     fn details(&self) -> Result<LockValue, LockError> {
         self.value("last")
     }

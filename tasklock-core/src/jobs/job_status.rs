@@ -15,10 +15,9 @@ pub struct JobStatus {
     pub last_run: Option<JobRun>,
     /// The run that is in progress. The run of a process that has died stays here until its lease expires.
     pub running: Option<JobStart>,
-    /// The period of the run in progress, if its tick is a period. Older versions of tasklock do not store it.
+    /// The period of the run in progress, if its tick is a period.
     pub period: Option<Duration>,
-    /// How many attempts of the run in progress have failed and are retried. Older versions of tasklock do not store
-    /// it.
+    /// How many attempts of the run in progress have failed and are retried.
     pub failed_attempts: u32,
     /// The last run that has failed, even if later runs have succeeded.
     pub last_failure: Option<JobFailure>,
@@ -30,7 +29,7 @@ pub struct JobStatus {
 
 /// The run of a job for its latest tick that is done.
 ///
-/// Only the tick is known if an older version of tasklock has run the job, or if the store failed at its end. This is
+/// Only the tick is known if the run's details were not stored, for example because the store failed at its end. This is
 /// also so for an [`at_most_once`](crate::locks::OnceKey::at_most_once) job that has not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]

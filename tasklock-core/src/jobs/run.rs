@@ -274,7 +274,7 @@ impl<'a> Run<'a> {
         let known = while_held(guard.lease(), self.add_tick(&mut claim)).await;
         let next = match known {
             Ok(Known::Done(Some(run))) if run == self.id => return RunPhase::Running(guard, start),
-            // An older version has rewritten the record without run IDs, so this run may have recorded the tick itself.
+            // The mark of the tick is gone, so this run may have recorded the tick itself.
             Ok(Known::Done(None)) if claim == Write::InDoubt => {
                 let error = BackendError::fatal("another process has rewritten the record");
                 RunPhase::Ended(Err(self.undone(error.into(), claim)))

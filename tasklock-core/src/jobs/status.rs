@@ -1,8 +1,7 @@
 //! [`Status`]: the run in progress, the last failure and the schedule of a job, as one value at the store.
 //!
 //! The format is frozen. Each line has a kind and its fields, with tabs between them and times in ms. Readers ignore
-//! unknown lines, and extra fields. Older versions do not know this value, so their runs show only in the record of
-//! ticks.
+//! unknown lines, and extra fields. A stored job may have no status, and then shows only in the record of ticks.
 
 use std::{
     fmt,
@@ -42,7 +41,7 @@ pub(super) struct Start {
     pub(super) owner: Owner,
 }
 
-/// Details of the run in progress. They are stored on a separate line, which older versions drop with their next write.
+/// Details of the run in progress. They are stored on a separate line, which may be missing.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(super) struct Progress {
     /// The length of the period in ms, or 0 if the tick is not a period.

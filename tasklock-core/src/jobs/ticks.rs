@@ -1,8 +1,7 @@
 //! [`Record`]: the ticks of a job that are done.
 //!
 //! The format is frozen: numbers with spaces between them, each a tick in ms since 1970. Readers ignore all other
-//! words, and older versions drop them with their next write. A *mark*, `TICK@RUN`, says which run has added one of the
-//! latest ticks.
+//! words. A *mark*, `TICK@RUN`, says which run has added one of the latest ticks.
 
 use std::{fmt, mem, ops::RangeInclusive};
 
@@ -40,8 +39,7 @@ pub(super) struct Ticks {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Known {
     Missing,
-    /// The tick is done. Holds the ID of the run that added it, if its mark remains. Older versions drop the marks when
-    /// they write.
+    /// The tick is done. Holds the ID of the run that added it, if its mark remains.
     Done(Option<u64>),
     /// The tick is earlier than all ticks of a full record.
     Overtaken,

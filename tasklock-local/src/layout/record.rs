@@ -21,10 +21,9 @@
 //! The file `tokens` has no lines between `token` and `check`. Readers ignore all bytes after the line `check`: they
 //! remain from an earlier, longer record. A record fits into a memory page, and one system call writes it.
 //!
-//! If the name of the file is cut, a line `key …` follows the record, for lists of locks. Older versions neither write
-//! nor read it.
+//! If the name of the file is cut, a line `key …` follows the record, for lists of locks. A stored record may lack it.
 //!
-//! The record of a permit has `mode exclusive` and `waker -`, so that older versions stay out and poll. The line
+//! The record of a permit has `mode exclusive` and `waker -`, so that no reader joins it, and waiters poll. The line
 //! `permit LEASE_ID` follows the record and its key. It counts only if it equals `nonce`, because it may remain from an
 //! earlier record.
 

@@ -111,8 +111,7 @@ mod tests {
         }
     }
 
-    /// A killed process may leave a value in its `.gate` file. Earlier versions do not know values, and must still
-    /// accept this file as an empty one, so that they remove it.
+    /// A killed process may leave a value in its `.gate` file. The file must count as an empty one, so that it is removed.
     #[test]
     fn half_a_value_is_ignored() {
         let whole = value("half done", None).to_bytes();

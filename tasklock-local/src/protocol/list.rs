@@ -18,8 +18,7 @@ pub(crate) fn list(directory: &Path) -> Result<impl Iterator<Item = String> + us
     Ok(entries.flatten().filter_map(|entry| key_in(&entry, entry.file_name().to_str()?.strip_suffix(".lock")?)))
 }
 
-/// Returns the key of a lock's file. If its name is cut, the key is in the file, unless an older version holds the
-/// lock.
+/// Returns the key of a lock's file. If its name is cut, the key is in the file, if the record has one.
 fn key_in(entry: &fs::DirEntry, name: &str) -> Option<String> {
     if !is_truncated_name(name) {
         return key_of(name);

@@ -264,7 +264,7 @@ impl Locks {
         Attempt::Busy(content, holder)
     }
 
-    /// Returns the readers or permits that hold the lock, except readers that run an older version of tasklock.
+    /// Returns the readers or permits that hold the lock.
     fn readers_of(&self, file: &LockFile, content: &Content) -> Vec<Holder> {
         match content.role() {
             Role::Writer => Vec::new(),

@@ -99,8 +99,8 @@ fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
     }
 }
 
-/// Returns whether the address itself sets `sslrootcert`. The server is then always verified against that CA, because
-/// addresses written for 0.1.0 rely on that.
+/// Returns whether the address itself sets `sslrootcert`. The server is then always verified against that CA, so a
+/// missing file is an error.
 fn address_sets_ca(values: &Values<'_>) -> bool {
     values.config.given.get("sslrootcert").is_some_and(|file| !file.is_empty())
 }

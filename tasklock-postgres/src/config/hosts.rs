@@ -59,7 +59,7 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
         let name = match address {
             Some(address) if name.is_empty() || name.starts_with('/') => address.to_string(),
             None if name.is_empty() && values.config.follows_environment => default_socket(port),
-            // Skip an empty host in a list, because some clients of 0.1.0 never connect to it.
+            // Skip an empty host in a list, because `localhost` is a different server on each machine.
             None if name.is_empty() => (count == 1).then(|| "localhost".to_owned())?,
             _ => name,
         };
@@ -69,8 +69,8 @@ pub(super) fn endpoints(values: &Values<'_>) -> Result<Vec<Endpoint>, String> {
     if endpoints.is_empty() { Err("names no host".to_owned()) } else { Ok(endpoints) }
 }
 
-/// Returns the host names and the ports. `host=` is appended to the hosts before the path, as older clients do. In
-/// psql, it would replace them.
+/// Returns the host names and the ports. `host=` is appended to the hosts before the path, whereas in psql it would
+/// replace them.
 fn names_and_ports(values: &Values<'_>) -> (Vec<String>, Vec<Option<u16>>) {
     let before_path = &values.config.hosts;
     let given = |name| values.config.given.get(name).map(String::as_str);

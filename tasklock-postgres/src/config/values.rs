@@ -60,8 +60,8 @@ impl<'a> Values<'a> {
         self.variable(name).map_or(name, |(variable, _)| variable)
     }
 
-    /// Returns whether the environment may supply this parameter. Some clients of 0.1.0 ignore the variables, so if a
-    /// variable selected another server or database, old and new instances would both hold a lock.
+    /// Returns whether the environment may supply this parameter. Variables differ between a shell, cron and a service,
+    /// so if one selected another server or database, two processes with one address could both hold a lock.
     fn may_apply(&self, name: &str) -> bool {
         self.config.follows_environment || !LOCATION_PARAMETERS.contains(&name)
     }

@@ -111,7 +111,8 @@ impl Inbox {
         match kind {
             "granted" => {
                 let is_waiting = self.note_provisional(lease_id, number?);
-                // Skip the grant time and the ttl between the token and the key. Only older clients need them.
+                // Skip the grant time and the ttl between the token and the key. Both are unused, but stay in the
+                // message, because clients find the key by its position.
                 if is_waiting { None } else { unwanted(rest.splitn(4, ' ').nth(3)?) }
             }
             // The server pings a waiter that blocks others. The waiter replies by polling.

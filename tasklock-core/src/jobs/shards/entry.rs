@@ -9,7 +9,7 @@
 //! | `key:fleet` | a statement, such as `count=16 ttl_ms=30000 entry=7 limit=4` | 1.5 times the ttl of the shards |
 //! | `key:fleet` | a [`Notice`], such as `count=pending wanted=8 ttl_ms=30000 name=web-1` | the ttl of the shards |
 //!
-//! Clients of version 0.1.0 may hold only `key:workers`. They ignore a notice, because its count is not a number.
+//! A stored entry may lack its statement. A notice is no statement, because its count is not a number.
 
 use std::{fmt, sync::Arc, time::Duration};
 

@@ -1,8 +1,8 @@
 //! [`Roster`]: joins the list of instances, unless they use a different shard count.
 //!
 //! A newcomer first publishes its count in a *statement*, and then reads all statements again. So of two newcomers with
-//! different counts, at least one sees the other. Only then does the newcomer join the list: a tasklock 0.1.0 client
-//! may give up shards for any listed instance, even one that cannot take them because its count differs.
+//! different counts, at least one sees the other. Only then does the newcomer join the list, so that no instance gives up
+//! shards for one that cannot take them because its count differs.
 //!
 //! A statement outlasts the work of its instance: it is released last, and it has a longer ttl than the shards.
 

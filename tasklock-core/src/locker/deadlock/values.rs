@@ -10,8 +10,7 @@
 //! the lines do not fit, the value ends with the line `more`, and continues in the *pages* `KEY\nwaits/1`,
 //! `KEY\nwaits/2` and so on.
 //!
-//! Readers skip further fields, and lines that they do not understand. Some clients of 0.1.0 understand only lines that
-//! begin with an ID. So they never see an edge with a limit, which they would take for an endless wait.
+//! Readers skip further fields, and lines that they do not understand.
 
 use std::time::Duration;
 

@@ -74,7 +74,7 @@ async fn a_value_survives_a_crash() {
     assert_eq!(locker(&server.url()).await.value("import").get().await.unwrap().as_deref(), Some("done"));
 }
 
-/// A notified waiter of the first release starts at once. A waiter that polls starts after its next call.
+/// A notified waiter with a positive inbox may start at once. A waiter that polls starts after its next call.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_grant_to_a_waiter_survives_a_crash() {
     let server = forgetful_server().await;

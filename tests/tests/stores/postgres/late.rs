@@ -7,7 +7,7 @@ use tasklock_tests::{
     shared::late,
 };
 
-/// Only the functions that released clients call.
+/// Only the functions that a client calls on revision 4.
 const OLD_GRANTS: &str = "GRANT USAGE ON SCHEMA tasklock TO service;
     GRANT EXECUTE ON FUNCTION tasklock.version, tasklock.acquire, tasklock.acquire_all, tasklock.renew, tasklock.release,
     tasklock.revoke, tasklock.inspect, tasklock.get_value, tasklock.renew_with_value TO service";
@@ -30,7 +30,7 @@ async fn a_late_acquisition_harms_nobody_on_revision_4() {
     late::a_late_acquisition_harms_nobody(&with_revision(4).await).await;
 }
 
-/// A script that lists the functions of 0.1.1 may set up a new database.
+/// A script that lists the functions of revision 4 may set up a new database.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_late_acquisition_harms_nobody_without_the_new_functions() {
     let server = own_server().await;

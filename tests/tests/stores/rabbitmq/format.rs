@@ -1,4 +1,4 @@
-//! Clients refuse a virtual host that a later format has marked, with no more permissions than the first release has documented.
+//! Clients refuse a virtual host that a later format has marked, with no more permissions than the manual lists.
 
 use tasklock::{
     connect,

@@ -1,4 +1,4 @@
-//! Clients refuse a prefix that a later format has marked, with no more rights than the first release has documented.
+//! Clients refuse a prefix that a later format has marked, with no more rights than the manual lists.
 
 use std::collections::HashMap;
 
