@@ -7,9 +7,10 @@ use crate::files::{pages, read, root};
 /// Readers of a long guide skip it. Details belong in `docs/reference/` or in rustdoc.
 #[test]
 fn the_guide_stays_short() {
-    const MOST_WORDS: usize = 29_100;
+    const MOST_WORDS: usize = 28_882;
     let mut guide = pages();
-    guide.retain(|page| !page.starts_with("docs/reference/"));
+    // The upgrade steps are looked up once, and a new user never reads them.
+    guide.retain(|page| !page.starts_with("docs/reference/") && page != "docs/upgrading.md");
     let words: usize = guide.iter().map(|page| read(page).split_whitespace().count()).sum();
     assert!(words <= MOST_WORDS, "the guide has {words} words, and may have {MOST_WORDS}");
 }
