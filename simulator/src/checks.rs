@@ -9,6 +9,7 @@ use tasklock_core::{
     FencingToken,
     backend::{LeaseId, Mode, Mono},
     engine::{AcquireError, Call, Effect, Granted, Member, Options, StoreCall, TaskId},
+    locks::ReleaseOutcome,
 };
 
 use crate::{
@@ -103,7 +104,12 @@ impl Checks {
                 Some(State::Releasing) => Ok(()),
                 other => Err(format!("{} lost the lock, but was {other:?}", trace::task_name(*task))),
             },
-            Effect::Released { task, .. } => match self.tasks.remove(task) {
+            Effect::Released { task, outcome } => match self.tasks.remove(task) {
+                Some(Task { options, is_delayed: false, .. })
+                    if *outcome == Ok(ReleaseOutcome::Deferred) && options.min_hold.is_none() =>
+                {
+                    Err(format!("the release of {} is deferred without a reason", trace::task_name(*task)))
+                }
                 Some(Task { state: State::Releasing | State::Gone, extending: false, .. }) => Ok(()),
                 other => Err(format!("{} has released the lock, but was {other:?}", trace::task_name(*task))),
             },

@@ -22,6 +22,10 @@ pub(crate) struct Task {
     /// If the task makes a limited number of attempts: it may give up when its process has found the lock held this often.
     pub(crate) timeout_from: Option<u32>,
     pub(crate) state: State,
+    /// No body encloses the task, so a drain ends its wait.
+    pub(crate) is_new_work: bool,
+    /// The task was cancelled halfway, in a mode that has a lock delay.
+    pub(crate) is_delayed: bool,
     /// The runtime does not poll the task.
     pub(crate) silent: bool,
     /// An extension of the task is not answered yet.

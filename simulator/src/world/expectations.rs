@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     clock::later,
-    ids::{key_of, key_of_state, number_of_task, state_of},
+    ids::{key_of, key_of_state, key_of_task, number_of_task, state_of},
     store::Holder,
     task::{State, Task},
     trace,
@@ -32,7 +32,10 @@ impl World {
         if let Effect::Abandoned { lease, failure } = effect {
             return self.may_abandon(process, *lease, *failure);
         }
-        let Process { closed, abandoned, first_attempts, .. } = &self.processes[process];
+        let Process { drains, closed, abandoned, first_attempts, .. } = &self.processes[process];
+        let is_rejected = |task: &TaskId| {
+            *closed || *drains && self.locks[key_of_task(*task)].checks.tasks.get(task).is_some_and(|it| it.is_new_work)
+        };
         let is_for_other =
             |task: TaskId, lease: LeaseId| first_attempts.contains(&lease) && number_of_task(task) != self.last_task;
         let longest_ttl = self.setup.policy.longest_ttl;
@@ -41,7 +44,9 @@ impl World {
             Effect::Call(StoreCall { call: Call::Renew { ttl, .. }, .. }) if *ttl > longest_ttl => {
                 "the store grants no such ttl"
             }
-            Effect::Granted(_) if *closed => "the process has shut down",
+            Effect::Granted(Granted { task, .. }) if is_rejected(task) => "the process shuts down",
+            Effect::Failed { task, error: AcquireError::ShutDown } if !is_rejected(task) => "the task may continue",
+            Effect::Lost { reason: LossReason::ShutDown, .. } if !closed => "the drain is not over",
             Effect::Granted(Granted { task, lease, .. }) if is_for_other(*task, *lease) => {
                 "the attempt was for another task"
             }

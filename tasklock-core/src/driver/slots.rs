@@ -18,6 +18,7 @@ use crate::{
     clock::Mono,
     engine::{Context, Input, KeyState, TaskId},
     key::name::Key,
+    report::reporter::Report,
 };
 
 pub(super) struct SlotTable {
@@ -170,6 +171,14 @@ impl SlotTable {
 }
 
 impl KeySlot {
+    /// Reports that tasks of this process wait for a lock delay, if they do.
+    pub(super) fn report_delay(&self, followup: &mut Followup) {
+        let Some(delay) = self.state.running_delay() else { return };
+        if let waiters @ 1.. = self.tasks.waiting() {
+            followup.report(&self.tasks.key, Report::Delayed { delay, waiters });
+        }
+    }
+
     fn new(key: &Key) -> Box<Self> {
         let state = KeyState::new();
         let tasks = Tasks::new(key.clone());
