@@ -115,6 +115,8 @@ mod tests {
         assert_eq!(answer(BackendError::transient("out").into()), (503, Some("1".to_owned())));
         let deadlock = LockError::Deadlock { key: key.clone(), cycle: Arc::new([]) };
         assert_eq!(answer(deadlock), (503, Some("1".to_owned())));
+        let quarantine = BackendError::quarantine("a restart", Duration::from_secs(30), "wait");
+        assert_eq!(answer(quarantine.into()), (503, Some("1".to_owned())));
         assert_eq!(answer(LockError::ShutDown), (503, Some("1".to_owned())));
         assert_eq!(answer(crate::key::name::InvalidKey::Empty.into()), (400, None));
         assert_eq!(answer(LockError::NoMember { pool: key.clone(), member: "x".into() }), (404, None));

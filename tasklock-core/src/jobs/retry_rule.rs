@@ -5,6 +5,7 @@
 //! | a permanent error, before the store has ever worked | never: the set-up is wrong |
 //! | a later permanent error, or any that a leader, schedule or shard gets after an offline start | for 2 min, with one warning |
 //! | an outage | for the time of [`for_outage`](RetryRule::for_outage): by default not at all, because the call has had its `patience` |
+//! | a quarantine | as an outage; but the CLI outlasts the first one in any case, so that cron loses no job |
 //! | overload, contention or a lost lock | only if outages are retried without a time limit |
 
 use std::{fmt, future::Future, time::Duration};
@@ -24,6 +25,11 @@ const OUTAGE_OF_ONE_CALL: Duration = Duration::from_secs(10);
 /// The pause after a failure that the user is shown.
 const ANNOUNCED_PAUSE: Duration = Duration::from_secs(5);
 
+/// The CLI's pause between two attempts in a quarantine.
+const QUARANTINE_PAUSE: Duration = Duration::from_millis(500);
+/// How far the end of a quarantine may move after its first error, because stores count in seconds.
+const QUARANTINE_MARGIN: Duration = Duration::from_secs(2);
+
 /// Receives a warning for the operator.
 pub(crate) type Warn<'a> = &'a (dyn Fn(String) + Sync);
 /// Receives an error that is retried, and the time left for retries. [`Duration::MAX`] means unlimited.
@@ -36,6 +42,8 @@ pub struct RetryRule<'a> {
     rejected_since: Option<Instant>,
     /// The remaining time for retries during outages. `None` means unlimited.
     outage_left: Option<Duration>,
+    /// The end of the first quarantine that the CLI has met.
+    quarantine_ends: Option<Instant>,
     call_began: Instant,
     failures: u32,
     warn: Warn<'a>,
@@ -51,6 +59,7 @@ impl<'a> RetryRule<'a> {
             rejection_timeout: REJECTION_TIMEOUT,
             rejected_since: None,
             outage_left: Some(Duration::ZERO),
+            quarantine_ends: None,
             call_began: Instant::now(),
             failures: 0,
             warn,
@@ -89,7 +98,8 @@ impl<'a> RetryRule<'a> {
         RetryRule { rejection_timeout, ..self }
     }
 
-    /// Passes each temporary error that is retried to `announce`, and then pauses for 5 s.
+    /// For the CLI: passes each temporary error that is retried to `announce`, and then pauses for 5 s. Also outlasts one
+    /// quarantine.
     #[must_use]
     pub fn announcing(self, announce: Announce<'a>) -> Self {
         RetryRule { announce: Some(announce), ..self }
@@ -101,11 +111,24 @@ impl<'a> RetryRule<'a> {
     ///
     /// Returns `error` if it must not be retried.
     pub async fn pause_or_fail(&mut self, error: LockError) -> Result<(), LockError> {
+        if let (Some(left), Some(announce)) = (self.rest_of_first_quarantine(&error), self.announce) {
+            announce(&error, left.max(self.outage_left()));
+            sleep(QUARANTINE_PAUSE).await;
+            self.call_began = Instant::now();
+            return Ok(());
+        }
         if !self.allows(&error) {
             return Err(error);
         }
         self.pause(Some(&error)).await;
         Ok(())
+    }
+
+    /// Returns how long the CLI still waits for a quarantine, whatever its flags say.
+    fn rest_of_first_quarantine(&mut self, error: &LockError) -> Option<Duration> {
+        let left = error.quarantine_left().filter(|_| self.announce.is_some())?;
+        let end = self.quarantine_ends.get_or_insert_with(|| Instant::now() + left + QUARANTINE_MARGIN);
+        end.checked_duration_since(Instant::now())
     }
 
     /// Retries `call` for as long as this rule allows. The call must be idempotent.
@@ -142,7 +165,8 @@ impl<'a> RetryRule<'a> {
             if matches!(&error, LockError::Backend(error) if error.ends_a_wait()) {
                 self.worked();
             }
-            if matches!(wait, Wait::For(wait) if start.elapsed() >= wait) {
+            let is_wait_over = matches!(wait, Wait::For(wait) if start.elapsed() >= wait);
+            if is_wait_over && self.rest_of_first_quarantine(&error).is_none() {
                 return Err(error);
             }
             self.pause_or_fail(error).await?;

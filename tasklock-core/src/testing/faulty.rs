@@ -30,6 +30,8 @@ use crate::{
 pub enum Fault {
     /// The request does not reach the store. The call returns a transient error.
     Refuse,
+    /// As `Refuse`, with the error of a [quarantine](crate::LockError::is_quarantined) that lasts for this time.
+    Quarantine(Duration),
     /// The request does not reach the store. The call returns a permanent error.
     Fatal,
     /// The store carries out the request, but the reply is lost.
@@ -221,6 +223,7 @@ impl<B: AsyncLock> Faulty<B> {
         match fault {
             None => call().await,
             Some(Fault::Refuse) => Err(BackendError::transient("injected: not sent")),
+            Some(Fault::Quarantine(left)) => Err(BackendError::quarantine("injected: a restart", left, "wait")),
             Some(Fault::Fatal) => Err(BackendError::fatal("injected: refused for good")),
             Some(Fault::Hang) => pending().await,
             Some(Fault::LoseReply) => {
