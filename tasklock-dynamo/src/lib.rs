@@ -109,8 +109,8 @@
 //! 5. A reply without a `Date` confirms no stamp. The holder then writes the year 9999 as `st`, so no stamp ends this
 //!    lease.
 //!
-//! A stored lease may lack a stamp, and then ends only by observation. An attribute `nt` in `holder` or in an entry of `hs`
-//! is ignored.
+//! A stored lease may lack a stamp, and then ends only by observation. A parked lock may instead have `nt` in `holder`, whose
+//! `s` and `c` stand for `st` and `wt` as long as its `b` equals `hb`. In an entry of `hs`, `nt` is ignored.
 //!
 //! # Cost
 //!

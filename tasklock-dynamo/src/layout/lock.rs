@@ -151,7 +151,8 @@ impl StoredLock {
         let (owner, acquired_at) = read_owner(item.get("holder"));
         let written_at = number(PURGE_AT).ok().flatten().unwrap_or(0).saturating_sub(ITEM_LIFETIME.as_secs());
         let heartbeat = Heartbeat { lease_id, count };
-        let stamp = item.get("holder").and_then(|holder| Stamp::read(holder.as_m().ok()?));
+        let holder = item.get("holder").and_then(|holder| holder.as_m().ok());
+        let stamp = holder.and_then(|holder| Stamp::read(holder).or_else(|| Stamp::read_note(holder, count)));
         let lease = StoredLease { heartbeat, token: last_token, ttl, owner, acquired_at, written_at, stamp };
         Ok(StoredLock { lease: Some(lease), group: Group::read(item, ttl).map_err(damaged)?, ..free })
     }

@@ -47,6 +47,13 @@ impl Stamp {
         Some(Stamp { by_store: field("st")?, by_holder: field("wt")? })
     }
 
+    /// Reads the stamp of a ticket that 0.1.2 has parked: the attribute `nt`. It counts only for the write number `b`.
+    pub(super) fn read_note(holder: &Item, heartbeat: u64) -> Option<Self> {
+        let note = holder.get("nt")?.as_m().ok()?;
+        let field = |name| read_number(note, name).ok().flatten();
+        (field("b")? == heartbeat).then_some(Stamp { by_store: field("s")?, by_holder: field("c")? })
+    }
+
     /// Returns `holder`, or the entry of a member, with this stamp.
     pub(super) fn added_to(self, mut fields: Item) -> AttributeValue {
         fields.insert("st".to_owned(), number(self.by_store));

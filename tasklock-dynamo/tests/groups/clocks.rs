@@ -58,7 +58,7 @@ fn simulated(elapsed: Duration) -> i64 {
 
 /// Changes the times of stamps and members that come from the clock of a client.
 fn change_times(value: &mut Value, change: &dyn Fn(i64) -> i64) {
-    change_numbers(value, &["wt", ":written"], change);
+    change_numbers(value, &["wt", ":written", "c"], change);
 }
 
 /// Shifts the times of a writer's mark, and of the conditions on it.

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use crate::{
     clocks::Clocks,
-    table::{KEY, Table, seconds},
+    table::{KEY, Table, address, seconds},
 };
 
 const PARKED_FOR: Duration = Duration::from_secs(3600);
@@ -69,4 +69,28 @@ async fn the_renewals_of_a_resumed_lock_raise_its_stamp() {
     let guard = process(&table, Clocks::RIGHT).ticket(KEY, &ticket).resume().await.unwrap();
     sleep(seconds(100)).await;
     assert!(!is_free(&table, Clocks::RIGHT).await && guard.is_held());
+}
+
+/// Such a ticket has a note instead of a stamp. A later write of its holder makes the note void.
+#[tokio::test(start_paused = true)]
+async fn a_stored_ticket_without_a_stamp_ends_by_its_note() {
+    for (heartbeat, ends) in [("hb", true), ("hb + :one", false)] {
+        let table = Table::new();
+        park(&table, Clocks::RIGHT).await;
+        let item = table.item();
+        let holder = &item["holder"]["M"];
+        let mut write = address();
+        write["UpdateExpression"] =
+            format!("SET holder.nt = :note, hb = {heartbeat} REMOVE holder.st, holder.wt").into();
+        write["ExpressionAttributeValues"] =
+            serde_json::json!({":note": {"M": {"b": item["hb"], "s": holder["st"], "c": holder["wt"]}}});
+        if !ends {
+            write["ExpressionAttributeValues"][":one"] = serde_json::json!({"N": "1"});
+        }
+        table.write(write).unwrap();
+        sleep(PARKED_FOR - seconds(1)).await;
+        assert!(!is_free(&table, Clocks::RIGHT).await);
+        sleep(SLACK + seconds(1)).await;
+        assert_eq!(is_free(&table, Clocks::RIGHT).await, ends);
+    }
 }
