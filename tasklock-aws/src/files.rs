@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{named, read_if_present, warn};
+use tasklock_core::__private::connect::{named, read_if_present, warn, warn_of_other_encoding};
 
 use crate::{
     identity::{Profiles, TOKEN_FILE},
@@ -118,7 +118,9 @@ impl File {
             warn(format_args!("the credentials and settings of an AWS file are ignored: {problem}"));
             None
         });
-        File::new(path, &content.unwrap_or_default())
+        let file = File::new(path, &content.unwrap_or_default());
+        file.document.text.lines().zip(1..).for_each(|(line, number)| warn_of_other_encoding(&file.path, line, number));
+        file
     }
 
     pub(crate) fn new(path: PathBuf, content: &[u8]) -> Self {

@@ -15,7 +15,7 @@ pub(crate) type Section = BTreeMap<String, String>;
 
 /// Returns the text in the syntax of the SDK, with the meaning that it has for the AWS CLI. Each line keeps its number.
 pub(crate) fn normalize(content: &[u8]) -> String {
-    // Remove the NUL bytes that are left over from UTF-32, or from UTF-16 to which a shell has appended UTF-8.
+    // Remove the NUL bytes that are left over from UTF-32, or from UTF-16 without a byte order mark.
     let text = as_text(content).replace('\0', "").replace("\r\n", "\n");
     let mut lines = Vec::new();
     let mut indent_of_setting = None;

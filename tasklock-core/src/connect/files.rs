@@ -43,6 +43,20 @@ pub fn read_text(path: &Path, limit: u64) -> Result<String, String> {
     Ok(text)
 }
 
+/// Reads and decodes a file with a setting on each line, whose values may have any encoding.
+pub fn read_lines(path: &Path, limit: u64) -> Result<Vec<u8>, String> {
+    let content = decoded(&read_file(path, limit)?);
+    let has_bare_return = content.windows(2).any(|pair| pair[0] == b'\r' && !b"\r\n".contains(&pair[1]));
+    let problem = if content.contains(&0) {
+        "has NUL bytes, like UTF-16 without a byte order mark"
+    } else if has_bare_return && !content.contains(&b'\n') {
+        "ends its lines with a bare carriage return"
+    } else {
+        return Ok(content);
+    };
+    Err(format!("{} {problem}: save it as UTF-8, with LF or CRLF", named(path)))
+}
+
 /// Warns if [`as_text`] could not decode a character of `line` outside a comment. This is not an error, because the
 /// line may be unused.
 pub fn warn_of_other_encoding(path: &Path, line: &str, number: usize) {

@@ -52,8 +52,8 @@ pub use self::{
     call::{CallContext, Priority, reply_within, when_overdue},
     encoding::{as_text, decoded},
     files::{
-        CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, named, read_file, read_if_present, read_text,
-        read_token, token_in, warn_of_other_encoding,
+        CERTIFICATE_LIMIT, PASSWORD_LIMIT, certificate_and_key, named, read_file, read_if_present, read_lines,
+        read_text, read_token, token_in, warn_of_other_encoding,
     },
     frugality::{pool_size, with_one_connection},
     hint::EXAMPLES,

@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, decoded, read_file};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_lines};
 
 /// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is
 /// none.
@@ -17,7 +17,7 @@ pub(crate) fn password(file: &Path, hosts: &[&str], port: u16, database: &str, u
         }
         _ => {}
     }
-    let content = decoded(&read_file(file, PASSWORD_LIMIT)?);
+    let content = read_lines(file, PASSWORD_LIMIT)?;
     let port = port.to_string();
     let mut lines = content.split(|byte| *byte == b'\n').filter(|line| !line.starts_with(b"#"));
     let password = lines.find_map(|line| password_if_matching(line, [hosts, &[&port], &[database], &[user]]));

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, as_text, read_file, warn_of_other_encoding};
+use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_lines, warn_of_other_encoding};
 
 use crate::config::{environment::Environment, libpq};
 
@@ -21,7 +21,9 @@ pub(super) fn read(service: &str, environment: &Environment) -> Result<Parameter
     let folders = environment.get("PGSYSCONFDIR").map_or(SYSTEM_CONFIG_DIRS.to_vec(), |folder| vec![folder]);
     let of_system = folders.into_iter().map(|folder| PathBuf::from(folder).join("pg_service.conf"));
     for file in own.into_iter().chain(of_system.filter(|file| file.exists())) {
-        if let Some(parameters) = parse_service(&file, &as_text(&read_file(&file, PASSWORD_LIMIT)?), service)? {
+        if let Some(parameters) =
+            parse_service(&file, &String::from_utf8_lossy(&read_lines(&file, PASSWORD_LIMIT)?), service)?
+        {
             return Ok(parameters);
         }
     }
@@ -34,12 +36,8 @@ fn parse_service(file: &Path, text: &str, service: &str) -> Result<Option<Parame
 
 fn parse_section(file: &Path, text: &str, service: &str) -> Result<Option<Parameters>, String> {
     let mut lines = text.lines().map(str::trim).zip(1..);
-    let Some((header, number)) = lines.find(|(line, _)| line.starts_with(&format!("[{service}]"))) else {
+    if !lines.any(|(line, _)| line.starts_with(&format!("[{service}]"))) {
         return Ok(None);
-    };
-    // psql takes the rest of such a file for a part of the header, and connects to its default server.
-    if header.contains('\r') {
-        return Err(format!("line {number} ends with a bare carriage return: save the file with LF or CRLF"));
     }
     let mut parameters = BTreeMap::new();
     for (line, number) in lines.take_while(|(line, _)| !line.starts_with('[')) {
@@ -63,7 +61,7 @@ fn parse_section(file: &Path, text: &str, service: &str) -> Result<Option<Parame
 #[cfg(any(test, fuzzing))]
 pub fn fuzz(content: &[u8]) {
     let file = Path::new("pg_service.conf");
-    let Ok(Some(parameters)) = parse_service(file, &as_text(content), "app") else { return };
+    let Ok(Some(parameters)) = parse_service(file, &String::from_utf8_lossy(content), "app") else { return };
     let lines: String = parameters.iter().flat_map(|(name, value)| [*name, "=", value, "\n"]).collect();
     assert_eq!(parse_service(file, &format!("[app]\n{lines}"), "app"), Ok(Some(parameters)));
 }
