@@ -10,8 +10,10 @@
 //! | `withdrawn` | lease IDs that get no lock any more | after 5 minutes |
 //! | `value` | texts beside locks | when they expire |
 //! | `token` | one sequence for the fencing tokens of all locks | never |
+//! | `timeline` | a sequence with the mark by which a promoted standby notices its promotion | never |
+//! | `quarantine_seconds` | a sequence with the length of a quarantine: 30 by default, and at most 86,400 | never |
 //!
-//! The sequence follows the server's clock in microseconds. Tokens therefore rise even after a failover has lost the
+//! `token` follows the server's clock in microseconds. Tokens therefore rise even after a failover has lost the
 //! latest ones.
 //!
 //! The schema has a *format*, `tasklock.version()`, and a *revision*, `tasklock.revision()`. A client refuses another
@@ -50,6 +52,12 @@
 //! 11. *Transfer.* A row with the new lease ID and token replaces that of the exclusive holder. The row lock of a check
 //!     blocks a transfer, as it blocks a grant. A blocked transfer keeps the old lease for 5 s, and the client tries
 //!     again. This step needs revision 5.
+//! 12. *Quarantine.* The upgrade to revision 8, each attempt and each sweep record the server's timeline, and whether it
+//!     has `synchronous_standby_names`. A higher timeline after a primary without that setting begins a quarantine.
+//!     `acquire` then fails with SQLSTATE `55TL0`, and batches and releases grant nothing. All other steps go on.
+//!     The time counts from the promotion if the schema's owner has `pg_monitor`. Otherwise it counts from the new
+//!     timeline's last complete checkpoint, or from the first call. A server that hides its WAL position, such as
+//!     Aurora, has no quarantine.
 //!
 //! # Cost
 //!
@@ -93,7 +101,7 @@
 //!
 //! | finding | risk |
 //! |---|---|
-//! | an asynchronous replica (if there is also a synchronous standby, this check needs the role `pg_monitor`) | two holders after a failover |
+//! | an asynchronous replica (if there is also a synchronous standby, this check needs the role `pg_monitor`) | a failover loses writes; two holders unless the quarantine applies |
 //! | an address that leads to several servers | two holders |
 //! | `synchronous_standby_names` without a connected standby | grants hang |
 //! | `fsync` off, or an unlogged table | two holders after a crash |

@@ -79,9 +79,10 @@ fn checks(revision: u32) -> [Check; 8] {
             |names| {
                 Advice::new(
                     format!("an asynchronous replica: {names}"),
-                    "after a failover to this replica, two tasks can have a lock for one ttl. Never promote it, or execute \
-                     `ALTER SYSTEM SET synchronous_standby_names = '*'`. On a hosted server, choose the synchronous kind of high \
-                     availability",
+                    "a failover to this replica can lose leases, values and tickets. The quarantine of revision 8 prevents two \
+                     holders only if the old primary has stopped, and had no synchronous standby. Never promote this replica, or \
+                     execute `ALTER SYSTEM SET synchronous_standby_names = '*'`. On a hosted server, choose the synchronous kind \
+                     of high availability",
                 )
             },
         ),

@@ -23,6 +23,7 @@ mod pools;
 mod processes;
 mod progress;
 mod psql;
+mod quarantine;
 mod reads;
 mod server;
 mod setup;

@@ -109,6 +109,32 @@ impl Postgres {
         eventually("a synchronous standby", async || self.count(is_synchronous).await == 1).await;
     }
 
+    /// Lets this replica replay all that `primary` has committed, and then cuts its stream. So it misses all later commits.
+    ///
+    /// # Panics
+    ///
+    /// If one of the servers does not answer.
+    pub async fn fall_behind(&self, primary: &Self) {
+        // This commit flushes those that have not waited for the disk.
+        primary.admin("SELECT pg_logical_emit_message(true, '', '')").await;
+        let flushed = primary.client().await.query_one("SELECT pg_current_wal_flush_lsn()::text", &[]).await;
+        let position: String = flushed.expect("a position").get(0);
+        let has_replayed = format!("SELECT WHERE pg_last_wal_replay_lsn() >= '{position}'");
+        eventually("the replica has caught up", async || self.count(&has_replayed).await == 1).await;
+        self.set("primary_conninfo", "").await;
+        eventually("the stream ends", async || self.count("SELECT FROM pg_stat_wal_receiver").await == 0).await;
+    }
+
+    /// Makes this replica a primary, and waits until it accepts writes.
+    pub async fn promote(&self) {
+        self.admin("SELECT pg_promote()").await;
+    }
+
+    /// Sets the length of the quarantine, also of a running one. Replicas copy the setting.
+    pub async fn set_quarantine(&self, seconds: u32) {
+        self.admin(&format!("SELECT setval('tasklock.quarantine_seconds', {seconds})")).await;
+    }
+
     /// Changes a setting of the running server, and waits until new sessions have it.
     pub async fn set(&self, name: &str, value: &str) {
         self.admin(&format!("ALTER SYSTEM SET {name} = '{value}'")).await;

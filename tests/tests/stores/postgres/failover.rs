@@ -163,6 +163,7 @@ async fn a_silent_host_is_passed_over_and_not_tried_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_former_primary_is_left() {
     let primary = own_server().await;
+    primary.set_quarantine(0).await;
     let standby = primary.synchronous_standby().await;
     let lock = locker(&format!("{}?timeout=2s", url_of(primary.port(), standby.port()))).await;
     standby.admin("SELECT pg_promote()").await;

@@ -150,6 +150,7 @@ async fn a_half_open_connection_loses_no_notification() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_rise_after_a_failover() {
     let primary = own_server().await;
+    primary.set_quarantine(0).await;
     let replica = primary.replica();
     let url = format!("postgres://service@127.0.0.1:{},127.0.0.1:{}/postgres", replica.port(), primary.port());
     let (here, there, key) = (locker(&url).await, locker(&url).await, name("failover"));

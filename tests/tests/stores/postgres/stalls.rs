@@ -131,6 +131,7 @@ mod long {
     ) {
         let (log, _gathering) = logged();
         let primary = own_server().await;
+        primary.set_quarantine(0).await;
         let standby = primary.synchronous_standby().await;
         let balancer = Proxy::to(primary.port()).await;
         let url = url_at(balancer.port());
