@@ -1,10 +1,42 @@
-//! The table. Its columns are part of format 1.
+//! The table. Its columns and its [`Mark`] are part of format 1.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 /// The name and the type of each column, and whether it is the primary key, as `SHOW COLUMNS` prints them.
 const COLUMNS: [[&str; 3]; 3] =
     [["lock_key", "varbinary(1200)", "PRI"], ["version", "binary(16)", ""], ["record", "mediumblob", ""]];
+
+/// The value of `@@server_id`, which differs between the servers of one replication.
+pub(crate) type ServerId = u32;
+
+/// The row that names the primary server. A replica that finds another server there has been promoted.
+///
+/// The column `version` has the server's ID, in big-endian order. The column `record` has the time in decimal
+/// microseconds. That is no valid record, so the lists and sweeps of every version skip the row.
+#[derive(Clone, Copy)]
+pub(crate) struct Mark {
+    pub(crate) server: ServerId,
+    /// When a client noticed the server's promotion, since 1970. Zero for the first server.
+    pub(crate) promoted: Duration,
+}
+
+impl Mark {
+    /// No lock has a line break in its key.
+    pub(crate) const KEY: &str = "tasklock\nserver";
+
+    pub(crate) fn of_first(server: ServerId) -> Self {
+        Mark { server, promoted: Duration::ZERO }
+    }
+
+    pub(crate) fn decode(version: u128, record: &str) -> Option<Self> {
+        Some(Mark { server: version.try_into().ok()?, promoted: Duration::from_micros(record.parse().ok()?) })
+    }
+
+    /// Returns the columns `version` and `record`.
+    pub(crate) fn encode(self) -> (u128, String) {
+        (self.server.into(), self.promoted.as_micros().to_string())
+    }
+}
 
 /// The name of a table. It needs no escaping between backticks or quotes.
 #[derive(Clone, Debug)]

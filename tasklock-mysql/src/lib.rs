@@ -13,24 +13,34 @@
 //! | `version` | the random write ID of the record |
 //! | `record` | the record, in JSON, with its format |
 //!
+//! One row is no record, but the *mark* of the primary server. Its key is `tasklock`, a line feed, and `server`. Its
+//! `version` is the server's ID. Its `record` is the decimal time in microseconds at which a client noticed the
+//! server's promotion, or `0`. Lists and sweeps skip this row.
+//!
 //! # Protocol
 //!
 //! 1. *Session.* Each connection sets autocommit, the isolation level, `sql_mode` and time limits for row and table
 //!    locks. So the server's defaults do not matter, and a statement that its client has abandoned does not wait for
 //!    long.
-//! 2. *Read.* One `SELECT` returns the row, the server's time, and whether the server is read-only. It also does so for
-//!    a missing row.
+//! 2. *Read.* One `SELECT` returns the row, the server's time and ID, and whether the server is read-only. It also does
+//!    so for a missing row.
 //! 3. *Write.* An `INSERT`, or an `UPDATE` or `DELETE` on condition of the version. A read follows in the same packet.
 //! 4. *Primary.* A read-only server may be a replica. The client discards the reply, closes its connections, and
 //!    connects again.
 //! 5. *Closed connections.* If a used connection fails, the client sends the request again on a new one. The version
 //!    lets at most one of the two writes succeed. If the row then shows neither of them, the outcome is unknown.
 //! 6. *Dropped requests.* A request owns its connection. If the request is dropped, the connection is closed.
+//! 7. *Quarantine.* The first acquisition on a server that the mark does not name replaces the mark. For the time of
+//!    `quarantine`, all acquisitions then fail, while all other steps go on. Galera, Group Replication and Aurora are
+//!    exempt. Semi-synchronous replication is not, because it becomes asynchronous when its replica is slow.
 //!
 //! # Cost
 //!
 //! One round trip for each request. Waiters poll. A process opens more than one connection only if its requests
 //! overlap. If the server has no TLS, `PREFERRED` costs one aborted connection per client.
+//!
+//! A client reads the mark in a request that it needs for connecting. An acquisition reads it again, with one more round
+//! trip, only in a quarantine, after the server's ID has changed, and after the client has lost its connections.
 //!
 //! # Failure modes
 //!
@@ -46,7 +56,7 @@
 //! |---|---|
 //! | an engine other than InnoDB | two holders after a crash |
 //! | `innodb_flush_log_at_trx_commit` 0 or 2, or a binary log without `sync_binlog=1` | two holders after a machine crash |
-//! | an asynchronous replica; on MySQL, marked `??` without `PROCESS` | two holders after a failover |
+//! | an asynchronous replica; on MySQL, marked `??` without `PROCESS` | a failover loses writes; two holders if the old primary keeps running |
 //! | `read_only`, found by the first check | no lock is granted |
 //! | a writable MariaDB replica | two holders |
 //! | Galera without `wsrep_sync_wait=1`, or several primaries without `group_replication_consistency=BEFORE` | stale reads |

@@ -7,8 +7,8 @@ use tasklock_core::backend::{Advice, Findings};
 use crate::{
     connection::pool::Pool,
     error::{Failure, Kind},
-    layout::Table,
-    protocol::{Request, text},
+    layout::{Mark, Table},
+    protocol::{Answer, Request, text},
 };
 
 /// Reads the relevant variables and status values, which every user may see. A server omits names that it does not
@@ -29,17 +29,17 @@ fn needing(right: &str, table: &Table) -> String {
     }
 }
 
-/// Reads the table, and returns the write privileges that the user lacks. If it lacks none, that takes one request.
-pub(crate) async fn check_access(pool: &Pool, table: &Table) -> Result<Option<String>, Failure> {
+/// Returns the row of the [`Mark`], and the write privileges that the user lacks. If it lacks none, that takes one request.
+pub(crate) async fn check_access(pool: &Pool, table: &Table) -> Result<(Answer, Option<String>), Failure> {
     let privileges = ["INSERT", "UPDATE"];
-    let read = Request::read(table, "");
+    let read = Request::read(table, Mark::KEY);
     let writes = privileges.map(|privilege| needing(privilege, table)).join("; ");
     match pool.query(&Request::checked(format!("{writes}; {}", read.sql))).await {
         Err(failure) if failure.kind == Kind::MissingPrivilege => {
-            pool.query(&read).await?;
-            missing_privileges(pool, table, &privileges).await
+            let answer = pool.query(&read).await?;
+            Ok((answer, missing_privileges(pool, table, &privileges).await?))
         }
-        checked => checked.map(|_| None),
+        checked => checked.map(|answer| (answer, None)),
     }
 }
 
@@ -137,7 +137,8 @@ fn advice_for_settings(settings: &HashMap<String, String>, table: &Table) -> Vec
     if replicas > 0 {
         advice.push(Advice::new(
             format!("asynchronous replicas: {replicas}"),
-            "use semi-synchronous replication, or never promote these replicas: after a failover, two tasks can hold one lock",
+            "use semi-synchronous replication, or never promote these replicas: a failover can lose leases, values and \
+             tickets, and the quarantine prevents two holders only if the old primary has stopped",
         ));
     }
     advice

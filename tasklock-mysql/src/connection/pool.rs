@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Firewalls forget idle connections without notice, so an older one is not used again.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// If a request is dropped or overdue after this long, idle connections without a reply in that time are discarded.
 const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(1);
 

@@ -1,6 +1,7 @@
 //! A server for the tests of MySQL.
 
 mod galera;
+mod replica;
 
 use std::{env, ops::Deref, path::Path, process::Command};
 

@@ -3,6 +3,7 @@
 mod faults;
 mod logins;
 mod partitions;
+mod quarantine;
 
 use tasklock::{
     LockError,

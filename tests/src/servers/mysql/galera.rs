@@ -52,6 +52,9 @@ impl MySql {
 
         let mut command = program("mariadbd");
         command.arg(format!("--defaults-file={}", file.display())).arg(format!("--user={USER}"));
+        // With different IDs, the nodes would keep each other in quarantine if Galera were not exempt.
+        let index = members.iter().position(|member| member == address).expect("a member");
+        command.arg(format!("--server-id={}", index + 1));
         let folders = [folder.path().to_owned()].into_iter().chain(search::folders());
         command.env("PATH", env::join_paths(folders).expect("folders"));
         let node = Self::spawn(folder, command);

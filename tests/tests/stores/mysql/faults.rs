@@ -162,7 +162,7 @@ async fn a_careless_primary_works_is_reported_and_is_left_after_a_failover() {
     assert!(error.is_retryable() && error.to_string().contains("connect to the primary server"), "{error}");
 
     let (proxy, scene) = (Proxy::to(primary.port()).await, Scene::on(&primary));
-    let lock = scene.locker_at(&primary.url_at(proxy.port())).await;
+    let lock = scene.locker_at(&format!("{}?quarantine=0", primary.url_at(proxy.port()))).await;
     let before = SystemTime::now();
     let guard = lock.key("job").ttl(Duration::from_secs(600)).acquire().await.unwrap();
     // Tokens follow the server's clock.
@@ -193,7 +193,7 @@ async fn a_careless_primary_works_is_reported_and_is_left_after_a_failover() {
     assert_ne!(replica.admin(rows), committed);
     assert!(
         scene
-            .locker_at(&replica.url())
+            .locker_at(&format!("{}?quarantine=0", replica.url()))
             .await
             .key("job")
             .wait(Duration::ZERO)

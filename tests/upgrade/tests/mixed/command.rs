@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
-use tasklock_tests::{Shell, eventually, servers::built, status, text};
+use tasklock_tests::{
+    Shell, eventually,
+    servers::{Server as _, built, mysql::MySql},
+    status, text,
+};
 
 use crate::peer::Version;
 
@@ -34,6 +38,21 @@ async fn old_and_new_commands_share_a_job() {
         assert_eq!(tasklock(&shell, old, "once job --every 1s -- echo ran").await, ran);
         assert_eq!(tasklock(&shell, &new, "jobs --check --max-delay 400d").await.0, 0);
         assert!(tasklock(&shell, old, "jobs").await.1.contains("\njob "));
+    }
+}
+
+#[tokio::test]
+async fn old_and_new_commands_pass_by_the_mark_of_mysql() {
+    let (new, old) = (built("tasklock"), &Version::released_command());
+    let server = MySql::start().await;
+    let shell = Shell::new(server.url());
+    assert_eq!(tasklock(&shell, &new, "run job -- true").await.0, 0);
+    for program in [old, &new] {
+        let (listed, locks) = tasklock(&shell, program, "ls").await;
+        assert!(listed == 0 && !locks.contains("server"), "{locks}");
+        assert_eq!(tasklock(&shell, program, "sweep").await.0, 0);
+        assert_eq!(tasklock(&shell, program, "run job --try -- true").await.0, 0);
+        assert_eq!(server.admin("SELECT record FROM shop.tasklock WHERE lock_key = 'tasklock\\nserver'"), "0");
     }
 }
 
