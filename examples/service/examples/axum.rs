@@ -73,8 +73,7 @@ async fn serve() -> Result<(), Box<dyn Error>> {
         served = service => served?,
         () = async { stopped().await; sleep(DRAIN).await } => println!("some requests take too long and are abandoned"),
     }
-    // After the requests, because a shutdown ends their locks. An abandoned request loses its lock and answers 503.
-    // A detached body may still run, because its client has gone. The shutdown waits for it.
+    // After the requests, because a shutdown rejects new work. It gives the bodies that still run 5 s to finish.
     let drained = lock.shutdown().await;
     println!("stopped; locks still held: {}", drained.lost);
     Ok(())

@@ -173,9 +173,9 @@ impl SlotTable {
 impl KeySlot {
     /// Reports that tasks of this process wait for a lock delay, if they do.
     pub(super) fn report_delay(&self, followup: &mut Followup) {
-        let Some(delay) = self.state.running_delay() else { return };
-        if let waiters @ 1.. = self.tasks.waiting() {
-            followup.report(&self.tasks.key, Report::Delayed { delay, waiters });
+        let waiters = if self.state.is_delayed() { self.tasks.waiting() } else { 0 };
+        if waiters > 0 {
+            followup.report(&self.tasks.key, Report::Delayed { waiters });
         }
     }
 

@@ -138,9 +138,9 @@ impl LockLayer {
     /// | event during the stream | effect |
     /// |---|---|
     /// | the stream ends or fails | The layer releases the lock, and then passes the end or the error to the client. |
-    /// | the stream reaches its `Content-Length` over HTTP/1 | The client has the whole response, and the release follows a moment later. |
+    /// | the stream reaches its `Content-Length` over HTTP/1 | The layer drops the stream, releases the lock, and then passes the last bytes. |
     /// | the request is a HEAD, or the response has no body | The layer releases the lock before it responds. |
-    /// | the client disconnects | The layer drops the stream and releases the lock, even with `detach()`. |
+    /// | the client disconnects | The layer drops the stream, even with `detach()`, and releases the lock after the `lock_delay`. |
     /// | the lock is lost | The layer drops the stream. An HTTP client gets a read error, and a gRPC client gets `UNAVAILABLE`. |
     ///
     /// If a stream owns a transaction, set `detach()`, so that a lost lock drops the stream at once. Without

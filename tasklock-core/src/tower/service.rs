@@ -159,12 +159,13 @@ impl<B: Send + 'static, E: Send + 'static> RequestCall<B, E> {
         let errors = Errors::new(request.headers(), settings.on_error.clone());
         // A response to HEAD ends with its headers, whatever body the handler has returned.
         let holds_stream = settings.hold_until == HoldUntil::ResponseEnds && request.method() != Method::HEAD;
+        let version = request.version();
         let handler_with_lease = move |lease: Lease| {
             request.extensions_mut().insert(lease);
             handler(request)
         };
         let outcome = if holds_stream {
-            streaming::respond(lock, errors.clone(), handler_with_lease).await
+            streaming::respond(lock, errors.clone(), version, handler_with_lease).await
         } else {
             lock.synchronized(handler_with_lease).await
         };

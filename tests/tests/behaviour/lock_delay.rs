@@ -178,6 +178,45 @@ async fn a_shutdown_stops_leaders_and_cuts_the_rest_with_a_delay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_shutdown_applies_the_delay_of_the_body_that_it_cuts() {
+    // The first holder hands its lease to the second one. A delay beyond the time limit is left to the store.
+    for (first, second, returns_after, is_free_after) in
+        [(0, 500, 5_500, 0), (500, 0, 5_000, 0), (0, 20_000, 5_000, 20_000)]
+    {
+        let (lock, _, store) = faulty();
+        let shutdown = async {
+            sleep(MS(1_000)).await;
+            let start = Instant::now();
+            lock.shutdown().await;
+            start.elapsed()
+        };
+        let (_, _, took) = tokio::join!(
+            lock.key("job").lock_delay(MS(first)).synchronized(sleep(MS(100))),
+            lock.key("job").lock_delay(MS(second)).synchronized(pending::<()>()),
+            shutdown
+        );
+        assert_eq!(took, MS(returns_after));
+        let waited = wait_for(&store, "job").await;
+        assert!((MS(is_free_after)..=MS(is_free_after + 10)).contains(&waited), "{waited:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_adds_no_delay_to_a_guard_or_a_minimum_hold() {
+    let (lock, ..) = faulty();
+    let guard = lock.acquire("job").await.unwrap();
+    let start = Instant::now();
+    tokio::join!(lock.shutdown(), async move { guard.lost().await });
+    assert_eq!(start.elapsed(), MS(5_000));
+
+    let (lock, ..) = faulty();
+    lock.key("job").min_hold(MS(450)).synchronized(async {}).await.unwrap();
+    let start = Instant::now();
+    lock.shutdown().await;
+    assert_eq!(start.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_without_holders_returns_at_once() {
     let (lock, ..) = faulty();
     lock.synchronized("job", async {}).await.unwrap();

@@ -307,3 +307,23 @@ async fn max_hold_frees_the_lock_of_a_client_that_does_not_read() {
         assert!(matches!(error.downcast_ref(), Some(LockError::Lost { reason: LossReason::MaxHold, .. })), "{error}");
     }
 }
+
+/// The server drops such a stream without polling for its end.
+#[tokio::test]
+async fn a_response_that_reaches_its_length_has_no_lock_delay() {
+    let lockers = Lockers::new();
+    for layer in layers(&lockers.server) {
+        for (status, text) in [(200, "whole"), (304, "")] {
+            let mut web = Web::start(layer.clone()).await;
+            let mut client = web.post("/acme").await;
+            let (source, mut response) = streamed();
+            *response.status_mut() = status.try_into().unwrap();
+            response.headers_mut().insert(header::CONTENT_LENGTH, 5.into());
+            feed(&source, "wh");
+            feed(&source, "ole");
+            web.visit().await.reply(response);
+            assert_eq!(in_time(client.head().await.into_body().collect()).await.unwrap().to_bytes(), text);
+            assert!(!lockers.is_held().await, "{status}");
+        }
+    }
+}
