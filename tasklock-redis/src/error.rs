@@ -126,6 +126,16 @@ pub(crate) fn failed(error: RedisError) -> BackendError {
     backend.with_source(error)
 }
 
+/// The error for a server whose evictions would delete locks.
+pub(crate) fn evicts(address: &Shown, policy: &str) -> BackendError {
+    BackendError::fatal(format!(
+        "redis at {address} deletes locks when its memory is full (maxmemory-policy {}): set the policy to noeviction, or accept \
+         two holders with `allow_eviction=true`",
+        policy.escape_debug()
+    ))
+    .with_repair("set maxmemory-policy to noeviction")
+}
+
 /// Describes an error of the command `WAIT`.
 pub(crate) fn describe_wait_error(error: &RedisError) -> String {
     match error.code() {

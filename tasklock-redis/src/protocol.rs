@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 pub(crate) mod format;
+pub(crate) mod mark;
 pub(crate) mod pools;
 pub(crate) mod quorum;
 pub(crate) mod reply;

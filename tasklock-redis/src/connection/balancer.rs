@@ -10,7 +10,7 @@ use redis::{Cmd, Value};
 use tasklock_core::backend::{Advice, LeaseId, StepResult};
 
 use crate::{
-    connection::{checkup::Info, endpoint::Endpoint, link::Link},
+    connection::{endpoint::Endpoint, info::Info, link::Link},
     layout::Marker,
 };
 

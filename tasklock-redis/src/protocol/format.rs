@@ -17,7 +17,7 @@ use tasklock_core::{
 
 use crate::{
     error::{self, rights},
-    layout::Marker,
+    layout::{Marker, prefix_of},
 };
 
 /// The key prefix that a locker uses by default.
@@ -83,7 +83,7 @@ impl FormatCheck {
     where
         F: Future<Output = StepResult<Reading>>,
     {
-        let prefix = key.as_str().strip_suffix(key.name()).unwrap_or_default().trim_end_matches(':');
+        let prefix = prefix_of(key);
         if !self.is_due(prefix) {
             return Ok(());
         }

@@ -56,3 +56,6 @@ pub(crate) const POOL_WITH_REPLICAS: &str =
 
 /// Steps at one node of a quorum.
 pub(crate) const QUORUM: &str = parts!("quorum");
+
+/// Checks and updates the mark of a master.
+pub(crate) const MARK: &str = parts!("mark");

@@ -9,7 +9,7 @@ use tasklock::{
 };
 use tokio::time::timeout;
 
-use super::{PATIENCE, PATIENT, RedisServer, RedisSettings, Server, free_port};
+use super::{PATIENCE, RedisServer, RedisSettings, Server, free_port, redis::PARAMETERS};
 use crate::eventually;
 
 /// How long a node may be silent before a replica replaces it, in milliseconds.
@@ -38,7 +38,7 @@ impl Server for RedisCluster {
     }
 
     fn parameters(&self) -> &'static str {
-        PATIENT
+        PARAMETERS
     }
 
     fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {
@@ -145,10 +145,10 @@ impl RedisCluster {
         self.until_well().await;
     }
 
-    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine, and without a quarantine.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("{}?{PATIENT}", self.plain_url())
+        format!("{}?{PARAMETERS}", self.plain_url())
     }
 
     /// The URL, with the addresses of all nodes.
@@ -173,7 +173,7 @@ impl RedisCluster {
     ///
     /// If it cannot connect.
     pub async fn locker(&self) -> Locker {
-        let connector = connector(self.plain_url()).await.expect("a connection");
+        let connector = connector(format!("{}?quarantine=0", self.plain_url())).await.expect("a connection");
         connector.patience(PATIENCE).build().expect("valid options")
     }
 

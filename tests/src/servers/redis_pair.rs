@@ -29,7 +29,7 @@ impl Server for RedisPair {
     }
 
     fn parameters(&self) -> &'static str {
-        "timeout=30s&replicas=1"
+        "timeout=30s&replicas=1&quarantine=0"
     }
 
     fn assert_clean(&self) -> LocalBoxFuture<'_, ()> {

@@ -2,7 +2,7 @@
 
 use tasklock::redis::Value;
 
-use super::{PATIENT, RedisServer, RedisSettings};
+use super::{RedisServer, RedisSettings, redis::PARAMETERS};
 use crate::eventually;
 
 /// A master and two replicas, monitored by three sentinels. Killed when dropped.
@@ -97,10 +97,10 @@ impl RedisSentinels {
         }
     }
 
-    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine.
+    /// [`plain_url`](Self::plain_url) with a time limit for a busy machine, and without a quarantine.
     #[must_use]
     pub fn url(&self) -> String {
-        format!("{}?{PATIENT}", self.plain_url())
+        format!("{}?{PARAMETERS}", self.plain_url())
     }
 
     /// The URL, with the addresses of all sentinels.

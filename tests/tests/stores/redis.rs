@@ -22,6 +22,7 @@ mod offline;
 mod outage;
 mod partitions;
 mod pools;
+mod quarantine;
 mod releases;
 mod replicas;
 mod restricted;

@@ -3,10 +3,7 @@
 use std::collections::HashSet;
 
 use tasklock::{Locker, connect, inspect::LockScan, redis::Value};
-use tasklock_tests::{
-    logged,
-    servers::{RedisCluster, RedisQuorum, RedisSentinels, RedisServer},
-};
+use tasklock_tests::servers::{RedisCluster, RedisQuorum, RedisServer};
 
 /// Creates 100,000 held locks and as many other keys.
 const FILL: &str = "for i = 0, 99999 do
@@ -139,25 +136,6 @@ async fn a_lock_with_many_readers_is_listed() {
     let _: Value = server.ask(&["EVAL", READERS, "0"]).await;
     let page = connect(server.url()).await.unwrap().list("").next().await.unwrap().unwrap();
     assert_eq!(page[0].1.holders().count(), 8100);
-}
-
-/// A master that is replaced and does not learn of it would grant locks without end.
-#[tokio::test]
-async fn sentinel_and_cluster_need_a_minimum_of_replicas() {
-    const SETTING: &str = "min-replicas-to-write 1";
-    let (sentinels, cluster) = (RedisSentinels::start().await, RedisCluster::start().await);
-    let of_sentinels = format!("{}&service={}", sentinels.url(), sentinels.service());
-    for (url, servers) in [(of_sentinels, sentinels.servers()), (cluster.url(), cluster.nodes())] {
-        for is_missing in [true, false] {
-            let (log, _gathering) = logged();
-            let advice = found(&connect(&url).await.unwrap()).await;
-            assert_eq!(log.count(SETTING), usize::from(is_missing), "{url}: {:?}", log.lines());
-            assert_eq!(advice.concat().contains(SETTING), is_missing, "{url}: {advice:?}");
-            for server in servers {
-                let _: Value = server.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
-            }
-        }
-    }
 }
 
 mod long {

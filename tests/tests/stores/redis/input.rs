@@ -292,19 +292,6 @@ async fn a_full_server_accepts_renewals_and_releases() {
     }
 }
 
-#[tokio::test]
-async fn the_log_warns_of_a_server_that_may_drop_locks() {
-    for (policy, limit, warnings) in
-        [("allkeys-lru", "1gb", 1), ("volatile-ttl", "1gb", 1), ("noeviction", "1gb", 0), ("allkeys-lru", "0", 0)]
-    {
-        let arguments = ["--maxmemory", limit, "--maxmemory-policy", policy].map(str::to_owned).to_vec();
-        let server = RedisServer::with(RedisSettings { arguments, ..RedisSettings::default() });
-        let (seen, _gathering) = logged();
-        works(&connect(server.url()).await.unwrap()).await;
-        assert_eq!(seen.count("maxmemory-policy"), warnings, "{policy} {limit}: {:?}", seen.lines());
-    }
-}
-
 /// Locks work without the right to subscribe or to publish.
 #[tokio::test]
 async fn rights() {
@@ -328,7 +315,7 @@ async fn the_connection_of_the_caller_is_used_until_it_closes() {
     assert_eq!(name, Value::Okay);
     let id: i64 = redis::cmd("CLIENT").arg("ID").query_async(&mut own).await.unwrap();
     let config = RedisConfig::from_connection(client, own.clone());
-    assert_eq!(config.parameters(), ["timeout", "replicas"]);
+    assert_eq!(config.parameters(), ["timeout", "replicas", "quarantine", "allow_eviction"]);
     let lock = Locker::new(config.connect().await.unwrap()).unwrap();
     works(&lock).await;
     let clients: String = server.ask(&["CLIENT", "LIST", "ID", &id.to_string()]).await;

@@ -5,28 +5,40 @@ use tasklock_tests::{
     eventually,
     partitions::{self, Cluster, Kind, TTL, TwoHolders},
     processes::contender::LONG_KEYS,
-    servers::{HOSTS, Network, Process, RedisServer, RedisSettings, program, run},
+    servers::{HOSTS, Network, Process, RedisServer, RedisSettings, program, run, with_parameters},
 };
 
 #[test]
-fn sentinel_without_the_setting_has_two_holders() {
-    partitions::run(TwoHolders::Certain, async |network| Sentinels::start(network, 0).await);
+fn sentinel_without_the_quarantine_has_two_holders() {
+    partitions::run(TwoHolders::Certain, async |network| Sentinels::start(network, "quarantine=0").await);
+}
+
+#[test]
+fn sentinel_by_default() {
+    partitions::run(TwoHolders::Never, async |network| Sentinels::start(network, "").await);
 }
 
 /// The old master may still reach a replica that does not follow the new one.
 #[test]
 fn sentinel_with_one_of_two_replicas() {
-    partitions::run(TwoHolders::PossibleAfter(&[Kind::CutLink]), async |network| Sentinels::start(network, 1).await);
+    partitions::run(TwoHolders::PossibleAfter(&[Kind::CutLink]), async |network| {
+        Sentinels::start(network, "replicas=1").await
+    });
 }
 
 #[test]
 fn sentinel_with_all_replicas() {
-    partitions::run(TwoHolders::Never, async |network| Sentinels::start(network, 2).await);
+    partitions::run(TwoHolders::Never, async |network| Sentinels::start(network, "replicas=2").await);
+}
+
+#[test]
+fn cluster_by_default() {
+    partitions::run(TwoHolders::Never, async |network| Shards::start(network, ""));
 }
 
 #[test]
 fn cluster_with_all_replicas() {
-    partitions::run(TwoHolders::Never, async |network| Shards::start(network));
+    partitions::run(TwoHolders::Never, async |network| Shards::start(network, "replicas=2"));
 }
 
 #[test]
@@ -65,11 +77,11 @@ async fn has_both_replicas(server: &RedisServer) -> bool {
 struct Sentinels {
     servers: [RedisServer; 3],
     sentinels: [RedisServer; 3],
-    replicas: u32,
+    parameters: &'static str,
 }
 
 impl Sentinels {
-    async fn start(network: &Network, replicas: u32) -> Self {
+    async fn start(network: &Network, parameters: &'static str) -> Self {
         let servers = network.on_each_host(|_| replicated(""));
         let (master, port) = (Network::address(0), servers[0].port().to_string());
         for host in [1, 2] {
@@ -85,13 +97,13 @@ impl Sentinels {
              sentinel failover-timeout mymaster 4000\n"
         );
         let settings = RedisSettings { sentinel: Some(watch), ..RedisSettings::default() };
-        Sentinels { servers, sentinels: network.on_each_host(|_| server(settings.clone(), "")), replicas }
+        Sentinels { servers, sentinels: network.on_each_host(|_| server(settings.clone(), "")), parameters }
     }
 }
 
 impl Cluster for Sentinels {
     fn url(&self, _: usize) -> String {
-        format!("redis-sentinel://{}?replicas={}", addresses(&self.sentinels).join(","), self.replicas)
+        with_parameters(&format!("redis-sentinel://{}", addresses(&self.sentinels).join(",")), self.parameters)
     }
 
     fn servers(&self, host: usize) -> Vec<&Process> {
@@ -117,33 +129,36 @@ impl Cluster for Sentinels {
 }
 
 /// A Redis Cluster. Each host has one node of each of the three shards.
-struct Shards([[RedisServer; 3]; 3]);
+struct Shards {
+    nodes: [[RedisServer; 3]; 3],
+    parameters: &'static str,
+}
 
 impl Shards {
-    fn start(network: &Network) -> Self {
+    fn start(network: &Network, parameters: &'static str) -> Self {
         let options = "--cluster-enabled yes --cluster-node-timeout 2000 --cluster-allow-replica-migration no";
         let nodes = [(); 3].map(|()| network.on_each_host(|_| replicated(options)));
         // `redis-cli` spreads the masters, and the replicas of each master, over the hosts.
         let mut create = program("redis-cli");
         create.args(["--cluster", "create"]).args(nodes.iter().flat_map(addresses));
         run(create.args(["--cluster-replicas", "2", "--cluster-yes"]));
-        Shards(nodes)
+        Shards { nodes, parameters }
     }
 }
 
 impl Cluster for Shards {
     fn url(&self, _: usize) -> String {
-        format!("redis-cluster://{}?replicas=2", addresses(&self.0[0]).join(","))
+        with_parameters(&format!("redis-cluster://{}", addresses(&self.nodes[0]).join(",")), self.parameters)
     }
 
     fn servers(&self, host: usize) -> Vec<&Process> {
-        self.0.iter().map(|nodes| &*nodes[host]).collect()
+        self.nodes.iter().map(|nodes| &*nodes[host]).collect()
     }
 
     async fn leader(&self, network: &Network) -> Option<usize> {
         let mut masters = 0;
         let mut leader = None;
-        for (host, node) in self.0.iter().flat_map(|nodes| nodes.iter().enumerate()) {
+        for (host, node) in self.nodes.iter().flat_map(|nodes| nodes.iter().enumerate()) {
             network.enter(host);
             node.try_ask::<String>(&["CLUSTER", "INFO"]).await.ok().filter(|info| info.contains("cluster_state:ok"))?;
             masters += usize::from(has_both_replicas(node).await);

@@ -9,7 +9,7 @@ use tasklock::{
     redis::Value,
 };
 use tasklock_tests::{
-    eventually, logged,
+    eventually,
     servers::{Proxy, RedisServer, RedisSettings},
     soon,
 };
@@ -158,11 +158,9 @@ async fn the_first_process_frees_no_parked_or_resumed_lock() {
 #[tokio::test]
 async fn a_master_that_accepts_writes_without_its_replicas_is_found() {
     let pair = Pair::start().await;
-    let (log, _gathering) = logged();
     let lock = connect(pair.url()).await.unwrap();
     let is_found = async || lock.advice().await.unwrap().iter().any(|advice| advice.change.contains(SETTING));
     assert!(is_found().await);
-    assert_eq!(log.count(SETTING), 0, "a replica of a single server may never take over");
     let _: Value = pair.master.ask(&["CONFIG", "SET", "min-replicas-to-write", "1"]).await;
     assert!(!is_found().await);
 }

@@ -3,8 +3,8 @@
 use tasklock::redis::{self, Value};
 use tasklock_tests::{
     script::{
-        Lock, POOL_SCRIPT, POOL_SCRIPT_WITH_REPLICAS, Peer, QUORUM_SCRIPT, SCRIPT, SCRIPT_WITH_REPLICAS, Said, TTL,
-        said,
+        Lock, MARK_SCRIPT, POOL_SCRIPT, POOL_SCRIPT_WITH_REPLICAS, Peer, QUORUM_SCRIPT, SCRIPT, SCRIPT_WITH_REPLICAS,
+        Said, TTL, said,
     },
     servers::{Folder, program},
 };
@@ -91,6 +91,7 @@ fn the_scripts_pass_luacheck() {
         ("lock_replicas.lua", SCRIPT_WITH_REPLICAS),
         ("pool_replicas.lua", POOL_SCRIPT_WITH_REPLICAS),
         ("quorum.lua", QUORUM_SCRIPT),
+        ("mark.lua", MARK_SCRIPT),
     ] {
         std::fs::write(folder.file(name), script).unwrap();
         luacheck.arg(folder.file(name));

@@ -19,8 +19,9 @@ use tasklock_tests::{
 
 const LONG: Duration = Duration::from_secs(600);
 
+/// The quarantine is short, so that a test can wait for it.
 fn url(sentinels: &RedisSentinels) -> String {
-    format!("{}?service={}", sentinels.plain_url(), sentinels.service())
+    format!("{}?service={}&quarantine=1s", sentinels.plain_url(), sentinels.service())
 }
 
 async fn client(sentinels: &RedisSentinels) -> RedisLock {
@@ -91,7 +92,7 @@ async fn the_master_is_killed_during_a_hold_and_a_wait() {
     })
     .await;
     for replica in &sentinels.servers()[1..] {
-        eventually("the replica has all keys", async || replica.keys().await.len() == 5).await;
+        eventually("the replica has all keys", async || replica.keys().await.len() == 6).await;
     }
     sentinels.servers()[0].kill();
     let master = sentinels.another_than(0).await;
@@ -156,7 +157,7 @@ async fn a_client_leaves_a_replaced_master() {
     let lock = locker(&sentinels).await;
     let held = lock.key("job").ttl(LONG).acquire().await.unwrap();
     for replica in &sentinels.servers()[1..] {
-        eventually("the replica has all keys", async || replica.keys().await.len() == 2).await;
+        eventually("the replica has all keys", async || replica.keys().await.len() == 3).await;
     }
     let old = &sentinels.servers()[0];
     let _: Value = sentinels.sentinels()[0].ask(&["SENTINEL", "FAILOVER", sentinels.service()]).await;

@@ -1,0 +1,67 @@
+//! Repeats the checks of a session.
+
+use std::{future::pending, sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tasklock_core::__private::lock;
+use tokio::time::{Instant, sleep};
+
+use super::{check, peers, standing::Verdict};
+use crate::connection::{
+    info::Info,
+    server::{Role, Server},
+    session::{HEARTBEAT, Session},
+};
+
+/// The time between two checks during a quarantine, which may end early.
+const IN_QUARANTINE: Duration = Duration::from_secs(1);
+/// The time between two checks of a master that may be replaced without closing its connections.
+const WITH_REPLICAS: Duration = Duration::from_secs(2);
+/// How long a client searches for the successor of a master that lacks a replica. The replica may be gone for good.
+const SEARCH: Duration = Duration::from_secs(600);
+
+/// Checks each prefix in use, at once and then regularly. Returns the reason to reconnect.
+pub(crate) async fn run(server: &Server, session: &Session) -> String {
+    if !server.protection.is_on() {
+        return pending().await;
+    }
+    let most_replicas = &session.standing.most_replicas;
+    let mut had_all_replicas = Instant::now();
+    loop {
+        if let (Some(info), Some(endpoint)) = (check_all(server, session).await, server.single_endpoint()) {
+            let in_sync = info.replicas_in_sync().unwrap_or(0);
+            if in_sync >= most_replicas.load(Relaxed) || had_all_replicas.elapsed() > SEARCH {
+                most_replicas.store(in_sync, Relaxed);
+                had_all_replicas = Instant::now();
+            } else if peers::leads_to_successor(endpoint, &info).await {
+                return "the address leads to a promoted replica".to_owned();
+            }
+        }
+        // An attempt may check the mark meanwhile, and so shorten the interval.
+        let checked = Instant::now();
+        while checked.elapsed() < interval(server, session) {
+            sleep(IN_QUARANTINE).await;
+        }
+    }
+}
+
+/// Returns the master's last `INFO`. After an error, the former verdict stays.
+async fn check_all(server: &Server, session: &Session) -> Option<Info> {
+    let prefixes: Vec<String> = lock(&server.run_ids).keys().cloned().collect();
+    let mut last = None;
+    for prefix in prefixes {
+        if !matches!(session.standing.verdict(&prefix), Some(Verdict::Unprotected)) {
+            last = check::run(server, session, &prefix).await.ok().flatten().or(last);
+        }
+    }
+    last
+}
+
+fn interval(server: &Server, session: &Session) -> Duration {
+    match server.role {
+        _ if session.standing.has_quarantine() => IN_QUARANTINE,
+        Role::Watched => WITH_REPLICAS,
+        Role::Single if session.standing.most_replicas.load(Relaxed) > 0 => WITH_REPLICAS,
+        // An isolated master of a cluster stops by itself.
+        Role::Single | Role::Node => HEARTBEAT,
+    }
+}

@@ -1,0 +1,61 @@
+//! A master that may have lost locks grants no new ones for a while.
+//!
+//! A test that only looks for the error sets a quarantine of an hour, so that a busy machine cannot miss it.
+
+mod evictions;
+mod failovers;
+mod healthy;
+mod long;
+mod restarts;
+
+use std::time::Duration;
+
+use tasklock::{Guard, LockError, Locker, connector, redis::Value};
+use tasklock_tests::{
+    servers::{PATIENCE, RedisServer, with_parameters},
+    soon,
+};
+
+const HOUR: Duration = Duration::from_secs(3600);
+const MARK: &str = "{tasklock:}:1:server";
+
+/// Connects with this quarantine, and retries for longer than a failover takes.
+async fn locker(url: &str, quarantine: &str) -> Locker {
+    let url = with_parameters(url, &format!("timeout=30s&quarantine={quarantine}"));
+    connector(url).await.unwrap().patience(PATIENCE).build().unwrap()
+}
+
+async fn info(server: &RedisServer, field: &str) -> String {
+    let info: String = server.ask(&["INFO"]).await;
+    info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap().to_owned()
+}
+
+/// Writes the mark of a server that has lost nothing, in format 1. That spares the wait for a new server.
+async fn mark(server: &RedisServer) {
+    let mark = format!("{} {} - - 0 0 0 0 0", info(server, "run_id").await, info(server, "master_replid").await);
+    let _: Value = server.ask(&["SET", MARK, &mark]).await;
+}
+
+/// Holds a lock that no regular renewal checks during the test.
+async fn hold(lock: &Locker, key: &str) -> Guard {
+    lock.key(key).ttl(HOUR).acquire().await.unwrap()
+}
+
+/// Tries until the locker reaches a master, and returns the error of its quarantine.
+async fn refusal(lock: &Locker, key: &str) -> LockError {
+    let tries = async {
+        loop {
+            let error = lock.try_acquire(key).await.expect_err("a quarantine");
+            if error.is_quarantined() {
+                break error;
+            }
+            assert!(error.is_retryable() && !error.is_contended(), "{error}");
+        }
+    };
+    soon("the locker meets the quarantine", tries).await
+}
+
+#[track_caller]
+fn assert_names(error: &LockError, parts: [&str; 2]) {
+    assert!(parts.iter().all(|part| error.to_string().contains(part)), "{error}");
+}
