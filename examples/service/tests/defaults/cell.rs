@@ -1,4 +1,4 @@
-//! One cell of the table: a store, a ledger, three instances of the service, and their clients.
+//! One cell of the table: a ledger, three instances of the service, and their clients.
 
 use std::{
     array, env, io,
@@ -11,7 +11,7 @@ use std::{
 };
 
 use tasklock_tests::{
-    Random,
+    Random, eventually,
     servers::{Folder, PATIENCE, Process, Server, accepts, free_port, program},
     soon,
 };
@@ -57,30 +57,32 @@ pub(crate) enum Terms {
     Endless,
 }
 
-pub(crate) struct Cell<S> {
+pub(crate) struct Cell {
     instances: [Instance; INSTANCES],
     ledger: Ledger,
-    _store: S,
     is_over: AtomicBool,
     failed_calls: AtomicI64,
     departures: AtomicI64,
 }
 
-impl<S: Server> Cell<S> {
-    pub(crate) async fn start(terms: Terms) -> Arc<Self> {
-        let (store, ledger) = (S::start().await, Ledger::start().await);
+impl Cell {
+    /// Starts the service with the plain address of this store.
+    pub(crate) async fn on(store: &impl Server, terms: Terms) -> Arc<Self> {
+        Self::at(store.plain_url(), store.environment(), terms).await
+    }
+
+    pub(crate) async fn at(url: String, mut variables: Vec<(&str, String)>, terms: Terms) -> Arc<Self> {
+        let ledger = Ledger::start().await;
         let updates_per_term = match terms {
             Terms::Short => 10,
             Terms::Endless => u32::MAX,
         };
-        let mut variables = store.environment();
-        variables.push(("TASKLOCK_URL", store.url()));
+        variables.push(("TASKLOCK_URL", url));
         variables.push(("LEDGER_URL", ledger.server.admin_url()));
         variables.push(("UPDATES_PER_TERM", updates_per_term.to_string()));
         Arc::new(Cell {
             instances: array::from_fn(|_| Instance::start(&variables)),
             ledger,
-            _store: store,
             is_over: AtomicBool::new(false),
             failed_calls: AtomicI64::new(0),
             departures: AtomicI64::new(0),
@@ -118,6 +120,12 @@ impl<S: Server> Cell<S> {
         soon("a transfer", self.ledger.until_committing(&format!("debit {instance}-%"))).await;
     }
 
+    /// Waits until the clients have made this many further updates.
+    pub(crate) async fn until_updates(&self, count: i64) {
+        let goal = self.figures().await.updates + count;
+        eventually("the clients make updates", async || self.figures().await.updates >= goal).await;
+    }
+
     /// Sends SIGTERM to an instance, waits for its end, and starts its successor.
     pub(crate) async fn replace(self: &Arc<Self>, instance: usize) {
         let cell = self.clone();
@@ -126,6 +134,12 @@ impl<S: Server> Cell<S> {
             cell.instances[instance].process.restart();
         };
         spawn_blocking(replace).await.expect("a new instance");
+    }
+
+    pub(crate) async fn replace_all(self: &Arc<Self>) {
+        for instance in 0..INSTANCES {
+            self.replace(instance).await;
+        }
     }
 
     /// The last lines of each instance's output.

@@ -1,7 +1,8 @@
 //! The table of defaults: a service without any option keeps its data right through ordinary events.
 //!
 //! A row is one event under traffic, and a column is a store. Each cell runs three instances of `src/bin/ledger.rs`, or of the
-//! program in `TASKLOCK_TEST_SERVICE`. To add a row, write its function and name it in `table!`.
+//! program in `TASKLOCK_TEST_SERVICE`. To add a row, write its function and name it in `table!`. The faults of a
+//! store differ by column, so `store_fails.rs` has a test for each cell.
 
 #![cfg(target_os = "linux")]
 // The rows run with `block_on`.
@@ -9,6 +10,7 @@
 
 mod cell;
 mod ledger;
+mod store_fails;
 
 use std::time::Duration;
 
@@ -41,7 +43,8 @@ async fn clients_leave<S: Server>() {
     let calls = |route| [Call::Stays(route), Call::Stays(route), Call::Stays(route), Call::Leaves(route)];
     let traffic = [calls(Route::Attribute), calls(Route::Layer)].concat();
     let is_enough = |so_far: &Figures| so_far.updates >= 200 && so_far.departures >= 40 && so_far.terms >= 5;
-    let cell = Cell::<S>::start(Terms::Short).await;
+    let store = S::start().await;
+    let cell = Cell::on(&store, Terms::Short).await;
     let figures = cell.run(&traffic, is_enough, async || sleep(Duration::from_millis(250)).await).await;
     assert_eq!(figures.failed_calls, 0, "clients that stayed got errors\n{}", cell.logs());
 }
@@ -53,7 +56,8 @@ async fn rolling_deploy<S: Server>() {
         let has_deployed_twice = so_far.shutdowns >= 6 && so_far.transfers_at_shutdown >= 4;
         has_deployed_twice && so_far.updates >= 100 && so_far.terms >= 3
     };
-    let cell = Cell::<S>::start(Terms::Endless).await;
+    let store = S::start().await;
+    let cell = Cell::on(&store, Terms::Endless).await;
     let deploy = async || {
         for instance in 0..INSTANCES {
             cell.until_debit(instance).await;
