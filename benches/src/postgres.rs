@@ -243,7 +243,7 @@ async fn take_turn(crowd: Crowd, lock: &Locker, client: &Client) -> Result<(), F
     let guard = match crowd {
         Crowd::Queue => Some(lock.acquire("crowd").await?),
         Crowd::Tries => loop {
-            match lock.try_acquire("crowd").await? {
+            match lock.acquire_if_free("crowd").await? {
                 None => sleep(Duration::from_micros(1_000 + RandomState::new().hash_one(()) % 19_000)).await,
                 guard => break guard,
             }

@@ -116,7 +116,7 @@ impl Scene {
             Step::Refused => {
                 let guard = here.acquire(key).await?;
                 for _ in 0..cycles.div_ceil(10) {
-                    if laps.time(self.there.try_acquire(key)).await?.is_some() {
+                    if laps.time(self.there.acquire_if_free(key)).await?.is_some() {
                         return Err("two holders".into());
                     }
                 }

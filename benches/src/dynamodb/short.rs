@@ -60,7 +60,7 @@ async fn replace_dead_holder(emulator: &Emulator) -> Result<(Duration, usize), F
     sleep(TTL).await;
     let expired = Instant::now();
     while expired.elapsed() < TTL * 3 {
-        if let Some(guard) = new_process(emulator).await?.try_acquire("dead").await? {
+        if let Some(guard) = new_process(emulator).await?.acquire_if_free("dead").await? {
             let result = (expired.elapsed(), emulator.proxy().seen().len());
             guard.release().await?;
             return Ok(result);

@@ -53,6 +53,17 @@ macro_rules! lock {
                 Ok($guard::new($into(guard), self.handle()?, self.runtime.clone()))
             }
 
+            /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+            /// [`acquire_if_free`](Self::acquire_if_free).
+            ///
+            /// # Errors
+            ///
+            /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+            pub fn try_acquire(&self) -> Result<$guard, LockError> {
+                let guard = self.block(concat!($made, ".try_acquire()"), async |lock| lock.try_acquire().await)?;
+                Ok($guard::new($into(guard), self.handle()?, self.runtime.clone()))
+            }
+
             /// Acquires the lock if it is free. Returns `None` if it is held.
             ///
             /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
@@ -60,8 +71,8 @@ macro_rules! lock {
             /// # Errors
             ///
             /// As [`acquire`](Self::acquire), without the timeout.
-            pub fn try_acquire(&self) -> Result<Option<$guard>, LockError> {
-                let guard = self.block(concat!($made, ".try_acquire()"), async |lock| lock.try_acquire().await)?;
+            pub fn acquire_if_free(&self) -> Result<Option<$guard>, LockError> {
+                let guard = self.block(concat!($made, ".acquire_if_free()"), async |lock| lock.acquire_if_free().await)?;
                 let Some(guard) = guard else { return Ok(None) };
                 Ok(Some($guard::new($into(guard), self.handle()?, self.runtime.clone())))
             }
@@ -110,7 +121,7 @@ macro_rules! lock {
             /// As [`try_synchronized`](Self::try_synchronized).
             pub fn try_synchronized_with<R>(&self, body: impl FnOnce($lease) -> R) -> Result<Option<R>, LockError> {
                 let mut after_panic = AfterDrop::of_body(self.runtime.clone(), self.lock.locker().ok());
-                self.block(concat!($made, ".try_acquire()"), async |lock| match lock.try_acquire().await? {
+                self.block(concat!($made, ".acquire_if_free()"), async |lock| match lock.acquire_if_free().await? {
                     Some(guard) => run(guard.into(), lock.body_options(), &mut after_panic, body).await.map(Some),
                     None => Ok(None),
                 })
@@ -237,16 +248,27 @@ impl RwKey {
         self.reader.acquire()
     }
 
+    /// Like [`read`](Self::read), without waiting. To get `None` instead of an error, use
+    /// [`read_if_free`](Self::read_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`read`](Self::read), without the timeout.
+    pub fn try_read(&self) -> Result<Guard, LockError> {
+        may_block("locker.rw(key).try_read()")?;
+        self.reader.try_acquire()
+    }
+
     /// Acquires the lock as a reader, without waiting. Returns `None` if a writer holds the lock or waits for it.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::try_acquire`].
-    pub fn try_read(&self) -> Result<Option<Guard>, LockError> {
-        may_block("locker.rw(key).try_read()")?;
-        self.reader.try_acquire()
+    /// As [`KeyLock::acquire_if_free`].
+    pub fn read_if_free(&self) -> Result<Option<Guard>, LockError> {
+        may_block("locker.rw(key).read_if_free()")?;
+        self.reader.acquire_if_free()
     }
 
     /// Acquires the lock as a writer. Blocks until the lock is free: see [`locks::RwKey::write`].
@@ -259,16 +281,27 @@ impl RwKey {
         self.writer.acquire()
     }
 
+    /// Like [`write`](Self::write), without waiting. To get `None` instead of an error, use
+    /// [`write_if_free`](Self::write_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`write`](Self::write), without the timeout.
+    pub fn try_write(&self) -> Result<Guard, LockError> {
+        may_block("locker.rw(key).try_write()")?;
+        self.writer.try_acquire()
+    }
+
     /// Acquires the lock as a writer, without waiting. Returns `None` if the lock is held.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::try_acquire`].
-    pub fn try_write(&self) -> Result<Option<Guard>, LockError> {
-        may_block("locker.rw(key).try_write()")?;
-        self.writer.try_acquire()
+    /// As [`KeyLock::acquire_if_free`].
+    pub fn write_if_free(&self) -> Result<Option<Guard>, LockError> {
+        may_block("locker.rw(key).write_if_free()")?;
+        self.writer.acquire_if_free()
     }
 
     /// Returns the lock that readers share, to set options or to run a body. Unlike [`read`](Self::read), this call

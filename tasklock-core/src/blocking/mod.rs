@@ -102,17 +102,28 @@ impl Locker {
         self.key(key).acquire()
     }
 
+    /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+    /// [`acquire_if_free`](Self::acquire_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+    pub fn try_acquire(&self, key: impl IntoKey) -> Result<Guard, LockError> {
+        may_block("locker.try_acquire(key)")?;
+        self.key(key).try_acquire()
+    }
+
     /// Acquires the lock of `key` if it is free. Returns `None` if the lock is held: see
-    /// [`crate::Locker::try_acquire`].
+    /// [`crate::Locker::acquire_if_free`].
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
     /// As the asynchronous call. [`LockError::WouldBlock`] on a thread that runs tokio tasks.
-    pub fn try_acquire(&self, key: impl IntoKey) -> Result<Option<Guard>, LockError> {
-        may_block("locker.try_acquire(key)")?;
-        self.key(key).try_acquire()
+    pub fn acquire_if_free(&self, key: impl IntoKey) -> Result<Option<Guard>, LockError> {
+        may_block("locker.acquire_if_free(key)")?;
+        self.key(key).acquire_if_free()
     }
 
     /// Runs `body` under the lock of `key`, and returns its result.

@@ -37,7 +37,7 @@ use crate::{
 /// # let lock = Locker::new(MemoryLock::new())?;
 /// let transfer = lock.all(["account:7", "account:3"]).wait(Duration::from_secs(1));
 /// let mut guards = transfer.acquire().await?;
-/// assert!(guards.is_held() && lock.try_acquire("account:3").await?.is_none());
+/// assert!(guards.is_held() && lock.acquire_if_free("account:3").await?.is_none());
 /// drop(guards.take("account:3")); // one before the others
 /// guards.release().await?;
 /// # Ok(()) }
@@ -94,6 +94,20 @@ impl AllKeys {
         locker.driver().acquisition(keys).run(call).await
     }
 
+    /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+    /// [`acquire_if_free`](Self::acquire_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(&self) -> Result<Guards, LockError> {
+        self.trying().acquire().await
+    }
+
     /// Acquires all keys, without waiting. Returns `None` if another holder has one of them.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
@@ -105,8 +119,8 @@ impl AllKeys {
     /// # Cancel safety
     ///
     /// As [`acquire`](AllKeys::acquire).
-    pub async fn try_acquire(&self) -> Result<Option<Guards>, LockError> {
-        unless_held(self.trying().acquire().await)
+    pub async fn acquire_if_free(&self) -> Result<Option<Guards>, LockError> {
+        unless_held(self.try_acquire().await)
     }
 
     synchronized!(self, (&self), Vec<Lease>);

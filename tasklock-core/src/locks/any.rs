@@ -41,7 +41,7 @@ use crate::{
 /// let jobs = lock.any(["job:1", "job:2"]);
 /// let (one, two) = (jobs.acquire().await?, jobs.acquire().await?);
 /// assert_ne!(one.key().name(), two.key().name());
-/// assert!(jobs.try_acquire().await?.is_none());
+/// assert!(jobs.acquire_if_free().await?.is_none());
 /// # Ok(()) }
 /// ```
 #[derive(Clone, Debug)]
@@ -81,6 +81,20 @@ impl AnyKey {
         parts.locker.driver().acquisition(&parts.of).run(call).await
     }
 
+    /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+    /// [`acquire_if_free`](Self::acquire_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(&self) -> Result<Guard, LockError> {
+        self.trying().acquire().await
+    }
+
     /// Acquires one of the keys, without waiting. Returns `None` if all of them are held.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
@@ -92,8 +106,8 @@ impl AnyKey {
     /// # Cancel safety
     ///
     /// As [`acquire`](AnyKey::acquire).
-    pub async fn try_acquire(&self) -> Result<Option<Guard>, LockError> {
-        unless_held(self.trying().acquire().await)
+    pub async fn acquire_if_free(&self) -> Result<Option<Guard>, LockError> {
+        unless_held(self.try_acquire().await)
     }
 
     synchronized!(self, (&self), Lease);

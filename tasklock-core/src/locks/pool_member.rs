@@ -89,6 +89,20 @@ impl PoolMember {
         self.pool.acquire().await
     }
 
+    /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+    /// [`acquire_if_free`](Self::acquire_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(&self) -> Result<PoolGuard, LockError> {
+        self.pool.try_acquire().await
+    }
+
     /// Acquires this member, without waiting. Returns `None` if it is held.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
@@ -100,8 +114,8 @@ impl PoolMember {
     /// # Cancel safety
     ///
     /// As [`Locker::acquire`].
-    pub async fn try_acquire(&self) -> Result<Option<PoolGuard>, LockError> {
-        self.pool.try_acquire().await
+    pub async fn acquire_if_free(&self) -> Result<Option<PoolGuard>, LockError> {
+        self.pool.acquire_if_free().await
     }
 
     synchronized!(self, (&self), Lease);

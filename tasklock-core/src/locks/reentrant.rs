@@ -51,7 +51,7 @@ const MAX_OWNER: usize = 512;
 /// let inner = lock.reentrant("import", "request 7").acquire().await?;
 /// assert_eq!((inner.count(), inner.fencing_token()), (2, outer.fencing_token()));
 /// drop(outer);
-/// assert!(lock.reentrant("import", "request 8").try_acquire().await?.is_none());
+/// assert!(lock.reentrant("import", "request 8").acquire_if_free().await?.is_none());
 /// inner.release().await?;
 /// # Ok(()) }
 /// ```
@@ -98,6 +98,20 @@ impl ReentrantKey {
         locker.driver().acquisition(slice::from_ref(key)).run(call).await
     }
 
+    /// Like [`acquire`](Self::acquire), without waiting. To get `None` instead of an error, use
+    /// [`acquire_if_free`](Self::acquire_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`acquire`](Self::acquire), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`acquire`](Self::acquire).
+    pub async fn try_acquire(&self) -> Result<ReentrantGuard, LockError> {
+        self.trying().acquire().await
+    }
+
     /// Acquires the lock, without waiting. Returns `None` if another owner has it, or if another task of this owner is
     /// about to get it.
     ///
@@ -110,8 +124,8 @@ impl ReentrantKey {
     /// # Cancel safety
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
-    pub async fn try_acquire(&self) -> Result<Option<ReentrantGuard>, LockError> {
-        unless_held(self.trying().acquire().await)
+    pub async fn acquire_if_free(&self) -> Result<Option<ReentrantGuard>, LockError> {
+        unless_held(self.try_acquire().await)
     }
 
     synchronized!(self, (&self), Lease);

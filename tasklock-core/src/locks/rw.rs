@@ -35,7 +35,7 @@ use crate::{
 /// # let lock = Locker::new(MemoryLock::new())?;
 /// let catalogue = lock.rw("catalogue");
 /// let readers = (catalogue.read().await?, catalogue.read().await?);
-/// assert!(catalogue.try_write().await?.is_none());
+/// assert!(catalogue.write_if_free().await?.is_none());
 /// drop(readers);
 /// let items = catalogue.writer().synchronized(async { vec!["chair"] }).await?;
 /// # assert_eq!(items.len(), 1);
@@ -90,19 +90,33 @@ impl RwKey {
         self.reader.acquire().await
     }
 
+    /// Like [`read`](Self::read), without waiting. To get `None` instead of an error, use
+    /// [`read_if_free`](Self::read_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`read`](Self::read), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`read`](Self::read).
+    pub async fn try_read(&self) -> Result<Guard, LockError> {
+        self.reader.try_acquire().await
+    }
+
     /// Acquires the lock as a reader, without waiting. Returns `None` if a writer holds the lock or waits for it.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::try_acquire`].
+    /// As [`KeyLock::acquire_if_free`].
     ///
     /// # Cancel safety
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
-    pub async fn try_read(&self) -> Result<Option<Guard>, LockError> {
-        self.reader.try_acquire().await
+    pub async fn read_if_free(&self) -> Result<Option<Guard>, LockError> {
+        self.reader.acquire_if_free().await
     }
 
     /// Acquires the lock as a writer. Waits until it is free.
@@ -121,19 +135,33 @@ impl RwKey {
         self.writer.acquire().await
     }
 
+    /// Like [`write`](Self::write), without waiting. To get `None` instead of an error, use
+    /// [`write_if_free`](Self::write_if_free).
+    ///
+    /// # Errors
+    ///
+    /// [`LockError::Held`] if the lock is not free. Otherwise as [`write`](Self::write), without the timeout.
+    ///
+    /// # Cancel safety
+    ///
+    /// As [`write`](Self::write).
+    pub async fn try_write(&self) -> Result<Guard, LockError> {
+        self.writer.try_acquire().await
+    }
+
     /// Acquires the lock as a writer, without waiting. Returns `None` if the lock is held.
     ///
     /// **`Ok(None)` holds nothing**, so match on `Some` before you do the work.
     ///
     /// # Errors
     ///
-    /// As [`KeyLock::try_acquire`].
+    /// As [`KeyLock::acquire_if_free`].
     ///
     /// # Cancel safety
     ///
     /// As [`Locker::acquire`](crate::Locker::acquire).
-    pub async fn try_write(&self) -> Result<Option<Guard>, LockError> {
-        self.writer.try_acquire().await
+    pub async fn write_if_free(&self) -> Result<Option<Guard>, LockError> {
+        self.writer.acquire_if_free().await
     }
 
     fn set(self, set: impl Fn(&mut Options)) -> Self {

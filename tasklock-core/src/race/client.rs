@@ -79,7 +79,7 @@ impl Client {
         pair.rotate_left(turn % 2);
         let guard = match self.seat.contest {
             Contest::Lock | Contest::Value | Contest::Held | Contest::Fresh => {
-                return Ok(Vec::from_iter(locker.key(key).ttl(ttl).try_acquire().await?));
+                return Ok(Vec::from_iter(locker.key(key).ttl(ttl).acquire_if_free().await?));
             }
             Contest::All => return Ok(Vec::from_iter(locker.all(pair).ttl(ttl).wait(wait).acquire().await?)),
             Contest::Queue => locker.key(key).ttl(ttl).wait(wait).acquire().await?,

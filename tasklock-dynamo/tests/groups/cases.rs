@@ -243,16 +243,16 @@ async fn a_waiting_writer_keeps_new_readers_out() {
         let writers = writers.clone();
         let writer = tokio::spawn(async move { writers.write().await.unwrap() });
         sleep(seconds(2)).await;
-        assert!(locker(&table).rw(KEY).try_read().await.unwrap().is_none());
+        assert!(locker(&table).rw(KEY).read_if_free().await.unwrap().is_none());
         if gives_up {
             writer.abort();
             sleep(seconds(1)).await;
         } else {
             first.release().await.unwrap();
-            assert!(locker(&table).rw(KEY).try_read().await.unwrap().is_none(), "a reader has passed the writer");
+            assert!(locker(&table).rw(KEY).read_if_free().await.unwrap().is_none(), "a reader has passed the writer");
             writer.await.unwrap().release().await.unwrap();
         }
-        assert!(table.item().get("ww").is_none() && readers.try_read().await.unwrap().is_some());
+        assert!(table.item().get("ww").is_none() && readers.read_if_free().await.unwrap().is_some());
     }
 }
 
@@ -263,9 +263,9 @@ async fn take_over_waits_only_if_enough_members_seem_dead() {
     hold(&table.client(), PERMIT, seconds(20)).await;
     age(&table);
     let _alive = locker(&table).semaphore(KEY, 2).acquire().await.unwrap();
-    assert!(locker(&table).key(KEY).take_over(true).try_acquire().await.unwrap().is_none());
+    assert!(locker(&table).key(KEY).take_over(true).acquire_if_free().await.unwrap().is_none());
     assert!(start.elapsed() < seconds(1));
-    assert!(locker(&table).semaphore(KEY, 2).take_over(true).try_acquire().await.unwrap().is_some());
+    assert!(locker(&table).semaphore(KEY, 2).take_over(true).acquire_if_free().await.unwrap().is_some());
     assert!((20..22).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
 }
 

@@ -78,7 +78,7 @@ async fn jobs_and_several_keys_replace_a_dead_holder_at_once() {
         if is_job {
             assert_eq!(lock.once(KEY, DAY).no_wait().run(async {}).await.unwrap(), Once::Ran(()));
         } else {
-            assert!(lock.all([KEY, "other"]).try_acquire().await.unwrap().is_some());
+            assert!(lock.all([KEY, "other"]).acquire_if_free().await.unwrap().is_some());
         }
     }
 }
@@ -90,7 +90,7 @@ async fn take_over_waits_only_for_the_rest_of_a_stamp() {
     hold(&table.process(Clocks::RIGHT), Mode::Exclusive, TTL).await;
     sleep(TTL + seconds(1)).await;
     table.age_purge_time(TTL + seconds(1));
-    assert!(locker(connected(&table).await).key(KEY).take_over(true).try_acquire().await.unwrap().is_some());
+    assert!(locker(connected(&table).await).key(KEY).take_over(true).acquire_if_free().await.unwrap().is_some());
     assert!(start.elapsed() <= EXPIRED, "{:?}", start.elapsed());
 }
 
@@ -157,7 +157,7 @@ async fn a_grant_after_a_thaw_or_without_connect_lasts_one_ttl() {
         let table = Table::new();
         let client = if is_thawed { connected(&table).await } else { table.process(Clocks::RIGHT) };
         table.freeze(DAY);
-        let _guard = locker(client).try_acquire(KEY).await.unwrap().unwrap();
+        let _guard = locker(client).acquire_if_free(KEY).await.unwrap().unwrap();
         assert_eq!(take_requests(&table), 2);
         assert_lasts_one_ttl(&table).await;
     }
@@ -168,7 +168,7 @@ async fn several_keys_after_a_thaw_last_one_ttl() {
     let table = Table::new();
     let lock = locker(connected(&table).await);
     table.freeze(DAY);
-    let _guards = lock.all([KEY, "other"]).try_acquire().await.unwrap().unwrap();
+    let _guards = lock.all([KEY, "other"]).acquire_if_free().await.unwrap().unwrap();
     assert_lasts_one_ttl(&table).await;
 }
 

@@ -28,7 +28,7 @@ async fn park(table: &Table, clocks: Clocks) -> Ticket {
 }
 
 async fn is_free(table: &Table, clocks: Clocks) -> bool {
-    process(table, clocks).try_acquire(KEY).await.unwrap().is_some()
+    process(table, clocks).acquire_if_free(KEY).await.unwrap().is_some()
 }
 
 #[tokio::test(start_paused = true)]

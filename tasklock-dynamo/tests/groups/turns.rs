@@ -146,7 +146,7 @@ async fn a_mark_keeps_only_waiting_writers_from_a_free_lock() {
     sleep(Duration::from_millis(10)).await;
     let lock = locker(&table, "other");
     assert!(lock.key(KEY).wait(seconds(1)).acquire().await.unwrap_err().is_contended());
-    assert!(lock.try_acquire(KEY).await.unwrap().is_some());
+    assert!(lock.acquire_if_free(KEY).await.unwrap().is_some());
 }
 
 #[tokio::test(start_paused = true)]

@@ -35,7 +35,7 @@ pub(super) fn run(key: &str) -> Result<(), Failure> {
 fn try_lock(key: &str, meanwhile: impl FnOnce(bool) -> Result<(), Failure>) -> Result<(), Failure> {
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let lock = tasklock::from_env().await?;
-        let guard = lock.try_acquire(key).await?;
+        let guard = lock.acquire_if_free(key).await?;
         meanwhile(guard.is_some())?;
         drop(guard);
         lock.shutdown().await;

@@ -62,7 +62,7 @@ pub async fn a_task_that_has_waited_may_block(server: &dyn Server) {
     let left = soon("the body starts", has_started).await.expect("the body");
     // The timers of the runtime may stand still.
     std::thread::sleep(TOO_LONG);
-    let beside = third.try_acquire(&key).await.expect("an answer");
+    let beside = third.acquire_if_free(&key).await.expect("an answer");
     end.send(()).expect("the body");
     assert!(beside.is_none(), "two tasks have the lock");
     assert!(left > Duration::from_secs(10), "the body started with {left:?}");
@@ -124,7 +124,7 @@ pub async fn a_lock_without_expiry_has_none_at_once(server: &dyn Server) {
     let keys = [(); 4].map(|()| fresh_key());
     let single = [
         lock.acquire(&keys[0]).await.expect("a free lock"),
-        lock.try_acquire(&keys[1]).await.expect("an answer").expect("a free lock"),
+        lock.acquire_if_free(&keys[1]).await.expect("an answer").expect("a free lock"),
     ];
     let both = lock.all(&keys[2..]).acquire().await.expect("free locks");
     for guard in single.iter().chain(&both) {

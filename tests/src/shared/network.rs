@@ -66,7 +66,7 @@ pub async fn a_try_succeeds_after_all_connections_were_closed(route: Route<'_>) 
         lock.acquire("first").await.unwrap().release().await.unwrap();
         join_all((0..24).map(|number| lock.inspect(format!("key:{number}")))).await;
         forget.send_replace(());
-        let guards = lock.all(keys.iter().copied()).try_acquire().await.unwrap();
+        let guards = lock.all(keys.iter().copied()).acquire_if_free().await.unwrap();
         guards.expect("free locks").release().await.unwrap();
     }
 }

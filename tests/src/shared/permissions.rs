@@ -27,8 +27,8 @@ pub async fn use_every_feature(scene: &Scene<'_>) {
 async fn lock_each_kind(scene: &Scene<'_>) {
     let (one, two) = (scene.locker().await, scene.locker().await);
     let guards = one.all(["kind:a", "kind:b"]).acquire().await.unwrap();
-    assert!(two.try_acquire("kind:a").await.unwrap().is_none());
-    assert!(two.all(["kind:b", "kind:a"]).try_acquire().await.unwrap().is_none());
+    assert!(two.acquire_if_free("kind:a").await.unwrap().is_none());
+    assert!(two.all(["kind:b", "kind:a"]).acquire_if_free().await.unwrap().is_none());
     let any = two.any(["kind:a", "kind:b"]);
     let (next, released) = tokio::join!(any.synchronized(async {}), guards.release());
     assert!(next.is_ok() && released.is_ok(), "{next:?}, {released:?}");

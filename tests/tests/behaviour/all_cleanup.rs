@@ -80,7 +80,7 @@ async fn the_call_does_not_wait_while_other_calls_fail() {
         sleep(S(1)).await;
         faults.always(Op::Release, Fault::Refuse);
         faults.always(Op::TryAcquire, Fault::Refuse);
-        lock.try_acquire("other").await.unwrap_err();
+        lock.acquire_if_free("other").await.unwrap_err();
     };
     let start = Instant::now();
     let (outcome, ()) = tokio::join!(all.acquire(), outage);
@@ -93,5 +93,5 @@ fn the_caller_needs_no_runtime() {
     let (lock, faults, store) = runtime.block_on(async { faulty() });
     let _held = runtime.block_on(async { other(&store).acquire("e").await }).unwrap();
     faults.always(Op::Release, Fault::DelayRequest(MS(20)));
-    assert!(futures_executor::block_on(lock.all(KEYS).try_acquire()).unwrap().is_none());
+    assert!(futures_executor::block_on(lock.all(KEYS).acquire_if_free()).unwrap().is_none());
 }

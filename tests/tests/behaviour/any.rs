@@ -24,7 +24,7 @@ async fn each_worker_gets_a_different_key() {
     let names: HashSet<_> = held.iter().map(|guard| guard.key().name().to_owned()).collect();
     assert_eq!(names.len(), 4);
     let any = here.any(["a", "b", "c", "d"]);
-    assert!(any.try_acquire().await.unwrap().is_none());
+    assert!(any.acquire_if_free().await.unwrap().is_none());
     assert!(matches!(any.clone().wait(Wait::Try).acquire().await, Err(LockError::Held { holder: Some(_), .. })));
     let free = held.pop().unwrap();
     let name = free.key().name().to_owned();
@@ -32,9 +32,9 @@ async fn each_worker_gets_a_different_key() {
     let found = any.synchronized_with(|lease| async move { lease.key().name().to_owned() }).await.unwrap();
     assert_eq!(found, name);
     assert!(matches!(here.any(Vec::<&str>::new()).acquire().await, Err(LockError::InvalidOption(_))));
-    assert!(matches!(here.any(["a", ""]).try_acquire().await, Err(LockError::InvalidKey(_))));
+    assert!(matches!(here.any(["a", ""]).acquire_if_free().await, Err(LockError::InvalidKey(_))));
     let short = here.any(["x"]).ttl(MS(1));
-    assert!(matches!(short.try_acquire().await, Err(LockError::InvalidOption(_))));
+    assert!(matches!(short.acquire_if_free().await, Err(LockError::InvalidOption(_))));
 }
 
 /// Calls with the same list do not all start with its first key.
@@ -113,7 +113,7 @@ async fn an_outage_is_not_contention() {
     let (lock, faults, _) = faulty_with(|builder| builder.patience(S(2)));
     faults.always(Op::TryAcquire, Fault::Refuse);
     let any = lock.any(["a", "b"]);
-    assert!(matches!(any.try_acquire().await, Err(LockError::Backend(_))));
+    assert!(matches!(any.acquire_if_free().await, Err(LockError::Backend(_))));
     assert!(matches!(any.acquire().await, Err(LockError::Backend(_))));
 }
 

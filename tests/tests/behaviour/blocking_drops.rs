@@ -129,6 +129,6 @@ fn a_thread_local_may_hold_a_guard() {
             GUARD.set(Some(wanted.acquire().unwrap()));
         });
         holder.join().unwrap();
-        assert!(lock.try_acquire("job").unwrap().is_some());
+        assert!(lock.acquire_if_free("job").unwrap().is_some());
     }
 }

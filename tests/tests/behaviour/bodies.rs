@@ -130,7 +130,7 @@ async fn a_task_that_waits_for_its_own_lock_gets_an_error() {
             assert!(matches!(&error, LockError::WouldDeadlock { key } if key.name() == "a"), "{error}");
             assert!(lock.synchronized("b", async {}).await.is_err());
             // A try never waits, so it is no deadlock. Another locker may use another store.
-            assert!(lock.try_acquire("a").await.unwrap().is_none());
+            assert!(lock.acquire_if_free("a").await.unwrap().is_none());
             let elsewhere = other(&MemoryLock::new());
             drop(elsewhere.acquire("a").await.unwrap());
             // Another task may wait for the lock.
@@ -159,9 +159,9 @@ async fn scopes() {
     let _in_b = b.acquire("job").await.unwrap();
     scope(a, async {
         drop(default_locker().unwrap().acquire("job").await.unwrap());
-        let inner = scope(b, async { default_locker().unwrap().try_acquire("job").await.unwrap().is_none() }).await;
+        let inner = scope(b, async { default_locker().unwrap().acquire_if_free("job").await.unwrap().is_none() }).await;
         assert!(inner);
-        assert!(default_locker().unwrap().try_acquire("job").await.unwrap().is_some());
+        assert!(default_locker().unwrap().acquire_if_free("job").await.unwrap().is_some());
     })
     .await;
 }
@@ -199,7 +199,7 @@ fn blocking_threads_exclude_each_other() {
     });
     assert_eq!(*counter.lock().unwrap(), 200);
     let guard = lock.acquire("job").unwrap();
-    assert!(lock.try_acquire("job").unwrap().is_none());
+    assert!(lock.acquire_if_free("job").unwrap().is_none());
     let error = lock.key("job").wait(Duration::from_millis(10)).acquire().unwrap_err();
     assert!(error.is_contended());
     let skipped = lock.key("job").try_synchronized_with(|_| ()).unwrap();

@@ -37,7 +37,7 @@ async fn a_grant_that_was_taken_back_earns_one_attempt_after_the_wait() {
     let mut call = pin!(job.acquire());
     assert!(!poll_once(call.as_mut()));
     sleep(S(6)).await;
-    let _held = other(&store).try_acquire("job").await.unwrap().expect("the grant was taken back");
+    let _held = other(&store).acquire_if_free("job").await.unwrap().expect("the grant was taken back");
     let start = Instant::now();
     let outcome = call.await;
     assert!(matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited.as_secs() == 6), "{outcome:?}");

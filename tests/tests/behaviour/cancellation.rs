@@ -94,7 +94,7 @@ async fn other_calls() {
             let store = MemoryLock::new();
             let (lock, faults) = pushed(store.clone());
             faults.next(Op::TryAcquire, fault);
-            let _ = poll_times(pin!(lock.try_acquire("a")), polls).await;
+            let _ = poll_times(pin!(lock.acquire_if_free("a")), polls).await;
             faults.next(Op::TryAcquire, fault);
             let _ = poll_times(pin!(lock.synchronized("b", tokio::time::sleep(Duration::from_millis(9)))), polls).await;
             faults.next(Op::TryAcquire, fault);

@@ -178,7 +178,7 @@ async fn wait_for_zero_is_one_attempt() {
 async fn a_try_on_a_slow_store_ends() {
     let (lock, faults, store) = faulty_with(|b| b.ttl(MS(50)));
     faults.always(Op::TryAcquire, Fault::DelayReply(MS(60)));
-    let tried = timeout(S(60), lock.try_acquire("job")).await;
+    let tried = timeout(S(60), lock.acquire_if_free("job")).await;
     assert!(tried.is_ok(), "the try does not end; {} attempts", faults.count(Op::TryAcquire));
     drop(store);
 }
@@ -456,7 +456,7 @@ async fn concurrent_tries_report_an_outage() {
     let (backend, faults) = testing::Faulty::new(Polled::new(MemoryLock::new()));
     let lock = Locker::new(backend).unwrap();
     faults.always(Op::TryAcquire, Fault::Refuse);
-    let (a, b) = tokio::join!(lock.try_acquire("job"), lock.try_acquire("job"));
+    let (a, b) = tokio::join!(lock.acquire_if_free("job"), lock.acquire_if_free("job"));
     assert!(a.is_err() && b.is_err(), "an outage reported as \"held\": {a:?} {b:?}");
 }
 

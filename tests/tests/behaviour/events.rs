@@ -210,7 +210,7 @@ fn an_observer_leaves_is_debug_on_and_its_keys_are_redacted() {
         let lock = connector_from_env().await.unwrap().observer(seen.clone()).redact_keys().build().unwrap();
         let guard = lock.acquire("patient:ada").await.unwrap();
         assert!(guard.remaining() <= 7 * SECOND);
-        assert!(lock.all(["patient:ada", "patient:bob"]).try_acquire().await.unwrap().is_none());
+        assert!(lock.all(["patient:ada", "patient:bob"]).acquire_if_free().await.unwrap().is_none());
         drop(guard);
         eventually("the release", async || log.count("Released {") == 1).await;
         assert_eq!((log.count("Acquired {"), log.count("outcome: Held"), seen.count("acquired")), (1, 1, 1));

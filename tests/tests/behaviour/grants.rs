@@ -81,7 +81,7 @@ async fn the_lease_of_a_delayed_task_begins_with_its_attempt() {
     assert!(poll_fn(|cx| Poll::Ready(acquisition.as_mut().poll(cx).is_pending())).await);
     advance(Duration::from_secs(60)).await;
     let guard = acquisition.await.unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none(), "two tasks have the lock");
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none(), "two tasks have the lock");
     assert!(guard.is_held());
 }
 

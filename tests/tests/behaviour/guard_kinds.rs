@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 use tasklock::{
-    Fairness, Lease, Locker, Ticket,
+    Fairness, Lease, LockError, Locker, Ticket,
     locks::Guards,
     testing::{Fault, Faults, Faulty, Op, until_quiet},
 };
@@ -68,20 +68,22 @@ impl AnyGuard {
 }
 
 impl Kind {
-    async fn try_acquire(self, lock: &Locker) -> Option<AnyGuard> {
+    async fn acquire_if_free(self, lock: &Locker) -> Option<AnyGuard> {
         Some(match self {
-            Kind::Exclusive => AnyGuard::one(lock.try_acquire("a").await.unwrap()?),
-            Kind::Reader => AnyGuard::one(lock.rw("a").try_read().await.unwrap()?),
-            Kind::Writer => AnyGuard::one(lock.rw("a").try_write().await.unwrap()?),
-            Kind::Permit => AnyGuard::one(lock.semaphore("a", 1).try_acquire().await.unwrap()?),
-            Kind::All => AnyGuard::Several(lock.all(["a", "b"]).try_acquire().await.unwrap()?),
-            Kind::Any => AnyGuard::one(lock.any(["a"]).try_acquire().await.unwrap()?),
-            Kind::Reentrant => AnyGuard::one(lock.reentrant("a", "owner").try_acquire().await.unwrap()?),
-            Kind::Member => AnyGuard::one(lock.pool("a").try_acquire().await.unwrap()?.into_guard()),
-            Kind::NamedMember => AnyGuard::one(lock.pool("a").member("m").try_acquire().await.unwrap()?.into_guard()),
+            Kind::Exclusive => AnyGuard::one(lock.acquire_if_free("a").await.unwrap()?),
+            Kind::Reader => AnyGuard::one(lock.rw("a").read_if_free().await.unwrap()?),
+            Kind::Writer => AnyGuard::one(lock.rw("a").write_if_free().await.unwrap()?),
+            Kind::Permit => AnyGuard::one(lock.semaphore("a", 1).acquire_if_free().await.unwrap()?),
+            Kind::All => AnyGuard::Several(lock.all(["a", "b"]).acquire_if_free().await.unwrap()?),
+            Kind::Any => AnyGuard::one(lock.any(["a"]).acquire_if_free().await.unwrap()?),
+            Kind::Reentrant => AnyGuard::one(lock.reentrant("a", "owner").acquire_if_free().await.unwrap()?),
+            Kind::Member => AnyGuard::one(lock.pool("a").acquire_if_free().await.unwrap()?.into_guard()),
+            Kind::NamedMember => {
+                AnyGuard::one(lock.pool("a").member("m").acquire_if_free().await.unwrap()?.into_guard())
+            }
             Kind::Ticket => {
                 let ticket = Ticket::new(HOUR).unwrap();
-                lock.try_acquire("a").await.unwrap()?.park(&ticket, "").await.unwrap();
+                lock.acquire_if_free("a").await.unwrap()?.park(&ticket, "").await.unwrap();
                 AnyGuard::one(lock.ticket("a", &ticket).resume().await.unwrap())
             }
         })
@@ -101,6 +103,31 @@ async fn slow_store(fairness: Fairness, reply: Duration) -> (Locker, Faults) {
     (lock, faults)
 }
 
+/// With tokio's idiom `let _guard = lock.try_acquire(key).await?`, no code may run without the lock.
+#[tokio::test(start_paused = true)]
+async fn a_try_of_any_kind_gives_a_guard_or_an_error() {
+    let (lock, _) = slow_store(Fairness::Bounded, MS(10)).await;
+    let try_each = async || {
+        [
+            lock.try_acquire("a").await.map(drop),
+            lock.key("a").try_acquire().await.map(drop),
+            lock.rw("a").try_read().await.map(drop),
+            lock.rw("a").try_write().await.map(drop),
+            lock.all(["a", "b"]).try_acquire().await.map(drop),
+            lock.any(["a"]).try_acquire().await.map(drop),
+            lock.reentrant("a", "owner").try_acquire().await.map(drop),
+            lock.semaphore("a", 1).try_acquire().await.map(drop),
+            lock.pool("a").try_acquire().await.map(drop),
+            lock.pool("a").member("m").try_acquire().await.map(drop),
+        ]
+    };
+    let free = try_each().await;
+    assert!(free.iter().all(Result::is_ok), "{free:?}");
+    let _guards = (lock.acquire("a").await.unwrap(), lock.pool("a").acquire().await.unwrap());
+    let held = try_each().await;
+    assert!(held.iter().all(|result| matches!(result, Err(LockError::Held { .. }))), "{held:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_try_after_a_drop_succeeds_but_a_ticket_stays_parked() {
     let mut wrong = Vec::new();
@@ -108,8 +135,8 @@ async fn a_try_after_a_drop_succeeds_but_a_ticket_stays_parked() {
         for dropped in KINDS {
             for tried in KINDS.into_iter().filter(|tried| tried.is_member() == dropped.is_member()) {
                 let (lock, _) = slow_store(fairness, reply).await;
-                drop(dropped.try_acquire(&lock).await.unwrap());
-                if tried.try_acquire(&lock).await.is_none() != (dropped == Kind::Ticket) {
+                drop(dropped.acquire_if_free(&lock).await.unwrap());
+                if tried.acquire_if_free(&lock).await.is_none() != (dropped == Kind::Ticket) {
                     wrong.push((dropped, tried, fairness, reply));
                 }
             }
@@ -126,9 +153,9 @@ async fn a_try_in_one_step_after_a_drop_succeeds() {
         let (backend, faults) = Faulty::new(files(folder.path()));
         let lock = Locker::new(backend).unwrap();
         faults.always(Op::Release, Fault::DelayRequest(MS(50)));
-        drop(dropped.try_acquire(&lock).await.unwrap());
+        drop(dropped.acquire_if_free(&lock).await.unwrap());
         let before = faults.count(Op::TryAcquireAll);
-        assert!(Kind::All.try_acquire(&lock).await.is_some(), "{dropped:?}");
+        assert!(Kind::All.acquire_if_free(&lock).await.is_some(), "{dropped:?}");
         assert_eq!(faults.count(Op::TryAcquireAll) - before, 4, "{dropped:?}: two calls for two keys");
     }
 }
@@ -137,7 +164,7 @@ async fn a_try_in_one_step_after_a_drop_succeeds() {
 async fn lost_is_ready_at_the_first_poll_after_a_pause() {
     for kind in KINDS {
         let (lock, _) = slow_store(Fairness::Bounded, MS(10)).await;
-        let guard = kind.try_acquire(&lock).await.unwrap();
+        let guard = kind.acquire_if_free(&lock).await.unwrap();
         let mut lost = guard.lost();
         assert!((&mut lost).now_or_never().is_none(), "{kind:?}");
         // The first poll moves the clock, and lets no other task run.
@@ -214,14 +241,14 @@ async fn lost_is_ready_before_the_notification() {
 #[tokio::test(start_paused = true)]
 async fn a_try_waits_only_after_a_busy_answer_and_for_no_later_release() {
     let (lock, _) = slow_store(Fairness::Bounded, MS(1)).await;
-    let _kept = Kind::Reader.try_acquire(&lock).await.unwrap();
+    let _kept = Kind::Reader.acquire_if_free(&lock).await.unwrap();
     let readers = lock.rw("a");
     tokio::spawn(async move { while readers.read().await.is_ok() {} });
     sleep(MS(100)).await;
     let start = Instant::now();
-    assert!(Kind::Reader.try_acquire(&lock).await.is_some());
+    assert!(Kind::Reader.acquire_if_free(&lock).await.is_some());
     assert!(start.elapsed() < MS(10));
-    assert!(Kind::Writer.try_acquire(&lock).await.is_none());
+    assert!(Kind::Writer.acquire_if_free(&lock).await.is_none());
     assert!(start.elapsed() < MS(100));
 }
 
@@ -229,16 +256,16 @@ async fn a_try_waits_only_after_a_busy_answer_and_for_no_later_release() {
 async fn a_hanging_release_delays_a_try_for_five_seconds() {
     let (lock, faults, store) = faulty();
     faults.always(Op::Release, Fault::Hang);
-    drop(Kind::Permit.try_acquire(&lock).await.unwrap());
+    drop(Kind::Permit.acquire_if_free(&lock).await.unwrap());
     let start = Instant::now();
-    assert!(Kind::Permit.try_acquire(&lock).await.is_none());
+    assert!(Kind::Permit.acquire_if_free(&lock).await.is_none());
     assert_eq!(start.elapsed().as_secs(), 5);
 
     faults.clear();
     until_quiet(&lock).await;
-    let _held = Kind::Permit.try_acquire(&other(&store)).await.unwrap();
+    let _held = Kind::Permit.acquire_if_free(&other(&store)).await.unwrap();
     let attempts = faults.count(Op::TryAcquire);
-    assert!(Kind::Permit.try_acquire(&lock).await.is_none());
+    assert!(Kind::Permit.acquire_if_free(&lock).await.is_none());
     assert_eq!(faults.count(Op::TryAcquire), attempts + 1, "an ended release causes no second attempt");
 }
 
@@ -247,13 +274,13 @@ async fn a_try_that_a_live_guard_excludes_waits_for_no_release() {
     let (lock, faults, _) = faulty();
     let mut readers = Vec::new();
     for _ in 0..8 {
-        readers.push(Kind::Reader.try_acquire(&lock).await.unwrap());
+        readers.push(Kind::Reader.acquire_if_free(&lock).await.unwrap());
     }
     faults.always(Op::Release, Fault::Hang);
     readers.pop();
     let start = Instant::now();
     for kind in [Kind::Writer, Kind::Permit, Kind::All, Kind::Any] {
-        assert!(kind.try_acquire(&lock).await.is_none(), "{kind:?}");
+        assert!(kind.acquire_if_free(&lock).await.is_none(), "{kind:?}");
         assert_eq!(start.elapsed(), Duration::ZERO, "{kind:?}");
     }
 }
@@ -265,5 +292,5 @@ async fn a_try_for_a_permit_waits_for_a_release_although_another_permit_is_held(
     let _kept = permits.acquire().await.unwrap();
     faults.always(Op::Release, Fault::DelayRequest(MS(100)));
     drop(permits.acquire().await.unwrap());
-    assert!(permits.try_acquire().await.unwrap().is_some());
+    assert!(permits.acquire_if_free().await.unwrap().is_some());
 }

@@ -361,7 +361,7 @@ async fn a_waiter_that_gives_up_names_the_holder() {
     let _held = acquire_through_queue(&lock).await;
     let error = lock.key("job").wait(Duration::from_secs(2)).acquire().await.unwrap_err();
     assert!(error.is_contended() && error.holder().is_some_and(|holder| holder.owner.name() == "here"), "{error}");
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
 }
 
 /// The next waiter cancels during the hand-off, and another process waits.

@@ -129,7 +129,10 @@ async fn a_lease_that_may_be_shortened_is_not_handed_off() {
         drop(held);
         let next = got(next).await;
         sleep(Duration::from_secs(5)).await;
-        assert!(next.is_held() && other(&store).try_acquire("job").await.unwrap().is_none(), "two holders: {fault:?}");
+        assert!(
+            next.is_held() && other(&store).acquire_if_free("job").await.unwrap().is_none(),
+            "two holders: {fault:?}"
+        );
     }
 }
 

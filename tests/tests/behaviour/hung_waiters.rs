@@ -187,7 +187,7 @@ async fn a_try_does_not_wait() {
     while seen.count("waiting") == 0 {
         yield_now().await;
     }
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     assert_eq!(seen.count("waiting"), 1, "{:?}", seen.lines());
     waiting.abort();
 }

@@ -24,7 +24,7 @@ async fn keys() {
     ] {
         let outcomes = [
             lock.acquire(&key).await.map(drop),
-            lock.try_acquire(&key).await.map(drop),
+            lock.acquire_if_free(&key).await.map(drop),
             lock.synchronized(&key, async {}).await,
             lock.key(&key).acquire().await.map(drop),
             lock.inspect(&key).await.map(drop),
@@ -59,7 +59,7 @@ async fn times() {
     }
     let error = lock.key("job").wait(Duration::MAX).acquire().await.unwrap_err();
     assert!(error.to_string().contains("30 days"), "{error}");
-    let error = lock.key("job").renew(Renew::Every(Duration::from_secs(30))).try_acquire().await.unwrap_err();
+    let error = lock.key("job").renew(Renew::Every(Duration::from_secs(30))).acquire_if_free().await.unwrap_err();
     assert!(error.to_string().contains("two thirds of the ttl of 30s"), "{error}");
     for wrong in [
         builder().max_hold(ms(1)),
@@ -83,10 +83,10 @@ async fn prefixes() {
     let store = MemoryLock::new();
     let with = |prefix: &str| Locker::builder(store.clone()).prefix(prefix).build().unwrap();
     let _a = with("a").acquire("b:c").await.unwrap();
-    assert!(with("a").try_acquire("b:c").await.unwrap().is_none());
-    assert!(with("b").try_acquire("b:c").await.unwrap().is_some());
+    assert!(with("a").acquire_if_free("b:c").await.unwrap().is_none());
+    assert!(with("b").acquire_if_free("b:c").await.unwrap().is_some());
     // Without a prefix, a key can equal the prefix and key of another locker.
-    assert!(with("").try_acquire("a:b:c").await.unwrap().is_none());
+    assert!(with("").acquire_if_free("a:b:c").await.unwrap().is_none());
 }
 
 #[tokio::test]
@@ -130,8 +130,8 @@ async fn addresses() {
     }
     let one = connect("memory:shared-by-name").await.unwrap();
     let _guard = one.acquire("job").await.unwrap();
-    assert!(connect("memory:shared-by-name").await.unwrap().try_acquire("job").await.unwrap().is_none());
-    assert!(connect("memory:").await.unwrap().try_acquire("job").await.unwrap().is_some());
+    assert!(connect("memory:shared-by-name").await.unwrap().acquire_if_free("job").await.unwrap().is_none());
+    assert!(connect("memory:").await.unwrap().acquire_if_free("job").await.unwrap().is_some());
     let impatient = connect("memory:shared-by-name?wait=0s").await.unwrap();
     assert!(impatient.acquire("job").await.unwrap_err().is_contended());
 }
@@ -236,10 +236,10 @@ async fn blocking_calls_inside_a_runtime() {
     let view = lock.blocking();
     for (error, instead) in [
         (view.acquire("job").map(drop).unwrap_err(), "locker.acquire(key)"),
-        (view.try_acquire("job").map(drop).unwrap_err(), "locker.try_acquire(key)"),
+        (view.acquire_if_free("job").map(drop).unwrap_err(), "locker.acquire_if_free(key)"),
         (view.synchronized("job", || ()).unwrap_err(), "locker.synchronized(key, body)"),
         (view.key("job").acquire().map(drop).unwrap_err(), "locker.key(key).acquire()"),
-        (view.all(["job"]).try_acquire().map(drop).unwrap_err(), "locker.all(keys).try_acquire()"),
+        (view.all(["job"]).acquire_if_free().map(drop).unwrap_err(), "locker.all(keys).acquire_if_free()"),
         (view.value("job").get().map(drop).unwrap_err(), "locker.value(key)"),
         (blocking::connect("memory:").map(drop).unwrap_err(), "connect(url)"),
         (view.shutdown().map(drop).unwrap_err(), "locker.shutdown()"),

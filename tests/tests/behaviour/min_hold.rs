@@ -28,7 +28,7 @@ async fn an_early_release_is_deferred() {
     assert_eq!(guard.release().await.unwrap(), ReleaseOutcome::Deferred);
     assert_eq!(started.elapsed(), Duration::ZERO, "`release` waited for the minimum hold");
     assert_eq!((lock.stats().held, lock.stats().background), (1, 1));
-    assert!(job.try_acquire().await.unwrap().is_none());
+    assert!(job.acquire_if_free().await.unwrap().is_none());
     assert_eq!(free_after(&store, started).await, S(5));
 
     let started = Instant::now();
@@ -137,7 +137,7 @@ async fn an_incomplete_set_of_keys_has_no_minimum_hold() {
     let store = MemoryLock::new();
     let (lock, there) = (other(&store), other(&store));
     let _b = there.acquire("b").await.unwrap();
-    assert!(lock.all(["a", "b"]).min_hold(S(3600)).try_acquire().await.unwrap().is_none());
+    assert!(lock.all(["a", "b"]).min_hold(S(3600)).acquire_if_free().await.unwrap().is_none());
     let started = Instant::now();
     drop(timeout(S(7200), there.acquire("a")).await.unwrap().unwrap());
     assert!(

@@ -32,7 +32,7 @@ async fn the_first_call_reports_an_unsupported_lock() {
     let lock = without_modes();
     assert!(unsupported(lock.rw("doc").read().await, "shared locks"));
     assert!(unsupported(lock.rw("doc").write().await, "shared locks"));
-    assert!(unsupported(lock.semaphore("doc", 2).try_acquire().await, "permits"));
+    assert!(unsupported(lock.semaphore("doc", 2).acquire_if_free().await, "permits"));
     for (demand, what) in [(Demand::new().shared(), "shared locks"), (Demand::new().permits(), "permits")] {
         let script = Script::new(|_| AcquireReply::Busy(Busy::default()));
         assert!(unsupported(Locker::builder(script).demand(demand.clone()).build(), what));
@@ -46,7 +46,7 @@ async fn the_first_call_reports_bad_input() {
     let none = lock.semaphore("doc", 0).acquire().await.unwrap_err();
     assert_eq!(none.to_string(), "permits = 0: must be at least 1");
     assert!(matches!(lock.rw("").read().await, Err(LockError::InvalidKey(_))));
-    assert!(matches!(lock.semaphore("", 1).try_acquire().await, Err(LockError::InvalidKey(_))));
+    assert!(matches!(lock.semaphore("", 1).acquire_if_free().await, Err(LockError::InvalidKey(_))));
     let short = lock.rw("doc").ttl(Duration::from_millis(1));
     assert!(matches!(short.read().await, Err(LockError::InvalidOption(_))));
     assert!(matches!(short.write().await, Err(LockError::InvalidOption(_))));
@@ -74,7 +74,7 @@ async fn a_writer_is_not_starved() {
     let mut last = here.read().await.unwrap();
     let mut writing = pin!(there.write());
     assert!(poll_times(writing.as_mut(), 1).await.is_none());
-    assert!(here.try_read().await.unwrap().is_none(), "a reader overtook a waiting writer");
+    assert!(here.read_if_free().await.unwrap().is_none(), "a reader overtook a waiting writer");
     let mut reading = pin!(here.read());
     assert!(poll_times(reading.as_mut(), 2).await.is_none());
     last = {
@@ -126,7 +126,7 @@ async fn a_downgrade_survives_an_outage() {
     faults.always(Op::Renew, Fault::Refuse);
     assert!(matches!(holder.downgrade().await, Err(LockError::Backend(_))));
     let reader = other(&store).rw("doc");
-    assert!(reader.try_read().await.unwrap().is_none());
+    assert!(reader.read_if_free().await.unwrap().is_none());
     faults.clear();
     drop(timeout(S(10), reader.read()).await.expect("a renewal").unwrap());
     assert!(holder.is_held());
@@ -174,11 +174,11 @@ async fn each_caller_uses_its_own_number_of_permits() {
     let lock = lock();
     let (few, many) = (lock.semaphore("slots", 1), lock.semaphore("slots", 3));
     let first = few.acquire().await.unwrap();
-    assert!(few.try_acquire().await.unwrap().is_none());
+    assert!(few.acquire_if_free().await.unwrap().is_none());
     let (second, third) = (many.acquire().await.unwrap(), many.acquire().await.unwrap());
-    assert!(many.try_acquire().await.unwrap().is_none());
+    assert!(many.acquire_if_free().await.unwrap().is_none());
     drop((first, second));
-    assert!(few.try_acquire().await.unwrap().is_none(), "the only permit is in use");
+    assert!(few.acquire_if_free().await.unwrap().is_none(), "the only permit is in use");
     drop(third);
     drop(few.acquire().await.unwrap());
 }
@@ -289,12 +289,12 @@ fn the_blocking_api_has_readers_writers_and_permits() {
     let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) }).unwrap();
     let doc = lock.rw("doc");
     let (one, two) = (doc.reader().acquire().unwrap(), doc.reader().acquire().unwrap());
-    assert!(doc.writer().try_acquire().unwrap().is_none());
+    assert!(doc.writer().acquire_if_free().unwrap().is_none());
     drop((one, two));
     assert!(doc.writer().synchronized_with(|lease| lease.is_held()).unwrap());
     let slots = lock.semaphore("slots", 1);
     let one = slots.acquire().unwrap();
-    assert!(slots.try_acquire().unwrap().is_none());
+    assert!(slots.acquire_if_free().unwrap().is_none());
     one.release().unwrap();
     drop(slots.acquire().unwrap());
 }

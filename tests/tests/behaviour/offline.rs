@@ -151,7 +151,7 @@ async fn a_shutdown_or_a_drop_ends_the_attempts() {
     for shuts_down in [true, false] {
         let (store, builder) = Store::down().await;
         let lock = builder.build().unwrap();
-        lock.try_acquire("job").await.unwrap_err();
+        lock.acquire_if_free("job").await.unwrap_err();
         sleep(S(60)).await;
         let attempts = store.attempts.load(Relaxed);
         assert!((30..70).contains(&attempts), "{attempts}");

@@ -107,7 +107,7 @@ async fn contention_after_a_cancelled_step_is_no_outage() {
     }
     faults.next(Op::TryAcquireAll, Fault::DelayReply(MS(10)));
     let all = lock.all(["a", "b"]);
-    assert!(poll_times(pin!(all.try_acquire()), 1).await.is_none());
+    assert!(poll_times(pin!(all.acquire_if_free()), 1).await.is_none());
     let outcome = waiting.await.unwrap();
     assert!(matches!(outcome, Err(LockError::Timeout { .. })), "{outcome:?}");
 }
@@ -273,7 +273,7 @@ async fn without_a_queue_only_a_long_lag_is_overload() {
 async fn a_short_wait_names_the_last_error_of_the_store() {
     for (lock, faults) in faulty_memory_and_files(&Folder::new(), |builder| builder) {
         faults.always(Op::TryAcquire, Fault::Refuse);
-        let LockError::Backend(cause) = lock.try_acquire("other").await.unwrap_err() else { panic!("no outage") };
+        let LockError::Backend(cause) = lock.acquire_if_free("other").await.unwrap_err() else { panic!("no outage") };
         faults.always(Op::TryAcquire, Fault::Hang);
         faults.always(Op::TryAcquireAll, Fault::Hang);
         for keys in [&["a", "b"][..], &["c", "d"], &["e"]] {
@@ -290,7 +290,7 @@ async fn failures_of_another_key_leave_a_timeout_as_it_is() {
     let failure = async {
         sleep(MS(10)).await;
         faults.always(Op::TryAcquire, Fault::Refuse);
-        lock.try_acquire("b").await.unwrap_err();
+        lock.acquire_if_free("b").await.unwrap_err();
     };
     let (error, ()) = tokio::join!(error_after_a_second(&lock, &["a"]), failure);
     assert!(error.is_contended(), "{error}");

@@ -76,7 +76,7 @@ async fn the_grants_double_with_each_round_trip() {
     let (permits, tried, pool) = (lock.semaphore("waits", 31), lock.semaphore("tries", 31), lock.pool("pool"));
     pool.assign((0..31).map(|member| member.to_string())).await.unwrap();
     assert_eq!(round_trips(acquire(&permits, 31)).await.0, 5);
-    let tries = join_all((0..31).map(|_| async { tried.try_acquire().await.unwrap().unwrap() }));
+    let tries = join_all((0..31).map(|_| async { tried.acquire_if_free().await.unwrap().unwrap() }));
     assert_eq!(round_trips(tries).await.0, 5);
     assert_eq!(round_trips(join_all((0..31).map(|_| async { pool.acquire().await.unwrap() }))).await.0, 5);
     assert_eq!(faults.count(Op::TryAcquire), 3 * 31);
@@ -149,7 +149,7 @@ async fn a_full_semaphore_gets_few_requests() {
         let permits = lock.semaphore("seats", 100);
         let mut guards = Vec::new();
         for _ in 0..20 {
-            let tries = join_all((0..1000).map(|_| async { permits.try_acquire().await.unwrap() })).await;
+            let tries = join_all((0..1000).map(|_| async { permits.acquire_if_free().await.unwrap() })).await;
             guards.extend(tries.into_iter().flatten());
         }
         assert_eq!(guards.len(), free);
@@ -194,7 +194,7 @@ async fn tries_get_all_free_permits_in_their_order() {
     let (lock, faults) = distant(store);
     (0..10).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(2 * ROUND_TRIP)));
     let permits = lock.semaphore("seats", 20);
-    let tries = join_all((0..30).map(|_| async { permits.try_acquire().await.unwrap() })).await;
+    let tries = join_all((0..30).map(|_| async { permits.acquire_if_free().await.unwrap() })).await;
     assert!(tries[..10].iter().all(Option::is_some) && tries[10..].iter().all(Option::is_none), "{tries:?}");
 }
 
@@ -209,7 +209,7 @@ async fn a_try_waits_for_a_dropped_permit_although_the_semaphore_was_full() {
     faults.always(Op::Release, Fault::DelayRequest(ROUND_TRIP));
     (0..2).for_each(|_| faults.next(Op::Release, Fault::DelayRequest(4 * ROUND_TRIP)));
     drop(guards);
-    let (tried, _waited) = tokio::join!(permits.try_acquire(), waiter);
+    let (tried, _waited) = tokio::join!(permits.acquire_if_free(), waiter);
     assert!(tried.unwrap().is_some());
 }
 
@@ -224,7 +224,7 @@ async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
     let _crowd: JoinSet<_> = (0..1000).map(task).collect();
     for _ in 0..20 {
         sleep(7 * ROUND_TRIP).await;
-        let (taken, tried) = round_trips(permits.try_acquire()).await;
+        let (taken, tried) = round_trips(permits.acquire_if_free()).await;
         assert!(taken <= 12 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
     }
 }
@@ -233,7 +233,7 @@ async fn a_try_behind_its_own_crowd_finds_the_semaphore_full() {
 async fn a_try_fails_in_one_round_trip_after_its_locker_has_taken_all_permits() {
     let permits = distant(MemoryLock::new()).0.semaphore("seats", 500);
     let _own = acquire(&permits, 500).await;
-    let (taken, tried) = round_trips(permits.try_acquire()).await;
+    let (taken, tried) = round_trips(permits.acquire_if_free()).await;
     assert!(taken == 1 && matches!(tried, Ok(None)), "{tried:?} after {taken} round trips");
 }
 
@@ -246,7 +246,7 @@ async fn a_flood_of_tries_causes_at_most_one_request_in_each_round_trip() {
     let _own = acquire(&permits, 80).await;
     let flood = (0..900).map(async |millis| {
         sleep(Duration::from_millis(millis)).await;
-        assert!(permits.try_acquire().await.unwrap().is_none());
+        assert!(permits.acquire_if_free().await.unwrap().is_none());
     });
     join_all(flood).await;
     assert!(faults.count(Op::TryAcquire) <= 80 + 40, "{faults:?}");
@@ -258,7 +258,7 @@ async fn a_short_outage_fails_no_try() {
     (0..7).for_each(|_| faults.next(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP)));
     (0..8).for_each(|_| faults.next(Op::TryAcquire, Fault::LoseReply));
     let permits = lock.semaphore("seats", 31);
-    drop(join_all((0..31).map(|_| async { permits.try_acquire().await.unwrap().unwrap() })).await);
+    drop(join_all((0..31).map(|_| async { permits.acquire_if_free().await.unwrap().unwrap() })).await);
     until_quiet(&lock).await;
     assert!(lock.inspect("seats").await.unwrap().is_free());
 }
@@ -271,7 +271,7 @@ async fn failed_withdrawals_of_parallel_attempts_fail_no_try() {
     (0..8).for_each(|_| faults.next(Op::TryAcquire, Fault::LoseReply));
     (0..7).for_each(|_| faults.next(Op::Release, Fault::Refuse));
     let permits = lock.semaphore("seats", 31);
-    let tries = join_all((0..24).map(|_| permits.try_acquire())).await;
+    let tries = join_all((0..24).map(|_| permits.acquire_if_free())).await;
     assert!(tries.iter().all(|tried| matches!(tried, Ok(Some(_)))), "{tries:?}");
 }
 
@@ -305,8 +305,8 @@ async fn tries_that_outrun_the_grants_report_overload() {
     let permits = distant(Polled::new(MemoryLock::new())).0.semaphore("seats", 400);
     let pool = distant(MemoryLock::new()).0.pool("pool");
     pool.assign((0..400).map(|member| member.to_string())).await.unwrap();
-    let try_member = async |task: u32| pool.clone().affinity(task.to_string()).try_acquire().await.map(drop);
-    let of_permits = join_all((0..400).map(async |_| permits.try_acquire().await.map(drop))).await;
+    let try_member = async |task: u32| pool.clone().affinity(task.to_string()).acquire_if_free().await.map(drop);
+    let of_permits = join_all((0..400).map(async |_| permits.acquire_if_free().await.map(drop))).await;
     let of_pool = join_all((0..400).map(try_member)).await;
     for tries in [of_permits, of_pool] {
         let errors: Vec<_> = tries.into_iter().filter_map(Result::err).collect();

@@ -48,7 +48,7 @@ async fn readers_of_one_process_share_the_lock() {
     let reader = lock.rw("job").reader();
     let _first = reader.acquire().await.unwrap();
     let _second = timeout(Duration::from_secs(1), reader.acquire()).await.unwrap().unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -57,7 +57,7 @@ async fn a_cancelled_waiter_leaves_its_position_to_the_next() {
     let guard = lock.acquire("job").await.unwrap();
     let (first, second) = (waiter(&lock), waiter(&lock));
     sleep(Duration::from_secs(1)).await;
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     first.abort();
     assert!(first.await.unwrap_err().is_cancelled());
     assert!(faults.count(Op::TryAcquire) <= 2);

@@ -53,7 +53,7 @@ async fn a_timeout_names_the_holder_whose_lease_expires_first() {
     let waited = pool.clone().wait(Duration::from_secs(2)).acquire().await.unwrap_err();
     assert!(matches!(waited, LockError::Timeout { .. }), "{waited}");
     assert!(waited.to_string().contains("the first") && waited.to_string().contains("licences"), "{waited}");
-    assert!(pool.try_acquire().await.unwrap().is_none());
+    assert!(pool.acquire_if_free().await.unwrap().is_none());
     // The error names the holder whose lease expires first, not the first holder.
     pool.extend(["b"]).await.unwrap();
     let second = Locker::builder(store.clone()).owner_name("the second").build().unwrap();
@@ -171,9 +171,9 @@ async fn a_member_without_expiry_is_held_until_its_release() {
     tokio::time::sleep(Duration::from_secs(120)).await;
     let state = pool.inspect("a").await.unwrap().expect("a member");
     assert!(matches!(state.availability(Duration::MAX), Availability::NoKnownExpiry(_)), "{state:?}");
-    assert!(other(&store).pool("licences").try_acquire().await.unwrap().is_none());
+    assert!(other(&store).pool("licences").acquire_if_free().await.unwrap().is_none());
     guard.release().await.unwrap();
-    assert!(pool.try_acquire().await.unwrap().is_some());
+    assert!(pool.acquire_if_free().await.unwrap().is_some());
 }
 
 async fn members(pool: &Pool) -> HashSet<String> {
@@ -306,7 +306,7 @@ async fn the_key_of_a_pool_is_no_lock_key() {
         assert!(outcome.unwrap_err().to_string().contains("licences"), "{what}");
     };
     refused(lock.acquire(key).await.map(drop), "acquire");
-    refused(lock.try_acquire(key).await.map(drop), "try_acquire");
+    refused(lock.acquire_if_free(key).await.map(drop), "try_acquire");
     refused(lock.rw(key).reader().acquire().await.map(drop), "rw");
     refused(lock.all([key]).acquire().await.map(drop), "all");
     refused(lock.any([key]).acquire().await.map(drop), "any");
@@ -317,8 +317,8 @@ async fn the_key_of_a_pool_is_no_lock_key() {
     refused(lock.inspect_all([key]).await.map(drop), "inspect_all");
     refused(lock.break_lock(key).await.map(drop), "break_lock");
     refused(lock.break_if_stale(key, Duration::ZERO).await.map(drop), "break_if_stale");
-    assert!(guard.is_held() && lock.pool(key).try_acquire().await.unwrap().is_none(), "the same pool");
-    assert!(lock.try_acquire("licences").await.unwrap().is_some(), "the lock of its name is free");
+    assert!(guard.is_held() && lock.pool(key).acquire_if_free().await.unwrap().is_none(), "the same pool");
+    assert!(lock.acquire_if_free("licences").await.unwrap().is_some(), "the lock of its name is free");
     drop(guard);
     pool.clear().await.unwrap();
     assert!(store.is_empty());

@@ -30,7 +30,7 @@ async fn the_last_guard_releases_the_lock() {
     let (lock, faults, store) = faulty();
     let mine = lock.reentrant("job", "me");
     let outer = mine.acquire().await.unwrap();
-    let inner = lock.clone().reentrant("job", "me").try_acquire().await.unwrap().unwrap();
+    let inner = lock.clone().reentrant("job", "me").acquire_if_free().await.unwrap().unwrap();
     assert_eq!((outer.count(), inner.count()), (2, 2));
     assert_eq!(outer.fencing_token(), inner.fencing_token(), "both guards must have one token");
     assert_eq!(faults.count(Op::TryAcquire), 1, "the second acquisition must not call the store");
@@ -54,12 +54,12 @@ async fn another_owner_waits() {
     let (lock, _, store) = faulty();
     let mine = lock.reentrant("job", "me").acquire().await.unwrap();
     let yours = lock.reentrant("job", "you");
-    assert!(yours.try_acquire().await.unwrap().is_none());
+    assert!(yours.acquire_if_free().await.unwrap().is_none());
     let error = yours.clone().wait(S(2)).acquire().await.unwrap_err();
     assert!(matches!(&error, LockError::Timeout { holder: Some(by), .. } if by.owner.name() == "me"), "{error}");
-    assert!(lock.try_acquire("job").await.unwrap().is_none(), "a call without an owner must find the lock held");
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none(), "a call without an owner must find the lock held");
     let elsewhere = other(&store).reentrant("job", "me");
-    assert!(elsewhere.try_acquire().await.unwrap().is_none(), "another process entered the lock of the owner");
+    assert!(elsewhere.acquire_if_free().await.unwrap().is_none(), "another process entered the lock of the owner");
     let mut waiting = pin!(yours.acquire());
     assert!(timeout(S(1), waiting.as_mut()).await.is_err());
     drop(mine);
@@ -96,7 +96,7 @@ async fn tasks_of_one_owner_enter_together() {
         tokio::task::yield_now().await;
     }
     // A short time limit also applies while other tasks of the same owner wait.
-    assert!(mine.try_acquire().await.unwrap().is_none());
+    assert!(mine.acquire_if_free().await.unwrap().is_none());
     let outcome = mine.clone().wait(S(1)).acquire().await;
     assert!(matches!(outcome, Err(LockError::Timeout { waited, .. }) if waited >= S(1)), "{outcome:?}");
     drop(blocker);
@@ -161,7 +161,7 @@ async fn a_try_enters_the_lock_of_its_owner() {
     drop(blocker);
     let first = first.await.unwrap();
     // The second acquisition has not been polled again yet.
-    let third = mine.try_acquire().await.unwrap().expect("the try must enter the lock of its owner");
+    let third = mine.acquire_if_free().await.unwrap().expect("the try must enter the lock of its owner");
     assert_eq!(third.fencing_token(), first.fencing_token());
     let ran = mine.try_synchronized_with(async |lease| lease.fencing_token()).await.unwrap();
     assert_eq!(ran, Some(first.fencing_token()));
@@ -174,7 +174,7 @@ async fn a_try_shares_the_lock_or_finds_it_held() {
     let (lock, faults, store) = faulty();
     let mine = lock.reentrant("job", "me");
     faults.next(Op::TryAcquire, Fault::DelayRequest(S(5)));
-    let (slow, quick) = tokio::join!(mine.acquire(), mine.try_acquire());
+    let (slow, quick) = tokio::join!(mine.acquire(), mine.acquire_if_free());
     let (slow, quick) = (slow.unwrap(), quick.unwrap());
     assert!(quick.as_ref().is_none_or(|quick| quick.fencing_token() == slow.fencing_token()));
     until_quiet(&lock).await;
@@ -221,7 +221,10 @@ async fn owners_with_many_tasks_exclude_each_other() {
                     inside[me].fetch_add(1, Ordering::SeqCst);
                     assert_eq!(inside[1 - me].load(Ordering::SeqCst), 0, "both tasks hold the lock");
                     tokio::task::yield_now().await;
-                    assert!(mine.try_acquire().await.unwrap().is_some(), "the try must enter the lock of its owner");
+                    assert!(
+                        mine.acquire_if_free().await.unwrap().is_some(),
+                        "the try must enter the lock of its owner"
+                    );
                     inside[me].fetch_sub(1, Ordering::SeqCst);
                     drop(guard);
                 }

@@ -250,7 +250,7 @@ fn after_the_runtime_is_gone() {
     let elsewhere = Runtime::new().unwrap();
     elsewhere.block_on(async {
         assert!(matches!(lock.acquire("job").await, Err(LockError::ShutDown)));
-        assert!(matches!(lock.try_acquire("job").await, Err(LockError::ShutDown)));
+        assert!(matches!(lock.acquire_if_free("job").await, Err(LockError::ShutDown)));
         assert!(matches!(lock.inspect("job").await, Err(LockError::ShutDown)));
         assert!(matches!(lock.ping().await, Err(LockError::ShutDown)));
         timeout(Duration::from_secs(20), lock.shutdown()).await.expect("the locker must have nothing to wait for");

@@ -237,7 +237,7 @@ async fn a_permanent_lock_has_no_deadline() {
     faults.always(Op::Renew, Fault::Refuse);
     tokio::time::sleep(Duration::from_secs(3_600)).await;
     assert!(guard.is_held(), "an outage must not end a permanent lock");
-    assert!(other(&store).try_acquire("job").await.unwrap().is_none());
+    assert!(other(&store).acquire_if_free("job").await.unwrap().is_none());
     guard.release().await.unwrap();
     assert!(store.is_empty());
 }

@@ -141,7 +141,7 @@ async fn a_refused_try_leaves_nothing_to_await() {
     let (lock, faults, _) = faulty();
     faults.always(Op::TryAcquire, Fault::Refuse);
     faults.always(Op::Release, Fault::Refuse);
-    lock.try_acquire("job").await.unwrap_err();
+    lock.acquire_if_free("job").await.unwrap_err();
     let started = Instant::now();
     assert_eq!(lock.shutdown().await.unconfirmed, 0);
     assert_eq!(started.elapsed(), Duration::ZERO);
@@ -268,5 +268,5 @@ async fn several_keys_are_not_granted_after_a_shutdown() {
     let both = lock.all(["a", "b"]);
     let (guards, _) = tokio::join!(both.acquire(), lock.shutdown());
     assert!(matches!(guards, Err(LockError::ShutDown)), "{guards:?}");
-    assert!(next.all(["a", "b"]).try_acquire().await.unwrap().is_some());
+    assert!(next.all(["a", "b"]).acquire_if_free().await.unwrap().is_some());
 }

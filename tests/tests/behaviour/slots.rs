@@ -54,7 +54,7 @@ async fn a_waiter_that_is_dropped_late_affects_no_other_key() {
         assert_eq!(lock.stats(), Stats::default());
         let guards = new_keys(&lock).await;
         drop(old);
-        assert!(lock.try_acquire("old").await.unwrap().is_none());
+        assert!(lock.acquire_if_free("old").await.unwrap().is_none());
         stay_held(&lock, guards).await;
     }
 }

@@ -19,7 +19,7 @@ async fn a_holder_keeps_its_lock_while_each_renewal_is_slow() {
             let held = lock.all(["a", "b"]).acquire().await.unwrap();
             faults.always(Op::Renew, fault);
             assert!(timeout(S(20 * ttl), held.lost()).await.is_err(), "ttl {ttl} s, {fault:?}");
-            assert!(other(&store).try_acquire("a").await.unwrap().is_none());
+            assert!(other(&store).acquire_if_free("a").await.unwrap().is_none());
         }
     }
 }

@@ -115,7 +115,7 @@ fn failures_have_an_error_type() {
         let (spans, ()) = traced(async || {
             let lock = Locker::new(MemoryLock::new()).unwrap();
             let _held = lock.acquire("a").await.unwrap();
-            lock.try_acquire("a").await.unwrap();
+            lock.acquire_if_free("a").await.unwrap();
             lock.all(["a", "b"]).wait(SECOND).acquire().await.unwrap_err();
             timeout(SECOND, lock.acquire("a")).await.unwrap_err();
             let loses = async |key| _ = lose(&lock, key, LossReason::Revoked);

@@ -220,7 +220,7 @@ async fn a_failure_to_park_again_never_releases() {
         faults.always(Op::Renew, fault);
         let start = Instant::now();
         assert!(matches!(guard.park().await, Err(LockError::Backend(_))));
-        assert!(other(&store).try_acquire(KEY).await.unwrap().is_none());
+        assert!(other(&store).acquire_if_free(KEY).await.unwrap().is_none());
         sleep(outage * SECOND - start.elapsed()).await;
         faults.clear();
         until_quiet(&lock).await;

@@ -79,7 +79,7 @@ async fn use_a_lock(lock: &Locker, rules: &Arc<Rules>, random: &mut Random) -> O
                 lock.synchronized_with(key, body).await?;
             }
             5 => {
-                let Some(guard) = lock.try_acquire(key).await? else { return Ok(()) };
+                let Some(guard) = lock.acquire_if_free(key).await? else { return Ok(()) };
                 let _inside = rules.enter(&guard, Exclusive);
                 guard.extend(ttl).await?;
                 pause().await;
@@ -282,7 +282,7 @@ fn pools_and_permits() {
                                 0 => timeout(patience, pool.acquire()).await.ok(),
                                 1 => Some(pool.acquire().await),
                                 2 => timeout(patience, pool.member(&member).acquire()).await.ok(),
-                                3 => pool.member(&member).try_acquire().await.transpose(),
+                                3 => pool.member(&member).acquire_if_free().await.transpose(),
                                 4 => timeout(patience, pool.clone().affinity("x").acquire()).await.ok(),
                                 _ => {
                                     if let Ok(guard) = timeout(patience, permits.acquire()).await {

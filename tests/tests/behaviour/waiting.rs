@@ -48,7 +48,7 @@ async fn zero_wait_is_one_attempt() {
     let error = lock.key("job").wait(Duration::ZERO).acquire().await.unwrap_err();
     assert!(matches!(error, LockError::Held { .. }) && error.is_contended(), "{error}");
     assert!(lock.key("job").wait(Wait::Try).synchronized(async {}).await.unwrap_err().is_contended());
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     assert_eq!(faults.count(Op::TryAcquire), 3);
     assert_eq!(other(&store).inspect("job").await.unwrap().waiters, Some(0));
 }
@@ -58,12 +58,12 @@ async fn zero_wait_is_one_attempt() {
 async fn tries() {
     let (lock, faults, store) = faulty();
     let silent = other(&store).key("job").renew(Renew::Off).ttl(Duration::from_secs(1)).acquire().await.unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let guard = lock.try_acquire("job").await.unwrap().expect("an expired lock");
+    let guard = lock.acquire_if_free("job").await.unwrap().expect("an expired lock");
     assert!(guard.fencing_token() > silent.fencing_token());
     faults.always(Op::TryAcquire, Fault::Refuse);
-    let error = lock.try_acquire("other").await.unwrap_err();
+    let error = lock.acquire_if_free("other").await.unwrap_err();
     assert!(matches!(error, LockError::Backend(_)) && !error.is_contended() && error.is_retryable());
 }
 
@@ -294,7 +294,7 @@ async fn only_the_first_waiter_of_a_process_polls() {
         tokio::task::yield_now().await;
     }
     assert_eq!(lock.stats().queued_keys, 1);
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     let late = lock.key("job").wait(Duration::from_millis(50)).acquire().await.unwrap_err();
     assert!(late.holder().is_some(), "the last waiter in the wait queue must name the holder, too: {late}");
     drop(held);
@@ -387,9 +387,9 @@ async fn memory_declares_its_capabilities() {
 async fn named_stores_are_shared() {
     let (a, b) = (other(&MemoryLock::named("n")), other(&MemoryLock::named("n")));
     let guard = a.acquire("job").await.unwrap();
-    assert!(b.try_acquire("job").await.unwrap().is_none());
-    assert!(other(&MemoryLock::named("m")).try_acquire("job").await.unwrap().is_some());
-    assert!(other(&MemoryLock::new()).try_acquire("job").await.unwrap().is_some());
+    assert!(b.acquire_if_free("job").await.unwrap().is_none());
+    assert!(other(&MemoryLock::named("m")).acquire_if_free("job").await.unwrap().is_some());
+    assert!(other(&MemoryLock::new()).acquire_if_free("job").await.unwrap().is_some());
     drop((a, b, guard));
     assert!(MemoryLock::named("n").is_empty());
 }
@@ -424,12 +424,12 @@ async fn max_attempts_counts_only_attempts_that_found_the_lock_held() {
 async fn an_answered_try_needs_no_withdrawal() {
     let (lock, faults, store) = faulty();
     let _guard = other(&store).acquire("job").await.unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     until_quiet(&lock).await;
     assert_eq!(faults.count(Op::Release), 0);
     // If the first reply was lost, the attempt must be withdrawn.
     faults.next(Op::TryAcquire, Fault::LoseReply);
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     until_quiet(&lock).await;
     assert_eq!(faults.count(Op::Release), 1);
 }

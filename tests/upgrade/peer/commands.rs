@@ -87,20 +87,22 @@ impl Peer {
                     "permit" => lock.semaphore(key, 2),
                     _ => return Err("unknown mode".into()),
                 };
-                let guard =
-                    if verb == "try" { wanted } else { wanted.ttl(Duration::from_secs(2)) }.try_acquire().await?;
+                let wanted = if verb == "try" { wanted } else { wanted.ttl(Duration::from_secs(2)) };
+                let guard = if_free(wanted.wait(Duration::ZERO).acquire().await)?;
                 guard.map_or("busy".into(), |guard| self.keep(key, guard))
             }
-            ["try-all", ref keys @ ..] => match lock.all(keys.iter().copied()).try_acquire().await? {
-                Some(guards) => {
-                    for guard in guards {
-                        let key = guard.key().name().to_owned();
-                        self.keep(&key, guard);
+            ["try-all", ref keys @ ..] => {
+                match if_free(lock.all(keys.iter().copied()).wait(Duration::ZERO).acquire().await)? {
+                    Some(guards) => {
+                        for guard in guards {
+                            let key = guard.key().name().to_owned();
+                            self.keep(&key, guard);
+                        }
+                        "taken".into()
                     }
-                    "taken".into()
+                    None => "busy".into(),
                 }
-                None => "busy".into(),
-            },
+            }
             ["wait", key] => {
                 let mut acquisition = pin!(lock.acquire(key));
                 if let Ok(early) = timeout(AT_ONCE, &mut acquisition).await {
@@ -211,14 +213,16 @@ impl Peer {
                 members.sort();
                 members.join(" ")
             }
-            ["member", pool, tenant] => match lock.pool(pool).affinity(tenant).try_acquire().await? {
-                Some(guard) => {
-                    let answer = format!("{} {}", guard.member(), guard.fencing_token());
-                    self.keep(pool, guard.into_guard());
-                    answer
+            ["member", pool, tenant] => {
+                match if_free(lock.pool(pool).affinity(tenant).wait(Duration::ZERO).acquire().await)? {
+                    Some(guard) => {
+                        let answer = format!("{} {}", guard.member(), guard.fencing_token());
+                        self.keep(pool, guard.into_guard());
+                        answer
+                    }
+                    None => "busy".into(),
                 }
-                None => "busy".into(),
-            },
+            }
             ["macros"] => macros::keys().await?.join(" "),
             ["load", work @ ("lock" | "count"), tasks, journal] => {
                 self.load = Some(Load::start(&lock, tasks.parse()?, journal, work == "count"));
@@ -272,4 +276,12 @@ async fn begin_job(lock: &Locker, key: &str, tick: u64) -> Result<RunningJob, Fa
     let call = tokio::spawn(async move { once.run(job).await });
     begun.await?;
     Ok(RunningJob { end, call })
+}
+
+/// Turns a held lock into `None`. The releases have no common name for a try that does so.
+fn if_free<T>(result: Result<T, tasklock::LockError>) -> Result<Option<T>, tasklock::LockError> {
+    match result {
+        Err(tasklock::LockError::Held { .. }) => Ok(None),
+        result => result.map(Some),
+    }
 }

@@ -33,7 +33,7 @@ async fn a_failed_acquisition_and_a_lost_lock_have_the_status_error() {
     let lock = Locker::new(MemoryLock::new()).expect("a locker");
     let request = async {
         let _held = lock.acquire("a").await.expect("a free lock");
-        assert!(lock.try_acquire("a").await.expect("a store").is_none());
+        assert!(lock.acquire_if_free("a").await.expect("a store").is_none());
         lock.key("a").wait(Duration::from_millis(1)).acquire().await.expect_err("a timeout");
         let hangs = lock.key("b").max_hold(Duration::from_secs(1)).synchronized(std::future::pending::<()>());
         hangs.await.expect_err("a loss");

@@ -258,7 +258,7 @@ where
     /// Tries to lock `shards`, and starts the work of each granted shard. Returns the granted shards.
     async fn acquire(&mut self, shards: &[u32]) -> Result<Vec<u32>, LockError> {
         let locks = &self.locks;
-        let attempt = |index: u32| async move { (index, locks[index as usize].try_acquire().await) };
+        let attempt = |index: u32| async move { (index, locks[index as usize].acquire_if_free().await) };
         let mut attempts: FuturesUnordered<_> = shards.iter().copied().map(attempt).collect();
         let since = Instant::now();
         let mut granted = Vec::new();

@@ -70,7 +70,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             reason = guard.lost() => panic!("lost while renewed: {reason}"),
         }
         assert!(guard.held() >= SHORT_TTL, "four renewals within one ttl");
-        let taken = locker(self.client().await).try_acquire(&name).await.expect("an answer");
+        let taken = locker(self.client().await).acquire_if_free(&name).await.expect("an answer");
         assert!(taken.is_none(), "renewed, and free for others");
         assert_eq!(guard.release().await.expect("a release"), ReleaseOutcome::Released);
     }
@@ -81,7 +81,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let there = locker(self.client().await);
         let name = self.name("dropped");
         let guard = here.acquire(&name).await.expect("a free key");
-        assert!(there.try_acquire(&name).await.expect("an answer").is_none(), "held by one, free for the other");
+        assert!(there.acquire_if_free(&name).await.expect("an answer").is_none(), "held by one, free for the other");
         drop(guard);
         drop(there.acquire(&name).await.expect("a key given back"));
         self.clean_after(&[here, there]).await;

@@ -244,7 +244,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             let live = there.rw(&name).reader().acquire().await.expect("a shared key");
             silent.lost().await;
             assert!(live.is_held(), "one reader's end was the other's");
-            assert!(here.try_acquire(&name).await.expect("an answer").is_none(), "free for a writer beside a reader");
+            assert!(
+                here.acquire_if_free(&name).await.expect("an answer").is_none(),
+                "free for a writer beside a reader"
+            );
             live.release().await.expect("a release");
             // The reader without renewals has not dropped its guard, so only expiry can free the lock.
             let writer = there.acquire(&name).await.expect("a key whose reader has expired");
@@ -264,7 +267,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
             assert!(live.is_held() && next.is_held(), "one permit's end was another's");
             drop(silent);
             until_quiet(&here).await;
-            assert!(there.semaphore(&name, 2).try_acquire().await.expect("an answer").is_none(), "three of two");
+            assert!(there.semaphore(&name, 2).acquire_if_free().await.expect("an answer").is_none(), "three of two");
             live.release().await.expect("a release");
             next.release().await.expect("a release");
         }

@@ -113,7 +113,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         assert_eq!(next.member(), silent.member());
         assert!(fenced_after(&next, &silent), "tokens went back over an expiry");
         silent.release().await.expect("an answer");
-        assert!(other.try_acquire().await.expect("an answer").is_none(), "a late give-back freed what is another's");
+        assert!(
+            other.acquire_if_free().await.expect("an answer").is_none(),
+            "a late give-back freed what is another's"
+        );
         assert!(next.is_held());
         drop(next);
         drop(_kept);
@@ -161,7 +164,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         }
         let lock = locker(store);
         let pool = self.pool(&lock, "added");
-        assert!(pool.try_acquire().await.expect("an answer").is_none(), "a pool without members");
+        assert!(pool.acquire_if_free().await.expect("an answer").is_none(), "a pool without members");
         let others = [locker(self.client().await), locker(self.client().await), locker(self.client().await)];
         let mut waiting = JoinSet::new();
         for other in &others {
@@ -265,7 +268,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         assert!(free.is_free());
         assert!(other.contains("member 1001").await.expect("an answer"));
         // A lock with the name of the pool is independent of it.
-        let lock = there.try_acquire(self.name("tell")).await.expect("an answer").expect("nobody holds the lock");
+        let lock = there.acquire_if_free(self.name("tell")).await.expect("an answer").expect("nobody holds the lock");
         drop((lock, guard));
         other.assign(["a"]).await.expect("a change");
         assert_eq!(pool.members().await.expect("members").len(), 1);

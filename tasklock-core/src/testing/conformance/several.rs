@@ -25,12 +25,12 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let first = all.acquire().await.expect("free keys");
         assert!(first.is_held() && first.len() == 3, "{first:?}");
         for name in &names {
-            let taken = there.try_acquire(name).await.expect("an answer");
+            let taken = there.acquire_if_free(name).await.expect("an answer");
             assert!(taken.is_none(), "{name} is held with others, and free");
         }
         first.release().await.expect("a release");
         let held = there.acquire(&names[2]).await.expect("a key that was released with others");
-        assert!(all.try_acquire().await.expect("an answer").is_none(), "one of three is held");
+        assert!(all.acquire_if_free().await.expect("an answer").is_none(), "one of three is held");
         until_quiet(&here).await;
         for name in &names[..2] {
             there.acquire(name).await.expect("a key that was not taken").release().await.expect("a release");
@@ -76,7 +76,7 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let any = here.any(&names).ttl(SHORT);
         let free = any.acquire().await.expect("one of two");
         assert_eq!(free.key().name(), names[1], "took the one that is held");
-        assert!(any.try_acquire().await.expect("an answer").is_none(), "both are held");
+        assert!(any.acquire_if_free().await.expect("an answer").is_none(), "both are held");
         let (next, ()) = tokio::join!(any.acquire(), async {
             held.release().await.expect("a release");
         });
@@ -131,7 +131,10 @@ impl<B: AsyncLock, F: AsyncFn() -> B> Suite<F> {
         let inner = mine.acquire().await.expect("a key of one's own");
         assert_eq!(outer.fencing_token(), inner.fencing_token(), "one grant, two tokens");
         outer.release().await.expect("a release");
-        assert!(inner.is_held() && there.try_acquire(&name).await.expect("an answer").is_none(), "one guard is left");
+        assert!(
+            inner.is_held() && there.acquire_if_free(&name).await.expect("an answer").is_none(),
+            "one guard is left"
+        );
         let last = inner.fencing_token();
         inner.release().await.expect("a release");
         let next = there.acquire(&name).await.expect("a key given back");

@@ -132,12 +132,12 @@ async fn several_locks_are_held_together() {
     let others = async {
         together.wait().await;
         for key in ["account:1", "account:2"] {
-            assert!(bank.locker.try_acquire(key).await.unwrap().is_none(), "{key} is free");
+            assert!(bank.locker.acquire_if_free(key).await.unwrap().is_none(), "{key} is free");
         }
         assert_eq!(bank.transfer_if_free(2, 3).await.unwrap(), None);
         assert_eq!(bank.transfer_if_free(3, 4).await.unwrap(), Some(7));
         assert!(
-            bank.locker.try_acquire("account:3").await.unwrap().is_some(),
+            bank.locker.acquire_if_free("account:3").await.unwrap().is_some(),
             "one key was acquired without the other"
         );
         together.wait().await;

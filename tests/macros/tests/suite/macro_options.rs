@@ -319,7 +319,7 @@ mod blocking {
 
         #[synchronized("job", lock = lock, blocking)]
         fn borrowed(lock: &blocking::Locker, job: u8) -> Result<bool, LockError> {
-            Ok(lock.try_acquire("job=1")?.is_none())
+            Ok(lock.acquire_if_free("job=1")?.is_none())
         }
         #[synchronized("job", lock = lock, blocking)]
         fn owned(lock: blocking::Locker, job: u8) {}

@@ -34,7 +34,7 @@ async fn beside_a_rival<T>(store: &Store, faulty: &Process, call: impl Future<Ou
     let writes = async {
         for _ in 0..3 {
             sleep(Duration::from_millis(60)).await;
-            drop(rival.try_acquire(KEY).await.unwrap());
+            drop(rival.acquire_if_free(KEY).await.unwrap());
         }
     };
     let (reported, ()) = join!(faulty.network.live(call), writes);

@@ -77,7 +77,7 @@ impl Promises {
     async fn compete(&self, lock: &Locker, is_over: &Cell<bool>) {
         loop {
             sleep(if is_over.get() { 4 * STEP } else { STEP / 2 }).await;
-            let Some(guard) = lock.try_acquire(KEY).await.unwrap() else { continue };
+            let Some(guard) = lock.acquire_if_free(KEY).await.unwrap() else { continue };
             self.require(!self.is_promised(), "a parked lock is granted");
             self.granted(&guard);
             guard.release().await.unwrap();

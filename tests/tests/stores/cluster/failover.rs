@@ -210,5 +210,5 @@ async fn the_only_node_of_the_address_dies() {
     let lock = connect(url).await.unwrap();
     lock.acquire(&key).await.unwrap().release().await.unwrap();
     cluster.nodes()[0].kill();
-    eventually("the client finds the new master", async || lock.try_acquire(&key).await.is_ok()).await;
+    eventually("the client finds the new master", async || lock.acquire_if_free(&key).await.is_ok()).await;
 }

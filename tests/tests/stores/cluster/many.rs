@@ -66,7 +66,7 @@ async fn calls_that_wait_for_a_connection_fail_together() {
     let mut tries = JoinSet::new();
     for key in keys.clone() {
         let lock = lock.clone();
-        tries.spawn(async move { lock.try_acquire(key).await.map(drop) });
+        tries.spawn(async move { lock.acquire_if_free(key).await.map(drop) });
     }
     while let Some(tried) = soon("a try ends", tries.join_next()).await {
         let error = tried.unwrap().unwrap_err();
@@ -76,7 +76,7 @@ async fn calls_that_wait_for_a_connection_fail_together() {
     silent.iter().for_each(|node| node.resume());
     cluster.until_well().await;
     eventually("the master answers again", async || {
-        lock.try_acquire(&keys[0]).await.is_ok_and(|guard| guard.is_some())
+        lock.acquire_if_free(&keys[0]).await.is_ok_and(|guard| guard.is_some())
     })
     .await;
 }

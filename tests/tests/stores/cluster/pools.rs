@@ -160,7 +160,7 @@ async fn a_pool_does_not_change_while_it_moves_key_by_key() {
             if let Some(key_moved) = key_moved {
                 cluster.move_key(key_moved, 0, 1).await;
             }
-            match soon("a try ends", newcomer.try_acquire()).await {
+            match soon("a try ends", newcomer.acquire_if_free()).await {
                 Err(LockError::Backend(error)) => {
                     assert!(error.is_retryable() && error.applied() == Applied::No, "{key_moved:?}: {error}");
                 }
@@ -191,7 +191,7 @@ async fn a_pool_does_not_change_while_it_moves_key_by_key() {
         assert_eq!(next.member(), "c");
         assert!(next.fencing_token() > token);
         let _ = soon("the release ends", release).await.unwrap();
-        assert!(newcomer.try_acquire().await.unwrap().is_none());
+        assert!(newcomer.acquire_if_free().await.unwrap().is_none());
         assert_eq!(members(&newcomer).await, HashSet::from(["a", "b", "c"].map(str::to_owned)));
         assert!(held.iter().all(|guard| guard.is_held()));
         for guard in held {

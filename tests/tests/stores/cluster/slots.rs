@@ -154,7 +154,7 @@ async fn a_lock_that_moves_can_only_be_renewed() {
             cluster.move_keys(slot, 0, 2).await;
         }
         held.extend(LONG).await.unwrap();
-        let error = soon("a try ends", there.try_acquire(&key)).await.unwrap_err();
+        let error = soon("a try ends", there.acquire_if_free(&key)).await.unwrap_err();
         assert!(error.is_retryable() && !error.is_contended(), "{error}");
     }
     let token = held.fencing_token();
@@ -227,7 +227,7 @@ async fn a_shared_lock_moves_key_by_key() {
                 assert!(guard.is_held(), "{key_moved:?}");
             }
             for newcomer in [third.key(&key), third.semaphore(&key, 2)] {
-                match soon("a try ends", newcomer.try_acquire()).await {
+                match soon("a try ends", newcomer.acquire_if_free()).await {
                     Ok(guard) => assert!(guard.is_none(), "{key_moved:?}: a writer got the lock beside other holders"),
                     Err(error) => assert!(error.is_retryable() && !error.is_contended(), "{key_moved:?}: {error}"),
                 }

@@ -248,7 +248,7 @@ async fn absurd_numbers_cause_no_take_over() {
         item["holder"]["M"]["since"] = json!({"N": since});
         emulator.put(&item);
         let before = emulator.item("job");
-        assert!(lock.try_acquire("job").await.unwrap().is_none());
+        assert!(lock.acquire_if_free("job").await.unwrap().is_none());
         let error = lock.key("job").wait(Duration::from_secs(60)).acquire().await.unwrap_err();
         assert!(error.is_contended() && error.holder().is_some(), "{error}");
         assert!(lock.inspect("job").await.is_ok());

@@ -25,7 +25,7 @@ async fn a_cycle_is_two_writes_and_no_read() {
         assert_eq!(emulator.proxy().seen(), [Kind::Acquire, Kind::Release]);
     }
     emulator.proxy().reset_counts();
-    drop(lock.try_acquire("used").await.unwrap().unwrap());
+    drop(lock.acquire_if_free("used").await.unwrap().unwrap());
     until_quiet(&lock).await;
     assert_eq!(emulator.proxy().seen(), [Kind::Acquire, Kind::Release]);
 }
@@ -60,7 +60,7 @@ async fn giving_up_takes_no_request() {
     let (here, there) = (Locker::new(emulator.store()).unwrap(), Locker::new(emulator.store()).unwrap());
     let _guard = here.acquire("job").await.unwrap();
     emulator.proxy().reset_counts();
-    assert!(there.try_acquire("job").await.unwrap().is_none());
+    assert!(there.acquire_if_free("job").await.unwrap().is_none());
     until_quiet(&there).await;
     assert_eq!(emulator.proxy().seen(), [Kind::Acquire]);
     // The only attempt is answered long before the timeout. An attempt in progress would need a withdrawal.

@@ -49,15 +49,15 @@ async fn a_try_takes_an_expired_lock() {
     assert_eq!(store.watched(), 0);
 }
 
-/// The take-over also works through `Locker::try_acquire`.
+/// The take-over also works through `Locker::acquire_if_free`.
 #[tokio::test(start_paused = true)]
 async fn a_locker_that_only_tries_takes_an_expired_lock() {
     let emulator = Emulator::start().await;
     granted(&emulator.direct(), &request("tasklock:job", LEASE)).await;
     let lock = Locker::new(emulator.direct()).unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     advance(LEASE).await;
-    assert!(lock.try_acquire("job").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_some());
 }
 
 /// The holder's ttl counts, not the waiter's.

@@ -54,7 +54,7 @@ async fn other_tries_stay_immediate() {
     hold(&emulator, "alive").await;
     die_holding(&emulator, "dead").await;
     let (lock, start) = (new_process(&emulator), Instant::now());
-    assert!(lock.try_acquire("alive").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("alive").await.unwrap().is_none());
     let error = lock.key("dead").take_over(false).acquire().await.unwrap_err();
     assert!(error.to_string().contains("seems dead: replaced after a wait of 100.0s"), "{error}");
     assert!(start.elapsed() < Duration::from_secs(1));
@@ -84,7 +84,7 @@ async fn one_of_two_observers_gets_the_lock() {
     let emulator = Emulator::start().await;
     die_holding(&emulator, "job").await;
     let (one, other) = (new_process(&emulator), new_process(&emulator));
-    let (first, second) = tokio::join!(one.try_acquire("job"), other.try_acquire("job"));
+    let (first, second) = tokio::join!(one.acquire_if_free("job"), other.acquire_if_free("job"));
     assert_ne!(first.unwrap().is_some(), second.unwrap().is_some());
 }
 

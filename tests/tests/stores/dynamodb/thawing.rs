@@ -24,11 +24,11 @@ async fn each_kind_of_request_is_signed_again() {
         emulator.proxy().next(kind, EXPIRED);
     }
     lock.ping().await.unwrap();
-    let guard = lock.try_acquire("job").await.unwrap().unwrap();
+    let guard = lock.acquire_if_free("job").await.unwrap().unwrap();
     guard.extend(Duration::from_secs(60)).await.unwrap();
     assert_eq!(lock.list("").next().await.unwrap().unwrap().len(), 1);
     assert_eq!(guard.release().await.unwrap(), ReleaseOutcome::Released);
-    assert!(lock.all(["a", "b"]).try_acquire().await.unwrap().is_some());
+    assert!(lock.all(["a", "b"]).acquire_if_free().await.unwrap().is_some());
     lock.value("job").set("text", Duration::from_secs(60)).await.unwrap();
 }
 

@@ -87,7 +87,7 @@ async fn a_holder_sets_values_under_contention() {
     let is_writing = Cell::new(true);
     let contend = async {
         while is_writing.get() {
-            assert!(there.try_acquire("job").await.unwrap().is_none());
+            assert!(there.acquire_if_free("job").await.unwrap().is_none());
         }
     };
     let write = async {

@@ -38,8 +38,9 @@ async fn a_member_that_starts_anew_grants_no_lock() {
     // On a busy machine, the other members may miss the vote.
     let is_outvoted = async || tasklock::connect(&url).await.is_ok() && log.count("belongs to the cluster") > 0;
     eventually("a new client warns", is_outvoted).await;
-    let is_refused =
-        async || running.try_acquire("leader").await.is_ok_and(|guard| guard.map(|_| panic!("two leaders")).is_none());
+    let is_refused = async || {
+        running.acquire_if_free("leader").await.is_ok_and(|guard| guard.map(|_| panic!("two leaders")).is_none())
+    };
     eventually("the running client finds the holder", is_refused).await;
     let advice = format!("{:?}", running.advice().await);
     assert!(advice.contains("add the member to that cluster again"), "{advice}");

@@ -343,8 +343,9 @@ async fn lock_files_stay_in_the_directory() {
         ["../escape", "/etc/passwd", ".", "..", "...", "a/../b", "~", "CON", "nul.lock", "-rf", &long, " ", "%2e"];
     let mut guards = Vec::new();
     for name in names {
-        guards
-            .push(lock.try_acquire(name).await.unwrap().unwrap_or_else(|| panic!("{name:?} must be a different lock")));
+        guards.push(
+            lock.acquire_if_free(name).await.unwrap().unwrap_or_else(|| panic!("{name:?} must be a different lock")),
+        );
     }
     let found = with_ending(&locks, "lock");
     assert_eq!(found.len(), names.len(), "each lock must have its own file in the directory");

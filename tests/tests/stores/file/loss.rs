@@ -38,7 +38,7 @@ async fn a_deleted_lock_file_is_a_lost_lock() {
         let guard = lock.acquire("job").await.unwrap();
         fs::remove_file(folder.file("job.lock")).unwrap();
         let next = if replaced {
-            Some(other.try_acquire("job").await.unwrap().expect("the new file can be locked"))
+            Some(other.acquire_if_free("job").await.unwrap().expect("the new file can be locked"))
         } else {
             None
         };
@@ -48,7 +48,7 @@ async fn a_deleted_lock_file_is_a_lost_lock() {
         if let Some(next) = next {
             assert!(next.fencing_token() > lost, "fencing tokens did not rise after the file was replaced");
             assert!(
-                lock.try_acquire("job").await.unwrap().is_none(),
+                lock.acquire_if_free("job").await.unwrap().is_none(),
                 "the release of the former holder ended the next lease"
             );
             next.release().await.unwrap();
@@ -112,7 +112,7 @@ async fn a_maximum_hold_frees_the_lock_even_if_its_guard_is_kept() {
         assert!(!guard.is_held() && next.fencing_token() > guard.fencing_token());
         assert_eq!(guard.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
         assert!(
-            here.try_acquire("job").await.unwrap().is_none(),
+            here.acquire_if_free("job").await.unwrap().is_none(),
             "the release of the former holder ended the next lease"
         );
         next.release().await.unwrap();
@@ -128,13 +128,13 @@ async fn the_lock_of_a_hung_process_can_be_broken() {
     let first = hung.take("job").await;
     hung.stop();
     let lock = Locker::new(sockets(folder.path()).await).unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     assert!(lock.break_lock("job").await.unwrap());
-    let next = lock.try_acquire("job").await.unwrap().expect("a broken lock");
+    let next = lock.acquire_if_free("job").await.unwrap().expect("a broken lock");
     assert!(next.fencing_token().get() > first);
     hung.resume();
     assert_eq!(hung.ask("drop job").await, "AlreadyLost");
-    assert!(next.is_held() && lock.try_acquire("job").await.unwrap().is_none());
+    assert!(next.is_held() && lock.acquire_if_free("job").await.unwrap().is_none());
     assert_eq!(next.release().await.unwrap(), ReleaseOutcome::Released);
     assert!(!lock.break_lock("job").await.unwrap() && !lock.break_lock("never").await.unwrap());
     hung.kill().await;

@@ -31,7 +31,7 @@ async fn tries_get_exactly_the_free_permits() {
             let (barrier, granted) = &*shared;
             for (round, granted) in granted.iter().enumerate() {
                 barrier.wait().await;
-                let guard = lock.semaphore("jobs", [3, 8][round % 2]).try_acquire().await.unwrap();
+                let guard = lock.semaphore("jobs", [3, 8][round % 2]).acquire_if_free().await.unwrap();
                 granted.fetch_add(guard.is_some().into(), SeqCst);
                 barrier.wait().await;
                 if let Some(guard) = guard {
@@ -62,7 +62,7 @@ async fn a_name_that_cannot_be_checked_refuses_the_grant() {
     let unreadable = folder.file(&format!("reader-{}-1-1-1.lease", name.split('-').nth(1).unwrap()));
     let second = process(&folder).semaphore(&key, 9);
     fs::create_dir(&unreadable).unwrap();
-    assert!(second.try_acquire().await.is_err());
+    assert!(second.acquire_if_free().await.is_err());
     fs::remove_dir(&unreadable).unwrap();
-    assert!(second.try_acquire().await.unwrap().is_some());
+    assert!(second.acquire_if_free().await.unwrap().is_some());
 }

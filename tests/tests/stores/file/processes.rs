@@ -116,7 +116,7 @@ async fn a_forked_child_does_not_release() {
             assert_eq!(error.holder().unwrap().owner.pid(), parent.pid());
             assert_eq!(parent.ask("drop job").await, "Released");
             let guard = lock
-                .try_acquire("job")
+                .acquire_if_free("job")
                 .await
                 .unwrap()
                 .expect("a child that has inherited the file must not keep the lock");
@@ -135,7 +135,7 @@ async fn a_forked_child_keeps_the_lock_of_its_dead_parent() {
     parent.take("job").await;
     let child = Stray(u32::try_from(parent.number("fork job keep", "forked").await).unwrap());
     parent.kill().await;
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     drop(child);
     let guard =
         timeout(Duration::from_secs(60), lock.acquire("job")).await.expect("a dead child must not keep the lock");
@@ -174,7 +174,7 @@ async fn a_forked_child_does_not_keep_later_locks_of_its_parent() {
     eventually("the file is older than 1 s", async || opened.elapsed() > Duration::from_secs(1)).await;
     parent.take("job").await;
     parent.kill().await;
-    let guard = lock.try_acquire("job").await.unwrap().expect("the child must not hold the lock");
+    let guard = lock.acquire_if_free("job").await.unwrap().expect("the child must not hold the lock");
     guard.release().await.unwrap();
     signal(child.0, Signal::CONT); // the child still exists
 }

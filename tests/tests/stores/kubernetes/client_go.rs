@@ -41,7 +41,7 @@ async fn a_scheduler_replaces_a_dead_holder_and_releases() {
     let scheduler = server.scheduler(&namespace, NAME, Duration::from_secs(600));
     eventually("the scheduler leads", async || holder().await != ours).await;
 
-    let error = lock.key(NAME).try_acquire().await.map(drop).unwrap_err().to_string();
+    let error = lock.key(NAME).acquire_if_free().await.map(drop).unwrap_err().to_string();
     assert!(error.contains("belongs to the key"), "{error}");
     let lock = scene.locker().await;
     let waiter = wait(&lock);

@@ -272,5 +272,5 @@ async fn a_release_passes_a_dead_connection() {
     let guard = lock.key("leader").ttl(Duration::from_secs(3600)).acquire().await.unwrap();
     proxy.freeze();
     assert_eq!(guard.release().await.unwrap(), tasklock::locks::ReleaseOutcome::Released);
-    assert!(scene.locker().await.try_acquire("leader").await.unwrap().is_some());
+    assert!(scene.locker().await.acquire_if_free("leader").await.unwrap().is_some());
 }

@@ -47,7 +47,8 @@ async fn no_job_runs_if_a_quota_forbids_its_record() {
     let mut quota = server.create(&quotas, json!({ "metadata": { "name": "full" }, "spec": { "hard": none } })).await;
     quota["status"] = json!({ "hard": none, "used": none });
     server.request("PUT", &format!("{quotas}/full/status"), quota.to_string()).await.unwrap();
-    eventually("the quota is in force", async || lock.try_acquire(tasklock_tests::name("new")).await.is_err()).await;
+    eventually("the quota is in force", async || lock.acquire_if_free(tasklock_tests::name("new")).await.is_err())
+        .await;
 
     let error = lock.once("job", UNIX_EPOCH).run(async { panic!("the job must not run") }).await.unwrap_err();
     assert!(error.to_string().contains("quota"), "{error}");

@@ -25,7 +25,8 @@ fn keys(count: usize) -> impl Iterator<Item = String> {
 }
 
 async fn try_each(lock: &Locker, keys: impl Iterator<Item = String>) -> Vec<Guard> {
-    let tries: JoinSet<_> = keys.map(|key| lock.key(key)).map(|key| async move { key.try_acquire().await }).collect();
+    let tries: JoinSet<_> =
+        keys.map(|key| lock.key(key)).map(|key| async move { key.acquire_if_free().await }).collect();
     soon("all tries", tries.join_all()).await.into_iter().filter_map(Result::unwrap).collect()
 }
 

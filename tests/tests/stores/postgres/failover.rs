@@ -93,7 +93,7 @@ async fn tokens_rise_through_a_crash_a_pause_and_a_failover() {
     primary.pause();
     standby.admin("SELECT pg_promote()").await;
     traffic.flows().await;
-    assert!(locker(&url).await.try_acquire("held").await.unwrap().is_none(), "two holders");
+    assert!(locker(&url).await.acquire_if_free("held").await.unwrap().is_none(), "two holders");
     eventually("a renewal", async || held.extend(Duration::from_secs(600)).await.is_ok()).await;
 }
 
@@ -119,7 +119,7 @@ async fn a_grant_waits_for_the_standby_at_every_setting() {
     standby.admin("SELECT pg_promote()").await;
     let other = locker(&standby.plain_url()).await;
     for guard in held {
-        assert!(other.try_acquire(guard.key().as_str()).await.unwrap().is_none(), "two holders");
+        assert!(other.acquire_if_free(guard.key().as_str()).await.unwrap().is_none(), "two holders");
     }
 }
 

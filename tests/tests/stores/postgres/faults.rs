@@ -58,7 +58,7 @@ async fn leases_and_tokens_survive_a_crash() {
     server.kill();
     server.restart();
     let other = locker(&server.url()).await;
-    assert!(other.try_acquire(&key).await.unwrap().is_none(), "two holders");
+    assert!(other.acquire_if_free(&key).await.unwrap().is_none(), "two holders");
     before.extend(Duration::from_secs(30)).await.unwrap();
     let token = before.fencing_token();
     before.release().await.unwrap();

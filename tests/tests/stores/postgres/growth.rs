@@ -81,11 +81,11 @@ async fn a_long_reader_and_an_old_snapshot_do_not_slow_other_readers() {
     long.check_in(&transaction).await.unwrap();
     server.admin(&reads(300, u32::MAX)).await;
     long.extend(Duration::from_secs(600)).await.unwrap();
-    assert!(other.try_acquire("job").await.unwrap().is_none(), "a writer beside a reader");
+    assert!(other.acquire_if_free("job").await.unwrap().is_none(), "a writer beside a reader");
     long.release().await.unwrap();
-    assert!(other.try_acquire("job").await.unwrap().is_none(), "a writer beside a checked transaction");
+    assert!(other.acquire_if_free("job").await.unwrap().is_none(), "a writer beside a checked transaction");
     transaction.commit().await.unwrap();
-    assert!(other.try_acquire("job").await.unwrap().is_some());
+    assert!(other.acquire_if_free("job").await.unwrap().is_some());
 }
 
 /// The snapshot keeps a row of each earlier use in the index.

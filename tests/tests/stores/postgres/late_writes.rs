@@ -64,7 +64,7 @@ async fn a_row_that_stays_keeps_the_next_holder_out_until_the_checked_transactio
         let (lease, mut transaction) = released_after_the_snapshot(level, Row::Stays).await;
         sqlx::raw_sql(AssertSqlSafe(lease.check_statement())).execute(&mut *transaction).await.unwrap();
         let (next, key) = (locker(&shared().await.url()).await, lease.key().name());
-        assert!(next.try_acquire(key).await.unwrap().is_none(), "{level}: a try has got the lock");
+        assert!(next.acquire_if_free(key).await.unwrap().is_none(), "{level}: a try has got the lock");
         let mut waiter = pin!(next.acquire(key));
         assert!(timeout(Duration::from_millis(500), &mut waiter).await.is_err(), "{level}: a waiter has got the lock");
         transaction.commit().await.unwrap();

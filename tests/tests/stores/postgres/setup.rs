@@ -49,7 +49,7 @@ async fn every_default_isolation_level_works() {
         let pooler = Bouncer::start(&server);
         for lock in [earlier.clone(), locker(&server.url()).await, locker(&pooler.url()).await] {
             let held = locker(&server.url()).await.acquire("job").await.unwrap();
-            assert!(lock.try_acquire("job").await.unwrap().is_none(), "{level}: two holders");
+            assert!(lock.acquire_if_free("job").await.unwrap().is_none(), "{level}: two holders");
             let waiter = lock.clone();
             let waiting = tokio::spawn(async move { waiter.acquire("job").await });
             eventually("a waiter", async || lock.inspect("job").await.unwrap().waiters == Some(1)).await;

@@ -151,7 +151,7 @@ mod long {
 
         eventually("the client has left the former primary", async || primary.count(SESSIONS).await == 0).await;
         let _held = locker(&standby.url()).await.acquire("job").await.unwrap();
-        assert!(lock.try_acquire("job").await.unwrap().is_none(), "two holders");
+        assert!(lock.acquire_if_free("job").await.unwrap().is_none(), "two holders");
     }
 
     #[tokio::test]

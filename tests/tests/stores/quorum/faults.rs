@@ -146,7 +146,7 @@ async fn a_quorum_works_with_a_minority_down() {
     quorum.nodes[3].kill();
     // The other nodes renew the lease for longer than its ttl.
     while held.held() < Duration::from_secs(5) {
-        assert!(there.try_acquire("job").await.unwrap().is_none());
+        assert!(there.acquire_if_free("job").await.unwrap().is_none());
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     assert!(held.is_held());
@@ -170,7 +170,7 @@ async fn a_majority_down_is_an_outage() {
         node.kill();
     }
     // The other two nodes have votes for the holder. Without a majority, this is still no contention.
-    let error = soon("a try ends", there.try_acquire("job")).await.unwrap_err();
+    let error = soon("a try ends", there.acquire_if_free("job")).await.unwrap_err();
     assert!(is_outage(&error), "{error}");
     let error = soon("a wait ends", there.key("other").wait(Duration::from_millis(300)).acquire()).await.unwrap_err();
     assert!(is_outage(&error), "{error}");
@@ -198,7 +198,7 @@ async fn calls_do_not_wait_for_slow_nodes() {
         let paused = &quorum.nodes[..slow];
         paused.iter().for_each(|node| node.pause());
         let held = soon("granted", here.acquire("job")).await.unwrap();
-        assert!(soon("refused", there.try_acquire("job")).await.unwrap().is_none());
+        assert!(soon("refused", there.acquire_if_free("job")).await.unwrap().is_none());
         assert!(!soon("seen", there.inspect("job")).await.unwrap().is_free());
         soon("renewed", held.extend(LONG)).await.unwrap();
         let waiter = waiting(&there);

@@ -29,7 +29,7 @@ async fn every_kind_of_address_works() {
         Locker::new(mixed.unwrap().connect().await.unwrap()).unwrap(),
     ] {
         let guard = lock.acquire("job").await.unwrap();
-        assert!(lock.try_acquire("job").await.unwrap().is_none());
+        assert!(lock.acquire_if_free("job").await.unwrap().is_none());
         guard.release().await.unwrap();
         lock.ping().await.unwrap();
     }
@@ -137,7 +137,7 @@ fn new_servers(max_ttl: &str) -> (Vec<RedisServer>, String) {
 async fn the_error_says_when_new_servers_vote() {
     let (_nodes, url) = new_servers("600s");
     let lock = connect(format!("{url}&ttl=600s")).await.unwrap();
-    let error = lock.try_acquire("job").await.unwrap_err();
+    let error = lock.acquire_if_free("job").await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     let said = error.to_string();
     assert!(!said.contains("did not answer"), "the error blames healthy servers: {said}");

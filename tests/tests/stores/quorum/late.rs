@@ -108,7 +108,7 @@ async fn failed_tries_do_not_prevent_a_mend() {
     };
     eventually("all nodes have voted", has_all_votes).await;
     nodes[2].ask::<u8>(&["DEL", VOTE]).await;
-    let try_in_vain = async || assert!(!matches!(other.try_acquire("job").await, Ok(Some(_))));
+    let try_in_vain = async || assert!(!matches!(other.acquire_if_free("job").await, Ok(Some(_))));
     try_in_vain().await;
     let disturb = async {
         while let Some(_mend) = mends.recv().await {

@@ -31,7 +31,7 @@ async fn the_next_waiter_gets_the_lock_of_a_killed_holder() {
     next.order(&format!("take {key}")).await;
     until_queued(&key, 2).await;
     let lock = locker(&Broker::shared().await.url()).await;
-    assert!(lock.try_acquire(&key).await.unwrap().is_none());
+    assert!(lock.acquire_if_free(&key).await.unwrap().is_none());
     holder.kill().await;
     assert!(next.taken().await > first);
     assert_eq!(next.ask(&format!("drop {key}")).await, "Released");

@@ -45,7 +45,7 @@ async fn a_holder_ends_its_lease_if_the_broker_does_not_answer() {
     network.hang();
     network.freeze();
     assert_eq!(soon("the loss", held.lost()).await, LossReason::SessionClosed);
-    let error = lock.key(name("meanwhile")).try_acquire().await.unwrap_err();
+    let error = lock.key(name("meanwhile")).acquire_if_free().await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     network.lead_to(broker);
     drop(held);
@@ -288,7 +288,7 @@ mod long {
         assert!(next.fencing_token() > held.fencing_token());
         assert_eq!(held.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
         assert!(next.is_held(), "the release of the former holder ended the next lease");
-        assert!(here.try_acquire(&key).await.unwrap().is_none());
+        assert!(here.acquire_if_free(&key).await.unwrap().is_none());
         next.release().await.unwrap();
         drop(soon("a new connection", here.acquire(&key)).await.unwrap());
     }

@@ -87,7 +87,7 @@ async fn a_second_lock_message_causes_no_second_holder() {
     // With this lower base, fencing tokens could fall.
     raw.add_token(&key, 1).await;
     assert_eq!(raw.counts(&key).await, (1, 1), "the lock message was not delivered");
-    assert!(there.try_acquire(&key).await.unwrap().is_none(), "two holders");
+    assert!(there.acquire_if_free(&key).await.unwrap().is_none(), "two holders");
     let waiter = tokio::spawn({
         let (there, key) = (there.clone(), key.clone());
         async move { there.acquire(&key).await }
@@ -97,7 +97,7 @@ async fn a_second_lock_message_causes_no_second_holder() {
     held.release().await.unwrap();
     let next = soon("the next client gets the lock", waiter).await.unwrap().unwrap();
     assert!(next.fencing_token() > before);
-    assert!(here.try_acquire(&key).await.unwrap().is_none(), "two holders");
+    assert!(here.acquire_if_free(&key).await.unwrap().is_none(), "two holders");
     next.release().await.unwrap();
     eventually("the queue has one lock message", async || raw.counts(&key).await == (1, 0)).await;
     // With this higher base, fencing tokens could alternate between high and low.
@@ -197,7 +197,7 @@ async fn messages_of_other_programs_are_dropped() {
     raw.purge(&key).await;
     raw.add_foreign(&key).await;
     let guard = soon("the lock", there.acquire(&key)).await.unwrap();
-    assert!(here.try_acquire(&key).await.unwrap().is_none());
+    assert!(here.acquire_if_free(&key).await.unwrap().is_none());
     guard.release().await.unwrap();
     eventually("the queue has one lock message", async || raw.counts(&key).await == (1, 0)).await;
 }

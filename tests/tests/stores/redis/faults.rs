@@ -80,7 +80,7 @@ async fn a_restart_from_a_snapshot_keeps_no_released_lock() {
     assert_eq!(held.release().await.unwrap(), ReleaseOutcome::Released);
     server.kill();
     server.restart();
-    let acquired = async || there.try_acquire("job").await.is_ok_and(|guard| guard.is_some());
+    let acquired = async || there.acquire_if_free("job").await.is_ok_and(|guard| guard.is_some());
     eventually("the client has repeated its release", acquired).await;
 }
 
@@ -101,7 +101,7 @@ async fn a_release_is_repeated_until_it_is_accepted() {
     let refused = async || server.counts().await.get("evalsha").is_some_and(|calls| *calls > 50);
     eventually("the server has refused the release for longer than 10 s", refused).await;
     let _: Value = server.ask(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
-    let acquired = async || there.try_acquire("job").await.is_ok_and(|guard| guard.is_some());
+    let acquired = async || there.acquire_if_free("job").await.is_ok_and(|guard| guard.is_some());
     eventually("the lock is free", acquired).await;
 }
 
@@ -143,7 +143,7 @@ async fn a_lock_works_again_after_an_outage() {
     let lock = connect(server.url()).await.unwrap();
     let held = lock.key("held").ttl(Duration::from_secs(3)).renew(OFTEN).acquire().await.unwrap();
     server.stop();
-    let error = soon("a try ends", lock.try_acquire("job")).await.unwrap_err();
+    let error = soon("a try ends", lock.acquire_if_free("job")).await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     let bounded = lock.key("job").wait(Duration::from_millis(300));
     let error = soon("a bounded wait ends", bounded.acquire()).await.unwrap_err();
@@ -183,7 +183,7 @@ async fn calls_to_a_hung_server_time_out() {
         let lock = lock.clone();
         async move { lock.acquire("job").await }
     });
-    let error = soon("a try ends", lock.try_acquire("other")).await.unwrap_err();
+    let error = soon("a try ends", lock.acquire_if_free("other")).await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     server.resume();
     got(waiter).await.release().await.unwrap();
@@ -263,7 +263,7 @@ async fn a_server_that_becomes_a_replica() {
     let before = clients(&server).await;
     let port = master.port().to_string();
     let _: Value = server.ask(&["REPLICAOF", "127.0.0.1", &port]).await;
-    let error = soon("a try ends", lock.try_acquire("job")).await.unwrap_err();
+    let error = soon("a try ends", lock.acquire_if_free("job")).await.unwrap_err();
     assert!(error.is_retryable() && !error.is_contended(), "{error}");
     let waiter = tokio::spawn({
         let lock = lock.clone();

@@ -54,7 +54,7 @@ async fn only_the_marked_prefix_is_refused(url: &str, servers: &[RedisServer], m
     is_refused(connect(&by_address).await);
     let lock = by_code().await;
     is_refused(lock.acquire("job").await);
-    is_refused(lock.try_acquire("job").await);
+    is_refused(lock.acquire_if_free("job").await);
     works(&connect(url).await.unwrap()).await;
     for server in servers {
         let refusals: Vec<HashMap<String, Value>> = server.ask(&["ACL", "LOG"]).await;

@@ -105,7 +105,7 @@ async fn a_broken_lock_is_not_reported_as_released() {
     drop(gate);
     let (held, next) = (got(held).await, spawn_waiter(&lock, lock.key("job")).await);
     there.break_lock("job").await.unwrap();
-    let next_guard = there.try_acquire("job").await.unwrap();
+    let next_guard = there.acquire_if_free("job").await.unwrap();
     assert_eq!(held.release().await.unwrap(), ReleaseOutcome::AlreadyLost);
     if let Some(next_guard) = next_guard {
         assert!(!next.is_finished(), "two holders");

@@ -26,7 +26,7 @@ const LONG: Duration = Duration::from_secs(600);
 
 async fn works(lock: &Locker) {
     let guard = lock.acquire("job").await.unwrap();
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
     guard.release().await.unwrap();
     lock.ping().await.unwrap();
 }
@@ -190,7 +190,7 @@ async fn certificates() {
 }
 
 async fn is_refused(lock: &Locker, name: &str) {
-    let error = lock.try_acquire(name).await.unwrap_err();
+    let error = lock.acquire_if_free(name).await.unwrap_err();
     assert!(error.to_string().contains("something other than a lock"), "{error}");
     assert!(!error.is_retryable() && !error.is_contended());
     assert!(lock.acquire(name).await.is_err(), "the acquisition must fail");
@@ -232,10 +232,10 @@ async fn keys_of_another_type() {
     works(&lock).await;
     // A text that is no valid record counts as an unknown holder. The lock cannot be acquired, but it can be broken.
     let _: Value = server.ask(&["SET", "{tasklock:text}:1:owner", "something"]).await;
-    assert!(lock.try_acquire("text").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("text").await.unwrap().is_none());
     assert!(!lock.inspect("text").await.unwrap().is_free());
     assert!(lock.break_lock("text").await.unwrap());
-    assert!(lock.try_acquire("text").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("text").await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -244,7 +244,7 @@ async fn a_full_server_is_reported() {
     let server = RedisServer::with(RedisSettings { arguments, ..RedisSettings::default() });
     let lock = connect(server.url()).await.unwrap();
     let _: Value = server.ask(&["CONFIG", "SET", "maxmemory", "1"]).await;
-    let error = lock.try_acquire("job").await.unwrap_err();
+    let error = lock.acquire_if_free("job").await.unwrap_err();
     assert!(error.is_retryable() && error.to_string().contains("OOM"), "{error}");
     let _: Value = server.ask(&["CONFIG", "SET", "maxmemory", "0"]).await;
     works(&lock).await;
@@ -356,7 +356,7 @@ async fn a_node_of_a_cluster_is_no_single_server() {
     })
     .await;
     let lock = connect(here.url()).await.unwrap();
-    for error in [lock.acquire("job").await.unwrap_err(), lock.try_acquire("job").await.unwrap_err()] {
+    for error in [lock.acquire("job").await.unwrap_err(), lock.acquire_if_free("job").await.unwrap_err()] {
         assert!(matches!(error, LockError::Backend(_)) && !error.is_retryable() && !error.is_contended(), "{error:?}");
         let shown = error.to_string();
         assert!(shown.contains("MOVED") && shown.contains("cluster node"), "{shown}");
@@ -381,7 +381,7 @@ async fn no_secret_is_logged() {
     ] {
         let _: Value = redis::cmd(words[0]).arg(&words[1..]).query_async(&mut own).await.unwrap();
     }
-    eventually("the server refuses the client", async || lock.try_acquire("job").await.is_err()).await;
+    eventually("the server refuses the client", async || lock.acquire_if_free("job").await.is_err()).await;
     eventually("the log reports the failure", async || seen.count("connect") > 0).await;
     assert_eq!(seen.count("hunter2"), 0, "{:?}", seen.lines());
 }

@@ -31,7 +31,7 @@ async fn without_subscribe_waiters_poll_and_a_demand_for_notifications_fails() {
     assert_eq!(lock.capabilities(), online.capabilities());
     drop(guard);
     soon("the waiter has the lock", waiter).await.unwrap().unwrap().check().unwrap();
-    eventually("the demand fails", async || !demanding.try_acquire("free").await.unwrap_err().is_retryable()).await;
+    eventually("the demand fails", async || !demanding.acquire_if_free("free").await.unwrap_err().is_retryable()).await;
 }
 
 #[tokio::test]

@@ -203,9 +203,9 @@ async fn an_assignment_respects_concurrent_changes() {
     assert_eq!((health.locked, health.free), (2, 1), "a and b are held, d is free, and c belongs to nothing");
     let d = pool.acquire().await.unwrap();
     assert_eq!(d.member(), "d");
-    assert!(pool.try_acquire().await.unwrap().is_none());
+    assert!(pool.acquire_if_free().await.unwrap().is_none());
     c.release().await.unwrap();
-    assert!(pool.try_acquire().await.unwrap().is_none(), "`c` is no longer a member");
+    assert!(pool.acquire_if_free().await.unwrap().is_none(), "`c` is no longer a member");
     meanwhile.release().await.unwrap();
     assert_eq!(pool.acquire().await.unwrap().member(), "a");
     drop((b, d));
@@ -248,7 +248,7 @@ async fn the_lock_of_a_member_decides_whether_it_is_free() {
     let other = pool.acquire().await.unwrap();
     assert_ne!(guard.member(), other.member());
     let _: Value = server.ask(&["ZADD", members, "-1", guard.member()]).await;
-    assert!(pool.try_acquire().await.unwrap().is_none(), "a member was held twice");
+    assert!(pool.acquire_if_free().await.unwrap().is_none(), "a member was held twice");
     let score: f64 = server.ask(&["ZSCORE", members, guard.member()]).await;
     assert!(score > 0.0, "the time in the list of members was not corrected");
     drop((guard, other));

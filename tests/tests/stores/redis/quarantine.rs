@@ -45,7 +45,7 @@ async fn hold(lock: &Locker, key: &str) -> Guard {
 async fn refusal(lock: &Locker, key: &str) -> LockError {
     let tries = async {
         loop {
-            let error = lock.try_acquire(key).await.expect_err("a quarantine");
+            let error = lock.acquire_if_free(key).await.expect_err("a quarantine");
             if error.is_quarantined() {
                 break error;
             }

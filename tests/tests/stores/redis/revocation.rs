@@ -115,5 +115,5 @@ async fn a_contended_lock_works_while_it_is_broken() {
     }
     until_quiet(&here).await;
     until_quiet(&there).await;
-    assert!(here.try_acquire("hot").await.unwrap().is_some(), "an abandoned lease still holds the lock");
+    assert!(here.acquire_if_free("hot").await.unwrap().is_some(), "an abandoned lease still holds the lock");
 }

@@ -320,7 +320,7 @@ async fn a_disconnected_waiter_keeps_its_position() {
     let _: u64 = server.ask(&["CLIENT", "KILL", "TYPE", "pubsub"]).await;
     eventually("both waiters have polled", async || {
         // Each attempt removes expired waiters. The connection of this client may have been closed, too.
-        match holder.try_acquire("job").await {
+        match holder.acquire_if_free("job").await {
             Ok(guard) => assert!(guard.is_none()),
             Err(error) => assert!(error.is_retryable(), "{error}"),
         }

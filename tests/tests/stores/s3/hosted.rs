@@ -131,7 +131,7 @@ async fn both_styles_of_hosts_reach_one_lock() {
     let by_path = at_host(&server.bucket().await, DOMAIN, server.port());
     let _guard = tasklock::connect(&by_path).await.unwrap().acquire("job").await.unwrap();
     let by_host = tasklock::connect(format!("{by_path}&addressing_style=virtual")).await.unwrap();
-    assert!(by_host.try_acquire("job").await.unwrap().is_none());
+    assert!(by_host.acquire_if_free("job").await.unwrap().is_none());
     assert_eq!(by_host.findings().await.unwrap(), Default::default());
 
     let refuse = |_| async { Some(Message::refusal(403, "SecondLevelDomainForbidden")) };
@@ -148,7 +148,7 @@ async fn the_own_host_of_a_bucket_keeps_its_objects_and_is_refused_beside_the_us
     assert!(lock.advice().await.unwrap()[0].change.contains("Stop all clients"));
     let _guard = lock.acquire("job").await.unwrap();
     let doubled = url(&format!("{KEY}:{SECRET}@{bucket}/{bucket}/locks"), server.port());
-    assert!(tasklock::connect(doubled).await.unwrap().try_acquire("job").await.unwrap().is_none());
+    assert!(tasklock::connect(doubled).await.unwrap().acquire_if_free("job").await.unwrap().is_none());
 
     let usual = server.connect(&at_host(&bucket, DOMAIN, server.port())).await;
     assert!(usual.store().advice().await.unwrap()[0].found.contains("a client with the bucket's own host"));

@@ -299,7 +299,7 @@ async fn a_try_succeeds_if_each_idle_connection_breaks_at_its_next_use() {
     let network = Proxy::forgetting(Minio::shared().await.port(), forgotten).await;
     let lock = with_idle_connections(&Scene::on(Minio::shared().await), &network).await;
     forget.send_replace(());
-    assert!(lock.try_acquire("job").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_some());
 }
 
 mod long {
@@ -325,7 +325,7 @@ mod long {
                 scene.locker().await.synchronized("job", async {}).await.unwrap();
             }
             sleep(IDLE).await;
-            assert!(lock.try_acquire("job").await.unwrap().is_some());
+            assert!(lock.acquire_if_free("job").await.unwrap().is_some());
         }
     }
 
@@ -380,7 +380,7 @@ mod long {
         assert!(lock.value("job").set_if(When::Absent, "text", Ttl::Never).await.unwrap());
         assert_eq!(writes.swap(0, SeqCst), 1);
         sleep(IDLE).await;
-        let _guard = lock.key("job").ttl(Duration::from_secs(600)).try_acquire().await.unwrap().unwrap();
+        let _guard = lock.key("job").ttl(Duration::from_secs(600)).acquire_if_free().await.unwrap().unwrap();
         assert_eq!(writes.swap(0, SeqCst), 2);
         sleep(IDLE).await;
         assert!(lock.break_lock("job").await.unwrap());

@@ -124,5 +124,5 @@ async fn the_file_of_a_holder_can_be_neither_removed_nor_renamed() {
     let _guard = lock.acquire("job").await.unwrap();
     fs::remove_file(folder.file("_job.lock")).unwrap_err();
     fs::rename(folder.file("_job.lock"), folder.file("moved")).unwrap_err();
-    assert!(locker(folder.path()).try_acquire("job").await.unwrap().is_none());
+    assert!(locker(folder.path()).acquire_if_free("job").await.unwrap().is_none());
 }

@@ -43,7 +43,7 @@ async fn an_address_names_a_drive() {
     let lock = connect(url(&directory)).await.unwrap();
     let _guard = lock.acquire("job").await.unwrap();
     let as_displayed = connect(format!("file://{}", directory.display())).await.unwrap();
-    assert!(as_displayed.try_acquire("job").await.unwrap().is_none());
+    assert!(as_displayed.acquire_if_free("job").await.unwrap().is_none());
 
     let error = connect("file:///locks").await.unwrap_err();
     assert!(error.to_string().contains("`file:///C:/directory`"), "{error}");
@@ -73,11 +73,11 @@ async fn keys_stay_text() {
     let keys: BTreeSet<String> = short.map(str::to_owned).into_iter().chain(long).collect();
     let mut guards = Vec::new();
     for key in &keys {
-        guards.push(here.try_acquire(key).await.unwrap().unwrap_or_else(|| panic!("{key} is held")));
+        guards.push(here.acquire_if_free(key).await.unwrap().unwrap_or_else(|| panic!("{key} is held")));
         here.value(key).set(key, Ttl::Never).await.unwrap();
     }
     for key in &keys {
-        assert!(there.try_acquire(key).await.unwrap().is_none(), "{key}");
+        assert!(there.acquire_if_free(key).await.unwrap().is_none(), "{key}");
         assert_eq!(there.value(key).get().await.unwrap().as_ref(), Some(key));
     }
     let page = there.list("").next().await.unwrap().unwrap();

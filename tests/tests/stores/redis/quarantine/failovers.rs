@@ -61,7 +61,7 @@ async fn with_the_setting_replicas_nobody_waits() {
     promote(&pair.replica, &name).await;
     let _promoted = RedisPair::of(pair.replica).await;
     let lock = locker(&format!("{url}?replicas=1"), "1s").await;
-    assert!(lock.try_acquire("job").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -70,8 +70,8 @@ async fn a_server_that_was_promoted_before_its_first_mark_has_no_quarantine() {
     let _: Value = pair.replica.ask(&["REPLICAOF", "NO", "ONE"]).await;
     let _guard = hold(&locker(&pair.replica.url(), "0").await, "job").await;
     let lock = locker(&pair.replica.url(), "1h").await;
-    assert!(lock.try_acquire("job").await.unwrap().is_none());
-    assert!(lock.try_acquire("free").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("job").await.unwrap().is_none());
+    assert!(lock.acquire_if_free("free").await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -84,6 +84,6 @@ async fn locks_go_on_while_the_only_replica_is_away_and_the_password_has_changed
     // A new connection would now fail.
     let _: Value = pair.master.ask(&["CONFIG", "SET", "requirepass", "rotated"]).await;
     eventually("the client looks for a successor", async || name.accepted() > connections).await;
-    assert!(lock.try_acquire("free").await.unwrap().is_some());
+    assert!(lock.acquire_if_free("free").await.unwrap().is_some());
     assert!(guard.release().await.is_ok());
 }

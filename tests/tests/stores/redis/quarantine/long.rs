@@ -71,7 +71,7 @@ async fn a_master_that_lacks_a_replica_needs_half_of_the_sentinels() {
 
     all.sentinels()[1].kill();
     let is_doubted =
-        async || lock.try_acquire("free").await.is_err_and(|it| it.to_string().contains("too few sentinels"));
+        async || lock.acquire_if_free("free").await.is_err_and(|it| it.to_string().contains("too few sentinels"));
     eventually("the master grants nothing", is_doubted).await;
 }
 

@@ -43,12 +43,12 @@ async fn no_kind_of_lock_is_granted_and_the_holder_learns_of_its_loss() {
         new.pool("pool").assign(["member"]).await.unwrap();
         for lock in [&old, &new] {
             let errors = [
-                lock.try_acquire("job").await.err(),
-                lock.rw("job").reader().try_acquire().await.err(),
-                lock.semaphore("job", 2).try_acquire().await.err(),
-                lock.pool("pool").try_acquire().await.err(),
-                lock.all(["a", "b"]).try_acquire().await.err(),
-                lock.any(["a", "b"]).try_acquire().await.err(),
+                lock.acquire_if_free("job").await.err(),
+                lock.rw("job").reader().acquire_if_free().await.err(),
+                lock.semaphore("job", 2).acquire_if_free().await.err(),
+                lock.pool("pool").acquire_if_free().await.err(),
+                lock.all(["a", "b"]).acquire_if_free().await.err(),
+                lock.any(["a", "b"]).acquire_if_free().await.err(),
                 lock.key("job").wait(Duration::from_millis(50)).acquire().await.err(),
             ];
             assert!(errors.iter().all(|error| error.as_ref().is_some_and(|it| it.is_quarantined())), "{errors:?}");
@@ -85,7 +85,7 @@ async fn a_client_that_comes_after_the_quarantine_does_not_wait() {
     let server = with_snapshot().await;
     crash(&server);
     eventually("the restart is over a second ago", async || server.figure("uptime_in_seconds").await >= 3).await;
-    assert!(locker(&server.url(), "1s").await.try_acquire("job").await.unwrap().is_some());
+    assert!(locker(&server.url(), "1s").await.acquire_if_free("job").await.unwrap().is_some());
 }
 
 #[tokio::test]
@@ -105,7 +105,7 @@ async fn an_append_only_file_avoids_the_quarantine() {
 #[tokio::test]
 async fn the_first_client_of_a_new_server_waits_for_former_ones() {
     let server = RedisServer::start();
-    assert!(locker(&server.url(), "1h").await.try_acquire("job").await.unwrap().is_some());
+    assert!(locker(&server.url(), "1h").await.acquire_if_free("job").await.unwrap().is_some());
     assert!(server.figure("uptime_in_seconds").await >= 2);
 }
 
@@ -114,7 +114,7 @@ async fn zero_switches_it_off() {
     let server = with_snapshot().await;
     crash(&server);
     refusal(&locker(&server.url(), "1h").await, "job").await;
-    assert!(locker(&server.url(), "0").await.try_acquire("job").await.unwrap().is_some());
+    assert!(locker(&server.url(), "0").await.acquire_if_free("job").await.unwrap().is_some());
 }
 
 #[cfg(feature = "cli")]

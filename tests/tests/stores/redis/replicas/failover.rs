@@ -126,7 +126,7 @@ mod long {
         all.servers()[0].kill();
         all.another_than(0).await;
         let _first = soon("one replica follows the new master", one.acquire("first")).await.unwrap();
-        assert!(one.try_acquire("held").await.unwrap().is_none());
+        assert!(one.acquire_if_free("held").await.unwrap().is_none());
         let error = both.key("second").wait(Duration::from_secs(5)).acquire().await.unwrap_err();
         assert!(error.is_retryable() && !error.is_contended(), "{error}");
 

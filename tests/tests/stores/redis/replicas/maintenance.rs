@@ -139,11 +139,11 @@ mod long {
         async fn assert_unharmed(mut self) {
             self.load.goes_on(20).await;
             for guard in &self.held {
-                assert!(self.lockers[1].try_acquire(guard.key().name()).await.unwrap().is_none(), "two holders");
+                assert!(self.lockers[1].acquire_if_free(guard.key().name()).await.unwrap().is_none(), "two holders");
                 guard.extend(Duration::from_secs(30)).await.unwrap();
             }
             for key in ["long", "lead"] {
-                assert!(self.lockers[1].try_acquire(key).await.unwrap().is_none(), "{key} is lost");
+                assert!(self.lockers[1].acquire_if_free(key).await.unwrap().is_none(), "{key} is lost");
             }
             assert!(self.commands.iter_mut().all(|command| command.try_wait().unwrap().is_none()));
             assert_eq!((self.shell.read("started").len(), self.load.overlaps()), (2, 0));
