@@ -281,13 +281,13 @@ async fn run() -> Result<(), LockError> {
     })?;
 
     let (here, there) = (connect("table:?ttl=10s").await?, connect("table:?wait=200ms").await?);
-    let guard = here.acquire("job:7").await?;
+    let guard = here.acquire("job=7").await?;
     println!("one has {:?} under token {}", guard.key(), guard.fencing_token());
-    if let Err(error) = there.acquire("job:7").await {
+    if let Err(error) = there.acquire("job=7").await {
         println!("the other {error}");
     }
     guard.release().await?;
-    println!("one has released; the other has it under token {}", there.acquire("job:7").await?.fencing_token());
+    println!("one has released; the other has it under token {}", there.acquire("job=7").await?.fencing_token());
 
     println!("the conformance suite, on the same table:");
     conformance::run_all(async || table.clone()).await;
@@ -327,11 +327,11 @@ mod tests {
     async fn tokens_survive_a_clock_set_back() {
         let table = TableLock::default();
         let lock = Locker::new(table.clone()).expect("a locker");
-        drop(lock.acquire("job:7").await.expect("a free key"));
+        drop(lock.acquire("job=7").await.expect("a free key"));
         tasklock::testing::until_quiet(&lock).await;
         let ahead = u64::MAX / 2;
         table.begin().0.locks.values_mut().for_each(|row| row.token = ahead);
-        let guard = lock.acquire("job:7").await.expect("a free key");
+        let guard = lock.acquire("job=7").await.expect("a free key");
         assert_eq!(guard.fencing_token().get(), ahead + 1);
     }
 }

@@ -70,7 +70,7 @@ fn play(database: Database) -> Result<i64, Box<dyn Error + Send + Sync>> {
 fn withdraw(database: &Database, locks: MemoryLock, paused: &mpsc::Sender<()>) -> Result<(), LockError> {
     runtime().block_on(async {
         let lock = Locker::builder(locks).ttl(TTL).owner_name("withdrawal").build()?;
-        let guard = lock.acquire("account:7").await?;
+        let guard = lock.acquire("account=7").await?;
         let (token, balance) = (guard.fencing_token(), database.read());
         println!("  withdrawal: has the lock, token {token}; reads {balance}");
         guard.check()?;
@@ -92,7 +92,7 @@ fn withdraw(database: &Database, locks: MemoryLock, paused: &mpsc::Sender<()>) -
 fn deposit(database: &Database, locks: MemoryLock) -> Result<(), Box<dyn Error + Send + Sync>> {
     runtime().block_on(async {
         let lock = Locker::builder(locks).ttl(TTL).owner_name("deposit").build()?;
-        let guard = lock.acquire("account:7").await?;
+        let guard = lock.acquire("account=7").await?;
         let (token, balance) = (guard.fencing_token(), database.read());
         println!("  deposit:    has the lock, token {token}; reads {balance}, writes {}", balance + 50);
         database.write(balance + 50, token)?;

@@ -74,7 +74,7 @@ fn fit(text: &str, width: usize, column: Column) -> String {
     if column == Column::Number { padding + &text } else { text + &padding }
 }
 
-/// Leaves out the middle, because names such as `tenant:17` and `tasklock@web-3:4711` differ at their ends.
+/// Leaves out the middle, because names such as `tenant=17` and `tasklock@web-3:4711` differ at their ends.
 fn cut(text: &str, width: usize) -> String {
     fn within(characters: impl Iterator<Item = char>, mut room: usize) -> Vec<char> {
         let fits =

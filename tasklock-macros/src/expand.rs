@@ -53,8 +53,8 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
     let answer = Answer::of(&function);
     check(&function, &args, &answer, &mut cx);
     cx.finish()?;
-    let warnings =
-        Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.warnings();
+    let probe =
+        Attribute { args: &args, keys: &keys, all: all.as_deref().unwrap_or_default(), names: &names }.check()?;
     let carried = if args.detach.is_given() { carry(&mut function, &args) } else { Carried::default() };
     let expansion = Expansion {
         krate: args.krate(),
@@ -68,7 +68,7 @@ fn try_synchronized(args: TokenStream, item: TokenStream) -> syn::Result<TokenSt
         carried,
         braces: function.braces,
     };
-    Ok(with_lock(&expansion, function, &warnings))
+    Ok(with_lock(&expansion, function, &probe))
 }
 
 /// Reports options that do not fit the function.
@@ -136,7 +136,7 @@ fn check_owned(function: &Function, cx: &mut Ctxt) {
 }
 
 /// Generates the function with its new body.
-fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) -> TokenStream {
+fn with_lock(expansion: &Expansion, function: Function, probe: &TokenStream) -> TokenStream {
     let Function { attrs, vis, mut sig, inner_attrs, mut kind, .. } = function;
     if expansion.answer.silent && !expansion.args.on_error.is_given() {
         let krate = &expansion.krate;
@@ -147,14 +147,14 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) 
     // Statements before the async block run in the function itself, so coverage needs the span of the user's braces
     // there, too.
     let has_own_statements = matches!(&kind, Kind::Future(function) if !function.before.is_empty());
-    let items = if warnings.is_empty() { Vec::new() } else { take_leading_items(&mut kind) };
+    let items = if probe.is_empty() { Vec::new() } else { take_leading_items(&mut kind) };
     let body = match kind {
         Kind::Async(body) => expansion.locked(&body, true),
         Kind::Sync(body) => expansion.locked(&body, false),
         Kind::Future(function) => expansion.future_at_the_end(*function),
         Kind::AnyFuture(function) => expansion.any_future(&function),
     };
-    let content = quote!(#(#inner_attrs)* #(#items)* #warnings #body);
+    let content = quote!(#(#inner_attrs)* #(#items)* #probe #body);
     let head = quote!(#vis #sig);
     if has_own_statements {
         let head = respan_first_token(head);
@@ -163,7 +163,7 @@ fn with_lock(expansion: &Expansion, function: Function, warnings: &TokenStream) 
     quote!(#(#attrs)* #head { #content })
 }
 
-/// Removes and returns the items at the start of the function body. If they followed a generated warning statement,
+/// Removes and returns the items at the start of the function body. If they followed a generated statement,
 /// they would trigger `clippy::items_after_statements`.
 fn take_leading_items(kind: &mut Kind) -> Vec<syn::Stmt> {
     let Kind::Future(function) = kind else { return Vec::new() };

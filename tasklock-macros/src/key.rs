@@ -1,4 +1,4 @@
-//! Parses keys: `"param"`, `"param.field.sub"`, `"self.field"`, `"team:{team}:{req.id}"`.
+//! Parses keys: `"param"`, `"param.field.sub"`, `"self.field"`, `"team={team},doc={req.id}"`.
 //!
 //! Rejects keys that unrelated calls would share: literals without a parameter, and templates without text between two
 //! values. With `{a}{b}`, the values `1`, `23` and the values `12`, `3` would share a lock.
@@ -16,7 +16,7 @@ use crate::names::{Declared, Names};
 pub(crate) enum Key {
     /// A path such as `"req.id"`, which produces the key `req.id=value`.
     Param(Access),
-    /// A template such as `"team:{team}"`, which is expanded as by `format!`.
+    /// A template such as `"team={team}"`, which is expanded as by `format!`.
     Template(Vec<Piece>),
 }
 
@@ -40,7 +40,7 @@ impl Key {
     pub(crate) fn parse(literal: &LitStr, names: &Names, cx: &mut Ctxt) -> Option<Self> {
         let text = literal.value();
         let parsed = if text.is_empty() {
-            Err("the key is empty: name a parameter, as in \"param\" or \"team:{param}\"".to_owned())
+            Err("the key is empty: name a parameter, as in \"param\" or \"team={param}\"".to_owned())
         } else if text.chars().any(char::is_control) {
             Err("a key cannot contain control characters".to_owned())
         } else if text.contains(['{', '}']) {
@@ -184,7 +184,7 @@ impl Fault {
         match self {
             Self::NotAPath { hint } => format!(
                 "\"{text}\" names no parameter, so every call would share one lock{hint}; put a parameter in braces, as in \
-                 \"team:{{team}}\", or write `key = \"{text}\"` if you want one lock for all calls"
+                 \"team={{team}}\", or write `key = \"{text}\"` if you want one lock for all calls"
             ),
             Self::Unknown { name, hint, close: false } => {
                 format!(
@@ -264,7 +264,7 @@ fn template(text: &str, span: Span, names: &Names) -> Result<Vec<Piece>, String>
 
 fn value(placeholder: &str, span: Span, names: &Names) -> Result<Access, String> {
     if placeholder.is_empty() {
-        return Err("`{}` names no parameter: put its name between the braces, as in \"account:{id}\"".to_owned());
+        return Err("`{}` names no parameter: put its name between the braces, as in \"account={id}\"".to_owned());
     }
     if let Some((name, _)) = placeholder.split_once(':') {
         return Err(format!(

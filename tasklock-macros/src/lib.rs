@@ -18,11 +18,11 @@ mod key;
 mod locked;
 mod moved;
 mod names;
+mod probe;
 mod roles;
 mod suspicious;
 mod types;
 mod vague;
-mod warning;
 mod wrap;
 
 use proc_macro::TokenStream;

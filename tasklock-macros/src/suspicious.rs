@@ -1,21 +1,21 @@
-//! Warns of attributes that compile, but almost certainly do not lock what their author means.
+//! Rejects attributes that almost certainly do not lock what their author means.
 //!
-//! Users build with `-D warnings`, so a rule does not warn in ambiguous cases. Each message offers a fix, and a
-//! *silent* spelling that keeps the current key but suppresses the warning, usually a raw string. If the fix would
-//! split one lock into many, the silent spelling comes first, because users follow the first suggestion.
+//! A rule accepts ambiguous cases. Each message offers a fix, and an *explicit* spelling that keeps the current key,
+//! usually a raw string. If the fix would split one lock into many, the explicit spelling comes first, because users
+//! follow the first suggestion.
 
 use proc_macro2::{Span, TokenStream};
 use quote::{ToTokens, quote};
 use syn::punctuated::Punctuated;
 use syn::spanned::Spanned;
-use syn::{Expr, ExprLit, Lit, LitStr, Token};
+use syn::{Error, Expr, ExprLit, Lit, LitStr, Token};
 
 use crate::attr::{Args, NESTING, Scope};
 use crate::ctxt::Ctxt;
 use crate::key::Key;
 use crate::names::Names;
+use crate::probe::reject_if_key;
 use crate::roles::{self, words};
-use crate::warning::{warn, warn_if_key};
 
 /// A quoted path counts as a field access if it ends in one of these words. Others, such as `"db.migrate"`, are
 /// probably plain text.
@@ -28,7 +28,7 @@ const RANGES: [&str; 9] = ["currency", "date", "day", "format", "lang", "languag
 const TRANSFERS: [&str; 4] = ["account", "accounts", "payer", "wallet"];
 
 const ALIKE: &str =
-    "The word before the `:` names the kind of value, and all functions that lock such a value need that same key";
+    "The word before the value names its kind, and all functions that lock such a value need that same key";
 
 /// The parsed arguments of the macro.
 pub(crate) struct Attribute<'a> {
@@ -39,18 +39,21 @@ pub(crate) struct Attribute<'a> {
 }
 
 impl Attribute<'_> {
-    pub(crate) fn warnings(&self) -> TokenStream {
-        let found =
-            [self.one_owner(), self.quoted_key(), self.braces_in_scope(), self.one_key_for_two(), self.role_in_key()];
-        found.into_iter().flatten().collect()
+    /// Reports the mistakes. If one depends on a type, returns a statement that makes the compiler report it.
+    pub(crate) fn check(&self) -> syn::Result<TokenStream> {
+        let mut cx = Ctxt::default();
+        let found = [self.one_owner(), self.braces_in_scope(), self.one_key_for_two(), self.role_in_key()];
+        found.into_iter().flatten().for_each(|error| cx.push(error));
+        cx.finish()?;
+        self.quoted_key().unwrap_or_else(|| Ok(TokenStream::new()))
     }
 
-    /// Warns if all calls for a key have the same owner: `reentrant = true`, `reentrant = "request"`, or
-    /// `"account:{id}", reentrant = id`.
-    fn one_owner(&self) -> Option<TokenStream> {
+    /// Fails if all calls for a key have the same owner: `reentrant = true`, `reentrant = "request"`, or
+    /// `"account={id}", reentrant = id`.
+    fn one_owner(&self) -> Option<Error> {
         let owner = self.args.reentrant.get()?;
         let example = || "request_id".to_owned();
-        let (right, silent) = match without_conversions(owner) {
+        let (right, explicit) = match without_conversions(owner) {
             Expr::Lit(ExprLit { lit: Lit::Bool(value), .. }) => (example(), format!("\"{}\"", value.value)),
             Expr::Lit(ExprLit { lit: Lit::Int(value), .. }) => (example(), format!("\"{}\"", value.base10_digits())),
             Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) => {
@@ -66,25 +69,25 @@ impl Attribute<'_> {
         };
         let message = format!(
             "all calls for one key have this owner, so they do not exclude each other within a process. {NESTING}, as in \
-             `reentrant = {right}`. To keep one owner for all calls, write `reentrant = {silent}`"
+             `reentrant = {right}`. To keep one owner for all calls, write `reentrant = {explicit}`"
         );
-        Some(warn(owner.span(), &message))
+        Some(Error::new(owner.span(), message))
     }
 
-    /// Warns of a constant key that names a parameter, such as `key = "team"`.
-    fn quoted_key(&self) -> Option<TokenStream> {
+    /// Rejects a constant key that names a parameter, such as `key = "team"`.
+    fn quoted_key(&self) -> Option<syn::Result<TokenStream>> {
         let Expr::Lit(ExprLit { lit: Lit::Str(text), .. }) = without_conversions(self.args.key.get()?) else {
             return None;
         };
         let quoted = self.quoted_parameter(text)?;
-        let silent = match quoted {
+        let explicit = match quoted {
             Key::Param(_) => raw(text),
             // A bare literal with braces is an error.
             Key::Template(_) => format!("String::from({})", raw(text)),
         };
         let message = format!(
             "this key is a constant string, although it names a parameter. To keep one lock, so that all calls exclude each other, \
-             write `key = {silent}`. To exclude only calls and other functions that lock an equal value, write \
+             write `key = {explicit}`. To exclude only calls and other functions that lock an equal value, write \
              `#[synchronized({:?})]`, without `key =`",
             text.value()
         );
@@ -94,15 +97,15 @@ impl Attribute<'_> {
             Key::Param(value) if !value.text.contains('.') => {
                 let condition = self.names.condition_of(value.root())?;
                 let probe =
-                    warn_if_key(text.span(), &message, &value.reference(&self.args.krate()), &self.args.krate());
-                Some(quote!(#condition #probe))
+                    reject_if_key(text.span(), &message, &value.reference(&self.args.krate()), &self.args.krate());
+                Some(Ok(quote!(#condition #probe)))
             }
-            _ => Some(warn(text.span(), &message)),
+            _ => Some(Err(Error::new(text.span(), message))),
         }
     }
 
-    /// Warns of a placeholder in a scope, such as `scope = "{tenant}"`, which is not expanded.
-    fn braces_in_scope(&self) -> Option<TokenStream> {
+    /// Rejects a placeholder in a scope, such as `scope = "{tenant}"`, which is not expanded.
+    fn braces_in_scope(&self) -> Option<Error> {
         let scope = self.scope()?;
         self.quoted_parameter(scope).filter(|quoted| matches!(quoted, Key::Template(_)))?;
         let in_scope = |key: String| format!("{}/{key}", scope.value());
@@ -117,11 +120,11 @@ impl Attribute<'_> {
              `#[synchronized({right})]`, without `scope`",
             raw(scope)
         );
-        Some(warn(scope.span(), &message))
+        Some(Error::new(scope.span(), message))
     }
 
-    /// Warns if two resources form a single key, as in `"account:{from}", "account:{to}"`.
-    fn one_key_for_two(&self) -> Option<TokenStream> {
+    /// Fails if two resources form a single key, as in `"account={from}", "account={to}"`.
+    fn one_key_for_two(&self) -> Option<Error> {
         let Args { shared, permits, reentrant, blocking, .. } = self.args;
         // With readers or permits, one key per pair is reasonable, for example to limit the concurrency of each route.
         if shared.is_given() || permits.is_given() {
@@ -141,27 +144,25 @@ impl Attribute<'_> {
              one lock for each pair, write `{:?}`",
             joined(self.keys)
         );
-        Some(warn(at, &message))
+        Some(Error::new(at, message))
     }
 
-    /// Warns if the keys of `all` contain their roles, as in `all("from_account", "to_account")`.
-    fn role_in_key(&self) -> Option<TokenStream> {
-        // The guide teaches `"from={from}"` as the way to keep a key on purpose.
-        let is_spelt_out = |key: &Key| matches!(key, Key::Template(_)) && key.text().ends_with('=');
-        let has_roles = |[one, other]: [&Key; 2]| roles::are_pair(&one.text(), &other.text()) && !is_spelt_out(one);
+    /// Fails if the keys of `all` contain their roles, as in `all("from_account", "to_account")`.
+    fn role_in_key(&self) -> Option<Error> {
+        let has_roles = |[one, other]: [&Key; 2]| roles::are_pair(&one.text(), &other.text());
         let (pair, at) = pairs(self.all).find(|(pair, _)| has_roles(*pair))?;
         if self.args.all.get()?.iter().any(is_raw) {
             return None;
         }
         let corrected = |key| if is_one_of(pair, key) { self.without_role(pair, key) } else { key.template() };
-        let silent: Vec<_> = self.args.all.get()?.iter().map(raw).collect();
+        let explicit: Vec<_> = self.args.all.get()?.iter().map(raw).collect();
         let message = format!(
             "the role is part of these keys, so one value has two locks, and calls that swap the roles run at the same time. \
              Write `{}`. {ALIKE}. To keep a lock for each role, write `all({})`",
             all(self.all.iter().map(corrected)),
-            silent.join(", ")
+            explicit.join(", ")
         );
-        Some(warn(at, &message))
+        Some(Error::new(at, message))
     }
 
     fn are_separate_resources(&self, [one, other]: [&Key; 2]) -> bool {
@@ -178,8 +179,12 @@ impl Attribute<'_> {
             return key.template();
         }
         let kind = roles::kind_in(&one.text()).map(str::to_owned).or(self.scope().map(LitStr::value));
-        let values: String = key.values().map(|value| format!(":{{{}}}", value.text)).collect();
-        format!("{}{values}", kind.as_deref().unwrap_or("thing"))
+        let values: Vec<_> = key.values().map(|value| format!("{{{}}}", value.text)).collect();
+        // Other functions of this user probably have the same separator.
+        let template = key.template();
+        let before_value = template.split('{').next().and_then(|text| text.chars().next_back());
+        let separator = before_value.filter(|last| !last.is_alphanumeric()).unwrap_or('=');
+        format!("{}{separator}{}", kind.as_deref().unwrap_or("thing"), values.join(","))
     }
 
     fn scope(&self) -> Option<&LitStr> {

@@ -36,11 +36,11 @@ fn is_vague(path: &str) -> bool {
     path.split('.').all(|part| VAGUE.contains(&part) || part.chars().count() == 1 || part.parse::<u32>().is_ok())
 }
 
-/// Returns the suggested key, such as `"thing:{id}"`. Its prefix must not depend on the function, or two functions that
-/// follow the advice would not exclude each other.
+/// Returns the suggested key, such as `"thing={id}"`, in the spelling that the macro gives a parameter. Its text must not
+/// depend on the function, or two functions that follow the advice would not exclude each other.
 fn template<'a>(values: impl IntoIterator<Item = &'a str>) -> String {
-    let values: String = values.into_iter().map(|value| format!(":{{{value}}}")).collect();
-    format!("\"thing{values}\"")
+    let part = |value| format!("{}={{{value}}}", if is_vague(value) { "thing" } else { value });
+    format!("\"{}\"", values.into_iter().map(part).collect::<Vec<_>>().join(","))
 }
 
 #[cfg(test)]
@@ -94,9 +94,9 @@ mod tests {
 
     #[test]
     fn the_message_shows_a_key_that_is_accepted() {
-        assert!(refusal(&["id"]).unwrap().contains(r#"write `"thing:{id}"`"#));
-        assert!(refusal(&["team", "self.id"]).unwrap().contains(r#"write `"thing:{team}:{self.id}"`"#));
-        assert!(refusal(&["from", "to"]).unwrap().contains(r#"write `all("thing:{from}", "thing:{to}")`"#));
-        assert_eq!(refusal(&["thing:{team}:{self.id}"]), None);
+        assert!(refusal(&["id"]).unwrap().contains(r#"write `"thing={id}"`"#));
+        assert!(refusal(&["team", "self.id"]).unwrap().contains(r#"write `"team={team},thing={self.id}"`"#));
+        assert!(refusal(&["from", "to"]).unwrap().contains(r#"write `all("thing={from}", "thing={to}")`"#));
+        assert_eq!(refusal(&["team={team},thing={self.id}"]), None);
     }
 }

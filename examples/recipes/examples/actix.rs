@@ -9,7 +9,7 @@ use tasklock::Locker;
 use tokio::runtime::Handle;
 
 async fn charge(lock: web::Data<Locker>, account: web::Path<String>) -> HttpResponse {
-    let key = format!("account:{account}");
+    let key = format!("account={account}");
     let body = async move {
         tokio::time::sleep(Duration::from_secs(2)).await; // begin, read, write, commit
         println!("{account} is charged");

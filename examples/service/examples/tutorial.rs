@@ -58,17 +58,17 @@ async fn unlocked(State(bank): State<Bank>, Path((account, amount)): Path<(Strin
     deposit(&bank, &account, amount).await
 }
 
-#[synchronized("account:{account}")]
+#[synchronized("account={account}")]
 async fn locked(State(bank): State<Bank>, Path((account, amount)): Path<(String, u32)>) -> Result<String> {
     deposit(&bank, &account, amount).await
 }
 
-#[synchronized("account:{account}", on_lost = finish)]
+#[synchronized("account={account}", on_lost = finish)]
 async fn unfenced(State(bank): State<Bank>, Path((account, amount)): Path<(String, u32)>) -> Result<String> {
     deposit(&bank, &account, amount).await
 }
 
-#[synchronized("account:{account}", on_lost = finish, guard = lease)]
+#[synchronized("account={account}", on_lost = finish, guard = lease)]
 async fn fenced(State(bank): State<Bank>, Path((account, amount)): Path<(String, u32)>) -> Result<String> {
     let token = lease.fencing_token();
     bank.raise_fence(&account, token).await?; // from here on, no earlier holder can write

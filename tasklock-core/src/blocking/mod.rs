@@ -208,7 +208,7 @@ impl Locker {
     /// # fn main() -> Result<(), LockError> {
     /// # let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
     /// lock.call(async |lock| {
-    ///     let _job = lock.acquire("job:7").await?;
+    ///     let _job = lock.acquire("job=7").await?;
     ///     lock.synchronized("index", async { println!("both are held") }).await
     /// })?;
     /// # Ok(()) }

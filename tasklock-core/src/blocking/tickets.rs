@@ -29,8 +29,8 @@ use crate::{
 /// # fn main() -> Result<(), LockError> {
 /// # let lock = blocking::Locker::start(async { Locker::new(MemoryLock::new()) })?;
 /// let ticket = Ticket::new(Duration::from_secs(900))?;
-/// lock.acquire("doc:7")?.park(&ticket, "import")?;
-/// let parked = lock.ticket("doc:7", &ticket);
+/// lock.acquire("doc=7")?.park(&ticket, "import")?;
+/// let parked = lock.ticket("doc=7", &ticket);
 /// parked.renew()?;
 /// parked.resume()?.park()?;
 /// assert_eq!(parked.resume()?.release()?, ReleaseOutcome::Released);

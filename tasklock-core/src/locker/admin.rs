@@ -87,8 +87,8 @@ impl Locker {
     /// # use tasklock::{Locker, MemoryLock};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = Locker::builder(MemoryLock::new()).owner_name("worker-3").build()?;
-    /// let _guard = lock.acquire("job:1").await?;
-    /// for (key, state) in lock.inspect_all(["job:1", "job:2"]).await? {
+    /// let _guard = lock.acquire("job=1").await?;
+    /// for (key, state) in lock.inspect_all(["job=1", "job=2"]).await? {
     ///     println!("{key}: {}", state.holder.map_or("free".to_owned(), |holder| holder.to_string()));
     /// }
     /// # Ok(()) }
@@ -125,10 +125,10 @@ impl Locker {
     /// # use tasklock::{Locker, MemoryLock, inspect::Availability};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = Locker::new(MemoryLock::new())?;
-    /// assert_eq!(lock.availability("job:7", Duration::ZERO).await?, Availability::Free);
-    /// let _guard = lock.acquire("job:7").await?; // for 30 s, unless renewed
-    /// assert!(matches!(lock.availability("job:7", Duration::from_secs(5)).await?, Availability::ExpiresLater(_)));
-    /// assert!(matches!(lock.availability("job:7", Duration::from_secs(60)).await?, Availability::ExpiresInTime(_)));
+    /// assert_eq!(lock.availability("job=7", Duration::ZERO).await?, Availability::Free);
+    /// let _guard = lock.acquire("job=7").await?; // for 30 s, unless renewed
+    /// assert!(matches!(lock.availability("job=7", Duration::from_secs(5)).await?, Availability::ExpiresLater(_)));
+    /// assert!(matches!(lock.availability("job=7", Duration::from_secs(60)).await?, Availability::ExpiresInTime(_)));
     /// # Ok(()) }
     /// ```
     pub async fn availability(&self, key: impl IntoKey, patience: Duration) -> Result<Availability, LockError> {
@@ -184,8 +184,8 @@ impl Locker {
     /// # use tasklock::{Locker, MemoryLock};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = Locker::new(MemoryLock::new())?;
-    /// let _guard = lock.acquire("job:7").await?;
-    /// assert!(!lock.break_if_stale("job:7", Duration::from_secs(60)).await?);
+    /// let _guard = lock.acquire("job=7").await?;
+    /// assert!(!lock.break_if_stale("job=7", Duration::from_secs(60)).await?);
     /// # Ok(()) }
     /// ```
     pub async fn break_if_stale(&self, key: impl IntoKey, silent_for: Duration) -> Result<bool, LockError> {

@@ -33,12 +33,12 @@ impl Locker {
     /// # use tasklock::{Locker, MemoryLock};
     /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
     /// # let lock = Locker::new(MemoryLock::new())?;
-    /// let _guard = lock.acquire("job:7").await?;
-    /// let mut locks = lock.list("job:");
+    /// let _guard = lock.acquire("job=7").await?;
+    /// let mut locks = lock.list("job=");
     /// while let Some(page) = locks.next().await? {
     ///     for (key, state) in page {
     ///         println!("{key}: {}", state.holder.map_or("free".to_owned(), |holder| holder.to_string()));
-    /// #       assert_eq!(key.name(), "job:7");
+    /// #       assert_eq!(key.name(), "job=7");
     ///     }
     /// }
     /// # Ok(()) }

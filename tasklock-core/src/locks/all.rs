@@ -35,10 +35,10 @@ use crate::{
 /// # use tasklock::{Locker, MemoryLock};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
-/// let transfer = lock.all(["account:7", "account:3"]).wait(Duration::from_secs(1));
+/// let transfer = lock.all(["account=7", "account=3"]).wait(Duration::from_secs(1));
 /// let mut guards = transfer.acquire().await?;
-/// assert!(guards.is_held() && lock.acquire_if_free("account:3").await?.is_none());
-/// drop(guards.take("account:3")); // one before the others
+/// assert!(guards.is_held() && lock.acquire_if_free("account=3").await?.is_none());
+/// drop(guards.take("account=3")); // one before the others
 /// guards.release().await?;
 /// # Ok(()) }
 /// ```

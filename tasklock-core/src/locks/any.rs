@@ -38,7 +38,7 @@ use crate::{
 /// # use tasklock::{Locker, MemoryLock};
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
-/// let jobs = lock.any(["job:1", "job:2"]);
+/// let jobs = lock.any(["job=1", "job=2"]);
 /// let (one, two) = (jobs.acquire().await?, jobs.acquire().await?);
 /// assert_ne!(one.key().name(), two.key().name());
 /// assert!(jobs.acquire_if_free().await?.is_none());

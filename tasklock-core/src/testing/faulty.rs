@@ -195,7 +195,7 @@ impl fmt::Debug for Faults {
 /// let (backend, faults) = Faulty::new(MemoryLock::new());
 /// let lock = Locker::new(backend)?;
 /// faults.next(Op::TryAcquire, Fault::LoseReply);
-/// let guard = lock.acquire("job:7").await?; // a lost reply costs no lock
+/// let guard = lock.acquire("job=7").await?; // a lost reply costs no lock
 /// assert_eq!(faults.count(Op::TryAcquire), 2);
 /// # drop(guard);
 /// # Ok(()) }

@@ -48,9 +48,9 @@ use crate::{
 ///
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), LockError> {
 /// let lock = Locker::new(MemoryLock::new())?;
-/// let body = lock.synchronized("job:7", async { std::future::pending::<()>().await });
+/// let body = lock.synchronized("job=7", async { std::future::pending::<()>().await });
 /// let thief = async {
-///     while testing::lose(&lock, "job:7", LossReason::Expired) == 0 {
+///     while testing::lose(&lock, "job=7", LossReason::Expired) == 0 {
 ///         tokio::task::yield_now().await;
 ///     }
 /// };

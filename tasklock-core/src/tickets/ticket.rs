@@ -26,11 +26,11 @@ use crate::{
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// # let lock = Locker::new(MemoryLock::new())?;
 /// let ticket = Ticket::new(Duration::from_secs(900))?;
-/// lock.acquire("doc:7").await?.park(&ticket, "import for a customer").await?;
+/// lock.acquire("doc=7").await?.park(&ticket, "import for a customer").await?;
 /// let text = ticket.to_string();
 ///
 /// // In any process:
-/// let guard = lock.ticket("doc:7", &text.parse()?).resume().await?;
+/// let guard = lock.ticket("doc=7", &text.parse()?).resume().await?;
 /// guard.release().await?;
 /// # Ok(()) }
 /// ```

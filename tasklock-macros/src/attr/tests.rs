@@ -94,7 +94,7 @@ fn every_option() {
 #[test]
 fn a_key_is_needed() {
     let (message, _) = error("");
-    assert!(message.contains(r#"`#[synchronized("account:{id}")]`"#), "{message}");
+    assert!(message.contains(r#"`#[synchronized("account={id}")]`"#), "{message}");
     let (message, _) = error("ttl = limit()");
     assert!(message.starts_with("what is locked?"), "{message}");
 }

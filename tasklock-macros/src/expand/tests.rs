@@ -196,16 +196,19 @@ fn an_unknown_attribute_sees_an_unnamed_parameter_as_it_was_written() {
 const MANY_NAMES: &str = "async fn f(&self, id: u8, team: u8, user: u8, request: u8, req: R, db: D, from: u8, to: u8, payer: u8, \
     payee: u8, from_account: u8, to_account: u8, from_date: u8, to_date: u8, follower: u8, followee: u8, team_id: u8, user_id: u8) {}";
 
-fn warning(args: &str) -> Option<String> {
-    let code = try_synchronized(args.parse().unwrap(), MANY_NAMES.parse().unwrap());
-    let code = code.unwrap_or_else(|error| panic!("{args}: {error}")).to_string();
+/// Returns the error for these arguments, also if only the compiler reports it.
+fn mistake(args: &str) -> Option<String> {
+    let code = match try_synchronized(args.parse().unwrap(), MANY_NAMES.parse().unwrap()) {
+        Ok(code) => code.to_string(),
+        Err(error) => return Some(error.to_string()),
+    };
     let (literal, _) = code.split_once("deprecated =")?.1.split_once("] const fn")?;
     Some(syn::parse_str::<LitStr>(literal).unwrap().value())
 }
 
 #[test]
-fn a_warning_has_the_right_line_and_a_silent_one() {
-    // The other arguments | the mistake | the right spelling | the silent spelling.
+fn an_error_has_the_right_line_and_one_that_keeps_the_key() {
+    // The other arguments | the mistake | the right spelling | the explicit spelling.
     let cases = r#""a:{id}", | reentrant = true | reentrant = request_id | reentrant = "true"
         "a:{id}", | reentrant = false | reentrant = request_id | reentrant = "false"
         "a:{id}", | reentrant = 1 | reentrant = request_id | reentrant = "1"
@@ -220,26 +223,28 @@ fn a_warning_has_the_right_line_and_a_silent_one() {
         | key = "a:{id}".to_string() | "a:{id}" | key = String::from(r"a:{id}")
         | "a:{from}", "a:{to}" | all("a:{from}", "a:{to}") | "a:{from},a:{to}"
         | "team", "a:{to}", "a:{from}" | all("team={team},a:{to}", "team={team},a:{from}") | "team={team},a:{to},a:{from}"
-        | "payer", "payee" | all("thing:{payer}", "thing:{payee}") | "payer={payer},payee={payee}"
-        scope = "account", | all("from", "to") | all("account:{from}", "account:{to}") | all(r"from", r"to")
-        | all("from_account", "to_account") | all("account:{from_account}", "account:{to_account}") | all(r"from_account", r"to_account")
+        | "payer", "payee" | all("thing={payer}", "thing={payee}") | "payer={payer},payee={payee}"
+        scope = "account", | all("from", "to") | all("account={from}", "account={to}") | all(r"from", r"to")
+        | all("from_account", "to_account") | all("account={from_account}", "account={to_account}") | all(r"from_account", r"to_account")
         | all("from:{from}", "to:{to}", "team") | all("thing:{from}", "thing:{to}", "team={team}") | all(r"from:{from}", r"to:{to}", r"team")
+        | all("from={from}", "to={to}") | all("thing={from}", "thing={to}") | all(r"from={from}", r"to={to}")
         "user", | scope = "{team}" | "{team}/user={user}" | scope = r"{team}""#;
     for case in cases.lines() {
-        let [rest, wrong, right, silent] = case.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
+        let [rest, wrong, right, explicit] = case.split('|').map(str::trim).collect::<Vec<_>>()[..] else {
             panic!("{case}")
         };
-        let message = warning(&format!("{rest} {wrong}")).unwrap_or_else(|| panic!("no warning: {case}"));
-        let (before, after) = message.split_once(&format!("`{silent}`")).unwrap_or_else(|| panic!("{case}: {message}"));
+        let message = mistake(&format!("{rest} {wrong}")).unwrap_or_else(|| panic!("no error: {case}"));
+        let (before, after) =
+            message.split_once(&format!("`{explicit}`")).unwrap_or_else(|| panic!("{case}: {message}"));
         let splits_the_lock = wrong.starts_with("key") || wrong.starts_with("scope");
         assert!(if splits_the_lock { after } else { before }.contains(right), "{case}: {message}");
-        assert_eq!(warning(&format!("{rest} {right}")), None);
-        assert_eq!(warning(&format!("{rest} {silent}")), None);
+        assert_eq!(mistake(&format!("{rest} {right}")), None);
+        assert_eq!(mistake(&format!("{rest} {explicit}")), None);
     }
 }
 
 #[test]
-fn sound_attributes_get_no_warning() {
+fn sound_attributes_compile() {
     let sound = r#""{team}", "{user}"
         "user:{follower}", "user:{followee}"
         "report:{from}:{to}"
@@ -249,7 +254,7 @@ fn sound_attributes_get_no_warning() {
         all("team", "user")
         all("team_id", "user_id")
         all("bucket:{from}", "table:{to}")
-        all("from={from}", "to={to}")
+        all("team={from}", "team={to}")
         key = "nightly"
         key = "db.migrate"
         "id", scope = "team"
@@ -259,6 +264,6 @@ fn sound_attributes_get_no_warning() {
         "req.team", reentrant = req.id
         key = format!("a:{}", id % 8), reentrant = id"#;
     for args in sound.lines() {
-        assert_eq!(warning(args), None, "{args}");
+        assert_eq!(mistake(args), None, "{args}");
     }
 }

@@ -24,7 +24,8 @@ use crate::{
 };
 
 const FUNCTIONS: usize = 500;
-const NO_LINTS: &str = "#![allow(warnings)]";
+/// The release reports a mistake in an attribute with the lint `deprecated`, where the present macro has an error.
+const NO_LINTS: &str = "#![allow(warnings)] #![deny(deprecated)]";
 const ALL_LINTS: &str = "#![deny(warnings)]";
 /// The other macros that the functions use.
 const DEPENDENCIES: &str = r#"

@@ -18,7 +18,7 @@ static HANDLERS: RwLock<()> = RwLock::const_new(());
 async fn start(State(lock): State<Locker>, Path(doc): Path<u64>) -> Result<StatusCode, LockError> {
     let running = HANDLERS.read().await;
     let job = Job { doc, ticket: Ticket::new(Duration::from_secs(900))? };
-    let guard = lock.key(format!("doc:{doc}")).wait(Duration::ZERO).acquire().await?;
+    let guard = lock.key(format!("doc={doc}")).wait(Duration::ZERO).acquire().await?;
     // Unlike the handler, this task continues if the client disconnects.
     let task = tokio::spawn(async move {
         let _running = running;
@@ -35,14 +35,14 @@ async fn start(State(lock): State<Locker>, Path(doc): Path<u64>) -> Result<Statu
 }
 
 async fn give_up(lock: &Locker, job: &Job) {
-    let parked = lock.ticket(format!("doc:{}", job.doc), &job.ticket);
+    let parked = lock.ticket(format!("doc={}", job.doc), &job.ticket);
     if let Err(error) = parked.wait(WAIT).release().await {
         eprintln!("document {} may stay locked for 15 minutes: {error}", job.doc);
     }
 }
 
 async fn work(lock: &Locker, job: &Job) -> Result<(), Error> {
-    let key = format!("doc:{}", job.doc);
+    let key = format!("doc={}", job.doc);
     match lock.ticket(&key, &job.ticket).resume().await {
         Ok(guard) => {
             import_once(job, &guard).await?; // an error drops the guard, which parks the lock again

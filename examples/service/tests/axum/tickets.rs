@@ -19,7 +19,7 @@ use tasklock_tests::{
 use super::service::{Service, program};
 
 const IMPORT: &str = "/docs/7/import";
-const KEY: &str = "doc:7";
+const KEY: &str = "doc=7";
 
 /// A store, and the folder with the queue and the database.
 struct Site {

@@ -247,15 +247,13 @@ async fn a_returned_future_may_have_the_same_lock() {
 
 #[tokio::test]
 async fn a_return_before_the_key_or_an_option_exists() {
-    #[allow(deprecated)]
-    #[synchronized("team")]
+    #[synchronized("team", early_return = unlocked)]
     fn checked(team: Option<&str>) -> Boxed<'static> {
         let Some(team) = team else { return other(()) };
         let team = team.to_owned();
         Box::pin(async move { key().await })
     }
-    #[allow(deprecated)]
-    #[synchronized(key = name)]
+    #[synchronized(key = name, early_return = unlocked)]
     fn named_later(path: u8) -> Boxed<'static> {
         if path == 0 {
             return other(());
@@ -378,7 +376,6 @@ async fn early_returns_can_run_without_the_lock() {
         let inner = lock.key(format!("account:{b}"));
         Box::pin(async move { Ok(format!("{} {}", lease.key(), inner.synchronized(key()).await??)) })
     }
-    #[deny(deprecated)]
     #[synchronized("team", early_return = unlocked)]
     fn checked(team: Option<&'static str>) -> Boxed<'static> {
         let Some(team) = team else { return other(()) };

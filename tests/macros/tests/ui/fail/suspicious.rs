@@ -1,6 +1,7 @@
-//! Attributes that protect nothing get a warning at the user's tokens. An unused function gets none.
+//! Attributes that protect nothing get an error at the user's tokens. An unused function gets no warning.
 
 #![deny(warnings)]
+#![allow(deprecated)]
 
 use tasklock::synchronized;
 
@@ -17,6 +18,15 @@ async fn transfer(from: u32, to: u32) {}
 
 #[synchronized(all("from", "to"), scope = "account")]
 async fn swap(from: u32, to: u32) {}
+
+#[synchronized(all("from={from}", "to={to}"))]
+async fn spelt_out(from: u32, to: u32) {}
+
+#[synchronized("team", on_error = drop)]
+fn early(team: Option<u32>) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
+    let Some(team) = team else { return Box::pin(async {}) };
+    Box::pin(async move { println!("{team}") })
+}
 
 #[async_trait::async_trait]
 pub trait Users {
