@@ -87,7 +87,7 @@ async fn handlers_a_leader_shards_and_a_schedule_follow_the_checklist_together()
         time::UNIX_EPOCH,
     };
 
-    use tasklock::{LockError, LossReason, OnDeadlock, scope, synchronized};
+    use tasklock::{LockError, LossReason, scope, synchronized};
     use tasklock_tests::is_lost;
 
     #[synchronized("account:{id}", wait = S(20), max_hold = S(30), detach)]
@@ -102,8 +102,7 @@ async fn handlers_a_leader_shards_and_a_schedule_follow_the_checklist_together()
         handle(to, S(1)).await
     }
 
-    let (lock, ..) =
-        faulty_with(|builder| builder.prefix("billing").ttl(S(45)).on_deadlock(OnDeadlock::Fail).redact_keys());
+    let (lock, ..) = faulty_with(|builder| builder.prefix("billing").ttl(S(45)).redact_keys());
     let (log, _gathering) = logged();
     let stop = || sleep(S(630));
     let (ended, mut ends) = mpsc::unbounded_channel();
