@@ -12,11 +12,11 @@ use crate::error::LockError;
 /// | status | cause | `Retry-After` |
 /// |---|---|---|
 /// | 409 Conflict | another holder has the lock, and the call did not wait | yes |
-/// | 503 Service Unavailable | the wait timed out or ended a deadlock, the lock was lost, the store does not answer, or the locker is shut down | yes |
+/// | 503 Service Unavailable | the wait timed out, the store does not answer, or the locker is shut down | yes |
 /// | 400 Bad Request | the key or the ticket is invalid | no |
 /// | 404 Not Found | the pool has no such member | no |
 /// | 410 Gone | the ticket has ended | no |
-/// | 500 Internal Server Error | a programming or configuration error; the log has the error | no |
+/// | 500 Internal Server Error | a lost lock or a deadlock has ended the body halfway; a programming or configuration error | no |
 ///
 /// `Retry-After` is one second, because most locks are released long before their leases would expire. The body
 /// contains neither the key nor the holder.
@@ -77,7 +77,9 @@ pub(crate) fn status_and_text(error: &LockError) -> (StatusCode, &'static str) {
         LockError::TicketEnded { .. } => (StatusCode::GONE, "the ticket has ended"),
         LockError::NoMember { .. } => (StatusCode::NOT_FOUND, "not a member of the pool"),
         LockError::ShutDown => (StatusCode::SERVICE_UNAVAILABLE, "shutting down"),
-        LockError::Timeout { .. } | LockError::Deadlock { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+        LockError::Timeout { .. } => (StatusCode::SERVICE_UNAVAILABLE, "busy"),
+        // The body has done a part of its work, and clients and proxies would repeat it after a 503.
+        LockError::Lost { .. } | LockError::Deadlock { .. } => (StatusCode::INTERNAL_SERVER_ERROR, "interrupted"),
         error if error.is_retryable() => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
         error => {
             tracing::error!(target: "tasklock", "{error}");
@@ -114,7 +116,7 @@ mod tests {
         assert_eq!(answer(timeout), (503, Some("1".to_owned())));
         assert_eq!(answer(BackendError::transient("out").into()), (503, Some("1".to_owned())));
         let deadlock = LockError::Deadlock { key: key.clone(), cycle: Arc::new([]) };
-        assert_eq!(answer(deadlock), (503, Some("1".to_owned())));
+        assert_eq!(answer(deadlock), (500, None));
         let quarantine = BackendError::quarantine("a restart", Duration::from_secs(30), "wait");
         assert_eq!(answer(quarantine.into()), (503, Some("1".to_owned())));
         assert_eq!(answer(LockError::ShutDown), (503, Some("1".to_owned())));

@@ -47,7 +47,8 @@ use crate::{
 /// | cause | HTTP | gRPC |
 /// |---|---|---|
 /// | another holder has the lock, and `wait` is zero | 409 with `Retry-After` | `ABORTED` |
-/// | the wait timed out or ended a deadlock, the lock was lost, the store does not answer, or the locker is shut down | 503 with `Retry-After` | `UNAVAILABLE` |
+/// | a lost lock or a deadlock has ended the request halfway | 500 | `INTERNAL` |
+/// | the wait timed out, the store does not answer, or the locker is shut down | 503 with `Retry-After` | `UNAVAILABLE` |
 /// | the key is invalid | 400 | `INVALID_ARGUMENT` |
 /// | wrong code or settings, such as an invalid option; the log has the error | 500 | `INTERNAL` |
 ///

@@ -131,7 +131,7 @@ fn an_outage_behind_a_timeout_layer_causes_an_alert() {
     let before = service.get("/metrics").body;
     server.pause();
     let mut scrapes = scrapes(&service, "/teamspaces/zeta/pages", 504);
-    assert_eq!(Answer::read(&mut holder).status, 503);
+    assert_eq!(Answer::read(&mut holder).status, 500);
     scrapes[0] = before;
     scrapes[MINUTES] = until(&service, |text| value(text, r#"tasklock_lease_active{backend="redis"}"#) == Some(0.0));
     assert_fires(&scrapes, &["CallersGiveUp", "LockLost"]);

@@ -166,7 +166,7 @@ async fn a_lost_lock_cancels_the_handler() {
         let visit = web.visit().await;
         assert_eq!(lose(&lockers.server, KEY, LossReason::Expired), 1);
         visit.until_cancelled().await;
-        assert_eq!(client.answer().await, "503 unavailable");
+        assert_eq!(client.answer().await, "500 interrupted");
     }
 }
 
