@@ -1,6 +1,6 @@
 //! The advice of `docs/production.md`, all at once, and `max_hold` for leaders and shards.
 
-use std::{future::pending, time::Duration};
+use std::time::Duration;
 
 use tasklock::{OnLost, locks::Term};
 use tasklock_tests::{faulty, faulty_with, logged};
@@ -10,7 +10,6 @@ use tokio::{
 };
 
 const S: fn(u64) -> Duration = Duration::from_secs;
-const INHERITS: &str = "inherits the `max_hold` of its locker";
 
 /// Work that needs `cleanup` after its cancellation. Reports when that came, if the lock is still held afterwards.
 async fn work(term: Term, cleanup: Duration, ended: mpsc::UnboundedSender<Duration>) {
@@ -59,24 +58,25 @@ async fn on_lost_decides_about_work_that_outlasts_this_grace_period() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shards_that_inherit_max_hold_end_gracefully_and_warn_once() {
-    let (lock, ..) = faulty_with(|builder| builder.max_hold(S(30)));
+async fn shards_have_their_grace_period_before_max_hold() {
+    let (lock, ..) = faulty();
     let (log, _gathering) = logged();
     let (ended, ends) = mpsc::unbounded_channel();
-    let shards = lock.shards("outbox", 3).grace(S(5));
+    let shards = lock.shards("outbox", 3).max_hold(S(30)).grace(S(5));
     shards.until(sleep(S(100))).run(|shard| work(Term::clone(&shard), S(4), ended.clone())).await.unwrap();
     assert_eq!(ends.len(), 3 * 4, "three whole terms, and the one that the stop has ended");
-    assert_eq!((log.count(INHERITS), log.count("WARN")), (1, 1), "{:?}", log.lines());
+    assert_eq!(log.count("WARN"), 0, "{:?}", log.lines());
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_leader_without_its_own_max_hold_warns() {
+async fn leaders_and_shards_do_not_inherit_max_hold() {
     let (lock, ..) = faulty_with(|builder| builder.max_hold(S(30)));
-    let (log, _gathering) = logged();
-    lock.leader("own").max_hold(S(30)).until(sleep(S(100))).run(|_| pending()).await.unwrap();
-    assert_eq!(log.count(INHERITS), 0);
-    lock.leader("inherited").until(sleep(S(100))).run(|_| pending()).await.unwrap();
-    assert_eq!((log.count(INHERITS), log.count("longer than its `max_hold`")), (1, 6), "{:?}", log.lines());
+    let (ended, ends) = mpsc::unbounded_channel();
+    let leader = lock.leader("billing").grace(S(5)).until(sleep(S(600)));
+    leader.run(|term| work(term, S(4), ended.clone())).await.unwrap();
+    let shards = lock.shards("outbox", 3).grace(S(5)).until(sleep(S(600)));
+    shards.run(|shard| work(Term::clone(&shard), S(4), ended.clone())).await.unwrap();
+    assert_eq!(ends.len(), 1 + 3, "each has one term");
 }
 
 #[cfg(feature = "cron")]
@@ -126,6 +126,6 @@ async fn handlers_a_leader_shards_and_a_schedule_follow_the_checklist_together()
     assert_eq!(ends.len(), 1 + 4, "the leader and each shard have had one term");
     assert!(std::iter::from_fn(|| ends.try_recv().ok()).all(|term| term > S(600)));
     assert_eq!(ticks.load(SeqCst), 10);
-    assert_eq!([log.count("deadlock:"), log.count("lock lost"), log.count(INHERITS)], [1, 1, 0], "{:?}", log.lines());
+    assert_eq!([log.count("deadlock:"), log.count("lock lost")], [1, 1], "{:?}", log.lines());
     assert_eq!(lock.shutdown().await.lost, 0);
 }

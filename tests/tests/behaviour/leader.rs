@@ -189,9 +189,10 @@ async fn a_service_that_has_stopped_does_not_lead() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_can_step_down_during_its_minimum_hold() {
-    let (lock, _, store) = faulty();
-    let mut first = Candidate::new(lock.leader("billing").min_hold(Duration::from_secs(20)).wait(Duration::ZERO));
+async fn a_leader_can_step_down_during_the_minimum_hold_of_its_locker() {
+    let (lock, _, store) =
+        tasklock_tests::faulty_with(|builder| builder.min_hold(Duration::from_secs(20)).wait(Duration::ZERO));
+    let mut first = Candidate::new(lock.leader("billing"));
     first.leads().await;
     let mut second = Candidate::new(other(&store).leader("billing"));
     second.status.wait_for(|status| matches!(status, Leadership::Following(Some(_)))).await.unwrap();
