@@ -1,4 +1,5 @@
-//! The runtime of a [`Locker`](crate::blocking::Locker) that was made in synchronous code.
+//! The runtime of a [`Locker`](crate::blocking::Locker) that was made in synchronous code, or of a locker whose
+//! caller has only one worker.
 
 use std::{fmt, sync::Mutex, thread, time::Duration};
 

@@ -42,7 +42,7 @@ pub mod connect {
     pub use crate::{
         backend::offline::{Expected, Offline},
         connect::*,
-        locker::builder::start_offline,
+        locker::builder::{apart_from_single_worker, start_offline},
     };
 }
 

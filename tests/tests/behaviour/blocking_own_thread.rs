@@ -114,3 +114,27 @@ fn the_thread_ends_with_the_last_asynchronous_clone() {
         thread::sleep(MS(10));
     }
 }
+
+/// Returns the name of the thread on which a new locker's backend runs its tasks.
+fn thread_of_backend(scheme: &str, workers: usize) -> String {
+    let (report, reported) = std::sync::mpsc::channel();
+    let make = move |_: &mut tasklock::backend::Address| {
+        let report = report.clone();
+        async move {
+            tokio::spawn(async move { report.send(thread::current().name().map(str::to_owned)) });
+            Ok(Locker::builder(MemoryLock::new()))
+        }
+    };
+    tasklock::backend::register_scheme(scheme, make).unwrap();
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(workers).thread_name("worker").enable_all().build().unwrap();
+    let lock = runtime.block_on(tasklock::connect(format!("{scheme}:"))).unwrap();
+    let of_locker = lock.blocking().call(async |_| Ok(Handle::current().id())).unwrap();
+    assert_eq!(of_locker == runtime.handle().id(), workers > 1);
+    reported.recv().unwrap().unwrap()
+}
+
+#[test]
+fn only_a_single_worker_leaves_the_renewals_to_another_thread() {
+    assert_eq!([thread_of_backend("one-worker", 1), thread_of_backend("two-workers", 2)], ["tasklock", "worker"]);
+}
