@@ -17,7 +17,7 @@ async fn main() -> Result<(), LockError> {
     for _ in 0..20 {
         often.tick().await;
         let job = lock.once("clean-up", PERIOD).max_hold(60 * PERIOD);
-        match job.run(delete_old_files()).await {
+        match job.run_result(delete_old_files()).await {
             Ok(Once::Ran(files)) => println!("process {} deleted {files} files", process::id()),
             Ok(_) => {}
             // With `?`, one outage would end all later runs.
@@ -28,6 +28,6 @@ async fn main() -> Result<(), LockError> {
     Ok(())
 }
 
-async fn delete_old_files() -> usize {
-    42
+async fn delete_old_files() -> Result<usize, LockError> {
+    Ok(42)
 }

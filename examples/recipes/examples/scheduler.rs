@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
 async fn report(lock: Locker) {
     let job = lock.once("report", PERIOD).max_hold(60 * PERIOD);
-    match job.run(async { "12 orders" }).await {
+    match job.run_result(async { Ok::<_, tasklock::LockError>("12 orders") }).await {
         Ok(Once::Ran(report)) => println!("process {} reports {report}", process::id()),
         Ok(_) => {}
         Err(error) => eprintln!("no report: {error}"),

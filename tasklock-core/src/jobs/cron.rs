@@ -45,8 +45,8 @@ const MAX_EARLY_SECONDS: i64 = 60;
 /// # let lock = tasklock::Locker::new(tasklock::MemoryLock::new())?;
 /// let nightly = Cron::new("0 3 * * *", "Europe/London")?;
 /// if let Some(tick) = nightly.tick_at(SystemTime::now()) {
-///     let outcome = lock.once("report", tick).run(async { "12 orders" }).await?;
-/// #   assert_eq!(outcome, tasklock::locks::Once::Ran("12 orders"));
+///     let outcome = lock.once("report", tick).run(async { println!("12 orders") }).await?;
+/// #   assert_eq!(outcome, tasklock::locks::Once::Ran(()));
 /// }
 /// # Ok(()) }
 /// ```

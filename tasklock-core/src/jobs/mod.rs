@@ -28,6 +28,7 @@ mod job_index;
 pub(crate) mod job_status;
 mod last_seen;
 pub(crate) mod leader;
+pub(crate) mod no_result;
 pub(crate) mod once;
 pub(crate) mod retry_rule;
 pub(crate) mod run;

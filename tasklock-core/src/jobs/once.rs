@@ -10,9 +10,10 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     attempts::Failed,
-    events::{report, warn_of},
+    events::report,
     job::Job,
     job_status::FailureCause,
+    no_result::NoResult,
     retry_rule::{REJECTION_TIMEOUT, RetryRule, Warn},
     run::{Once, Rules, Run, RunContext, Undone},
     status::Times,
@@ -20,12 +21,11 @@ use super::{
     warning::Warning,
 };
 use crate::{
-    error::LockError,
+    error::{InvalidOption, LockError},
     key::name::IntoKey,
     locker::locker::Locker,
     locks::keyed::KeyLock,
     options::{Options, Wait, setters},
-    report::reporter::Mistake,
 };
 
 /// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made
@@ -54,7 +54,8 @@ use crate::{
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), tasklock::LockError> {
 /// let lock = Locker::new(MemoryLock::new())?;
 /// for _ in 0..3 {
-///     match lock.once("clean-up", HOUR).run(async { "42 files deleted" }).await? {
+///     let clean_up = async { Ok::<_, tasklock::LockError>("42 files deleted") };
+///     match lock.once("clean-up", HOUR).run_result(clean_up).await? {
 ///         Once::Ran(result) => println!("{result}"), // once in each hour
 ///         Once::Done => println!("done already"),
 ///         Once::RunningAt(_) => unreachable!("only after `no_wait`, or with a limit for the wait"),
@@ -155,7 +156,8 @@ impl OnceKey {
         RetriedOnce(self)
     }
 
-    /// Runs `job`, unless it is done for this tick. The tick is done when `job` has ended, whatever its result is.
+    /// Runs `job`, unless it is done for this tick. The tick is done when `job` has ended. For a job that can fail or has
+    /// a result, use [`run_result`](OnceKey::run_result).
     ///
     /// With a period, the tick is fixed when you call this method, however late the future is awaited or the store
     /// answers.
@@ -163,7 +165,8 @@ impl OnceKey {
     /// # Errors
     ///
     /// As [`Locker::synchronized`], except that contention is [`Once::RunningAt`]. [`LockError::Unsupported`] if the
-    /// backend stores no values. [`LockError::InvalidOption`] for an invalid tick or option.
+    /// backend stores no values. [`LockError::InvalidOption`] for an invalid option or tick, such as
+    /// `SystemTime::now()`.
     ///
     /// Recording the tick is retried for two minutes. After that, the error has
     /// [`Applied::Unknown`](crate::backend::Applied), and says whether the job has run.
@@ -172,8 +175,11 @@ impl OnceKey {
     ///
     /// If this future is dropped, `job` is dropped, too. Another process then runs it again, unless it is
     /// [`at_most_once`](OnceKey::at_most_once).
-    pub fn run<F: Future>(&self, job: F) -> impl Future<Output = Result<Once<F::Output>, LockError>> {
-        self.run_result(async { Ok(job.await) })
+    pub fn run<F: Future<Output: NoResult>>(&self, job: F) -> impl Future<Output = Result<Once<()>, LockError>> {
+        self.run_result(async {
+            job.await;
+            Ok(())
+        })
     }
 
     /// As [`run`](OnceKey::run), for a job that can fail. After an error, the tick is not done: a waiting process runs
@@ -225,7 +231,9 @@ impl OnceKey {
         async move {
             let (rules, delay) = self.checked()?;
             if self.tick_was_now {
-                warn_of(&self.lock, Mistake::TickIsNow);
+                let limit = "each caller would have its own tick, and run the job: pass a period, such as \
+                             `Duration::from_secs(3600)`, or the time in the schedule";
+                return Err(LockError::from(InvalidOption::new("due", format_args!("the current time"), limit)).into());
             }
             let warn = |warning: Warning| {
                 report(&self.lock, &warning);

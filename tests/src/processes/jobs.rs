@@ -31,7 +31,7 @@ impl Job<'_> {
             sleep(if self.hangs { Duration::MAX } else { Duration::from_millis(5) }).await;
             self.journal.leave(FencingToken::new(tick))
         };
-        if let Once::Ran(noted) = job.run(work).await? {
+        if let Once::Ran(noted) = job.run_result(async { Ok::<_, tasklock::LockError>(work.await) }).await? {
             noted?;
         }
         Ok(())

@@ -159,7 +159,7 @@ async fn each_failed_call_to_the_store_names_its_operation() {
 #[tokio::test(start_paused = true)]
 async fn each_call_of_a_job_has_one_outcome() {
     let (lock, calls, ..) = watched();
-    let job = lock.once("report", std::time::SystemTime::now());
+    let job = lock.once("report", std::time::UNIX_EPOCH);
     job.run_result(async { Err::<(), _>(LockError::NoLocker) }).await.unwrap_err();
     let panics = job.clone();
     tokio::spawn(async move { panics.run(async { panic!("a bug in the job") }).await.map(drop) }).await.unwrap_err();

@@ -38,18 +38,18 @@ async fn work_that_sometimes_waits_or_that_fails_gets_no_such_warning() {
 }
 
 #[tokio::test]
-async fn the_current_time_as_a_tick_gets_one_warning() {
-    let (log, _gathering) = logged();
+async fn the_current_time_is_no_tick() {
     let (lock, ..) = faulty();
     let whole = UNIX_EPOCH + Duration::from_millis(UNIX_EPOCH.elapsed().unwrap().as_millis() as u64);
     for sound in [lock.once("job", whole), lock.once("job", MINUTE), lock.once("job", SystemTime::now() - MINUTE)] {
         _ = sound.run(async {}).await.unwrap();
     }
-    assert_eq!(log.count("is the current time"), 0);
+    // On a busy machine, a single time may no longer be current when `once` receives it.
+    let mut errors = Vec::new();
     for _ in 0..20 {
-        _ = lock.once("job", SystemTime::now()).run(async {}).await.unwrap();
+        errors.extend(lock.once("job", SystemTime::now()).run(async {}).await.err());
     }
-    assert_eq!(log.count("is the current time"), 1);
+    assert!(errors[0].to_string().starts_with("due = the current time: each caller"), "{errors:?}");
 }
 
 #[tokio::test(start_paused = true)]

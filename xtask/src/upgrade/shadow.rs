@@ -27,6 +27,12 @@ use crate::{
 };
 
 const PEER: &str = "tests/upgrade";
+/// The steps of `docs/upgrading.md` that the release's examples need: a file, its text, and the replacement.
+const UPGRADE_STEPS: [(&str, &str, &str); 1] = [(
+    "jobs/examples/interval.rs",
+    "run(delete_old_files())",
+    "run_result(async { Ok::<_, LockError>(delete_old_files().await) })",
+)];
 
 #[derive(Debug)]
 pub(super) struct Shadow {
@@ -104,9 +110,12 @@ impl Shadow {
         Ok(())
     }
 
-    /// The sources stay unchanged.
+    /// Only the upgrade steps change the sources.
     fn add_examples(&self, release: &Release) -> Result<(), Failure> {
         fs::rename(self.root.join(self.name("release")).join("examples"), self.root.join(self.name("examples")))?;
+        for (file, old, new) in UPGRADE_STEPS {
+            edit(&self.root.join(self.name("examples")).join(file), old, new)?;
+        }
         let files = cargo::output(git().args(["ls-tree", "-r", "--name-only", &release.commit, "examples"]))?;
         for folder in files.lines().filter_map(|file| file.strip_suffix("/Cargo.toml")) {
             let member = folder.replacen("examples", &self.name("examples"), 1);
@@ -221,7 +230,7 @@ fn edit(file: &Path, old: &str, new: &str) -> Result<(), Failure> {
 
 fn replace(manifest: &str, old: &str, new: &str) -> Result<String, Failure> {
     if !manifest.contains(old) {
-        return Err(format!("xtask expects {old:?} in this manifest:\n{manifest}").into());
+        return Err(format!("xtask expects {old:?} in this file:\n{manifest}").into());
     }
     Ok(manifest.replacen(old, new, 1))
 }

@@ -145,7 +145,8 @@ async fn a_job_counts_its_calls_and_has_the_time_when_it_was_done() {
 async fn a_tick_that_waits_for_an_earlier_one_is_counted() {
     recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
         let overdue = || read(r#"tasklock_job_overdue_total{name="report"}"#);
-        let (earlier, later) = (lock.once("report", UNIX_EPOCH), lock.once("report", SystemTime::now()));
+        let (earlier, later) =
+            (lock.once("report", UNIX_EPOCH), lock.once("report", SystemTime::now() - Duration::from_secs(1)));
         let hangs = async {
             assert_eq!(overdue(), 0.0);
             let waiting = tokio::spawn(async move { later.run(async {}).await });

@@ -125,9 +125,9 @@ async fn a_permanent_value_outlives_its_lock() {
 async fn a_job_runs_once_for_each_tick() {
     let emulator = Emulator::start().await;
     let lock = Locker::new(emulator.store()).unwrap();
-    let job = lock.once("report", std::time::SystemTime::now());
-    assert_eq!(job.run(async { 7 }).await.unwrap(), Once::Ran(7));
-    assert_eq!(job.run(async { 8 }).await.unwrap(), Once::Done);
+    let job = lock.once("report", std::time::UNIX_EPOCH);
+    assert_eq!(job.run(async {}).await.unwrap(), Once::Ran(()));
+    assert_eq!(job.run(async {}).await.unwrap(), Once::Done);
 }
 
 #[tokio::test]
