@@ -7,8 +7,8 @@ use std::{
 
 use tasklock::{
     __private::{
-        self,
-        jobs::{Failed, RetryRule, delay_of, period_from, run_once, run_schedule, times_of},
+        self, LONGEST_WAIT,
+        jobs::{Failed, MAX_REPEATS, RetryRule, delay_of, period_from, run_once, run_schedule},
         rounded,
     },
     LockError, Locker, OnLost, ReleaseMode, Wait,
@@ -41,11 +41,15 @@ pub(crate) async fn once(
     check_parents(lock, &once.key, once.wait.limit()).await?;
     announce_delay(&once.key, &once.job, verbose);
     let cron = once.cron.as_ref().map(|expression| Cron::new(expression, &once.job.zone));
-    let times = cron.transpose().map_err(LockError::from)?.as_ref().map(times_of);
+    let cron = cron.transpose().map_err(LockError::from)?;
+    // By default, a waiter leaves when the next start replaces it. Otherwise, waiters would pile up behind a hung job.
+    let interval = once.every.or_else(|| cron.as_ref()?.next_after(tick)?.duration_since(tick).ok());
+    let default_wait = interval.filter(|_| once.wait.wait.is_none() && !once.wait.r#try);
+    let wait = default_wait.map_or(once.wait.limit(), |interval| Wait::For(interval.min(LONGEST_WAIT)));
     let mut job = lock
         .once(&once.key, once.every.map_or(tick.into(), |period| period_from(tick, period)))
         .ttl(ttl)
-        .wait(once.wait.limit())
+        .wait(wait)
         .jitter(once.job.jitter.unwrap_or_default())
         .take_over(true)
         .on_lost(OnLost::Finish) // the supervisor ends the command
@@ -63,7 +67,7 @@ pub(crate) async fn once(
     };
     let warn = |text| say!("warning: {:?}: {text}", once.key);
     let retries = RetryRule::fail_fast().for_outage(once.wait.outage_timeout()).announcing(&announce);
-    match run_once(job.retries(once.job.retries), times, link.stop.clone(), &warn, retries, command).await? {
+    match run_once(job.retries(once.job.retries), cron, link.stop.clone(), &warn, retries, command).await? {
         Once::Done if was_done_long_before(lock, once, tick, start).await => {
             tick::warn_of_schedule_mismatch(once, tick, start)?
         }
@@ -158,9 +162,12 @@ impl<'a> Runner<'a> {
     /// If the lease is lost, this returns, and the schedule acquires the lock again.
     async fn attempt_until_lost(&self, tick: SystemTime) -> Result<(), Failed<()>> {
         let limits = Limits::of(self.guarded);
+        let mut repeats = 0;
         loop {
             let Err(failed) = self.attempt(tick).await else { return Ok(()) };
-            let may_repeat = failed.cause == FailureCause::Interrupted && !self.job.at_most_once;
+            let may_repeat =
+                failed.cause == FailureCause::Interrupted && !self.job.at_most_once && repeats < MAX_REPEATS;
+            repeats += 1;
             match tasklock::current().filter(|_| may_repeat) {
                 Some(lease) if self.link.stop.run_until_cancelled(limits.recovers(&lease)).await == Some(true) => {}
                 _ => return Err(failed.map(drop)),
@@ -183,6 +190,9 @@ impl<'a> Runner<'a> {
         let failed = match outcome {
             Outcome::Status(0) => return Ok(()),
             Outcome::Status(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
+            Outcome::Stopped(status) => {
+                Failed { is_unfinished: true, ..Failed::new(Failure::silent(status), FailureCause::Exit(status)) }
+            }
             Outcome::TooLong => Failed::new(Failure::silent(TOO_LONG), FailureCause::MaxHold),
             Outcome::Lost => {
                 let error = match obstacle {

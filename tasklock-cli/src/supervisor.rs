@@ -265,7 +265,7 @@ impl Supervisor {
         self.interrupted = is_interrupted.then_some(Interrupted::LastCommand);
         _ = reply.send(Ok(match outcome {
             // Otherwise, the caller would run the command again.
-            Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Status(self.link.stop_failure().code),
+            Outcome::Lost if self.link.stop.is_cancelled() => Outcome::Stopped(self.link.stop_failure().code),
             outcome => outcome,
         }));
     }

@@ -53,6 +53,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) enum Outcome {
     /// As in a shell: the exit status, or 128 and the number of a signal.
     Status(u8),
+    /// As `Status`, for a job that has received a stop signal, or a command that has lost its lock after one. The status is never 0.
+    Stopped(u8),
     TooLong,
     /// The command was ended before another one could have its lock.
     Lost,
@@ -67,6 +69,9 @@ pub(super) struct Program {
     lease: Lease,
     limits: Limits,
     is_shard: bool,
+    is_job: bool,
+    /// The first TERM, INT or QUIT that has reached the command of a job.
+    stopped_by: Option<Signal>,
     terminal: Option<Terminal>,
     clock: Clock,
     started: Mono,
@@ -114,6 +119,8 @@ impl Program {
             lease,
             limits,
             is_shard: guarded.shard.is_some(),
+            is_job: tick.is_some(),
+            stopped_by: None,
             terminal,
             clock,
             started: clock.now(),
@@ -184,6 +191,9 @@ impl Program {
         if matches!(signal, SIGTERM | SIGINT) && now >= self.grace_ends {
             self.give_up();
         }
+        if matches!(signal, SIGINT | SIGQUIT) {
+            self.note_stop(signal);
+        }
         match signal {
             SIGINT | SIGQUIT | SIGWINCH | SIGCONT if is_of_terminal => Event::Keyboard(signal),
             _ => Event::Signal(signal),
@@ -193,9 +203,16 @@ impl Program {
     pub(super) fn signal_all(&mut self, signal: Signal) {
         if signal == SIGTERM {
             self.last_stop_signal = Some((SIGTERM, self.clock.now()));
+            self.note_stop(signal);
         }
         self.sent.add(signal);
         self.watcher.send(Order::SignalAll(signal as i32));
+    }
+
+    fn note_stop(&mut self, signal: Signal) {
+        if self.is_job && self.status.is_none() {
+            self.stopped_by.get_or_insert(signal);
+        }
     }
 
     pub(super) fn signal_command(&mut self, signal: Signal) {
@@ -272,10 +289,13 @@ impl Program {
             terminal.restore();
         }
         let code = self.status.and_then(|status| status.code()).or(signal.map(|signal| 128 + signal));
-        let outcome = match self.cause {
-            Some(Limit::Lease) => Outcome::Lost,
-            Some(Limit::MaxHold) => Outcome::TooLong,
-            Some(Limit::Moved) | None => Outcome::Status(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1)),
+        let status = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
+        let outcome = match (self.cause, self.stopped_by) {
+            (Some(Limit::Lease), _) => Outcome::Lost,
+            (Some(Limit::MaxHold), _) => Outcome::TooLong,
+            // A handler such as `trap 'cleanup; exit' TERM` exits with 0, although the job is not done.
+            (_, Some(signal)) => Outcome::Stopped(if status == 0 { 128 + signal as u8 } else { status }),
+            (Some(Limit::Moved) | None, None) => Outcome::Status(status),
         };
         (outcome, signal == Some(SIGINT as i32))
     }

@@ -66,6 +66,24 @@ async fn a_job_that_a_deploy_has_ended_has_failed() {
 }
 
 #[tokio::test]
+async fn a_job_that_exits_with_0_after_a_stop_signal_is_resumed() {
+    for (job, stop) in JOBS.into_iter().flat_map(|job| [Signal::TERM, Signal::INT, Signal::QUIT].map(|it| (job, it))) {
+        let shell = Shell::of_files();
+        let command = shell.start(job, &format!("trap 'exit 0' TERM INT QUIT; {UNTIL_GO}"));
+        shell.written("in").await;
+        signal(command.id().unwrap(), stop);
+        let code = 128 + stop.as_raw();
+        assert_eq!(status(&ended(command).await), code, "{job}");
+        let shown = json(&shell, "jobs --json").await;
+        assert!(shown["last_run"].is_null() && shown["last_failure"]["exit_status"] == code, "{job}: {shown}");
+        if job.starts_with("schedule") {
+            let _successor = shell.start("schedule job --cron @yearly", "echo in >> in");
+            shell.lines("in", 2).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_store_that_does_not_answer_delays_the_exit_only_briefly() {
     let server = RedisServer::start();
     let shell = Shell::new(server.plain_url());

@@ -29,17 +29,37 @@ pub struct Failed<E> {
     pub text: String,
     /// If set, the reason why the job must not be retried.
     pub obstacle: Option<&'static str>,
+    /// Whether the job has not come to its own end, so that a schedule that starts later resumes its tick.
+    pub is_unfinished: bool,
+}
+
+/// What the history keeps of a [`Failed`] run.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Verdict {
+    pub(super) cause: FailureCause,
+    pub(super) is_unfinished: bool,
 }
 
 impl<E> Failed<E> {
     /// Creates the error, with the text of its cause.
     pub fn new(error: E, cause: FailureCause) -> Self {
-        Failed { error, cause, text: cause.to_string(), obstacle: None }
+        Failed {
+            error,
+            cause,
+            text: cause.to_string(),
+            obstacle: None,
+            is_unfinished: cause == FailureCause::Interrupted,
+        }
     }
 
     /// Replaces the error for the caller.
     pub fn map<F>(self, map: impl FnOnce(E) -> F) -> Failed<F> {
-        Failed { error: map(self.error), cause: self.cause, text: self.text, obstacle: self.obstacle }
+        let Failed { error, cause, text, obstacle, is_unfinished } = self;
+        Failed { error: map(error), cause, text, obstacle, is_unfinished }
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        Verdict { cause: self.cause, is_unfinished: self.is_unfinished }
     }
 }
 

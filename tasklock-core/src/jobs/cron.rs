@@ -56,6 +56,8 @@ pub struct Cron {
     expression: String,
     pattern: Box<croner::Cron>,
     zone: TimeZone,
+    /// Whether `zone` is only the zone of this machine, and not the user's choice.
+    is_local: bool,
     /// Whether the expression names fixed times. A time that occurs twice when the clocks go back is then only one
     /// tick.
     is_fixed: bool,
@@ -88,7 +90,9 @@ impl Cron {
         let is_fixed = pattern.determine_job_type() == JobType::FixedTime;
         let is_hourly = !is_fixed && (0..24).all(|hour| pattern.pattern.hour_match(hour) == Ok(true));
         let expression = expression.split_whitespace().collect::<Vec<_>>().join(" ");
-        let cron = Cron { expression, pattern: Box::new(pattern), zone: time_zone(zone)?, is_fixed, is_hourly };
+        let is_local = zone == "local";
+        let cron =
+            Cron { expression, pattern: Box::new(pattern), zone: time_zone(zone)?, is_local, is_fixed, is_hourly };
         match cron.next_at_offset(0, Offset::UTC) {
             Some(_) => Ok(cron),
             None => Err(wrong("none of these months has that day, so the job would never run".to_owned())),
@@ -131,6 +135,29 @@ impl Cron {
             offsets: (january, july),
             delay: 0,
         }
+    }
+
+    /// Fails if the zone is this machine's, and gives the expression other ticks than the stored zone does. The job would
+    /// otherwise run once for each zone.
+    pub(super) fn check_zone(&self, stored: &Times) -> Result<(), InvalidOption> {
+        /// 5 d 17 h 7 min, so that 64 samples meet each month, weekday and hour.
+        const STRIDE: i64 = ((5 * 24 + 17) * 60 + 7) * 60;
+        let next = |second, offset| self.next_at_offset(second, Offset::from_seconds(offset).ok()?);
+        let agree = |here, there| here == there || (1..=64).all(|n| next(n * STRIDE, here) == next(n * STRIDE, there));
+        let (january, july) = self.times().offsets;
+        if !self.is_local || agree(january, stored.offsets.0) && agree(july, stored.offsets.1) {
+            return Ok(());
+        }
+        let there = if stored.zone == "local" {
+            "another machine's zone".to_owned()
+        } else {
+            format!("the zone {:?}", stored.zone)
+        };
+        let limit = format!(
+            "this machine's zone gives the job other ticks than {there}, in which it has run, so it would run twice: name one \
+             zone in all instances"
+        );
+        Err(InvalidOption::new("zone", "local", limit))
     }
 
     /// Rebuilds a `Cron` from its stored form. Returns `None` if this machine does not know the zone.
@@ -195,12 +222,6 @@ impl Cron {
         }
         Some(tick)
     }
-}
-
-/// Returns the expression and its zone in their stored form.
-#[must_use]
-pub fn times_of(cron: &Cron) -> Times {
-    cron.times()
 }
 
 /// Finds a time zone by its name. `local` is the zone of this machine, or UTC if the machine has none.

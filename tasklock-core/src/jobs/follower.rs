@@ -22,10 +22,12 @@ use super::{
     events::{log, report},
     job::Job,
     job_status::FailureCause,
+    last_seen::LastSeen,
     once::OnceKey,
     retry_rule::{RetryRule, has_started_offline},
-    run::{Once, Rules, Run, RunContext, Undone},
+    run::{MAX_REPEATS, Once, Rules, Run, RunContext, Undone},
     schedule_event::ScheduleEvent,
+    status::Status,
     tick::{number_of, utc},
     ticks::Ticks,
     warning::Warning,
@@ -60,6 +62,16 @@ pub(super) struct Follower<'a> {
     warned: Mutex<HashMap<Discriminant<Warning>, Instant>>,
 }
 
+/// Where a schedule begins.
+struct Beginning {
+    tick: Option<SystemTime>,
+    /// Whether the store counts as having worked. If it does, a permanent error at that tick is retried instead of being
+    /// treated as a wrong set-up.
+    has_worked: bool,
+    /// Whether the tick is before the start, and only runs because an earlier run of it has not ended.
+    resumes: bool,
+}
+
 impl<'a> Follower<'a> {
     pub(super) fn new(plan: &'a Plan, stop: &'a CancellationToken) -> Result<Self, LockError> {
         let (rules, delay) = plan.job.checked()?;
@@ -70,17 +82,20 @@ impl<'a> Follower<'a> {
         self,
         mut job: impl FnMut(SystemTime) -> F,
     ) -> Result<(), LockError> {
-        let (mut next, mut has_worked) = match self.stop.run_until_cancelled(self.first_tick()).await {
+        let first = match self.stop.run_until_cancelled(self.first_tick()).await {
             None | Some(Err(LockError::ShutDown)) => return Ok(()),
             Some(first) => first?,
         };
-        has_worked |= has_started_offline(self.plan.job.lock());
+        let mut next = first.tick;
+        let mut has_worked = first.has_worked || has_started_offline(self.plan.job.lock());
+        let resumed = first.tick.filter(|_| first.resumes);
         let mut failures = 0;
+        let mut losses = 0;
         while let Some(tick) = next {
             let tick = select! { biased; () = self.stop.cancelled() => break, tick = self.when_due(tick) => tick };
             let ended = select! {
                 biased;
-                ended = self.run(tick, has_worked, &mut job) => ended,
+                ended = self.run(tick, has_worked, resumed == Some(tick), &mut job) => ended,
                 never = self.watch_later_ticks(tick) => match never {},
             };
             self.report(&match ended {
@@ -97,11 +112,12 @@ impl<'a> Follower<'a> {
                 Err(Undone::Skipped(error)) => ScheduleEvent::Failed { tick, error: error.to_string() },
                 Err(Undone::Lock(LockError::ShutDown | LockError::Lost { reason: LossReason::ShutDown, .. })) => break,
                 Err(Undone::Lock(error @ LockError::Lost { reason, .. }))
-                    if reason == LossReason::MaxHold || self.rules.at_most_once =>
+                    if reason == LossReason::MaxHold || self.rules.at_most_once || losses == MAX_REPEATS =>
                 {
                     ScheduleEvent::Failed { tick, error: error.to_string() }
                 }
                 Err(Undone::Lock(error)) if error.is_retryable() => {
+                    losses += u32::from(matches!(error, LockError::Lost { .. }));
                     self.report(&ScheduleEvent::Interrupted { tick, error });
                     next = Some(tick);
                     failures += 1;
@@ -113,57 +129,77 @@ impl<'a> Follower<'a> {
             next = self.plan.cron.next_after(tick);
             has_worked = true;
             failures = 0;
+            losses = 0;
         }
         Ok(())
     }
 
-    /// Returns the first tick to run, and whether the store counts as having worked. If it does, a permanent error at
-    /// that tick is retried instead of being treated as a wrong set-up.
-    async fn first_tick(&self) -> Result<(Option<SystemTime>, bool), LockError> {
+    async fn first_tick(&self) -> Result<Beginning, LockError> {
         let Plan { cron, since, catch_up, .. } = self.plan;
         let since = self.without_delay(*since);
-        let missed = catch_up.then(|| cron.latest(since)).flatten();
+        let latest = cron.latest(since);
+        let missed = latest.filter(|_| *catch_up);
         let next = cron.next_after(since.max(UNIX_EPOCH));
+        let at = |tick, has_worked| Beginning { tick, has_worked, resumes: false };
+        let may_resume = || !self.rules.at_most_once && next.is_some_and(|next| self.now() < next);
         let mut failures = 0;
         let warn = |text| self.warn(Warning::Other(text));
-        let ticks = loop {
+        let (ticks, status) = loop {
             let retries = RetryRule::at_start_of_service(self.plan.job.lock(), &warn);
             match (retries.repeat(|| self.survey()).await, missed) {
-                (Ok(ticks), _) => break ticks,
+                (Ok(stored), _) => break stored,
                 (Err(error), _) if !error.is_retryable() => return Err(error),
-                (Err(_), None) => return Ok((next, false)),
+                (Err(_), None) if may_resume() => {}
+                (Err(_), None) => return Ok(at(next, false)),
                 (Err(error), Some(tick)) => self.report(&ScheduleEvent::Interrupted { tick, error }),
             }
             failures += 1;
             self.pause(failures).await;
         };
-        let Some(missed) = missed else { return Ok((next, true)) };
+        let latest_done = ticks.latest_until(self.stored_now());
+        let Some(missed) = missed else {
+            let number = latest.and_then(|tick| number_of(tick).ok()).filter(|number| latest_done < Some(*number));
+            let interruptions = number.and_then(|number| status.interruptions_of_unfinished(number));
+            let resumes = !self.rules.at_most_once && interruptions.is_some_and(|count| count <= MAX_REPEATS);
+            return Ok(Beginning { tick: if resumes { latest } else { next }, has_worked: true, resumes });
+        };
         // After a change of the expression, its latest tick may lie before the last run.
-        if ticks.latest_until(self.stored_now()) > number_of(missed).ok() {
+        if latest_done > number_of(missed).ok() {
             log(self.plan.job.lock(), format!("not catching up on {}: a later tick is done", utc(missed)), false);
-            return Ok((next, true));
+            return Ok(at(next, true));
         }
-        Ok((Some(missed), false))
+        Ok(at(Some(missed), false))
     }
 
-    /// Reads the completed ticks, and warns of a wrong clock or zone now, because the next tick may be a day away.
-    async fn survey(&self) -> Result<Ticks, LockError> {
+    /// Reads the completed ticks and the status. Reports a wrong clock or zone now, because the next tick may be a day
+    /// away. Replaces the stored schedule, if the job has one.
+    async fn survey(&self) -> Result<(Ticks, Status), LockError> {
         let job = Job(self.plan.job.lock().clone());
         let ticks = job.ticks().await?;
         if let Some(early) = ticks.early(self.stored_now()) {
             self.warn(Warning::Early(early));
         }
-        let Some(here) = &self.rules.times else { return Ok(ticks) };
-        if let Ok(Some(stored)) = job.note_times(here, self.stored_now()).await {
-            self.warn(Warning::Differs { here: here.clone(), stored });
-        }
-        Ok(ticks)
+        let replace_times = |status: &mut Status| {
+            self.rules.check_zone(status)?;
+            let here = self.rules.times.as_ref().filter(|_| status.times.is_some());
+            let other_times = here.and_then(|here| Some((here, status.set_times(Some(here), self.stored_now())?)));
+            let warning = other_times.map(|(here, stored)| Warning::Differs { here: here.clone(), stored });
+            Ok::<_, LockError>((status.clone(), warning))
+        };
+        let (status, warning) = match job.change_status(&LastSeen::default(), false, replace_times).await {
+            // A job can run without its history.
+            Err(error) if !error.is_retryable() => Default::default(),
+            outcome => outcome??,
+        };
+        warning.into_iter().for_each(|warning| self.warn(warning));
+        Ok((ticks, status))
     }
 
     async fn run<F: Future<Output = Result<(), Failed<()>>>>(
         &self,
         tick: SystemTime,
         has_worked: bool,
+        resumes: bool,
         job: &mut impl FnMut(SystemTime) -> F,
     ) -> Result<Once<()>, Undone<Option<LockError>>> {
         let warn = |warning| self.warn(warning);
@@ -172,6 +208,7 @@ impl<'a> Follower<'a> {
             warn: &warn,
             stop: self.stop,
             has_worked,
+            resumes,
             record_timeout: Duration::MAX,
         };
         let run = Run::new(self.plan.job.lock(), &self.rules, number_of(tick).map_err(LockError::from)?, context);
@@ -283,6 +320,8 @@ impl<'a> Follower<'a> {
 fn with_loss(failed: Failed<()>) -> Failed<Option<LockError>> {
     match current().map(|lease| lease.check()) {
         None | Some(Ok(()) | Err(LockError::Lost { reason: LossReason::MaxHold, .. })) => failed.map(|()| None),
-        Some(Err(lost)) => Failed { cause: FailureCause::Interrupted, ..failed.map(|()| Some(lost)) },
+        Some(Err(lost)) => {
+            Failed { cause: FailureCause::Interrupted, is_unfinished: true, ..failed.map(|()| Some(lost)) }
+        }
     }
 }

@@ -8,8 +8,9 @@ use std::{
 use futures_util::future::try_join_all;
 
 use super::{
+    attempts::Verdict,
     job_index::JobIndex,
-    job_status::{FailureCause, JobRun, JobSchedule, JobStatus},
+    job_status::{JobRun, JobSchedule, JobStatus},
     last_seen::LastSeen,
     status::{Progress, Start, Status, Times},
     tick::{number_of, time_of},
@@ -215,21 +216,27 @@ impl Job {
         Ok(had_ticks)
     }
 
-    /// Stores the start of a run. Returns the previously stored schedule if it differs from `times`.
-    pub(super) async fn note_start(
+    /// Stores the start of a run, unless `check` finds an obstacle in the status. Returns the previously stored schedule if
+    /// it differs from `times`.
+    pub(super) async fn note_start<Obstacle>(
         &self,
         seen: &LastSeen,
         start: &Start,
         ticks: &Ticks,
         times: Option<&Times>,
         period: Option<Duration>,
-    ) -> Result<Option<Times>, LockError> {
+        check: impl Fn(&Status) -> Result<(), Obstacle>,
+    ) -> Result<Result<Option<Times>, Obstacle>, LockError> {
         // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
         let is_new = !ticks.exist();
         self.change_status(seen, is_new, |status| {
+            // After a lost reply, the status has this start already.
+            if status.running.as_ref().is_none_or(|running| running.run != start.run) {
+                check(status)?;
+            }
             status.begin(start, ticks.latest());
             status.progress.period = period.map_or(0, |period| u64::try_from(period.as_millis()).unwrap_or(u64::MAX));
-            status.set_times(times, start.began)
+            Ok(status.set_times(times, start.began))
         })
         .await
     }
@@ -248,15 +255,16 @@ impl Job {
         .await
     }
 
-    /// Stores the end of a run. `cause` is `None` if the run has succeeded.
+    /// Stores the end of a run. `failure` is `None` if the run has succeeded.
     pub(super) async fn note_end(
         &self,
         seen: &LastSeen,
         start: &Start,
         ended: u64,
-        cause: Option<FailureCause>,
+        failure: Option<Verdict>,
     ) -> Result<(), LockError> {
-        let ended = Some(ended).filter(|_| cause != Some(FailureCause::Interrupted));
+        let ended = Some(ended).filter(|_| !failure.is_some_and(|failure| failure.is_unfinished));
+        let cause = failure.map(|failure| failure.cause);
         self.change_status(seen, false, |status| status.end(start, ended, cause)).await
     }
 
@@ -265,16 +273,9 @@ impl Job {
         self.change_status(seen, false, |status| _ = status.running.take_if(|running| running.run == start.run)).await
     }
 
-    /// Replaces the stored schedule, if the job has one. Returns the previous schedule if it differs.
-    #[cfg(feature = "cron")]
-    pub(super) async fn note_times(&self, times: &Times, now: u64) -> Result<Option<Times>, LockError> {
-        let replace = |status: &mut Status| status.times.is_some().then(|| status.set_times(Some(times), now));
-        self.change_status(&LastSeen::default(), false, replace).await.map(Option::flatten)
-    }
-
     /// Updates the status in a compare-and-swap loop. `change` must be idempotent, because a write may succeed and
     /// still report a conflict.
-    async fn change_status<T>(
+    pub(super) async fn change_status<T>(
         &self,
         seen: &LastSeen,
         is_new: bool,

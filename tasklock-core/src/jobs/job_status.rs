@@ -65,7 +65,8 @@ pub struct JobStart {
 pub struct JobFailure {
     /// When the run began, and in which process.
     pub start: JobStart,
-    /// The end of the run, by the clock of its process, unless the run was interrupted.
+    /// The end of the run, by the clock of its process, unless the run was interrupted, or ended by a stop signal for
+    /// the CLI.
     pub ended: Option<SystemTime>,
     /// How the run has failed.
     pub cause: FailureCause,

@@ -9,8 +9,8 @@
 //! | `attempts` | calls the user's job, and retries it after a failure |
 //! | `retry_rule` | whether a call is retried after an outage or a permanent error |
 //! | `term` | the time in which a process leads, or owns a shard |
-//! | `ticks` | the record of the ticks that are done: the only value that decides whether a job runs |
-//! | `job`, `status`, `job_index` | the history, which is only informational |
+//! | `ticks` | the record of the ticks that are done: the only value that decides whether a tick is done |
+//! | `job`, `status`, `job_index` | the history, which also shows an unfinished or a failed tick |
 //! | `tick`, `cron`, `expression` | when a job is due |
 //!
 //! Any call to the store may be lost, repeated or late. `tests/tests/behaviour/sweep` tries each fault at each call.

@@ -16,7 +16,6 @@ use super::{
     no_result::NoResult,
     retry_rule::{REJECTION_TIMEOUT, RetryRule, Warn},
     run::{Once, Rules, Run, RunContext, Undone},
-    status::Times,
     tick::{Tick, delay_of, time_of},
     warning::Warning,
 };
@@ -183,7 +182,8 @@ impl OnceKey {
     }
 
     /// As [`run`](OnceKey::run), for a job that can fail. After an error, the tick is not done: a waiting process runs
-    /// the job again, and so does your next call for this tick.
+    /// the job again, and so does your next call for this tick. Each first pauses within its `wait`: until 1 s after the
+    /// first failure, and twice as long after each further one, up to 1 min.
     ///
     /// # Errors
     ///
@@ -245,6 +245,7 @@ impl OnceKey {
                 warn: &warn,
                 stop: &stop,
                 has_worked: false,
+                resumes: false,
                 record_timeout: REJECTION_TIMEOUT.max(retries.outage_left()),
             };
             let run = Run::new(&self.lock, &rules, tick.map_err(LockError::from)?, context);
@@ -338,14 +339,17 @@ impl RetriedOnce {
 /// # Errors
 ///
 /// As [`RetriedOnce::run_result`].
+#[cfg(feature = "cron")]
 pub async fn run_once<E: From<LockError>, F: Future<Output = Result<(), Failed<E>>>>(
     RetriedOnce(mut once): RetriedOnce,
-    times: Option<Times>,
+    cron: Option<super::cron::Cron>,
     stop: CancellationToken,
     warn: Warn<'_>,
     retries: RetryRule<'_>,
     job: impl FnMut() -> F,
 ) -> Result<Once<()>, E> {
-    once.rules.times = times;
+    if let Some(cron) = cron {
+        once.rules.set_cron(cron);
+    }
     once.call_with(stop, warn, Some(retries), job).await
 }

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! Starting ──► Waiting ──► Checking ──► Claiming ──► Running ──► Recording ──► Ended
-//!                 ▲            │    (at_most_once)      ▲
-//!                 │            └────────────────────────┘
+//!                 ▲   ▲        │ │  (at_most_once)      ▲
+//!                 │ Pausing ◄──┘ └──────────────────────┘
 //!              Setback ◄── an error or a lost lock before the job; for the CLI, also a job that a lost lock has interrupted
 //! ```
 //!
@@ -20,7 +20,8 @@
 //! is never dropped in silence: the run acquires the lock again to settle it, or ends with an error that names the
 //! tick.
 //!
-//! The history of starts, ends and failures is only informational. No decision depends on it.
+//! The history of starts, ends and failures can delay or prevent a run, but never makes a tick count as done: see
+//! `obstacles`.
 //!
 //! # The calls of one run
 //!
@@ -38,12 +39,13 @@
 //! The first run of a job also creates the record of ticks, and adds the job to the index.
 
 mod history;
+mod obstacles;
 mod tick_record;
 mod waiting;
 
 use std::{
     future::{Future, pending},
-    sync::atomic::AtomicBool,
+    sync::{Mutex, OnceLock, atomic::AtomicBool},
     time::{Duration, SystemTime},
 };
 
@@ -53,8 +55,11 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
+use self::obstacles::Obstacle;
+#[cfg(feature = "cron")]
+use super::cron::Cron;
 use super::{
-    attempts::{AttemptFailure, Failed, attempt},
+    attempts::{AttemptFailure, Failed, Verdict, attempt},
     events::JobCall,
     job::Job,
     job_status::FailureCause,
@@ -72,11 +77,16 @@ use crate::{
     lease_id::LeaseId,
     locker::{guard::Guard, held::Held, lease::Lease, running},
     locks::keyed::KeyLock,
+    mutex::lock,
     options::ReleaseMode,
     part::Part,
     report::outcome::JobOutcome,
     retry::ERROR_PAUSES,
 };
+
+/// How often one instance repeats a tick whose run has lost its lock, and how often restarts repeat an interrupted tick.
+/// There is a limit because the job itself may be the cause.
+pub const MAX_REPEATS: u32 = 3;
 
 /// What happened to a tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,7 +105,8 @@ pub enum Once<T> {
 pub(super) enum Undone<E> {
     Job(AttemptFailure<E>),
     Lock(LockError),
-    /// The job has not started, but its tick is or may be recorded as done. A retry would hide that the job never ran.
+    /// The job has not started, and the caller must not retry. For example, its tick may be recorded as done, and a retry
+    /// would hide that the job never ran.
     Skipped(LockError),
 }
 
@@ -106,6 +117,9 @@ pub(super) struct Rules {
     pub(super) retries: u32,
     pub(super) jitter: Duration,
     pub(super) times: Option<Times>,
+    /// The expression of `times`.
+    #[cfg(feature = "cron")]
+    pub(super) cron: Option<Cron>,
     pub(super) period: Option<Duration>,
 }
 
@@ -117,6 +131,12 @@ impl Rules {
         }
         Ok(())
     }
+
+    #[cfg(feature = "cron")]
+    pub(super) fn set_cron(&mut self, cron: Cron) {
+        self.times = Some(cron.times());
+        self.cron = Some(cron);
+    }
 }
 
 /// The context that `once` or a schedule passes to a run.
@@ -127,6 +147,8 @@ pub(super) struct RunContext<'a> {
     pub(super) stop: &'a CancellationToken,
     /// Whether the store has worked before this call.
     pub(super) has_worked: bool,
+    /// Whether this call exists only because an earlier run of its tick has not ended.
+    pub(super) resumes: bool,
     /// How long to retry recording a tick during an outage.
     pub(super) record_timeout: Duration,
 }
@@ -142,6 +164,9 @@ pub(super) struct Run<'a> {
     seen_ticks: LastSeen,
     seen_status: LastSeen,
     has_warned_of_outage: AtomicBool,
+    waits_since: OnceLock<Instant>,
+    /// The ID of the last failed run after which this run has paused.
+    paused_after: Mutex<Option<u64>>,
 }
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
@@ -156,6 +181,8 @@ enum RunPhase<T, E> {
     Waiting(Write),
     /// Reads the record again under the lock, and notes the start.
     Checking(Guard, Write),
+    /// Another run of this tick has just failed. This run pauses without the lock.
+    Pausing(Duration),
     Claiming(Guard, Start, Write),
     Running(Guard, Start),
     Recording(Guard, Finished<T, E>),
@@ -184,6 +211,8 @@ impl<'a> Run<'a> {
             seen_ticks: LastSeen::default(),
             seen_status: LastSeen::default(),
             has_warned_of_outage: AtomicBool::new(false),
+            waits_since: OnceLock::new(),
+            paused_after: Mutex::default(),
         }
     }
 
@@ -199,12 +228,14 @@ impl<'a> Run<'a> {
         let call = JobCall::start(self.lock.locker()?.driver(), self.lock.wanted()?.0);
         let stop = self.context.stop;
         let mut first_setback = None;
+        let mut repeats = 0;
         let mut phase = RunPhase::Starting { delay };
         let ending = loop {
             phase = match phase {
                 RunPhase::Starting { delay } => self.unless_stopped(Write::NotSent, self.start(delay)).await,
                 RunPhase::Waiting(claim) => self.unless_stopped(claim, self.wait_again(claim)).await,
                 RunPhase::Checking(guard, claim) => Box::pin(self.check(guard, claim)).await,
+                RunPhase::Pausing(time) => self.unless_stopped(Write::NotSent, Box::pin(self.pause(time))).await,
                 RunPhase::Claiming(guard, start, claim) => Box::pin(self.claim(guard, start, claim)).await,
                 RunPhase::Running(guard, start) => self.run_job(guard, start, &mut job).await,
                 RunPhase::Recording(guard, finished) => Box::pin(self.record(guard, finished)).await,
@@ -231,8 +262,9 @@ impl<'a> Run<'a> {
                 },
 
                 RunPhase::Ended(Err(Undone::Job(failure)))
-                    if self.may_run_again(&failure) && retries.may_retry_outage() =>
+                    if repeats < MAX_REPEATS && self.may_run_again(&failure) && retries.may_retry_outage() =>
                 {
+                    repeats += 1;
                     stop.run_until_cancelled(retries.pause(None)).await;
                     RunPhase::Waiting(Write::NotSent)
                 }
@@ -262,11 +294,18 @@ impl<'a> Run<'a> {
                 return self.leave(guard, RunPhase::Ended(ending)).await;
             }
         }
-        match while_held(guard.lease(), self.note_start(&ticks)).await {
-            Ok(start) if self.rules.at_most_once => RunPhase::Claiming(guard, start, claim),
-            Ok(start) => RunPhase::Running(guard, start),
-            Err(error) => self.leave(guard, self.after_error(error, claim)).await,
-        }
+        let next = match while_held(guard.lease(), self.note_start(&ticks, claim)).await {
+            Ok(Ok(start)) if self.rules.at_most_once => return RunPhase::Claiming(guard, start, claim),
+            Ok(Ok(start)) => return RunPhase::Running(guard, start),
+            Ok(Err(Obstacle::FreshFailure { run, pause })) => {
+                *lock(&self.paused_after) = Some(run);
+                RunPhase::Pausing(pause)
+            }
+            Ok(Err(Obstacle::Interruptions(error))) => RunPhase::Ended(Err(Undone::Skipped(error))),
+            Ok(Err(Obstacle::Zone(wrong))) => RunPhase::Ended(Err(Undone::Lock(wrong.into()))),
+            Err(error) => self.after_error(error, claim),
+        };
+        self.leave(guard, next).await
     }
 
     async fn claim<T, E>(&self, guard: Guard, start: Start, mut claim: Write) -> RunPhase<T, E> {
@@ -310,7 +349,7 @@ impl<'a> Run<'a> {
         let held = running::run(Held::Borrowed(&guard), self.lock.body_options(), |_: Lease| attempts).await;
 
         // A panic must reach the caller, even if the lock was lost at the same moment.
-        let result = result.filter(|result| held.is_ok() || cause_of(result) == Some(FailureCause::Panic));
+        let result = result.filter(|result| held.is_ok() || is_panic(result));
         if let Some(result) = result {
             return RunPhase::Recording(guard, Finished { start, took: began.elapsed(), result });
         }
@@ -319,20 +358,21 @@ impl<'a> Run<'a> {
         // Store the failure only after `max_hold`. After any other loss the store may be down, and a start without an
         // end already shows the failure in the history.
         if matches!(lost, LockError::Lost { reason: LossReason::MaxHold, .. }) {
-            _ = Box::pin(self.conclude(&start, began.elapsed(), Some(FailureCause::MaxHold))).await;
+            let verdict = Verdict { cause: FailureCause::MaxHold, is_unfinished: false };
+            _ = Box::pin(self.conclude(&start, began.elapsed(), Some(verdict))).await;
         }
         RunPhase::Ended(Err(lost.into()))
     }
 
     async fn record<T, E>(&self, guard: Guard, Finished { start, took, result }: Finished<T, E>) -> RunPhase<T, E> {
-        let cause = cause_of(&result);
-        let mut concluded = while_held(guard.lease(), self.conclude(&start, took, cause)).await;
+        let failure = result.as_ref().err().map(Failed::verdict);
+        let mut concluded = while_held(guard.lease(), self.conclude(&start, took, failure)).await;
         self.leave(guard, ()).await;
         // The job has run, so record the outcome even though the lock is lost.
         if matches!(concluded, Err(LockError::Lost { .. })) {
             concluded = select! {
                 biased;
-                concluded = self.conclude(&start, took, cause) => concluded,
+                concluded = self.conclude(&start, took, failure) => concluded,
                 () = self.context.stop.cancelled() => Err(BackendError::unknown("this process is stopping").into()),
             };
         }
@@ -403,8 +443,8 @@ fn is_transient(error: &LockError) -> bool {
     }
 }
 
-fn cause_of<T, E>(result: &Result<T, AttemptFailure<E>>) -> Option<FailureCause> {
-    result.as_ref().err().map(|failure| failure.cause)
+fn is_panic<T, E>(result: &Result<T, AttemptFailure<E>>) -> bool {
+    result.as_ref().is_err_and(|failure| failure.cause == FailureCause::Panic)
 }
 
 /// Runs `step`, and cancels it with an error if the lock is lost.

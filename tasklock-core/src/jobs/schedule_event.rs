@@ -17,7 +17,8 @@ pub enum ScheduleEvent {
     Ran(SystemTime),
     /// The tick was already done, so this process did not run the job.
     Done(SystemTime),
-    /// The job returned an error, panicked, or reached its time limit. This process continues with the next tick.
+    /// The job returned an error, panicked, reached its time limit, or was interrupted for the fourth time. This process
+    /// continues with the next tick.
     #[non_exhaustive]
     Failed {
         /// The tick of the run.

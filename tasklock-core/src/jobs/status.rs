@@ -52,16 +52,27 @@ pub(super) struct Progress {
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct FailedRun {
     pub(super) start: Start,
-    ended: Option<u64>,
+    /// `None` if the run was interrupted, also by a stop signal for the CLI.
+    pub(super) ended: Option<u64>,
     cause: FailureCause,
     in_a_row: u32,
     /// Whether no run has succeeded since.
     pub(super) is_last: bool,
+    /// The failed runs of the same tick before this one. They are stored on a separate line, which may be missing.
+    earlier: TickFailures,
+}
+
+/// Counts failed runs of one tick.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub(super) struct TickFailures {
+    /// The runs that have reported their end.
+    pub(super) ended: u32,
+    pub(super) interrupted: u32,
 }
 
 /// The cron expression of a job, and its zone.
 #[derive(Clone, PartialEq, Debug)]
-pub struct Times {
+pub(super) struct Times {
     pub(super) expression: String,
     pub(super) zone: String,
     /// The zone's UTC offsets in January and July, in seconds. Used to compare zones, because a zone may have several
@@ -99,13 +110,28 @@ impl Status {
         match (cause, own) {
             (Some(cause), Some(own)) => self.failure = Some(FailedRun { ended, cause, ..own }),
             (Some(cause), None) => {
+                let earlier = self.failure_of(start.tick).map(FailedRun::of_tick).unwrap_or_default();
                 let before = self.failure.take().filter(|failure| failure.is_last).map_or(0, |it| it.in_a_row);
                 let start = start.clone();
                 let in_a_row = before.saturating_add(1);
-                self.failure = Some(FailedRun { start, ended, cause, in_a_row, is_last: true });
+                self.failure = Some(FailedRun { start, ended, cause, in_a_row, is_last: true, earlier });
             }
             (None, _) => self.failure.iter_mut().for_each(|failure| failure.is_last = false),
         }
+    }
+
+    /// Returns the last run that has ended, if it was for this tick and has failed.
+    pub(super) fn failure_of(&self, tick: u64) -> Option<&FailedRun> {
+        self.failure.as_ref().filter(|failure| failure.is_last && failure.start.tick == tick)
+    }
+
+    /// Returns how often this tick was interrupted, if its last run has not come to its end. A run in progress counts.
+    pub(super) fn interruptions_of_unfinished(&self, tick: u64) -> Option<u32> {
+        let failure = self.failure_of(tick);
+        let is_running = self.running.as_ref().is_some_and(|start| start.tick == tick);
+        let is_unfinished = is_running || failure.is_some_and(|failure| failure.ended.is_none());
+        let known = failure.map_or(0, |failure| failure.of_tick().interrupted);
+        is_unfinished.then(|| known.saturating_add(is_running.into()))
     }
 
     /// Replaces the schedule. Returns the previous schedule if it differs from the new one.
@@ -120,12 +146,23 @@ impl Status {
     pub(super) fn read(text: &str) -> Self {
         let line =
             |kind: &str| text.split('\n').find_map(|line| line.strip_prefix(kind)).map(|it| Fields(it.split('\t')));
+        let earlier = line("earlier\t").and_then(|mut fields| fields.tick_failures()).unwrap_or_default();
         Status {
             running: line("running\t").and_then(|mut fields| fields.start()),
             progress: line("progress\t").and_then(|mut fields| fields.progress()).unwrap_or_default(),
-            failure: line("failed\t").and_then(|mut fields| fields.failure()),
+            failure: line("failed\t").and_then(|mut fields| fields.failure(earlier)),
             times: line("times\t").and_then(|mut fields| fields.times()),
         }
+    }
+}
+
+impl FailedRun {
+    /// Counts this run, and the earlier failed runs of its tick.
+    pub(super) fn of_tick(&self) -> TickFailures {
+        let mut all = self.earlier;
+        let count = if self.ended.is_none() { &mut all.interrupted } else { &mut all.ended };
+        *count = count.saturating_add(1);
+        all
     }
 }
 
@@ -157,14 +194,19 @@ impl Fields<'_> {
         Some(Progress { period: self.next()?, failed_attempts: self.next()? })
     }
 
-    fn failure(&mut self) -> Option<FailedRun> {
+    fn tick_failures(&mut self) -> Option<TickFailures> {
+        Some(TickFailures { ended: self.next()?, interrupted: self.next()? })
+    }
+
+    fn failure(&mut self, earlier: TickFailures) -> Option<FailedRun> {
         let ended = Some(self.next()?).filter(|ended| *ended > 0);
         let cause = self.0.next()?;
         let named = [FailureCause::Panic, FailureCause::MaxHold, FailureCause::Interrupted];
         let cause = cause.parse().ok().map(FailureCause::Exit).or(named.into_iter().find(|it| it.as_str() == cause));
         let in_a_row = self.next()?;
         let is_last = self.next()?;
-        Some(FailedRun { ended, cause: cause.unwrap_or(FailureCause::Error), in_a_row, is_last, start: self.start()? })
+        let cause = cause.unwrap_or(FailureCause::Error);
+        Some(FailedRun { ended, cause, in_a_row, is_last, earlier, start: self.start()? })
     }
 
     fn times(&mut self) -> Option<(Times, u64)> {
@@ -185,9 +227,12 @@ impl fmt::Display for Status {
                 writeln!(f, "progress\t{}\t{}", self.progress.period, self.progress.failed_attempts)?;
             }
         }
-        if let Some(FailedRun { start, ended, cause, in_a_row, is_last }) = &self.failure {
+        if let Some(FailedRun { start, ended, cause, in_a_row, is_last, earlier }) = &self.failure {
             let cause = if let FailureCause::Exit(status) = cause { &status.to_string() } else { cause.as_str() };
             writeln!(f, "failed\t{}\t{cause}\t{in_a_row}\t{is_last}\t{start}", ended.unwrap_or(0))?;
+            if *earlier != TickFailures::default() {
+                writeln!(f, "earlier\t{}\t{}", earlier.ended, earlier.interrupted)?;
+            }
         }
         if let Some((Times { expression, zone, offsets: (january, july), delay }, since)) = &self.times {
             writeln!(f, "times\t{since}\t{delay}\t{january}\t{july}\t{}\t{expression}", field(zone))?;
@@ -261,6 +306,21 @@ mod tests {
         assert_eq!(Status::read(&status.to_string()), status);
         status.running = None;
         assert!(!status.to_string().contains("progress"));
+    }
+
+    #[test]
+    fn the_earlier_failures_of_a_tick_are_a_further_line() {
+        let mut status = status("a", "0 3 * * *", 9);
+        let start = status.running.clone().unwrap();
+        for run in [3, 4] {
+            status.begin(&Start { run, ..start.clone() }, None);
+        }
+        assert!(status.to_string().contains("\nearlier\t1\t1\ntimes"), "{status}");
+        assert_eq!(Status::read(&status.to_string()), status);
+        assert_eq!([9, 10].map(|tick| status.interruptions_of_unfinished(tick)), [Some(3), None]);
+
+        status.end(&Start { run: 5, tick: 10, ..start }, None, Some(FailureCause::Interrupted));
+        assert_eq!(status.interruptions_of_unfinished(10), Some(1));
     }
 
     #[test]

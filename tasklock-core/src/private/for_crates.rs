@@ -10,6 +10,7 @@ pub use crate::{
     clock::{ceil_micros, ceil_millis, rounded},
     escape::Escaped,
     mutex::lock,
+    options::LONGEST_WAIT,
     workers::let_others_run,
 };
 
@@ -21,20 +22,17 @@ pub mod jobs {
     pub use crate::jobs::{
         attempts::Failed,
         leader::run_leader,
-        once::run_once,
+        no_result::{Function, NoResult},
         retry_rule::RetryRule,
+        run::MAX_REPEATS,
         shards::{
             entry::Notice,
             overview::{Listed, Overview},
         },
-        status::Times,
         tick::{delay_of, period_from},
     };
     #[cfg(feature = "cron")]
-    pub use crate::jobs::{
-        cron::{time_zone, times_of},
-        schedule::run_schedule,
-    };
+    pub use crate::jobs::{cron::time_zone, once::run_once, schedule::run_schedule};
 }
 
 /// What all backends share to reach a store.

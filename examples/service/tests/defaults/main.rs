@@ -2,13 +2,14 @@
 //!
 //! A row is one event under traffic, and a column is a store. Each cell runs three instances of `src/bin/ledger.rs`, or of the
 //! program in `TASKLOCK_TEST_SERVICE`. To add a row, write its function and name it in `table!`. The faults of a
-//! store differ by column, so `store_fails.rs` has a test for each cell.
+//! store differ by column, so `store_fails.rs` has a test for each cell. `jobs.rs` has a service of its own.
 
 #![cfg(target_os = "linux")]
 // The rows run with `block_on`.
 #![allow(clippy::future_not_send)]
 
 mod cell;
+mod jobs;
 mod ledger;
 mod store_fails;
 
@@ -19,6 +20,7 @@ use tokio::time::sleep;
 
 use crate::{
     cell::{Call, Cell, INSTANCES, Route, Terms},
+    jobs::{deploy_during_a_job, killed_during_a_job, one_cpu},
     ledger::Figures,
 };
 
@@ -36,7 +38,7 @@ macro_rules! table {
     )*};
 }
 
-table!(clients_leave, rolling_deploy);
+table!(clients_leave, rolling_deploy, deploy_during_a_job, killed_during_a_job, one_cpu);
 
 /// A quarter of the clients disconnect during their commit. Meanwhile, each leader's work returns, and its process lives on.
 async fn clients_leave<S: Server>() {

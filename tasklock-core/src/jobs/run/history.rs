@@ -2,33 +2,38 @@
 
 use std::time::Duration;
 
-use super::Run;
+use super::{Run, obstacles::Obstacle};
 use crate::{
     error::LockError,
     jobs::{
-        job_status::FailureCause,
+        attempts::Verdict,
         retry_rule::RetryRule,
-        status::Start,
+        status::{Start, Status},
         ticks::{Ticks, Write},
         warning::Warning,
     },
 };
 
-/// How long to retry a write of the history. The history is only informational, so it must not delay the job for long.
+/// How long to retry a write of the history. The job can run without it, so it must not delay the job for long.
 const HISTORY_PATIENCE: Duration = Duration::from_secs(3);
 
 impl Run<'_> {
-    pub(super) async fn note_start(&self, ticks: &Ticks) -> Result<Start, LockError> {
+    pub(super) async fn note_start(&self, ticks: &Ticks, claim: Write) -> Result<Result<Start, Obstacle>, LockError> {
         let done = ticks.latest().max(self.rules.at_most_once.then_some(self.tick)).unwrap_or(0);
         let owner = self.lock.wanted()?.1.owner.clone();
         let start = Start { run: self.id, tick: self.tick, began: self.clock(), done, owner };
-        let note =
-            || self.job.note_start(&self.seen_status, &start, ticks, self.rules.times.as_ref(), self.rules.period);
-        let other_times = self.write_history("start", note).await.flatten();
+        // A run that may have claimed its tick must go on, because no other process would run the job.
+        let check = |status: &Status| if claim == Write::NotSent { self.check_status(status) } else { Ok(()) };
+        let times = self.rules.times.as_ref();
+        let note = || self.job.note_start(&self.seen_status, &start, ticks, times, self.rules.period, check);
+        let other_times = match self.write_history("start", note).await.transpose() {
+            Ok(other_times) => other_times.flatten(),
+            Err(obstacle) => return Ok(Err(obstacle)),
+        };
         if let (Some(stored), Some(here)) = (other_times, &self.rules.times) {
             (self.context.warn)(Warning::Differs { here: here.clone(), stored });
         }
-        Ok(start)
+        Ok(Ok(start))
     }
 
     pub(super) async fn note_failed_attempts(&self, start: &Start, count: u32) {
@@ -44,16 +49,16 @@ impl Run<'_> {
         &self,
         start: &Start,
         took: Duration,
-        cause: Option<FailureCause>,
+        failure: Option<Verdict>,
     ) -> Result<(), LockError> {
-        if cause.is_none() && !self.rules.at_most_once {
+        if failure.is_none() && !self.rules.at_most_once {
             self.add_tick(&mut Write::NotSent).await?;
         }
         let ended = self.clock();
-        let is_done = cause.is_none() || self.rules.at_most_once;
+        let is_done = failure.is_none() || self.rules.at_most_once;
         let note = || async move {
-            self.job.note_end(&self.seen_status, start, ended, cause).await?;
-            if is_done { self.job.describe(self.tick, ended, took, cause.is_some()).await } else { Ok(()) }
+            self.job.note_end(&self.seen_status, start, ended, failure).await?;
+            if is_done { self.job.describe(self.tick, ended, took, failure.is_some()).await } else { Ok(()) }
         };
         self.write_history_after_job("details", note).await;
         Ok(())

@@ -17,6 +17,7 @@ use crate::{
         ticks::{Known, Ticks, Write},
         warning::Warning,
     },
+    locks::keyed::KeyLock,
     options::Wait,
     part::Part,
 };
@@ -53,10 +54,10 @@ impl Run<'_> {
             return Ok(RunPhase::Ended(ending));
         }
         if delay.is_zero() {
-            return self.wait(rule(), &warn).await;
+            return self.wait(self.lock.clone(), rule(), &warn).await;
         }
         sleep(delay).await;
-        self.wait(RetryRule::after_success(&warn), &warn).await
+        self.wait(self.lock.clone(), RetryRule::after_success(&warn), &warn).await
     }
 
     pub(super) async fn wait_again<T, E>(&self, claim: Write) -> Result<RunPhase<T, E>, LockError> {
@@ -67,18 +68,44 @@ impl Run<'_> {
             let lock = self.job.0.clone().wait(Wait::For(REJECTION_TIMEOUT));
             return Ok(RunPhase::Checking(RetryRule::after_success(&warn).acquire(&lock).await?, claim));
         }
+        self.wait_unless_done(self.lock.clone()).await
+    }
+
+    /// Pauses, and waits again. Both count towards the option `wait`.
+    pub(super) async fn pause<T, E>(&self, time: Duration) -> Result<RunPhase<T, E>, LockError> {
+        sleep(time).await;
+        self.wait_unless_done(self.lock.clone().wait(self.wait_left().map_or(Wait::Forever, Wait::from))).await
+    }
+
+    /// Returns what is left of the option `wait`, or `None` if it has no limit.
+    pub(super) fn wait_left(&self) -> Option<Duration> {
+        let waited = self.waits_since.get().map(Instant::elapsed).unwrap_or_default();
+        match self.lock.options().ok()?.wait {
+            Wait::Try => Some(Duration::ZERO),
+            Wait::For(wait) => Some(wait.saturating_sub(waited)),
+            Wait::Forever => None,
+        }
+    }
+
+    async fn wait_unless_done<T, E>(&self, lock: KeyLock) -> Result<RunPhase<T, E>, LockError> {
+        let warn = |text| self.warn(text);
         let ticks = self.read_without_lock(RetryRule::after_success(&warn)).await?;
         if let Some(ending) = self.ending_if_done(&ticks) {
             return Ok(RunPhase::Ended(ending));
         }
-        self.wait(RetryRule::after_success(&warn), &warn).await
+        self.wait(lock, RetryRule::after_success(&warn), &warn).await
     }
 
-    async fn wait<T, E>(&self, mut retries: RetryRule<'_>, warn: Warn<'_>) -> Result<RunPhase<T, E>, LockError> {
+    async fn wait<T, E>(
+        &self,
+        lock: KeyLock,
+        mut retries: RetryRule<'_>,
+        warn: Warn<'_>,
+    ) -> Result<RunPhase<T, E>, LockError> {
         // With `at_most_once`, the holder records the tick before its job, and that ends this wait.
-        let lock =
-            self.lock.clone().with_part(Part { can_end_without_key: self.rules.at_most_once, ..Part::default() });
+        let lock = lock.with_part(Part { can_end_without_key: self.rules.at_most_once, ..Part::default() });
         let started = Instant::now();
+        self.waits_since.get_or_init(|| started);
         let acquired = select! {
             biased;
             acquired = retries.acquire(&lock) => acquired,
