@@ -235,7 +235,7 @@ impl Load {
     }
 
     async fn occupy(&self, key: u32, work: impl Future) {
-        let permit = self.free_permits[key as usize].acquire_if_free();
+        let permit = self.free_permits[key as usize].try_acquire();
         assert!(permit.is_ok(), "too many holders: {:?}", self.row);
         self.seen().holds += 1;
         work.await;
