@@ -13,7 +13,7 @@ use jiff::{
 };
 
 use super::{
-    expression::{parse, pitfalls},
+    expression::{check, parse, pitfalls},
     status::Times,
 };
 use crate::{connect::warn, error::InvalidOption};
@@ -75,15 +75,17 @@ impl Cron {
     /// # Errors
     ///
     /// [`InvalidOption`] names the wrong field of the expression, or the unknown zone. An expression without any tick
-    /// is wrong, too.
+    /// is wrong, too, and so are forms such as `*/90 * * * *` and `0 3 */2 * 1`, which seem to have other ticks.
     pub fn new(expression: &str, zone: &str) -> Result<Self, InvalidOption> {
         let cron = Cron::read(expression, zone)?;
+        check(expression).map_err(|limit| InvalidOption::new("cron", expression, limit))?;
         pitfalls(expression)
             .iter()
             .for_each(|pitfall| warn(format_args!("the expression {:?} {pitfall}", cron.expression)));
         Ok(cron)
     }
 
+    /// Accepts every expression that an earlier version may have stored.
     fn read(expression: &str, zone: &str) -> Result<Self, InvalidOption> {
         let wrong = |limit: String| InvalidOption::new("cron", expression, limit);
         let pattern = parse(expression).map_err(wrong)?;

@@ -102,35 +102,39 @@ fn every(period: &str) -> Option<String> {
     (whole % step == 0).then(|| form.replace('?', &if step == 1 { "*".to_owned() } else { format!("*/{step}") }))
 }
 
+/// Rejects a valid expression that cannot mean what it seems to. The error has an expression with the same ticks.
+pub(super) fn check(expression: &str) -> Result<(), String> {
+    let words: Vec<&str> = expression.split_whitespace().collect();
+    if words.len() < 5 {
+        return Ok(());
+    }
+    let mut fields = words.iter().zip(&FIELDS[FIELDS.len() - words.len()..]);
+    either_day(&words).or_else(|| fields.find_map(|(word, field)| field.long_step(word))).map_or(Ok(()), Err)
+}
+
 /// Returns what may surprise the author of a valid expression. Each text continues the sentence "the expression …".
 pub(super) fn pitfalls(expression: &str) -> Vec<String> {
     let words: Vec<&str> = expression.split_whitespace().collect();
     let [.., day, _, weekday] = words[..] else { return Vec::new() };
-    let fields = words.iter().zip(&FIELDS[FIELDS.len().saturating_sub(words.len())..]);
-    let long_steps = fields.filter_map(|(word, field)| field.long_step(word));
     let quartz = quartz_days(weekday).filter(|_| words.len() == 6 && day == "?");
-    either_day(day, weekday).into_iter().chain(quartz).chain(step_to_sunday(weekday)).chain(long_steps).collect()
+    quartz.into_iter().chain(step_to_sunday(weekday)).collect()
 }
 
-/// Warns if only one of the two day fields has to match, although the author may expect both. Vixie cron treats a day
-/// field that begins with `*` as unrestricted, and then requires both fields to match.
-fn either_day(day: &str, weekday: &str) -> Option<String> {
-    let is_free = |word| matches!(word, "*" | "?");
-    if is_free(day) || is_free(weekday) || weekday.starts_with('+') {
+/// Finds two day fields, of which one begins with `*`. Vixie cron then requires both to match, and others only one.
+fn either_day(words: &[&str]) -> Option<String> {
+    let [time @ .., day, month, weekday] = words else { return None };
+    let is_free = |word: &str| matches!(word, "*" | "?");
+    let has_star = day.starts_with('*') || weekday.starts_with('*');
+    if is_free(day) || is_free(weekday) || weekday.starts_with('+') || !has_star {
         return None;
     }
-    if day == "*/1" || weekday == "*/1" {
-        return Some(
-            "runs every day, because only one of the two day fields has to match: write `*` instead of `*/1`"
-                .to_owned(),
-        );
-    }
-    (day.starts_with('*') || weekday.starts_with('*')).then(|| {
-        format!(
-            "runs if either day field matches, but Vixie cron requires both: for both, write `+{weekday}` as the day of the week; \
-             for either, write a range instead of `*`"
-        )
-    })
+    let time = time.join(" ");
+    let both = format!("{time} {day} {month} +{weekday}");
+    let either = format!("{time} {} {month} {}", day.replace('*', "1-31"), weekday.replace('*', "0-6"));
+    Some(format!(
+        "schedulers disagree on these two day fields: write `{both}` if both must match, as in Vixie cron, or `{either}` if \
+         one is enough, as in tasklock 0.1"
+    ))
 }
 
 /// Warns of numeric weekdays in an expression with six fields and `?`. Only Quartz and Spring use that form, and they
@@ -176,17 +180,19 @@ impl Field {
         part.split_once('-').filter(wraps).map_or(part.to_owned(), |(from, to)| format!("{from}-{last},{first}-{to}"))
     }
 
-    /// Warns of a step that exceeds the range of its field. A step restarts with each hour, day, month or year, and
+    /// Finds a step that exceeds the range of its field. A step restarts with each hour, day, month or year, and
     /// does not carry over.
     fn long_step(&self, word: &str) -> Option<String> {
         let count = self.highest - self.lowest + 1;
         let name = self.name;
-        let mut steps = word.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
-        steps.find(|step| *step > count).map(|step| {
-            format!(
-                "has a step of {step}, but the {name} has only {count} values, so only the first one matches: a step cannot \
-                 reach into the next field, so list the times"
-            )
+        word.split(',').find_map(|part| {
+            let (range, step) = part.split_once('/')?;
+            let step = step.parse::<u32>().ok().filter(|step| *step > count)?;
+            let first = range.split('-').next()?.replace('*', &self.lowest.to_string());
+            Some(format!(
+                "a step of {step} cannot reach into the next field, and the {name} has only {count} values: list the times, \
+                 or write `{first}` for `{part}`, which has the same ticks"
+            ))
         })
     }
 }
