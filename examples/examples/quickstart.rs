@@ -1,6 +1,6 @@
 //! The four things that a named lock does for a service: `cargo run --example quickstart`.
 //!
-//! The locks are in the memory of this process. Set `TASKLOCK_URL` to use another store, such as `socket:`. The program
+//! The locks are in the memory of this process. Set `TASKLOCK_URL` to use another store, such as `redis://localhost`. The program
 //! ends by itself after a few seconds.
 
 use std::{

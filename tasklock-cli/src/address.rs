@@ -3,26 +3,30 @@
 //! sudo and cron remove variables. The file gives them the same store as a shell, so a fault in it must never select
 //! another store.
 
-use std::{env, fmt, fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, sync::LazyLock};
+use std::{fmt, fs, io::ErrorKind, os::unix::fs::MetadataExt as _, path::Path, sync::LazyLock};
 
 use tasklock::{
     __private::{
-        MACHINE_FILE, Origin, address_in_environment,
-        connect::{Address, PASSWORD_LIMIT, as_text, read_file, warn},
-        has_only_service_link, warning_of_directory,
+        Origin, address_in_environment, advice_without_address,
+        connect::{Address, PASSWORD_LIMIT, Store, as_text, read_file},
+        has_only_service_link,
     },
     LockError,
 };
 
 use crate::{
-    args::{Cli, Task},
+    args::Cli,
     exit::{Failure, USAGE},
 };
 
-/// Variables that sudo, doas and pkexec set when they remove those of the user.
-const SUDO_VARIABLES: [&str; 4] = ["SUDO_USER", "SUDO_UID", "DOAS_USER", "PKEXEC_UID"];
+/// The file in which an operator names the store of a machine.
+const MACHINE_FILE: &str = "/etc/tasklock/url";
+/// The parameters whose value is a password.
+const PASSWORDS: [&str; 4] = ["password", "pass", "sentinel_pass", "sslpassword"];
 /// The bit of a file's mode that lets every user read it.
 const READABLE_BY_ALL: u32 = 0o004;
+/// The bit of a directory's mode that lets every user open its files.
+const SEARCHABLE_BY_ALL: u32 = 0o001;
 
 /// The address in the machine's file. It is read once, so that all connections of this process reach the same store.
 static MACHINE_FILE_ADDRESS: LazyLock<Result<Option<String>, String>> = LazyLock::new(read_machine_file);
@@ -52,17 +56,50 @@ pub(crate) fn find(cli: &Cli) -> Result<Found, Failure> {
 }
 
 fn without_flag() -> Result<(String, Source), Failure> {
-    let in_environment = address_in_environment();
-    // The file also overrides a service link: the `REDIS_PORT` that Kubernetes sets for a Service called `redis`.
-    // Without the file, a service link stays an error, because local lock files would not exclude other pods.
-    let names_no_store = matches!(in_environment, Ok((_, Origin::Default))) || has_only_service_link();
-    if names_no_store
-        && let Some(text) = MACHINE_FILE_ADDRESS.clone().map_err(|problem| Failure::new(USAGE, problem))?
+    let in_file = || MACHINE_FILE_ADDRESS.clone().map_err(|problem| Failure::new(USAGE, problem));
+    // The file overrides a service link: the `REDIS_PORT` that Kubernetes sets for a Service called `redis`.
+    if has_only_service_link()
+        && let Some(text) = in_file()?
     {
         return Ok((text, Source::File));
     }
-    let (text, origin) = in_environment?;
+    let Some((text, origin)) = address_in_environment()? else {
+        let ways = || format!("write its address into {MACHINE_FILE} or TASKLOCK_URL, {}", advice_without_address());
+        let missing = || Failure::new(USAGE, format!("no store is configured: {}", ways()));
+        return Ok((in_file()?.ok_or_else(missing)?, Source::File));
+    };
+    if origin == Origin::Redis
+        && let Some(of_file) = in_file()?
+    {
+        check_same_store(&text, &of_file)?;
+    }
     Ok((text, Source::Environment(origin)))
+}
+
+/// Fails if `REDIS_HOST` and similar variables name another store than the file. They may be meant for an application,
+/// and calls from cron or sudo would lack them.
+fn check_same_store(of_variables: &str, of_file: &str) -> Result<(), Failure> {
+    let one = Address::parse(of_variables).map_err(LockError::from)?;
+    let other = Address::parse(of_file).map_err(|error| Source::File.annotate(LockError::from(error).into()))?;
+    if redis_place(&one) == redis_place(&other) {
+        return Ok(());
+    }
+    let variables = Source::Environment(Origin::Redis);
+    let prefix = other.peek("prefix").map(|prefix| format!("?prefix={prefix}")).unwrap_or_default();
+    let problem = format!(
+        "{variables} name {one}, but {MACHINE_FILE} names {other}{prefix}, so calls would not exclude each other: put the \
+         right address into TASKLOCK_URL, or unset those variables"
+    );
+    Err(Failure::new(USAGE, problem))
+}
+
+/// Returns the host, port, database and prefix of a single Redis server.
+fn redis_place(address: &Address) -> Option<(String, u16, &str, &str)> {
+    address.scheme().filter(|scheme| scheme.store == Store::Redis)?;
+    let url = address.url();
+    let database = Some(url.path().trim_start_matches('/')).filter(|path| !path.is_empty()).or(address.peek("db"));
+    let prefix = address.peek("prefix").unwrap_or("tasklock");
+    Some((url.host_str()?.to_lowercase(), url.port().unwrap_or(6379), database.unwrap_or("0"), prefix))
 }
 
 /// Returns `None` if the machine has no such file.
@@ -74,14 +111,17 @@ fn read_machine_file() -> Result<Option<String>, String> {
     if metadata.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) && !is_broken_link {
         return Ok(None);
     }
-    let content = read_file(path, PASSWORD_LIMIT).map_err(|problem| {
-        format!("{problem}; it must be a file that every user can read, in a directory with the mode 755")
-    })?;
+    let content = read_file(path, PASSWORD_LIMIT)
+        .map_err(|problem| format!("{problem}; this user must own that file, or belong to a group that can read it"))?;
     let address = address_in(&as_text(&content))?;
-    if has_password(&address) && metadata.is_ok_and(|metadata| metadata.mode() & READABLE_BY_ALL != 0) {
-        say!(
-            "warning: every user can read the password in {MACHINE_FILE}: move it to a file, and add `?password_file=/PATH`"
-        );
+    let is_closed = |folder: &Path| fs::metadata(folder).is_ok_and(|folder| folder.mode() & SEARCHABLE_BY_ALL == 0);
+    let is_public =
+        metadata.is_ok_and(|file| file.mode() & READABLE_BY_ALL != 0) && !path.parent().is_some_and(is_closed);
+    if is_public && has_password(&address) {
+        return Err(format!(
+            "every user can read the password in {MACHINE_FILE}: run `chmod 640 {MACHINE_FILE}`, and `chgrp` it to the group \
+             of your jobs; or move the password to a private file, and add `?password_file=/PATH`"
+        ));
     }
     Ok(Some(address))
 }
@@ -92,6 +132,10 @@ fn address_in(text: &str) -> Result<String, String> {
         [] => "has no address",
         [line] if line.contains(char::REPLACEMENT_CHARACTER) => "is not in UTF-8",
         [line] if line.contains("TASKLOCK_URL=") => "sets a variable",
+        // Only a quoted value, as in `password='a #b'`, may contain a space.
+        [line] if (line.contains(" #") || line.contains("\t#")) && !line.contains("='") => {
+            "has a comment after the address"
+        }
         [line] => return Ok(line.to_owned()),
         _ => "has several lines",
     };
@@ -99,44 +143,16 @@ fn address_in(text: &str) -> Result<String, String> {
 }
 
 fn has_password(text: &str) -> bool {
-    Address::parse(text).is_ok_and(|address| address.password().is_some() || address.peek("password").is_some())
-}
-
-/// Returns the warning to print if no store is configured, or `None` if local lock files probably suit this call.
-pub(crate) fn file_store_warning(task: &Task) -> Option<String> {
-    if SUDO_VARIABLES.iter().any(|name| env::var_os(name).is_some()) {
-        return Some(format!(
-            "no store is configured, and sudo removes TASKLOCK_URL, so the locks are files that other users and machines do not see: \
-             write the address of a server, such as redis://host, into {MACHINE_FILE}"
-        ));
-    }
-    let is_for_several_machines = matches!(task, Task::Once(_) | Task::Schedule(_) | Task::Leader(_) | Task::Shards(_));
-    is_for_several_machines.then(|| {
-        format!(
-            "no store is configured, so the locks are files that other machines do not see, and each machine runs the command: write \
-             the address of a server, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL=file:///directory to keep files"
-        )
-    })
-}
-
-/// Warns if `REDIS_HOST` or a similar variable overrides the machine's file. Other programs use these variables, too,
-/// so the operator may not have meant that server for the locks.
-pub(crate) fn warn_of_unused_file(source: Source) {
-    if source == Source::Environment(Origin::Redis) && Path::new(MACHINE_FILE).exists() {
-        warn(format_args!(
-            "{source} override {MACHINE_FILE}, so this call may not exclude calls from cron or sudo: unset them, or set TASKLOCK_URL"
-        ));
-    }
-}
-
-/// Warns if the machine's file selects local locks without a directory. The file should give a shell and cron the same
-/// store, but their default directories can differ.
-pub(crate) fn warn_of_default_directory(address: &Address, source: Source) {
-    let Some(scheme) = address.scheme().filter(|scheme| matches!(scheme.name, "file" | "socket")) else { return };
-    if source == Source::File && matches!(address.url().path(), "" | "/") {
-        let advice = format!("write {}:///directory into {MACHINE_FILE}", scheme.name);
-        warning_of_directory(&advice).into_iter().for_each(warn);
-    }
+    let has_own = |address: &Address| {
+        // Redis clients take a user without a password for the password.
+        let is_redis = address.scheme().is_some_and(|scheme| scheme.store.description().feature == "redis");
+        let has_lone_user = matches!(address.user(), Ok(Some(_))) && address.peek("password_file").is_none();
+        let has_parameter = PASSWORDS.iter().any(|name| address.peek(name).is_some_and(|value| !value.is_empty()));
+        address.password().is_some() || has_parameter || is_redis && has_lone_user
+    };
+    let Ok(address) = Address::parse(text) else { return false };
+    let direct = address.peek("direct").and_then(|direct| Address::parse(direct).ok());
+    has_own(&address) || direct.as_ref().is_some_and(has_own)
 }
 
 impl Source {
@@ -158,7 +174,6 @@ impl fmt::Display for Source {
             Source::Flag => "--url",
             Source::Environment(Origin::Url) => "TASKLOCK_URL",
             Source::Environment(Origin::Redis) => "REDIS_HOST and similar variables",
-            Source::Environment(Origin::Default) => "the default",
             Source::File => MACHINE_FILE,
         })
     }

@@ -18,7 +18,7 @@ pub(crate) const TOO_LONG: u8 = 124;
 /// Phrases in the library's error messages, each with its replacement for the command line.
 const CLI_WORDING: [(&str, &str); 8] = [
     (", and then restart this process)", ")"),
-    (", `file:` or `memory:`", " or `file:`"),
+    (", `file:///directory` or `memory:`", " or `file:///directory`"),
     ("use `any` with one key for each permit, or choose", "leave out `--permits`, or choose"),
     ("use `inspect` and `break_lock`", "use `tasklock who`, and `tasklock break` without `--if-silent`"),
     ("use `inspect_all` with", "use `tasklock who` with"),

@@ -217,10 +217,6 @@ impl Task {
         )
     }
 
-    fn needs_tickets(&self) -> bool {
-        matches!(self, Task::Acquire(_) | Task::Renew(_) | Task::Release(_) | Task::Run(Run { ticket: Some(_), .. }))
-    }
-
     /// How long to wait for a store that fails.
     fn outage_timeout(&self) -> Duration {
         match self {

@@ -4,18 +4,17 @@ use std::time::{Duration, Instant};
 
 use tasklock::{
     __private::{
-        MACHINE_FILE, Origin,
         connect::{Address, Description, Store, with_patience},
-        connect_cli, from_env_with_warning, is_built,
+        connect_cli, from_env_cli, is_built,
         jobs::RetryRule,
         times_in_environment,
     },
-    FileLock, LocalConfig, LockError, Locker, Reach,
+    LockError, Locker, Reach,
 };
 use tokio::time::timeout;
 
 use crate::{
-    address::{Found, Source, file_store_warning, find, warn_of_default_directory, warn_of_unused_file},
+    address::{Found, Source, find},
     args::{Cli, Task, parse_ttl, parse_wait},
     exit::{Failure, USAGE},
     outage,
@@ -30,16 +29,9 @@ pub(crate) async fn connect(cli: &Cli) -> Result<Locker, Failure> {
     let shows_source = cli.verbose || matches!(cli.task, Task::Doctor(_));
     let explain = |failure| if shows_source { source.annotate(failure) } else { source.annotate_if_file(failure) };
     check(&address).map_err(explain)?;
-    if cli.task.needs_tickets() && source == Source::Environment(Origin::Default) {
-        let advice = format!("write its address, such as redis://host, into {MACHINE_FILE}, or set TASKLOCK_URL");
-        return Err(Failure::new(USAGE, format!("no store is configured, and tickets need a server: {advice}")));
-    }
-    warn_of_unused_file(source);
-    warn_of_default_directory(&address, source);
-    let warning = file_store_warning(&cli.task);
     let connect = async || match source {
         Source::Flag | Source::File => connect_cli(&text).await,
-        Source::Environment(_) => from_env_with_warning(warning.as_deref()).await,
+        Source::Environment(_) => from_env_cli().await,
     };
     let outage_timeout = cli.task.outage_timeout();
     if outage_timeout.is_zero() {
@@ -104,8 +96,8 @@ pub(crate) fn apply_defaults(cli: &mut Cli) {
 fn check(address: &Address) -> Result<(), Failure> {
     let Some(scheme) = address.scheme() else { return Ok(()) };
     if scheme.store == Store::Memory {
-        let problem = "`memory:` protects nothing between processes: use `file:` for commands on this machine, or a server \
-                       such as `redis://host`";
+        let problem = "`memory:` protects nothing between processes: use `file:///directory` for commands on this machine, \
+                       or a server such as `redis://host`";
         return Err(Failure::new(USAGE, problem));
     }
     if is_built(scheme.store) { Ok(()) } else { Err(not_built(scheme.name, scheme.store.description().feature)) }
@@ -129,17 +121,8 @@ pub(crate) fn describe(cli: &Cli, lock: &Locker) -> String {
     let Ok(Found { address, source, .. }) = find(cli) else { return backend.to_owned() };
     let place = match lock.capabilities().reach {
         _ if address.shown().is_hidden() => backend.to_owned(),
-        Reach::Host => format!("{backend}, in {}", directory(address.url().path())),
+        Reach::Host => format!("{backend}, in {}", address.url().path()),
         _ => address.to_string(),
     };
     format!("{place}, prefix {}, from {source}", address.peek("prefix").unwrap_or("tasklock"))
-}
-
-/// Returns the directory of locks that are files.
-fn directory(path: &str) -> String {
-    if !matches!(path, "" | "/") {
-        return path.to_owned();
-    }
-    let own = FileLock::open(&LocalConfig::new());
-    own.map_or_else(|error| error.to_string(), |files| files.directory().display().to_string())
 }

@@ -8,8 +8,8 @@ use tasklock_core::{backend::Address, errors::InvalidUrl};
 ///
 /// Needs the feature `local`.
 ///
-/// By default, this is the user's own directory. Name a directory if some processes run as services, because their
-/// environment variables may differ.
+/// On Unix, you must name a directory. A default would depend on variables that differ between a shell, cron and a
+/// service.
 ///
 /// # Examples
 ///
@@ -26,15 +26,14 @@ use tasklock_core::{backend::Address, errors::InvalidUrl};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct LocalConfig {
-    /// The directory of the locks. `None` means `$XDG_RUNTIME_DIR/tasklock`. If that variable is not an absolute path,
-    /// `None` means `tasklock-<uid>` in the temporary directory. On Windows, it means `%LOCALAPPDATA%\tasklock`.
+    /// The directory of the locks. `None` is an error on Unix, and means `%LOCALAPPDATA%\tasklock` on Windows.
     pub directory: Option<PathBuf>,
     /// Whether the directory may be on a network file system: see [`network`](LocalConfig::network()).
     pub network: bool,
 }
 
 impl LocalConfig {
-    /// Creates a configuration that uses the current user's default directory.
+    /// Creates a configuration without a [`directory`](LocalConfig::directory()).
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -46,7 +45,7 @@ impl LocalConfig {
         let scheme = address.url().scheme();
         let url = address.url();
         let example = if cfg!(windows) { "C:/directory" } else { "directory" };
-        let wrong = || address.wrong(format!("write `{scheme}:` or an absolute path, `{scheme}:///{example}`"));
+        let wrong = || address.wrong(format!("write an absolute path, `{scheme}:///{example}`"));
         let has_path = !matches!(url.path(), "" | "/");
         // `file://server/share` is the path `\\server\share`.
         let is_share = cfg!(windows) && has_path;
@@ -57,12 +56,24 @@ impl LocalConfig {
         let mut config = Self::new();
         if has_path {
             config = config.directory(url.to_file_path().map_err(|()| wrong())?);
+        } else if cfg!(unix) {
+            return Err(address.wrong(format!("names no directory: {}", Self::advice(&format!("{scheme}://")))));
         }
         Ok(config.network(match address.take("network").as_deref() {
             None | Some("refuse") => false,
             Some("allow") => true,
             Some(other) => return Err(address.wrong(format!("`network={other}`: write `allow` or `refuse`"))),
         }))
+    }
+
+    /// Returns which directory to write after `before`, for an error message.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn advice(before: &str) -> String {
+        #[cfg(unix)]
+        return crate::connection::advice_for_directory(before);
+        #[cfg(not(unix))]
+        format!("write `{}`", before.trim_end_matches('/'))
     }
 
     /// Uses this directory.

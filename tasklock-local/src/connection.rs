@@ -9,7 +9,7 @@ use std::{
     path::{Path, PathBuf, absolute},
 };
 
-use rustix::fs::{Access, AtFlags, CWD, accessat};
+use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
 use tasklock_core::{backend::LeaseId, keys::Key};
 
 use crate::{config::LocalConfig, error::LocalError, layout::file_name};
@@ -20,27 +20,26 @@ pub(crate) use self::lock_file::LockFile;
 #[derive(Debug)]
 pub(crate) struct Directory {
     path: PathBuf,
+    /// systemd-tmpfiles skips a directory on which a process has a `flock`.
+    _in_use: Option<fs::File>,
 }
 
 impl Directory {
     /// Creates the directory if necessary. Returns an error if other users can write to it or file locks may fail.
     pub(crate) fn open(config: &LocalConfig) -> Result<Self, LocalError> {
-        let path = match &config.directory {
-            Some(path) => path.clone(),
-            None => default_path(),
+        let Some(path) = config.directory.clone() else {
+            return Err(LocalError::NoDirectory { advice: advice_for_directory("") });
         };
         // The locks must stay in this directory if the process changes its working directory.
         let path = absolute(&path).map_err(|source| LocalError::Io { what: "use", path, source })?;
-        let directory = Directory { path };
-        match config.directory {
-            Some(_) => directory.create_named()?,
-            None => directory.create_default()?,
-        }
+        let directory = Directory { path, _in_use: None };
+        directory.create()?;
         directory.check_writable()?;
         if !config.network {
             directory.check_local()?;
         }
-        Ok(directory)
+        let is_locked = |file: &fs::File| flock(file, FlockOperation::NonBlockingLockShared).is_ok();
+        Ok(Directory { _in_use: fs::File::open(&directory.path).ok().filter(is_locked), ..directory })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -91,38 +90,29 @@ impl Directory {
         path
     }
 
-    /// Creates and checks the default directory. It may be in the shared temporary directory, where another user could
-    /// have created the path first. So the path must not be a link, and other users must have no permissions on it.
-    fn create_default(&self) -> Result<(), LocalError> {
-        match fs::DirBuilder::new().mode(0o700).create(&self.path) {
-            Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(self.io_error("create the directory", e)),
-            _ => {}
-        }
-        let found = fs::symlink_metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
-        self.check_permissions(&found, 0o077, "must have mode 700")
-    }
-
-    fn create_named(&self) -> Result<(), LocalError> {
+    fn create(&self) -> Result<(), LocalError> {
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path) {
             Err(e) if e.kind() != io::ErrorKind::AlreadyExists => return Err(self.io_error("create the directory", e)),
             _ => {}
         }
-        let found = fs::metadata(&self.path).map_err(|e| self.io_error("read the permissions of", e))?;
-        self.check_permissions(&found, 0o022, "must be writable only by its owner")
-    }
-
-    fn check_permissions(&self, found: &fs::Metadata, forbidden: u32, limit: &'static str) -> Result<(), LocalError> {
         let path = || self.path.clone();
-        if !found.is_dir() {
-            let hint = if found.is_symlink() { ", but a link" } else { "" };
-            return Err(LocalError::NotADirectory { path: path(), hint });
+        let user = current_user();
+        let unreadable = |error| self.io_error("read the permissions of", error);
+        // In `/var/tmp`, another user could have created the name first, and could later point it elsewhere.
+        let name = fs::symlink_metadata(self.path.components().as_path()).map_err(unreadable)?;
+        if name.is_symlink() && name.uid() != user && name.uid() != 0 {
+            return Err(LocalError::NotADirectory { path: path(), hint: ", but another user's link" });
         }
-        if found.uid() != current_user() {
-            return Err(LocalError::Owner { path: path(), owner: found.uid(), user: current_user() });
+        let found = fs::metadata(&self.path).map_err(unreadable)?;
+        if !found.is_dir() {
+            return Err(LocalError::NotADirectory { path: path(), hint: "" });
+        }
+        if found.uid() != user {
+            return Err(LocalError::Owner { path: path(), owner: found.uid(), user });
         }
         let mode = found.mode() & 0o777;
-        if mode & forbidden != 0 {
-            return Err(LocalError::Rights { path: path(), mode, limit });
+        if mode & 0o022 != 0 {
+            return Err(LocalError::Rights { path: path(), mode, limit: "must be writable only by its owner" });
         }
         Ok(())
     }
@@ -145,12 +135,20 @@ fn current_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-fn default_path() -> PathBuf {
+/// Returns which directory to write after `before`. Names the directories that 0.1 has chosen by itself, because only
+/// they exclude its processes, and have its values.
+pub(crate) fn advice_for_directory(before: &str) -> String {
+    let user = current_user();
     let runtime = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|path| path.is_absolute());
-    match runtime {
-        Some(runtime) => runtime.join("tasklock"),
-        None => env::temp_dir().join(format!("tasklock-{}", current_user())),
+    let runtime = runtime.unwrap_or_else(|| format!("/run/user/{user}").into());
+    let former = [runtime.join("tasklock"), env::temp_dir().join(format!("tasklock-{user}"))];
+    let former: Vec<_> =
+        former.iter().filter(|path| path.is_dir()).map(|path| format!("`{before}{}`", path.display())).collect();
+    let advice = format!("write `{before}/var/tmp/tasklock-{user}` in all processes");
+    if former.is_empty() {
+        return advice;
     }
+    format!("{advice}; to exclude tasklock 0.1 and keep its jobs, write its directory: {}", former.join(" or "))
 }
 
 /// Returns the kind of the file system if file locks may fail there. `None` means a local file system.
@@ -210,7 +208,7 @@ mod tests {
 
     #[test]
     fn keys_with_dots_are_not_cut() {
-        let directory = Directory { path: "/d".into() };
+        let directory = Directory { path: "/d".into(), _in_use: None };
         assert_eq!(directory.lock_path(&Key::new("..").unwrap()), Path::new("/d/...lock"));
         assert_eq!(directory.gate_path(&Key::new("v1.2").unwrap()), Path::new("/d/v1.2.gate"));
     }

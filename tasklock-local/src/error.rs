@@ -10,6 +10,12 @@ use tasklock_core::{LockError, backend::BackendError};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LocalError {
+    /// The configuration names no directory.
+    #[error("`LocalConfig` needs a `directory`: {advice}")]
+    NoDirectory {
+        /// Which directory to name.
+        advice: String,
+    },
     /// The path of the directory leads to something that is not a directory.
     #[error("{} is not a directory{hint}; choose another directory", path.display())]
     NotADirectory {

@@ -9,10 +9,10 @@ use std::{env, time::Duration};
 use tasklock_core::{
     __private::{connect::warn, log_events},
     LockError, Locker, LockerBuilder,
-    errors::InvalidOption,
+    errors::{InvalidOption, InvalidUrl},
 };
 
-pub use self::store::{MACHINE_FILE, Origin};
+pub use self::store::Origin;
 use self::variables::Variables;
 use crate::connect::{Caller, connect_with_defaults};
 
@@ -29,25 +29,22 @@ use crate::connect::{Caller, connect_with_defaults};
 ///
 /// - Options in the address override these variables.
 /// - An empty variable counts as not set. Only an empty `TASKLOCK_URL` is an error.
-/// - If no variable names a store, the locks are files on this machine, as with `file:`. This needs the feature
-///   `local`. A warning in the log names a variable that suggests a shared store, such as `REDIS_URL`, or that changes
-///   the directory.
-/// - This function does not read `/etc/tasklock/url`, which names the store of the CLI. It warns if it uses files
-///   although that file exists.
+/// - This function does not read `/etc/tasklock/url`, which names the store of the CLI. That file would otherwise move
+///   the locks of every service on its machine.
 ///
 /// # Errors
 ///
 /// As [`connect`](crate::connect()). [`LockError::InvalidOption`] names a variable with an invalid value, and its
 /// limits.
 ///
-/// [`LockError::InvalidUrl`] if no variable names a store and the feature `local` is off. There is no default in
-/// memory, because instances of a service would then not exclude each other.
+/// [`LockError::InvalidUrl`] if no variable names a store. There is no default, because instances of a service would
+/// then not exclude each other.
 ///
 /// # Cancel safety
 ///
 /// As [`connect`](crate::connect()).
 pub async fn from_env() -> Result<Locker, LockError> {
-    connect_from_env(Caller::Connect, None).await?.build()
+    connect_from_env(Caller::Connect).await?.build()
 }
 
 /// Connects as [`from_env`] does, and returns the builder. Use it for options that no variable sets, such as an
@@ -61,39 +58,41 @@ pub async fn from_env() -> Result<Locker, LockError> {
 ///
 /// As [`from_env`].
 pub async fn connector_from_env() -> Result<LockerBuilder, LockError> {
-    connect_from_env(Caller::Connector, None).await
+    connect_from_env(Caller::Connector).await
 }
 
-/// As [`from_env`], for the CLI. If no variable names a store, the warning `local_files_warning` replaces the usual
-/// ones, because the CLI knows better why local files are the wrong store.
-pub async fn from_env_with_warning(local_files_warning: Option<&str>) -> Result<Locker, LockError> {
-    connect_from_env(Caller::Cli, local_files_warning).await?.build()
+/// [`from_env`] for the CLI.
+pub async fn from_env_cli() -> Result<Locker, LockError> {
+    connect_from_env(Caller::Cli).await?.build()
 }
 
-async fn connect_from_env(caller: Caller, local_files_warning: Option<&str>) -> Result<LockerBuilder, LockError> {
+async fn connect_from_env(caller: Caller) -> Result<LockerBuilder, LockError> {
     let variables = Variables::of(env::vars_os());
-    let (url, origin) = store::address(&variables)?;
+    let Some((url, origin)) = store::address(&variables)? else {
+        let reason = format!("is not set: set it to the address of a store, {}", advice_without_address());
+        return Err(InvalidUrl::new(store::URL, reason).into());
+    };
     let settings = Settings::read(&variables)?;
-    warnings::machine_file_warning(origin).into_iter().for_each(warn);
-    warnings::collect(&variables, origin, local_files_warning).into_iter().for_each(warn);
+    warnings::collect(&variables, origin).into_iter().for_each(warn);
     let connected = connect_with_defaults(&url, caller, |builder| settings.apply(builder)).await;
     connected.map_err(|error| warnings::explain(error, &variables, &url, origin))
 }
 
 /// Returns the address that [`from_env`] uses. It may contain a password.
-pub fn address_in_environment() -> Result<(String, Origin), LockError> {
+pub fn address_in_environment() -> Result<Option<(String, Origin)>, LockError> {
     store::address(&Variables::of(env::vars_os()))
+}
+
+/// Returns examples of addresses, for the error that no store is configured. The text begins with "such as".
+#[must_use]
+pub fn advice_without_address() -> String {
+    warnings::advice_without_address(&Variables::of(env::vars_os()))
 }
 
 /// Returns whether no variable names a host, and `REDIS_PORT` is the one that Kubernetes sets for a Service called
 /// `redis`.
 pub fn has_only_service_link() -> bool {
     store::has_only_service_link(&Variables::of(env::vars_os()))
-}
-
-/// Returns a warning with this advice, if other processes of this user may have another default directory.
-pub fn warning_of_directory(advice: &str) -> Option<String> {
-    warnings::directory_warning(&Variables::of(env::vars_os()), advice)
 }
 
 /// Returns the longest wait and the ttl that [`from_env`] uses, unless the address has them.

@@ -18,7 +18,8 @@ use tasklock::locks::Once;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let lock = tasklock::from_env().await?;
+    // A service calls `from_env`, which has no default.
+    let lock = tasklock::connect(env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     let name = env::var("JOB_NAME").unwrap_or_else(|_| "report-29967060".to_owned()); // without Kubernetes, an example
     let minute: u64 = name.rsplit('-').next().unwrap_or_default().parse()?;
     let due = UNIX_EPOCH + Duration::from_secs(60 * minute);

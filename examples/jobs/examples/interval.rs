@@ -1,6 +1,6 @@
 //! A job that runs once in each second, however many instances of this program run.
 //!
-//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:`. It ends by itself after some seconds.
+//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:///tmp/locks`. It ends by itself after some seconds.
 
 use std::{process, time::Duration};
 
@@ -11,7 +11,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> Result<(), LockError> {
-    let lock = tasklock::from_env().await?;
+    // A service calls `from_env`, which has no default.
+    let lock = tasklock::connect(std::env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     // More often than the job runs, so that no period is left out. A call for a period that is done only reads.
     let mut often = interval(PERIOD / 4);
     for _ in 0..20 {

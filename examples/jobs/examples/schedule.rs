@@ -1,6 +1,6 @@
 //! A job on a schedule. Every instance has the schedule, and one of them runs each tick.
 //!
-//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:` and `--features cron`. It ends by itself after some
+//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:///tmp/locks` and `--features cron`. It ends by itself after some
 //! seconds.
 
 use std::{
@@ -13,7 +13,8 @@ use tokio::time::sleep;
 
 #[tokio::main]
 async fn main() -> Result<(), LockError> {
-    let lock = tasklock::from_env().await?;
+    // A service calls `from_env`, which has no default.
+    let lock = tasklock::connect(std::env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     // With six fields, the first one is the second. `0 3 * * *` would be each night at 03:00.
     let each_second = lock.schedule("report", "* * * * * *", "Europe/London")?.max_hold(Duration::from_secs(60));
     each_second.until(sleep(Duration::from_secs(5))).run(report).await?;

@@ -1,6 +1,6 @@
 //! A job that runs on one instance, with the crate `apalis`. A job that fails is repeated by another instance, or by the layers of `apalis`.
 //!
-//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:`. It ends by itself after some seconds.
+//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:///tmp/locks`. It ends by itself after some seconds.
 
 use std::{
     io, process,
@@ -16,7 +16,8 @@ use tokio::time::{sleep_until, Instant};
 
 #[tokio::main]
 async fn main() -> Result<(), BoxDynError> {
-    let lock = tasklock::from_env().await?;
+    // A service calls `from_env`, which has no default.
+    let lock = tasklock::connect(std::env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     let end = Instant::now() + Duration::from_secs(5);
     // `apalis_cron` ends its worker with an error if the process is late for a tick.
     while Instant::now() < end {

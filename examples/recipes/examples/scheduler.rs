@@ -1,6 +1,6 @@
 //! A job that runs on one instance, with the crate `tokio-cron-scheduler`. Every instance has the schedule, and one of them runs the job.
 //!
-//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:`. It ends by itself after some seconds.
+//! Start this program in two terminals, with the same `TASKLOCK_URL=socket:///tmp/locks`. It ends by itself after some seconds.
 
 use std::{error::Error, process, time::Duration};
 
@@ -13,7 +13,8 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let lock = tasklock::from_env().await?;
+    // A service calls `from_env`, which has no default.
+    let lock = tasklock::connect(std::env::var("TASKLOCK_URL").as_deref().unwrap_or("memory:")).await?;
     let mut scheduler = JobScheduler::new().await?;
     let shared = lock.clone();
     let job = Job::new_async("* * * * * *", move |_, _| Box::pin(report(shared.clone())))?;

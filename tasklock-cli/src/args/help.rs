@@ -73,14 +73,12 @@ Exit status:
 const FIRST_STEPS: &str = "\
 Examples:
   Configure the store on each machine, and check it:
-    sudo install -d -m 755 /etc/tasklock
-    echo 'redis://host' | sudo tee /etc/tasklock/url
-    sudo chmod 644 /etc/tasklock/url
+    echo 'redis://host' | sudo install -D -m 640 -g \"$(id -gn)\" /dev/stdin /etc/tasklock/url
     tasklock doctor
   Run a program under the lock `backup`:
     tasklock run backup -- /usr/local/bin/backup.sh
   Run a job on one machine, with this line in each crontab:
-    @daily /usr/bin/tasklock once report --cron @daily --max-hold 1h --wait 3h -- ~/report.sh
+    @daily /usr/bin/tasklock once report --cron @daily --max-hold 1h -- ~/report.sh
 
 Files:
   /etc/tasklock/url

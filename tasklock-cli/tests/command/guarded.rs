@@ -84,7 +84,7 @@ async fn a_command_does_not_wait_for_its_parent() {
 #[tokio::test]
 async fn unusable_stores_are_rejected() {
     for (address, advice) in [
-        ("memory:", "use `file:`"),
+        ("memory:", "use `file:///directory`"),
         #[cfg(not(feature = "dynamodb"))]
         ("dynamodb://table", "cargo install --path tasklock-cli --features dynamodb"),
         #[cfg(not(feature = "rabbitmq"))]

@@ -12,7 +12,7 @@ use std::{
 };
 
 use rustix::process::geteuid;
-use tasklock_tests::{logged, saved, secrets::has_mark, servers::RedisServer, soon};
+use tasklock_tests::{saved, secrets::has_mark, servers::RedisServer, soon};
 
 use super::{Shell, TASKLOCK, status, text};
 
@@ -88,10 +88,23 @@ async fn a_flag_or_a_variable_comes_before_the_file() {
     ] {
         assert_eq!(machine.run(&format!("{SUDO} {variables}"), &words).await, (0, String::new()), "{variables}");
     }
-    let (status, said) =
-        machine.run(&format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port()), "run job true").await;
-    assert!(status == 0 && said.contains("override /etc/tasklock/url"), "{said}");
     assert_eq!(machine.run("", "next @daily").await.0, 0);
+}
+
+#[tokio::test]
+async fn an_applications_variables_must_name_the_store_of_the_file() {
+    let server = RedisServer::start();
+    let machine = Machine::new(Shell::of_files());
+    machine.save(format!("redis://127.0.0.1:{}/0?timeout=30s", server.port()), 0o644);
+    let same = format!("REDIS_HOST=127.0.0.1 REDIS_PORT={}", server.port());
+    assert_eq!(machine.run(&same, "run job true").await, (0, String::new()));
+    for (variables, address) in
+        [("REDIS_HOST=127.0.0.1:1".to_owned(), "127.0.0.1:1,"), (format!("{same} REDIS_DB=1"), "/1,")]
+    {
+        let (status, said) = machine.run(&variables, "run job true").await;
+        assert!(status == 64 && said.contains(&format!("{address} but /etc/tasklock/url names redis://")), "{said}");
+        assert_eq!(machine.run(&format!("{variables} TASKLOCK_URL={}", machine.0.url), "run job true").await.0, 0);
+    }
 }
 
 #[tokio::test]
@@ -106,6 +119,9 @@ async fn a_faulty_file_never_selects_local_files() {
         (b"cache:6379", "write `redis://cache:6379`"),
         (b"redis://127.0.0.1:1?tll=5s", "did you mean `ttl`"),
         (b"memory:", "protects nothing"),
+        (b"redis://127.0.0.1:1 # production", "has a comment after the address"),
+        (b"file:", "write `file:///var/tmp/tasklock-"),
+        (b"socket:?ttl=10s", "write `socket:///var/tmp/tasklock-"),
     ] {
         machine.save(content, 0o644);
         machine.assert_refuses(says).await;
@@ -124,60 +140,39 @@ async fn a_faulty_file_never_selects_local_files() {
 }
 
 #[tokio::test]
-async fn the_file_is_named_if_its_store_is_down_or_its_password_is_public() {
+async fn a_password_that_every_user_can_read_is_refused() {
     let machine = Machine::new(Shell::of_files());
-    for (mode, is_public) in [(0o644, true), (0o600, false)] {
-        machine.save("redis://:hunter2@127.0.0.1:1", mode);
-        let (status, said) = machine.run("", "run job --try true").await;
-        assert!(status == 69 && said.contains("the address is from /etc/tasklock/url") && !has_mark(&said), "{said}");
-        assert_eq!(said.matches("password_file").count(), usize::from(is_public), "{said}");
+    for address in [
+        "redis://:hunter2@127.0.0.1:1",
+        "redis://hunter2@127.0.0.1:1",
+        "redis://127.0.0.1:1?password=hunter2",
+        "redis://127.0.0.1:1?pass=hunter2",
+        "redis-sentinel://127.0.0.1:1?service=main&sentinel_pass=hunter2",
+        "postgres://app@127.0.0.1:1/shop?direct=postgres://app:hunter2@127.0.0.1:1/shop",
+        "host=127.0.0.1 port=1 password='hunter2 #'",
+    ] {
+        machine.save(address, 0o644);
+        machine.assert_refuses("run `chmod 640 /etc/tasklock/url`").await;
     }
+    machine.save("redis://:hunter2@127.0.0.1:1", 0o640);
+    let (status, said) = machine.run("", "run job --try true").await;
+    assert!(status == 69 && said.contains("the address is from /etc/tasklock/url") && !has_mark(&said), "{said}");
 }
 
 #[tokio::test]
-async fn a_call_that_needs_a_server_gets_one_warning() {
+async fn nothing_runs_without_an_address() {
     let machine = Machine::new(Shell::of_files());
     for (variables, words, says) in [
-        (SUDO, "run job true", "sudo removes TASKLOCK_URL"),
-        (SUDO, "once job --every 1d true", "sudo removes TASKLOCK_URL"),
-        ("DOAS_USER=operator", "who job", "sudo removes TASKLOCK_URL"),
-        ("", "once job --every 1d true", "each machine runs the command"),
-        ("REDIS_URL=redis://:hunter2@cache", "leader job true", "TASKLOCK_URL=\"$REDIS_URL\""),
-        ("", "shards job --count 1 no-such-program", "each machine runs the command"),
-        ("", "schedule nightly --cron @yearly --catch-up -c kill$IFS$PPID", "each machine runs the command"),
+        ("", "run -n /run/job.lock touch ran", "`file:///var/tmp/tasklock-"),
+        (SUDO, "once job --every 1d touch ran", "`redis://host`"),
+        ("REDIS_URL=redis://:hunter2@cache", "leader job touch ran", "TASKLOCK_URL=\"$REDIS_URL\""),
+        ("", "doctor", "TASKLOCK_URL"),
     ] {
-        let (_, said) = machine.run(variables, words).await;
-        assert_eq!(said.matches("warning: no store is configured").count(), 1, "{words}: {said}");
-        assert!(said.contains(says) && said.contains("/etc/tasklock/url") && !has_mark(&said), "{words}: {said}");
-        assert!(!said.contains("XDG_RUNTIME_DIR"), "{words}: {said}");
-        assert!(variables != SUDO || !said.contains("file:"), "{words}: {said}");
+        let (status, said) = machine.run(variables, words).await;
+        assert!(status == 64 && said.contains("no store is configured") && said.contains(says), "{words}: {said}");
+        assert!(said.contains("/etc/tasklock/url") && !has_mark(&said), "{words}: {said}");
     }
-}
-
-#[tokio::test]
-async fn local_files_are_not_selected_in_silence() {
-    let machine = Machine::new(Shell::of_files());
-    let (status, said) = machine.run("REDIS_URL=redis://:hunter2@cache", "run job -- true").await;
-    assert_eq!((status, said.lines().count()), (0, 1), "{said}");
-    assert!(said.starts_with("tasklock: warning: ") && said.contains("TASKLOCK_URL=\"$REDIS_URL\""), "{said}");
-    assert!(!has_mark(&said) && machine.0.folder.file("tasklock").is_dir(), "{said}");
-
-    // `doctor` connects twice.
-    let (_, said) = machine.run("", "doctor").await;
-    assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), 1, "{said}");
-
-    let variables = format!("REDIS_URL=redis://cache TASKLOCK_URL={}", machine.0.url);
-    assert_eq!(machine.run(&variables, "once job --every 1d -- true").await, (0, String::new()));
-}
-
-#[tokio::test]
-async fn a_file_that_names_no_directory_keeps_the_warning_of_two_directories() {
-    let machine = Machine::new(Shell::of_files());
-    for (address, warnings) in [("file:", 1), ("file:?ttl=10s", 1), ("socket:", 1), (&machine.0.url, 0)] {
-        machine.save(address, 0o644);
-        let (_, said) = machine.run("", "run job true").await;
-        assert_eq!(said.matches("depends on XDG_RUNTIME_DIR").count(), warnings, "{address}: {said}");
-    }
+    assert!(!machine.0.folder.file("ran").exists() && !machine.0.folder.file("tasklock").exists());
 }
 
 #[tokio::test]
@@ -185,7 +180,7 @@ async fn the_port_variable_of_a_kubernetes_service_does_not_hide_the_file() {
     let server = RedisServer::start();
     let link = format!("REDIS_PORT=tcp://127.0.0.1:{}", server.port());
     let machine = Machine::new(Shell::of_files());
-    assert_eq!(machine.run(&link, "run job true").await.0, 64, "local files are no substitute");
+    assert_eq!(machine.run(&link, "run job true").await.0, 64);
     machine.save(server.url(), 0o644);
     let (status, said) = machine.run(&link, "-v run job true").await;
     assert!(status == 0 && said.contains("from /etc/tasklock/url") && !said.contains("warning"), "{said}");
@@ -197,15 +192,14 @@ async fn the_port_variable_of_a_kubernetes_service_does_not_hide_the_file() {
 
 /// The test starts itself on the machine.
 #[tokio::test]
-async fn a_service_ignores_the_file_and_warns() {
+async fn a_service_ignores_the_file() {
     if env::var_os("ON_MACHINE").is_some() {
-        let (log, _gathering) = logged();
-        assert_eq!(tasklock::from_env().await.unwrap().capabilities().backend, "file");
-        return assert_eq!(log.count("although /etc/tasklock/url names a store"), 1);
+        let error = tasklock::from_env().await.unwrap_err().to_string();
+        return assert!(error.starts_with("`TASKLOCK_URL` is not set"), "{error}");
     }
     let machine = Machine::new(Shell::of_files());
     machine.save("redis://127.0.0.1:1", 0o644);
-    let words = "--exact machine::a_service_ignores_the_file_and_warns";
+    let words = "--exact machine::a_service_ignores_the_file";
     let (_, said) = machine.run_program("ON_MACHINE=1", env::current_exe().unwrap(), words).await;
     assert!(said.contains("1 passed"), "{said}");
 }

@@ -33,7 +33,7 @@ async fn a_mistake_gets_advice_that_works() {
         ("-n /run/job.lock true", "is an option of `run`", "-- -n"),
         ("backup -- true", "tasklock run KEY -- CMD", "break"),
         ("rnu k -- true", "'run'", "KEY -- CMD"),
-        ("--url foo://host ls", "or `file:`", "memory"),
+        ("--url foo://host ls", "or `file:///directory`", "memory"),
         ("once k --every daily true", "such as `15min`, `1h` or `1d`", "expected number"),
         ("run k --ttl NEVER true", "or `never`", "expected number"),
         ("run k --wait soon true", "or `forever`", "expected number"),

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// Shown if the text does not say which store is meant.
-pub const EXAMPLES: &str = "write for example `redis://localhost:6379`, `file:` or `memory:`";
+pub const EXAMPLES: &str = "write for example `redis://localhost:6379`, `file:///directory` or `memory:`";
 
 const POSTGRES: &str = "write `postgres://user:password@host:5432/database?sslmode=verify-full`";
 

@@ -90,8 +90,8 @@ macro_rules! stores {
 
 stores! {
     Memory { schemes: &["memory"], feature: "", ..LOCAL }
-    File { schemes: &["file"], ..LOCAL }
-    Socket { schemes: &["socket"], ..LOCAL }
+    File { schemes: &["file"], example: "///directory", ..LOCAL }
+    Socket { schemes: &["socket"], example: "///directory", ..LOCAL }
     Redis { schemes: &["redis", "valkey"], tls_schemes: &["rediss", "valkeys"], ..REDIS }
     RedisSocket { schemes: &["redis+unix", "valkey+unix", "unix"], example: "///run/redis.sock", has_host: false, ..REDIS }
     RedisSentinel {

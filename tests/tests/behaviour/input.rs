@@ -101,10 +101,10 @@ async fn demands() {
 async fn addresses() {
     for (url, says) in [
         ("memory://host", "write `memory:` or `memory:name`"),
-        ("file:relative", "write `file:` or an absolute path, `file:///"),
-        ("socket:relative", "write `socket:` or an absolute path, `socket:///"),
-        ("file://127.0.0.1/directory", if cfg!(windows) { "`network=allow`" } else { "write `file:`" }),
-        ("file:///directory#part", "write `file:`"),
+        ("file:relative", "write an absolute path, `file:///"),
+        ("socket:relative", "write an absolute path, `socket:///"),
+        ("file://127.0.0.1/directory", if cfg!(windows) { "`network=allow`" } else { "write an absolute path" }),
+        ("file:///directory#part", "write an absolute path"),
         ("file:///C:/directory?network=perhaps", "write `allow` or `refuse`"),
         ("file:///C:/directory?netwrok=allow", "did you mean `network`?"),
         ("mermory:", "did you mean `memory`?"),
@@ -140,7 +140,7 @@ async fn addresses() {
 #[tokio::test]
 async fn the_error_for_an_invalid_address_shows_a_valid_one() {
     for (text, says) in [
-        ("", "the address is empty: write for example `redis://localhost:6379`, `file:` or `memory:`"),
+        ("", "the address is empty: write for example `redis://localhost:6379`, `file:///directory` or `memory:`"),
         ("memory", "write `memory:`"),
         ("redis", "write `redis://localhost`"),
         ("localhost", "write `redis://localhost`"),

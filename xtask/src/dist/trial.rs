@@ -95,7 +95,7 @@ fn use_installation(prefix: &Path, home: &Home, redis: &Redis) -> Result<(), Fai
     };
     prints("", "tasklock --version", VERSION)?;
     prints("", "man tasklock-once", "--cron")?;
-    prints("", "man tasklock", "tee /etc/tasklock/url")?;
+    prints("", "man tasklock", "/dev/stdin /etc/tasklock/url")?;
     prints("", "tasklock --help", STORES)?;
 
     let unique = prefix.file_name().unwrap_or_default().to_string_lossy();

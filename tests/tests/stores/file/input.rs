@@ -42,33 +42,48 @@ async fn said<'a>(variables: impl IntoIterator<Item = (&'a str, &'a Path)>) -> S
     Worker::spawn(command).answer().await
 }
 
+/// A shell and cron have different variables, so a default directory would give one user two holders.
 #[tokio::test]
-async fn the_default_directory_is_the_users_own() {
+async fn no_variable_chooses_a_store_or_a_directory() {
     let folder = Folder::new();
-    let own = folder.file("tasklock");
-    // Without `TASKLOCK_URL`, the default is `file:`.
-    assert_eq!(said([("XDG_RUNTIME_DIR", folder.path())]).await, "ready");
-    assert_eq!(fs::metadata(&own).unwrap().mode() & 0o777, 0o700);
-    assert_eq!(said([("XDG_RUNTIME_DIR", folder.path()), ("TASKLOCK_URL", Path::new("socket:"))]).await, "ready");
-    assert_eq!(with_ending(&own, "sock").len(), 1);
-    // Without a usable `XDG_RUNTIME_DIR`, the default directory is in the temporary directory.
-    let named = folder.file(&format!("tasklock-{}", rustix::process::geteuid().as_raw()));
-    assert_eq!(said([("XDG_RUNTIME_DIR", Path::new("relative")), ("TMPDIR", folder.path())]).await, "ready");
-    assert_eq!(fs::metadata(&named).unwrap().mode() & 0o777, 0o700);
-
-    for (mode, shown) in [(0o755, "755"), (0o770, "770"), (0o701, "701")] {
-        set_mode(&named, mode);
-        let refused = said([("TMPDIR", folder.path())]).await;
-        assert!(refused.starts_with("failed false") && refused.contains(shown), "{refused}");
+    let user = rustix::process::geteuid().as_raw();
+    for (variable, former) in [("XDG_RUNTIME_DIR", "tasklock".to_owned()), ("TMPDIR", format!("tasklock-{user}"))] {
+        let former = folder.file(&former);
+        for exists in [false, true] {
+            for (address, scheme) in [(None, "file"), (Some("file:"), "file"), (Some("socket:/?ttl=5s"), "socket")] {
+                let address = address.map(|address| ("TASKLOCK_URL", Path::new(address)));
+                let refused = said(address.into_iter().chain([(variable, folder.path())])).await;
+                assert!(refused.starts_with("failed false") && former.exists() == exists, "{refused}");
+                assert!(refused.contains(&format!("`{scheme}:///var/tmp/tasklock-{user}`")), "{refused}");
+                assert_eq!(refused.contains(&format!("`{scheme}://{}`", former.display())), exists, "{refused}");
+            }
+            fs::create_dir_all(&former).unwrap();
+        }
     }
-    fs::remove_dir_all(&named).unwrap();
-    let elsewhere = folder.file("elsewhere");
-    fs::create_dir(&elsewhere).unwrap();
-    set_mode(&elsewhere, 0o700);
-    symlink(&elsewhere, &named).unwrap();
-    let refused = said([("TMPDIR", folder.path())]).await;
-    assert!(refused.starts_with("failed false") && refused.contains("a link"), "{refused}");
-    assert_eq!(fs::read_dir(&elsewhere).unwrap().count(), 0, "followed a link");
+    assert!(matches!(FileLock::open(&LocalConfig::new()), Err(LocalError::NoDirectory { .. })));
+}
+
+/// systemd-tmpfiles takes an exclusive `flock` before it cleans a directory.
+#[test]
+fn a_directory_in_use_is_kept_from_cleaning() {
+    let folder = Folder::new();
+    let clean = || Command::new("flock").arg("--nonblock").arg(folder.path()).arg("true").status().unwrap().success();
+    let both = [open(folder.path()).unwrap(), open(folder.path()).unwrap()];
+    assert!(!clean());
+    drop(both);
+}
+
+#[test]
+fn only_a_link_of_this_user_or_root_is_followed() {
+    let (folder, target) = (Folder::new(), Folder::new());
+    let link = folder.file("link");
+    symlink(target.path(), &link).unwrap();
+    open(&link).unwrap();
+    // Only root can give a link away.
+    if is_root() {
+        std::os::unix::fs::lchown(&link, Some(NOBODY), None).unwrap();
+        assert!(open(&link.join("")).unwrap_err().to_string().contains("another user's link"));
+    }
 }
 
 #[test]
