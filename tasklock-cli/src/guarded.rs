@@ -75,7 +75,7 @@ pub(crate) async fn lead(lock: &Locker, leader: &args::Leader, link: &Link, verb
 pub(crate) fn status(outcome: Outcome, link: &Link) -> u8 {
     match outcome {
         Outcome::Status(status) | Outcome::Stopped(status) => status,
-        Outcome::TooLong => TOO_LONG,
+        Outcome::TooLong | Outcome::Outlasted => TOO_LONG,
         Outcome::Lost => LOST,
         Outcome::NotStarted => link.stop_failure().code,
     }

@@ -1,7 +1,10 @@
 //! Runs a command once for each tick: `once` and `schedule`.
 
 use std::{
-    sync::Mutex,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, SystemTime},
 };
 
@@ -72,6 +75,7 @@ pub(crate) async fn once(
             tick::warn_of_schedule_mismatch(once, tick, start)?
         }
         Once::Done if verbose => say!("{:?} is done for this period (tick {})", once.key, utc(tick)),
+        Once::Ran(()) if runner.was_outlasted.load(Relaxed) => return Ok(TOO_LONG),
         Once::Ran(()) | Once::Done => {}
         Once::RunningAt(_) if link.stop.is_cancelled() => return Err(link.stop_failure()),
         Once::RunningAt(holder) => {
@@ -151,11 +155,13 @@ struct Runner<'a> {
     link: &'a Link,
     /// The latest tick, and the input before its first attempt.
     first_attempt: Mutex<Option<(SystemTime, Input)>>,
+    /// Whether a run has counted as done although its background work has reached `--max-hold`.
+    was_outlasted: AtomicBool,
 }
 
 impl<'a> Runner<'a> {
     fn new(caller: Caller, guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
-        Runner { caller, guarded, job, link, first_attempt: Mutex::default() }
+        Runner { caller, guarded, job, link, first_attempt: Mutex::default(), was_outlasted: AtomicBool::new(false) }
     }
 
     /// Runs the command, and runs it again if it was terminated for a nearly lost lease that is then renewed after all.
@@ -189,6 +195,10 @@ impl<'a> Runner<'a> {
         let obstacle = __private::lock(&self.first_attempt).as_ref().and_then(|(_, input)| input.obstacle());
         let failed = match outcome {
             Outcome::Status(0) => return Ok(()),
+            Outcome::Outlasted => {
+                self.was_outlasted.store(true, Relaxed);
+                return Ok(());
+            }
             Outcome::Status(status) => Failed::new(Failure::silent(status), FailureCause::Exit(status)),
             Outcome::Stopped(status) => {
                 Failed { is_unfinished: true, ..Failed::new(Failure::silent(status), FailureCause::Exit(status)) }

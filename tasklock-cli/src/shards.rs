@@ -105,7 +105,9 @@ impl SharedState {
             Ok(Outcome::Status(status)) => {
                 return Err(format!("the command for {key:?} exited with status {status}"));
             }
-            Ok(Outcome::TooLong) => return Err(format!("the command for {key:?} reached --max-hold")),
+            Ok(Outcome::TooLong | Outcome::Outlasted) => {
+                return Err(format!("the command for {key:?} reached --max-hold"));
+            }
             Ok(Outcome::Lost | Outcome::NotStarted | Outcome::Stopped(_)) => {}
             Err(failure) => {
                 return Err(failure.message.unwrap_or_else(|| format!("the command for {key:?} failed")));

@@ -244,6 +244,7 @@ impl Supervisor {
             (Action::End(limit), _, Some((program, _))) => program.end(limit),
             (Action::EndChildren, _, Some((program, _))) => program.end_children(),
             (Action::LeaveChildren, _, Some((program, _))) => program.leave_children(),
+            (Action::AwaitChildren, _, Some((program, _))) => program.await_children(),
             (Action::Report, ..) => self.report(),
             _ => {}
         }

@@ -18,7 +18,7 @@ const STATUSES: [(u8, &str); 8] = [
     (69, "the store failed, or did not answer"),
     (75, "the lock was held"),
     (79, "the lock was lost, and the child process was terminated"),
-    (124, "the child process was terminated after --max-hold"),
+    (124, "the child process or its background work reached --max-hold"),
     (126, "the program is not executable"),
     (127, "the program does not exist"),
 ];

@@ -92,6 +92,20 @@ impl Descendants {
         !self.is_subreaper || !self.has_children || has_only_spared_children()
     }
 
+    /// Returns the *background work*, if there is any: the processes that remain in the command's session. A daemon
+    /// has a session of its own.
+    pub(super) fn background_work(&self) -> Option<Vec<Process>> {
+        if !self.is_subreaper {
+            return self.group.map(|_| Vec::new());
+        }
+        let tree = self.has_children.then(Tree::now)?;
+        // `tasklock spare` itself stays in the session for as long as its program runs in the foreground.
+        let is_spare = |id| tree.children(id).into_iter().any(|child| Process::of(child).name == KEEPER);
+        let mut work = tree.below(getpid(), &[KEEPER]);
+        work.retain(|process| getsid(Some(process.id)) == self.session && !is_spare(process.id));
+        (!work.is_empty()).then_some(work)
+    }
+
     /// Whether the watcher is a subreaper, and so receives SIGCHLD when the last descendant exits.
     pub(super) fn is_subreaper(&self) -> bool {
         self.is_subreaper

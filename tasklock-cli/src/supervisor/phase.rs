@@ -9,6 +9,7 @@
 //! | the time of `--drain`, or the 5 s to record, are over | – | exit | – | pass to all | – | exit |
 //! | a lost lock, or `--max-hold` | – | – | end all | end all | end all | – |
 //! | the command exits | – | – | leave children | leave children | end children | – |
+//! | the command exits, and leaves background work | – | – | await children | await children | end children | – |
 //! | a signal ends the command | – | – | end children | end children | end children | – |
 
 use nix::sys::signal::Signal::{self, SIGHUP, SIGINT, SIGQUIT, SIGTERM};
@@ -46,7 +47,9 @@ pub(super) enum Event {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Leftovers {
     Stay,
-    /// A signal has ended the command, or the command of a shard has failed.
+    /// The processes in the command's session count as the command, until they have ended.
+    Await,
+    /// A signal has ended the command, or the command of a leader or shard has failed.
     End,
 }
 
@@ -76,6 +79,8 @@ pub(super) enum Action {
     EndChildren,
     /// Lets the processes that the command has left behind keep running.
     LeaveChildren,
+    /// As `LeaveChildren`, after the background work has ended.
+    AwaitChildren,
     /// Tells the caller how the command has ended.
     Report,
 }
@@ -132,6 +137,7 @@ pub(super) fn react(phase: Phase, event: Event, context: Context) -> Step {
         (Running | Draining | Ending, Event::Limit(limit)) => step(Action::End(limit), Ending),
 
         (Running | Draining, Event::CommandEnded(Leftovers::Stay)) => step(Action::LeaveChildren, Ending),
+        (Running | Draining, Event::CommandEnded(Leftovers::Await)) => step(Action::AwaitChildren, phase),
         (Running | Draining | Ending, Event::CommandEnded(_)) => step(Action::EndChildren, Ending),
         (Running | Draining | Ending, Event::AllEnded) => step(Action::Report, Recording),
         _ => step(Action::Nothing, phase),
@@ -156,6 +162,7 @@ mod tests {
             Step { action: Action::End(_), .. } => "end all",
             Step { action: Action::EndChildren, .. } => "end children",
             Step { action: Action::LeaveChildren, .. } => "leave children",
+            Step { action: Action::AwaitChildren, .. } => "await children",
             step => panic!("the table has no word for {step:?}"),
         }
     }
@@ -171,6 +178,7 @@ mod tests {
             ("the time of `--drain`, or the 5 s to record, are over", vec![Event::TimeIsOver], JOB),
             ("a lost lock, or `--max-hold`", vec![Event::Limit(Limit::Lease), Event::Limit(Limit::MaxHold)], JOB),
             ("the command exits", vec![Event::CommandEnded(Leftovers::Stay)], JOB),
+            ("the command exits, and leaves background work", vec![Event::CommandEnded(Leftovers::Await)], JOB),
             ("a signal ends the command", vec![Event::CommandEnded(Leftovers::End)], JOB),
         ];
         let header: Vec<_> = include_str!("phase.rs").lines().filter_map(|line| line.strip_prefix("//! ")).collect();

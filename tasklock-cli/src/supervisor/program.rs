@@ -37,7 +37,7 @@ use super::{
     watcher::Watcher,
 };
 use crate::{
-    args::{Guarded, OnLost},
+    args::{Background, Guarded, OnLost},
     nesting::{TOKENS, env_with_appended},
     tick::utc,
 };
@@ -56,10 +56,23 @@ pub(crate) enum Outcome {
     /// As `Status`, for a job that has received a stop signal, or a command that has lost its lock after one. The status is never 0.
     Stopped(u8),
     TooLong,
+    /// The command has succeeded, but its background work has outlasted `--max-hold`, and continues.
+    Outlasted,
     /// The command was ended before another one could have its lock.
     Lost,
     /// A signal has ended `tasklock` before the command began.
     NotStarted,
+}
+
+/// The state of the processes that the command has left in its session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Work {
+    /// The lock waits for no such process.
+    Ignored,
+    Reported,
+    Awaited,
+    /// `--max-hold` has ended the wait.
+    Left,
 }
 
 pub(super) struct Program {
@@ -68,9 +81,10 @@ pub(super) struct Program {
     fallback_killer: Option<JoinHandle<()>>,
     lease: Lease,
     limits: Limits,
-    is_shard: bool,
+    background: Background,
+    work: Work,
     is_job: bool,
-    /// The first TERM, INT or QUIT that has reached the command of a job.
+    /// The first TERM, INT or QUIT that has reached the command of a job, or awaited background work.
     stopped_by: Option<Signal>,
     terminal: Option<Terminal>,
     clock: Clock,
@@ -118,7 +132,8 @@ impl Program {
             fallback_killer: None,
             lease,
             limits,
-            is_shard: guarded.shard.is_some(),
+            background: guarded.background,
+            work: Work::Ignored,
             is_job: tick.is_some(),
             stopped_by: None,
             terminal,
@@ -149,6 +164,7 @@ impl Program {
                 match report {
                     Report::Started(id) => self.command = Some((Pid::from_raw(id), self.clock.now())),
                     Report::Overdue => self.record_cause(Limit::Lease),
+                    Report::LeavesWork => self.work = Work::Reported,
                     Report::Exited(status) => return self.exited(ExitStatus::from_raw(status)),
                     Report::Awaits(processes) => self.announce_wait(&processes),
                     Report::Signal(number) => {
@@ -182,7 +198,9 @@ impl Program {
     pub(super) fn on_signal(&mut self, signal: Signal) -> Event {
         let now = self.clock.now();
         let has_existed = self.command.is_some_and(|(_, since)| now.since(since) >= STARTUP_WINDOW);
-        let is_of_terminal = has_existed && self.terminal.as_ref().is_some_and(|it| it.reaches(self.running()));
+        // The background jobs of a script ignore the keyboard.
+        let can_hear = has_existed && self.work != Work::Awaited;
+        let is_of_terminal = can_hear && self.terminal.as_ref().is_some_and(|it| it.reaches(self.running()));
         if matches!(signal, SIGHUP | SIGINT | SIGQUIT)
             && self.last_stop_signal.is_none_or(|(earlier, _)| earlier != SIGTERM)
         {
@@ -207,10 +225,13 @@ impl Program {
         }
         self.sent.add(signal);
         self.watcher.send(Order::SignalAll(signal as i32));
+        if self.work == Work::Awaited {
+            self.end_children();
+        }
     }
 
     fn note_stop(&mut self, signal: Signal) {
-        if self.is_job && self.status.is_none() {
+        if self.is_job && self.status.is_none() || self.work == Work::Awaited {
             self.stopped_by.get_or_insert(signal);
         }
     }
@@ -224,8 +245,25 @@ impl Program {
         self.watcher.send(Order::Leave);
     }
 
+    pub(super) fn await_children(&mut self) {
+        self.work = Work::Awaited;
+        self.watcher.send(Order::LeaveAfterWork);
+    }
+
+    /// Whether the command runs, or its background work is awaited.
+    fn is_working(&self) -> bool {
+        self.status.is_none() || self.work == Work::Awaited
+    }
+
     pub(super) fn end(&mut self, limit: Limit) {
-        if self.status.is_none() {
+        let has_succeeded = self.cause.is_none() && self.status.is_some_and(|status| status.success());
+        if limit == Limit::MaxHold && self.work == Work::Awaited && has_succeeded {
+            // The script may have started a server on purpose.
+            say!("releasing {:?} after --max-hold; its background processes continue", self.lease.key().name());
+            self.work = Work::Left;
+            return self.leave_children();
+        }
+        if self.is_working() {
             self.record_cause(limit);
         }
         match limit {
@@ -258,6 +296,7 @@ impl Program {
     }
 
     fn end_at(&mut self, times: Times) {
+        self.work = Work::Ignored;
         self.grace_ends = self.grace_ends.min(times.kill);
         self.watcher.send(Order::End(times));
     }
@@ -293,6 +332,7 @@ impl Program {
         let outcome = match (self.cause, self.stopped_by) {
             (Some(Limit::Lease), _) => Outcome::Lost,
             (Some(Limit::MaxHold), _) => Outcome::TooLong,
+            _ if self.work == Work::Left => Outcome::Outlasted,
             // A handler such as `trap 'cleanup; exit' TERM` exits with 0, although the job is not done.
             (_, Some(signal)) => Outcome::Stopped(if status == 0 { 128 + signal as u8 } else { status }),
             (Some(Limit::Moved) | None, None) => Outcome::Status(status),
@@ -311,9 +351,12 @@ impl Program {
         let was_signalled =
             self.last_stop_signal.is_some_and(|(_, at)| self.clock.now() <= at.after(self.limits.grace));
         let by_signal = was_signalled || status.signal().is_some_and(|signal| signal != SIGPIPE as i32);
-        // The restart of a shard would run concurrently with what the failed command has left.
-        let has_failed_shard = self.is_shard && !status.success();
-        Event::CommandEnded(if by_signal || has_failed_shard { Leftovers::End } else { Leftovers::Stay })
+        Event::CommandEnded(match self.background {
+            _ if by_signal => Leftovers::End,
+            Background::Await if self.work == Work::Reported => Leftovers::Await,
+            Background::EndAfterFailure if !status.success() => Leftovers::End,
+            _ => Leftovers::Stay,
+        })
     }
 
     /// Prints a message if an unexpected signal has killed the command, because cron sends mail only if there is
@@ -340,7 +383,7 @@ impl Program {
         if self.fallback_killer.is_none() {
             let key = self.lease.key().name();
             say!("the watcher of {key:?} exited ({status}); terminating the command as if the lock were lost");
-            if self.status.is_none() {
+            if self.is_working() {
                 self.cause.get_or_insert(Limit::Lease);
             }
             let group = self.command.filter(|_| self.terminal.is_none()).map(|(id, _)| id);
@@ -363,8 +406,8 @@ impl Program {
         if self.clock.now() >= self.max_hold() {
             self.reached.push(Limit::MaxHold);
             self.give_up();
-            // If the command has exited, the termination of its children is already scheduled.
-            return self.status.is_none().then_some(Limit::MaxHold);
+            // Otherwise, the termination of the children is already scheduled.
+            return self.is_working().then_some(Limit::MaxHold);
         }
         None
     }

@@ -51,6 +51,8 @@ pub(super) enum Order {
     SignalCommand(i32),
     /// The command has ended by itself. The watcher exits, unless it has begun to end the processes.
     Leave,
+    /// As `Leave`, but only after the background work has ended.
+    LeaveAfterWork,
     /// The watcher may exit while processes of another user remain, once their grace period is over.
     GiveUp,
 }
@@ -62,8 +64,10 @@ pub(super) enum Report {
     Started(i32),
     /// The watcher has received a signal that is probably meant for `tasklock`, as from `kill $PPID`.
     Signal(i32),
-    /// The deadline has come before the end of the command, whose exit status then says nothing about its work.
+    /// The deadline has come before the end of the command or its awaited work, so the exit status says nothing.
     Overdue,
+    /// The command has left processes in its session. `Exited` follows.
+    LeavesWork,
     /// The command has ended. This is its status as `waitpid` returns it.
     Exited(i32),
     /// Only processes of another user remain. These texts name them. The report comes once, because a script may start

@@ -34,6 +34,8 @@ use super::{
 /// The longest sleep before the clock is read again. A timer pauses while the machine is suspended, but a lease does
 /// not.
 const LONGEST_SLEEP: Duration = Duration::from_millis(250);
+/// After this wait for background work, a line of the log names its processes.
+const NAME_WORK_AFTER: Duration = Duration::from_secs(3);
 
 struct Watch {
     channel: Channel,
@@ -53,11 +55,15 @@ struct Watch {
     earliest_exit: Mono,
     may_give_up: bool,
     has_reported_wait: bool,
+    /// When the command exited, until the log has named its background work.
+    unnamed_work_since: Mono,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Watching,
+    /// The command has exited, and the watcher exits as soon as its background work has ended.
+    AwaitingWork,
     /// The watcher exits as soon as all processes have ended.
     Ending,
     /// As `Ending`, but the deadline has come while the command ran, so no renewal can postpone it.
@@ -128,6 +134,7 @@ impl Watch {
             earliest_exit: Mono::NEVER,
             may_give_up: false,
             has_reported_wait: false,
+            unnamed_work_since: Mono::NEVER,
         }))
     }
 
@@ -149,6 +156,10 @@ impl Watch {
             return None;
         }
         if let Some(status) = self.descendants.reap(&mut self.kills) {
+            if self.descendants.background_work().is_some() {
+                self.channel.send(&Report::LeavesWork);
+                self.unnamed_work_since = now;
+            }
             self.channel.send(&Report::Exited(status.as_raw()));
             self.earliest_exit = now.after(self.grace);
         }
@@ -156,16 +167,37 @@ impl Watch {
             self.handle_order(Order::End(Times { kill: now, ..Times::NEVER }));
             self.handle_order(Order::GiveUp);
         }
+        if self.state == State::AwaitingWork {
+            let work = self.descendants.background_work()?;
+            self.name_work(&work, now);
+        }
         if now >= self.deadline.first() && self.state != State::Overdue {
-            self.state = if self.descendants.has_command() { State::Overdue } else { State::Ending };
+            let is_working = self.descendants.has_command() || self.state == State::AwaitingWork;
+            self.state = if is_working { State::Overdue } else { State::Ending };
             if self.state == State::Overdue {
                 self.channel.send(&Report::Overdue);
             }
         }
-        if self.state == State::Watching {
-            return Some(self.deadline.first().since(now).min(LONGEST_SLEEP));
+        let pause = self.deadline.first().since(now).min(LONGEST_SLEEP);
+        match self.state {
+            State::Watching => Some(pause),
+            // No signal announces a new session, which a daemon usually begins at once.
+            State::AwaitingWork if self.unnamed_work_since != Mono::NEVER => Some(pause.min(POLL)),
+            State::AwaitingWork => Some(pause),
+            _ if self.descendants.have_ended() => None,
+            _ => self.end_processes(now),
         }
-        if self.descendants.have_ended() { None } else { self.end_processes(now) }
+    }
+
+    fn name_work(&mut self, work: &[Process], now: Mono) {
+        if now.since(self.unnamed_work_since) < NAME_WORK_AFTER {
+            return;
+        }
+        self.unnamed_work_since = Mono::NEVER;
+        for processes in process_lists_or_placeholder(work).take(1) {
+            let way_out = "add `-o` to release it at once, or start a daemon with `tasklock spare`";
+            say!("keeping {:?} locked while waiting for the background {processes}: {way_out}", self.key);
+        }
     }
 
     fn handle_order(&mut self, order: Order) {
@@ -183,12 +215,13 @@ impl Watch {
             (_, Order::SignalCommand(number)) => {
                 _ = Signal::try_from(number).map(|signal| self.descendants.signal_command(signal));
             }
-            (State::Watching | State::Ending, Order::Deadline(times)) => self.deadline = times,
             (State::Overdue, Order::Deadline(times)) => self.deadline = self.deadline.earliest(times),
-            (State::Watching, Order::End(times)) => (self.state, self.end) = (State::Ending, times),
+            (_, Order::Deadline(times)) => self.deadline = times,
             (State::Ending | State::Overdue, Order::End(times)) => self.end = self.end.earliest(times),
-            (State::Watching, Order::Leave) => self.state = State::Dismissed,
-            (State::Ending | State::Overdue, Order::Leave) => {}
+            (_, Order::End(times)) => (self.state, self.end) = (State::Ending, times),
+            (State::Ending | State::Overdue, Order::Leave | Order::LeaveAfterWork) => {}
+            (_, Order::Leave) => self.state = State::Dismissed,
+            (_, Order::LeaveAfterWork) => self.state = State::AwaitingWork,
         }
     }
 

@@ -117,7 +117,7 @@ async fn only_a_command_that_ends_by_itself_leaves_a_daemon() {
     for (end, code, leaves) in
         [("exit 0", 0, true), ("exit 3", 3, true), ("kill -PIPE $$", 141, true), ("kill -9 $$", 137, false)]
     {
-        let ended = shell.run("run job", &format!("sleep 1000 > /dev/null 2>&1 & echo $!; {end}")).await;
+        let ended = shell.run("run job -o", &format!("sleep 1000 > /dev/null 2>&1 & echo $!; {end}")).await;
         let daemon = text(&ended.stdout);
         sleep(MOMENT).await;
         assert_eq!((status(&ended), is_alive(daemon.trim())), (code, leaves), "{end}");
