@@ -106,6 +106,6 @@ impl args::Wait {
 
     pub(crate) fn conflict(&self, message: impl std::fmt::Display) -> Failure {
         let code = self.conflict_exit_code;
-        if self.quiet { Failure::silent(code) } else { Failure::new(code, message) }
+        if self.quiet || code == 0 { Failure::silent(code) } else { Failure::new(code, message) }
     }
 }

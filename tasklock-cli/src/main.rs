@@ -133,10 +133,10 @@ async fn without_supervisor(cli: &Cli) -> Result<u8, Failure> {
 
 async fn with_supervisor(mut cli: Cli, supervisor: &mut Supervisor, link: &Link) -> Result<u8, Failure> {
     store::apply_defaults(&mut cli);
+    usage::check_key(&mut cli.task)?;
     let background = cli.task.background();
-    if let Some((key, guarded)) = cli.task.guarded() {
+    if let Some((_, guarded)) = cli.task.guarded() {
         guarded.background = background;
-        usage::warn_of_forgotten_key(key, guarded);
     }
     // The store may answer only in the next period, so the clock is read first.
     let now = SystemTime::now();

@@ -9,8 +9,8 @@ use clap::{
 use tasklock::__private::connect::nearest_word;
 
 use crate::{
-    args::{Cli, Guarded},
-    exit::USAGE,
+    args::{Cli, Guarded, Task},
+    exit::{Failure, USAGE},
 };
 
 /// Prints the parser's error or the help, and returns the exit status.
@@ -113,15 +113,24 @@ fn print_without_addresses(error: &Error) {
     }
 }
 
-/// Warns if the key comes after `--`, so that it is probably the program. In `once --every 1d -- nice backup`, the key
-/// is `nice`. All such crontab lines would be one job, and only one of them would run.
-pub(crate) fn warn_of_forgotten_key(key: &str, guarded: &Guarded) {
+/// Returns the problem if the key comes after `--`, so that it is probably the program. In
+/// `once --every 1d -- nice backup`, the key is `nice`. All such crontab lines would be one job, and only one of them
+/// would run.
+fn forgotten_key(key: &str, guarded: &Guarded) -> Option<String> {
     let after_dashes: Vec<_> = env::args_os().skip_while(|word| word != "--").skip(1).collect();
     let is_after_dashes = after_dashes.len() > guarded.command.len() && after_dashes[0] == key;
     // A key such as `-1` needs the dashes.
-    if is_after_dashes && !key.starts_with('-') {
-        say!(
-            "warning: the first word after `--`, {key:?}, is taken as the key: write the key before `--`, and the command after it"
-        );
+    (is_after_dashes && !key.starts_with('-')).then(|| {
+        format!("the first word after `--`, {key:?}, is taken as the key: write the key before `--`, and the command after it")
+    })
+}
+
+/// Fails if the user has probably forgotten the key. `run` only warns, because `flock -- FILE CMD` is valid.
+pub(crate) fn check_key(task: &mut Task) -> Result<(), Failure> {
+    match task.guarded().and_then(|(key, guarded)| forgotten_key(key, guarded)) {
+        Some(problem) if matches!(task, Task::Run(_)) => say!("warning: {problem}"),
+        Some(problem) => return Err(Failure::new(USAGE, problem)),
+        None => {}
     }
+    Ok(())
 }

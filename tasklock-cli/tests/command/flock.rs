@@ -75,6 +75,10 @@ async fn a_held_lock_is_treated_as_by_flock() {
             let expected = if mode == "-s" { 0 } else { 75 };
             assert_eq!(compare(&shell, &format!("{flags}|job|echo|ran")).await, expected, "{flags}");
         }
+        for mut skipping in both(&shell, "-n|-E|0|job|echo|ran") {
+            let skipped = skipping.output().await.unwrap();
+            assert!(skipped.status.success() && skipped.stdout.is_empty() && skipped.stderr.is_empty(), "{skipped:?}");
+        }
         for flags in ["-nE|9", "-n|--conflict-exit-code=9"] {
             assert_eq!(compare(&shell, &format!("{flags}|job|echo|ran")).await, 9, "{flags}");
         }
