@@ -81,7 +81,7 @@ async fn a_store_is_checked() {
     let forgetful = RedisServer::start();
     let sick = Shell::new(forgetful.url()).show("doctor").await;
     assert_eq!(status(&sick), 1);
-    assert!(text(&sick.stdout).contains("a restart forgets locks"), "{sick:?}");
+    assert!(text(&sick.stdout).contains("a restart stops new locks"), "{sick:?}");
 }
 
 #[tokio::test]

@@ -8,17 +8,18 @@ use std::{
 use super::{Shell, status, text};
 
 #[tokio::test]
-async fn a_key_after_the_dashes_causes_a_warning() {
+async fn a_key_after_the_dashes_is_an_error_except_for_run() {
     let shell = Shell::of_files();
-    for (words, warns) in [
-        ("once --every 1w -- nice true", true),
-        ("run -- nice true --", true),
-        ("run nice -- nice true", false),
-        ("run nice true -- nice", false),
-        ("run -- -1 true", false),
+    for (words, expected) in [
+        ("once --every 1w -- nice true", (64, true)),
+        ("leader -- nice true", (64, true)),
+        ("run -- nice true --", (0, true)),
+        ("run nice -- nice true", (0, false)),
+        ("run nice true -- nice", (0, false)),
+        ("run -- -1 true", (0, false)),
     ] {
         let ran = shell.show(words).await;
-        assert_eq!((status(&ran), text(&ran.stderr).contains("\"nice\", is taken as the key")), (0, warns), "{ran:?}");
+        assert_eq!((status(&ran), text(&ran.stderr).contains("\"nice\", is taken as the key")), expected, "{ran:?}");
     }
 }
 

@@ -298,7 +298,7 @@ async fn a_claim_in_doubt_is_written_again_although_its_text_is_the_same() {
         let store = Memory::<false>::new();
         let (backend, faults) = Faulty::new(client(&store));
         let lock = Locker::new(backend).unwrap();
-        let due = SystemTime::now();
+        let due = SystemTime::now() - HOUR;
         _ = lock.once(KEY, due - HOUR).run(async {}).await.unwrap();
         requests(&store);
         // The status precedes the claim.

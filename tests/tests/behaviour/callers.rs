@@ -122,7 +122,7 @@ async fn the_locker_and_the_macro() {
 async fn jobs_leaders_and_shards() {
     let tick = UNIX_EPOCH + Duration::from_secs(60);
     spawn_each! { |lock, has_run, names|
-        lock.once("job", tick).run(wrapped!(has_run, names));
+        lock.once("job", tick).run(wrapped!(has_run, names).map(drop));
         lock.once("job", tick).run_result(combinators!(has_run, names).map(Ok::<(), BoxError>));
         lock.once("job", tick).retries(1).run_result(|| combinators!(has_run, names).map(Ok::<(), BoxError>));
         lock.leader("job").until(has_run.cancelled()).run(|_| combinators!(has_run, names));

@@ -223,7 +223,7 @@ async fn long_keys_name_different_locks() {
     let (one, other) = (format!("{long}1"), format!("{long}2"));
     let _one = here.acquire(&one).await.unwrap();
     let _other = there.acquire(&other).await.unwrap();
-    assert!(there.try_acquire(&one).await.unwrap().is_none());
+    assert!(there.acquire_if_free(&one).await.unwrap().is_none());
 }
 
 mod long {
