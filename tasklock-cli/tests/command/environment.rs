@@ -29,6 +29,14 @@ async fn redis_variables_are_used_as_they_are() {
     let (status, said) = with(&shell, &variables, "-v run job -- true").await;
     assert!(status == 0 && said.contains(&host) && !has_mark(&said), "{said}");
 
+    std::fs::write(shell.folder.file("password"), "other \n").unwrap();
+    let with_file = format!("{}&password_file=password", shell.url);
+    for padded in [&[("REDIS_HOST", host.as_str()), ("REDIS_PASSWORD", "other ")][..], &[("TASKLOCK_URL", &with_file)]]
+    {
+        let (status, said) = with(&shell, padded, "ls").await;
+        assert!(status == 69 && said.contains("ends with a space"), "{said}");
+    }
+
     // The password may belong to another server.
     let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url), ("REDIS_PASSWORD", "other")], "ls").await;
     assert!(status == 69 && said.contains("REDIS_PASSWORD is ignored when TASKLOCK_URL is set"), "{said}");
@@ -86,5 +94,17 @@ async fn wrong_arguments_are_explained_without_a_password() {
     ] {
         let (status, said) = with(&shell, &[("TASKLOCK_URL", &shell.url)], words).await;
         assert!(status == 64 && said.contains(says) && !has_mark(&said), "{words}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn a_pkcs_12_archive_is_named() {
+    let shell = Shell::of_files();
+    tasklock_tests::servers::make_own_authority(&shell.folder, "client", "client");
+    let export = "pkcs12 -export -in client.pem -inkey client.key -passout pass: -out client.p12";
+    assert!(shell.program("openssl").args(export.split(' ')).status().await.unwrap().success());
+    for files in ["cert=client.pem&key=client.p12", "cert=client.p12&key=client.p12"] {
+        let (_, said) = with(&shell, &[("TASKLOCK_URL", &format!("rediss://127.0.0.1:1?{files}"))], "ls").await;
+        assert!(said.contains("`client.p12` is a PKCS #12 archive"), "{said}");
     }
 }

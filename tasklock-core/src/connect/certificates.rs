@@ -115,7 +115,7 @@ pub fn skipped_system_authorities() -> Option<String> {
 /// replaced.
 pub fn certificates_in(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     // Discard the parser's error: it quotes the file, which may contain a private key.
-    match CertificateDer::pem_slice_iter(&tidy(&read_file(path, CERTIFICATE_LIMIT)?)).collect::<Result<Vec<_>, _>>() {
+    match CertificateDer::pem_slice_iter(&tidy(&read_unpacked(path)?)).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(format!("{} has no certificate in PEM format", named(path))),
         Err(_) => Err(format!("{} has a malformed certificate", named(path))),
@@ -144,7 +144,7 @@ fn identity(certificate: &Path, key: &Path) -> Result<CertifiedKey, String> {
 
 /// Reads a private key in PEM format or, like psql, in DER format.
 fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
-    let content = read_file(path, CERTIFICATE_LIMIT)?;
+    let content = read_unpacked(path)?;
     let key = PrivateKeyDer::from_pem_slice(&tidy(&content)).or_else(|_| PrivateKeyDer::try_from(content));
     key.map_err(|_| {
         format!(
@@ -152,6 +152,19 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
             named(path)
         )
     })
+}
+
+/// Reads a file, unless it is a PKCS #12 archive, which the parser of keys would take for an RSA key.
+fn read_unpacked(path: &Path) -> Result<Vec<u8>, String> {
+    let content = read_file(path, CERTIFICATE_LIMIT)?;
+    // A SEQUENCE with a length of two bytes or none, whose first element is the version 3.
+    if matches!(content[..], [0x30, 0x82, _, _, 2, 1, 3, ..] | [0x30, 0x80, 2, 1, 3, ..]) {
+        let file = named(path);
+        return Err(format!(
+            "{file} is a PKCS #12 archive: convert it with `openssl pkcs12 -in FILE -nodes -out client.pem`"
+        ));
+    }
+    Ok(content)
 }
 
 /// Decodes UTF-16 and strips BOMs and indentation, because the PEM parser expects `-----BEGIN` at the start of a line.
