@@ -15,6 +15,7 @@ const EQUALS_SIGN: &str = "has an `=` in its path, so it is not shown: write `?`
                            name as `%3D`";
 const SPACE: &str = "has a space in its path, so it is not shown: write `?` before the first parameter, and a space in a \
                      name as `%20`";
+const DATABASE: &str = "has a database that is no number, so it is not shown: write `redis://:password@host/0`";
 const ENCODED: &str =
     "has `%40` in its host: encode only user and password, not the `:` and the `@` around the password";
 const NO_HOST: &str = "has an invalid host or port; write `user:password@host:port`, with a port up to 65535";
@@ -54,10 +55,19 @@ pub(super) fn find(parts: &Parts, parameters: &[Parameter]) -> Option<Ambiguity>
     if parts.hosts.iter().any(|host| host.contains("%40") && (!host.starts_with('%') || host.starts_with("%3"))) {
         return ambiguity(ENCODED, !is_path);
     }
-    match parts.path.chars().find(|c| !is_path && "= ".contains(*c))? {
-        '=' => ambiguity(EQUALS_SIGN, false),
-        _ => ambiguity(SPACE, false),
+    match parts.path.chars().find(|c| !is_path && "= ".contains(*c)) {
+        Some('=') => ambiguity(EQUALS_SIGN, false),
+        Some(_) => ambiguity(SPACE, false),
+        None if has_invalid_database(scheme?, parts, parameters) => ambiguity(DATABASE, true),
+        None => None,
     }
+}
+
+fn has_invalid_database(scheme: Scheme, parts: &Parts, parameters: &[Parameter]) -> bool {
+    let in_path = parts.path.strip_prefix('/').filter(|path| scheme.has_host() && !path.is_empty());
+    let in_query = parameters.iter().filter(|parameter| parameter.name == "db").map(|parameter| &*parameter.value);
+    let mut databases = in_path.into_iter().chain(in_query);
+    scheme.store.description().numbers_databases && databases.any(|database| database.parse::<u32>().is_err())
 }
 
 pub(super) fn has_stray_at_sign(parameter: &Parameter) -> bool {

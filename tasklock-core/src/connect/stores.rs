@@ -26,6 +26,8 @@ pub struct Description {
     pub(super) has_keywords: bool,
     /// Whether a password may contain `?` and `#`, because only the `@` ends it.
     pub(super) has_lax_password: bool,
+    /// Whether the path and the parameter `db` must be a number. Other text there may be a misplaced password.
+    pub(super) numbers_databases: bool,
     /// The prefix of an identifier that replaces the host, such as `arn:`. Colons in that identifier do not introduce a
     /// port.
     pub(super) opaque_host: Option<&'static str>,
@@ -53,6 +55,7 @@ pub(super) const USUAL: Description = Description {
     is_reserved: false,
     has_keywords: false,
     has_lax_password: false,
+    numbers_databases: false,
     opaque_host: None,
     place: &[],
     feature: "",
@@ -61,8 +64,14 @@ pub(super) const USUAL: Description = Description {
     keeps_every_key: false,
 };
 const LOCAL: Description = Description { example: "", has_host: false, is_reserved: true, feature: "local", ..USUAL };
-const REDIS: Description =
-    Description { is_reserved: true, feature: "redis", tls_feature: Some("redis-tls"), tokens_are_time: true, ..USUAL };
+const REDIS: Description = Description {
+    is_reserved: true,
+    numbers_databases: true,
+    feature: "redis",
+    tls_feature: Some("redis-tls"),
+    tokens_are_time: true,
+    ..USUAL
+};
 
 /// Makes the enum from the rows, so that no store can lack its row.
 macro_rules! stores {

@@ -38,7 +38,7 @@ pub(super) fn database(address: &Address) -> Result<u32, InvalidUrl> {
 }
 
 pub(super) fn number_of_database(shown: &Shown, text: &str) -> Result<u32, InvalidUrl> {
-    text.parse().map_err(|_| shown.wrong(format!("`{text}` is not a database number: write 0 or more")))
+    text.parse().map_err(|_| shown.wrong("has a database that is no number: write 0 or more"))
 }
 
 pub(super) fn login(address: &Address) -> Result<Login, InvalidUrl> {

@@ -81,7 +81,7 @@ async fn invalid_addresses_are_refused() {
         ("redis-quorum://a,b,a:6379", "`a:6379` is given twice"),
         ("redis-quorum://a,,c", "names no host"),
         ("redis-quorum://a,:hunter2@b,c", ""),
-        ("redis-quorum://:hunter2@a,b,c/two", "`two` is not a database number"),
+        ("redis-quorum://:hunter2@a,b,c/two", "a database that is no number"),
         ("redis-quorum://a,b,c?max_ttl=1", "`max_ttl=1` is not a duration"),
         ("redis-quorum://a,b,c?max_ttl=25h", "between 50 ms and 24 h"),
         ("redis-quorum://a,b,c?durable=yes", "write `true` or `false`"),

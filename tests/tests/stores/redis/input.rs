@@ -69,7 +69,8 @@ async fn invalid_addresses_are_refused() {
     for (url, says) in [
         ("redis://", "host"),
         ("redis:///0", ""),
-        ("redis://:hunter2@h/two", "`two` is not a database number"),
+        ("redis://h/hunter2", "a database that is no number"),
+        ("redis://h?db=hunter2", "a database that is no number"),
         ("redis://h/-1", "database number"),
         ("redis://h/0/1", "database number"),
         ("redis://h/0#insecure", "after `#`"),
@@ -83,7 +84,7 @@ async fn invalid_addresses_are_refused() {
         ("rediss://h?ca=/does/not/exist.pem", "cannot read `/does/not/exist.pem`"),
         ("rediss://h?cert=/x.pem", "must be used together"),
         ("redis+unix://host/socket", "names no socket"),
-        ("redis+unix:///socket?db=x", "`x` is not a database number"),
+        ("redis+unix:///socket?db=x", "a database that is no number"),
         ("redis://h:port", ""),
         ("redis:user:hunter2@localhost", ""),
         ("redis:/user:hunter2@localhost", ""),
