@@ -108,7 +108,7 @@ jobs:
           release=$(grep -E '^[0-9a-f]+$' releases.txt | tail -n 1)
           check() { cargo semver-checks --baseline-rev "$release" "$@"; }
           check --package tasklock-core --default-features --features axum
-          check --package tasklock --default-features --features axum,dynamodb,local,postgres-tls,rabbitmq,redis-tls
+          check --package tasklock --default-features --features axum,dynamodb,local,postgres,rabbitmq,redis-tls
           # A crate that the release lacks has nothing to be compared with.
           new=()
           for crate in tasklock-*; do git cat-file -e "$release:$crate" 2>/dev/null || new+=(--exclude "$crate"); done

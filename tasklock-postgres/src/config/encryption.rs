@@ -7,10 +7,7 @@ use tasklock_core::{
     backend::Advice,
 };
 
-use crate::config::{
-    libpq::{NO_TLS, tls_version},
-    values::Values,
-};
+use crate::config::{libpq::tls_version, values::Values};
 
 /// When a connection uses TLS.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,7 +21,6 @@ pub(crate) enum Mode {
 }
 
 #[derive(Clone)]
-#[cfg_attr(not(feature = "tls"), allow(dead_code))]
 pub(crate) struct Encryption {
     pub(crate) mode: Mode,
     pub(crate) tls: Tls,
@@ -42,10 +38,8 @@ impl Encryption {
         let sslmode = sslmode(values)?;
         let mode = match sslmode {
             "disable" => Mode::Disable,
-            "allow" | "prefer" if !cfg!(feature = "tls") => Mode::Disable,
             "allow" => Mode::Allow,
             "prefer" => Mode::Prefer,
-            _ if !cfg!(feature = "tls") => return Err(NO_TLS.to_owned()),
             _ => Mode::Require,
         };
         let is_direct = values.get("sslnegotiation") == Some("direct");

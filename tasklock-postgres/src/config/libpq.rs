@@ -66,8 +66,6 @@ pub(super) const PARAMETERS: [(&str, Option<&str>); 53] = [
 pub(super) const LOCATION_PARAMETERS: [&str; 7] =
     ["host", "hostaddr", "port", "dbname", "service", "options", "load_balance_hosts"];
 
-pub(super) const NO_TLS: &str = "TLS needs the feature `tls` of tasklock-postgres, `postgres-tls` of tasklock";
-
 /// Checks the value of a parameter. The error names it as `named`, which may be a variable.
 pub(super) fn check(name: &str, value: &str, named: &str) -> Result<(), String> {
     let wrong = |advice: &str| Err(format!("`{named}={value}`: {advice}"));
@@ -77,11 +75,6 @@ pub(super) fn check(name: &str, value: &str, named: &str) -> Result<(), String> 
     };
     let all = |is_valid: fn(&str) -> bool| value.split(',').map(str::trim).all(|one| one.is_empty() || is_valid(one));
     match (name, value) {
-        ("sslmode", "require" | "verify-ca" | "verify-full") | ("ssl", "true") | ("requiressl", "1")
-            if !cfg!(feature = "tls") =>
-        {
-            wrong(NO_TLS)
-        }
         ("sslmode", _) => one_of(&["disable", "allow", "prefer", "require", "verify-ca", "verify-full"]),
         ("ssl", "true") | (_, "") => Ok(()),
         ("ssl", _) => wrong("write `ssl=true`, or set `sslmode`"),

@@ -13,7 +13,7 @@ use url::Url;
 use crate::{
     config::{
         environment::Environment,
-        libpq::{self, NO_TLS, PARAMETERS},
+        libpq::{self, PARAMETERS},
     },
     protocol::pool::Pool,
 };
@@ -45,7 +45,7 @@ const ALL_PARAMETERS: [&str; TASKLOCK_PARAMETERS.len() + PARAMETERS.len()] = {
 ///
 /// The address is that of `psql`: `postgres://user:password@host:5432/database`, or `host=db dbname=shop`. Its
 /// parameters, its variables such as `PGSSLMODE`, `~/.pgpass` and the certificates in `~/.postgresql` work, too. With
-/// several hosts (`postgres://a,b/database`), tasklock uses the primary server. TLS needs the feature `postgres-tls`.
+/// several hosts (`postgres://a,b/database`), tasklock uses the primary server.
 ///
 /// tasklock adds these parameters:
 ///
@@ -158,7 +158,6 @@ impl PostgresConfig {
                 self.login.set_file(value);
                 self.rotates = true;
             }
-            "sslcert" | "sslrootcert" if !cfg!(feature = "tls") => return Err(self.shown.wrong(NO_TLS).into()),
             "system_roots" => self.system_roots = self.shown.flag(name, value)?,
             "timeout" => {
                 let time = self.shown.duration(name, value)?;

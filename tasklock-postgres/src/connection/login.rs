@@ -3,17 +3,23 @@
 use std::{net::IpAddr, pin::Pin};
 
 use futures_util::{Stream, stream};
-use tasklock_core::auth::Credentials;
+use tasklock_core::{__private::connect::warn, auth::Credentials};
 use tokio_postgres::{
     AsyncMessage, Client, Config, Error, NoTls, Socket,
-    config::SslMode,
+    config::{SslMode, SslNegotiation},
     tls::{MakeTlsConnect, TlsConnect},
 };
+use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::{
-    config::{hosts::Endpoint, passfile, target::Target},
+    config::{
+        encryption::{Encryption, Mode},
+        hosts::Endpoint,
+        passfile,
+        target::Target,
+    },
     connection::cancel::{self, Cancel, Lingering},
-    error::ConnectError,
+    error::{Cause, ConnectError},
 };
 
 /// An open connection. The client makes progress only while `messages` is being polled.
@@ -43,9 +49,8 @@ pub(super) async fn log_in(
         config.password(password);
     }
     let link = match address {
-        #[cfg(feature = "tls")]
-        Some(_) => tls::connect_with_ssl_mode(&target.encryption, &config).await,
-        _ => connect(&config, NoTls).await,
+        Some(_) => connect_with_ssl_mode(&target.encryption, &config).await,
+        None => connect(&config, NoTls).await,
     };
     link.map_err(|refusal| refusal.without_password(password.err()))
 }
@@ -73,57 +78,38 @@ where
     Ok(Link { client, messages, cancel })
 }
 
-#[cfg(feature = "tls")]
-mod tls {
-    use tasklock_core::__private::connect::warn;
-    use tokio_postgres::{
-        Config, NoTls,
-        config::{SslMode, SslNegotiation},
-    };
-    use tokio_postgres_rustls::MakeRustlsConnect;
-
-    use super::{Link, connect};
-    use crate::{
-        config::encryption::{Encryption, Mode},
-        error::{Cause, ConnectError},
-    };
-
-    /// `allow` and `prefer` make a second attempt, as in psql. A wrong password is not sent again without TLS.
-    pub(super) async fn connect_with_ssl_mode(encryption: &Encryption, config: &Config) -> Result<Link, ConnectError> {
-        match encryption.mode {
-            Mode::Disable => connect(config, NoTls).await,
-            Mode::Require => encrypted(encryption, config, SslMode::Require).await,
-            Mode::Allow => match connect(config, NoTls).await {
-                Err(first) if first.cause != Cause::Network => encrypted(encryption, config, SslMode::Prefer)
-                    .await
-                    .map_err(|second| first.then("with TLS", second)),
-                first => first,
-            },
-            Mode::Prefer => match encrypted(encryption, config, SslMode::Prefer).await {
-                Err(first) if first.cause == Cause::Rules || first.cause == Cause::Tls && encryption.may_fall_back => {
-                    let second = connect(config, NoTls).await;
-                    if second.is_ok() && first.cause == Cause::Tls {
-                        warn(format_args!(
-                            "postgres: a connection is not encrypted, because TLS failed: {}",
-                            first.text
-                        ));
-                    }
-                    second.map_err(|second| first.then("without TLS", second))
+/// `allow` and `prefer` make a second attempt, as in psql. A wrong password is not sent again without TLS.
+async fn connect_with_ssl_mode(encryption: &Encryption, config: &Config) -> Result<Link, ConnectError> {
+    match encryption.mode {
+        Mode::Disable => connect(config, NoTls).await,
+        Mode::Require => encrypted(encryption, config, SslMode::Require).await,
+        Mode::Allow => match connect(config, NoTls).await {
+            Err(first) if first.cause != Cause::Network => {
+                encrypted(encryption, config, SslMode::Prefer).await.map_err(|second| first.then("with TLS", second))
+            }
+            first => first,
+        },
+        Mode::Prefer => match encrypted(encryption, config, SslMode::Prefer).await {
+            Err(first) if first.cause == Cause::Rules || first.cause == Cause::Tls && encryption.may_fall_back => {
+                let second = connect(config, NoTls).await;
+                if second.is_ok() && first.cause == Cause::Tls {
+                    warn(format_args!("postgres: a connection is not encrypted, because TLS failed: {}", first.text));
                 }
-                first => first,
-            },
-        }
+                second.map_err(|second| first.then("without TLS", second))
+            }
+            first => first,
+        },
     }
+}
 
-    async fn encrypted(encryption: &Encryption, config: &Config, mode: SslMode) -> Result<Link, ConnectError> {
-        let mut config = config.clone();
-        let mut tls = encryption.tls.client_config().map_err(ConnectError::of_certificates)?;
-        config.ssl_mode(mode);
-        tls.enable_sni = encryption.sends_sni;
-        if encryption.is_direct {
-            config.ssl_negotiation(SslNegotiation::Direct);
-            tls.alpn_protocols = vec![b"postgresql".to_vec()];
-        }
-        connect(&config, MakeRustlsConnect::new(tls)).await
+async fn encrypted(encryption: &Encryption, config: &Config, mode: SslMode) -> Result<Link, ConnectError> {
+    let mut config = config.clone();
+    let mut tls = encryption.tls.client_config().map_err(ConnectError::of_certificates)?;
+    config.ssl_mode(mode);
+    tls.enable_sni = encryption.sends_sni;
+    if encryption.is_direct {
+        config.ssl_negotiation(SslNegotiation::Direct);
+        tls.alpn_protocols = vec![b"postgresql".to_vec()];
     }
+    connect(&config, MakeRustlsConnect::new(tls)).await
 }
