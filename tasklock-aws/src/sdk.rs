@@ -164,19 +164,23 @@ pub fn no_authorities() -> TlsContext {
     TlsContext::builder().with_trust_store(TrustStore::empty()).build().unwrap_or_default()
 }
 
-/// Returns the trusted CAs: those of the system, plus `AWS_CA_BUNDLE`, which the SDK ignores. The file only adds CAs,
-/// because a process that works without it must keep working.
+/// Returns the trusted CAs: those in `AWS_CA_BUNDLE`, which the SDK ignores, or else those of the system, as in the AWS
+/// CLI.
 #[must_use]
 pub fn authorities() -> TlsContext {
+    let bundle = env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty());
     // A debug build of the SDK panics if it is to use the system's CAs, and there are none.
-    let mut trusted = TrustStore::default().with_native_roots(missing_authorities().is_none());
-    if let Some(pem) = skipped_system_authorities() {
+    let mut trusted = TrustStore::default().with_native_roots(bundle.is_none() && missing_authorities().is_none());
+    let more = match bundle {
+        Some(file) => {
+            let unusable =
+                |problem: &String| warn(format_args!("no CA is trusted, because of AWS_CA_BUNDLE: {problem}"));
+            authorities_as_pem(file.as_ref()).inspect_err(unusable).ok()
+        }
+        None => skipped_system_authorities(),
+    };
+    if let Some(pem) = more {
         trusted = trusted.with_pem_certificate(pem);
-    }
-    match env::var_os("AWS_CA_BUNDLE").filter(|file| !file.is_empty()).map(|file| authorities_as_pem(file.as_ref())) {
-        Some(Ok(pem)) => trusted = trusted.with_pem_certificate(pem),
-        Some(Err(problem)) => warn(format_args!("AWS_CA_BUNDLE is ignored: {problem}")),
-        None => {}
     }
     TlsContext::builder().with_trust_store(trusted).build().unwrap_or_default()
 }

@@ -207,7 +207,6 @@ fn tls(address: &mut Address, has_tls: bool) -> Result<Option<Tls>, InvalidUrl> 
     }
     let mut tls = Tls::default();
     tls.authorities = file(address, "ca")?.map(Into::into);
-    tls.system_roots = tls.authorities.is_none();
     tls.certificate = file(address, "cert")?.map(Into::into);
     tls.key = file(address, "key")?.map(Into::into);
     certificate_and_key(tls.certificate.as_ref(), tls.key.as_ref(), "`cert` and `key`")

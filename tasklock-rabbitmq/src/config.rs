@@ -63,7 +63,7 @@ const PARAMETERS: [&str; 22] = [
 /// | `recheck` | 30 s | time after which a waiter or holder checks that the broker still has the lock, 1 s to 1 h |
 /// | `channels` | 2000 | highest number of locks that are held or waited for, 1 to 65000 |
 /// | `password_file` | none | a file with the password, read for each connection |
-/// | `ca` or `cacertfile` | none | TLS: a file of trusted authorities in addition to those of the system |
+/// | `ca` or `cacertfile` | none | TLS: a file of trusted CAs, which replace the system's unless `system_roots=true` |
 /// | `cert` or `certfile`, `key` or `keyfile` | none | TLS: the certificate of this client, and its key |
 ///
 /// The other parameters of RabbitMQ's own addresses work, too: see the manual's page "Settings".

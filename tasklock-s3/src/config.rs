@@ -250,6 +250,6 @@ impl fmt::Debug for S3Config {
 /// file replaces the system's CAs.
 fn tls_with_authorities(authorities: Option<PathBuf>) -> Tls {
     let mut tls = Tls::default();
-    (tls.system_roots, tls.authorities) = (authorities.is_none(), authorities);
+    tls.authorities = authorities;
     tls
 }

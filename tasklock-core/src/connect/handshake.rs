@@ -19,7 +19,8 @@ impl Tls {
         let Certificates { authorities, client } = self.last.or_last(files, read, "certificates")?;
         let provider = Arc::new(crypto_provider());
         let algorithms = provider.signature_verification_algorithms;
-        let verifier = Verifier { verify: self.verify, authorities, system_roots: self.system_roots, algorithms };
+        let system_roots = self.system_roots.unwrap_or(self.authorities.is_none());
+        let verifier = Verifier { verify: self.verify, authorities, system_roots, algorithms };
         let mut versions = rustls::DEFAULT_VERSIONS.to_vec();
         versions.retain(|known| if *known == &rustls::version::TLS13 { self.version_1_3 } else { self.version_1_2 });
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);

@@ -30,8 +30,8 @@ pub struct Tls {
     pub verify: Verify,
     /// A file of trusted CA certificates.
     pub authorities: Option<PathBuf>,
-    /// Whether the system's CAs are trusted, too. The default is `true`.
-    pub system_roots: bool,
+    /// Whether the system's CAs are trusted. By default, a file of `authorities` replaces them.
+    pub system_roots: Option<bool>,
     /// The certificate of this client, with its chain.
     pub certificate: Option<PathBuf>,
     /// The private key of this client.
@@ -63,7 +63,7 @@ impl Default for Tls {
         Tls {
             verify: Verify::default(),
             authorities: None,
-            system_roots: true,
+            system_roots: None,
             certificate: None,
             key: None,
             version_1_2: true,

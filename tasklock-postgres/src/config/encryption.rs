@@ -111,7 +111,7 @@ fn tls(values: &Values<'_>, sslmode: &str) -> Result<Tls, String> {
         _ if must_verify || tls.authorities.is_some() => Verify::Authority,
         _ => Verify::Nothing,
     };
-    if must_verify && tls.authorities.is_none() && !tls.system_roots {
+    if must_verify && tls.authorities.is_none() && tls.system_roots == Some(false) {
         return Err("`system_roots=false` leaves no trusted CA: specify a file with `sslrootcert`".to_owned());
     }
     if tls.verify != Verify::Nothing {
@@ -151,8 +151,9 @@ fn refuse_revocation_lists(values: &Values<'_>) -> Result<(), String> {
     if let Some(name) = ["sslcrl", "sslcrldir"].into_iter().find(exists) {
         return Err(format!("{UNSUPPORTED}: remove `{}`, or write an empty `{name}=`", values.named(name)));
     }
-    if values.config.environment.file(".postgresql/root.crl").is_some_and(|file| file.exists()) {
-        warn(format_args!("postgres: {UNSUPPORTED}, so `root.crl` has no effect"));
+    let has_own_list = values.written("sslcrl").or(values.written("sslcrldir")).is_some();
+    if !has_own_list && values.config.environment.file(".postgresql/root.crl").is_some_and(|file| file.exists()) {
+        return Err(format!("{UNSUPPORTED}: remove `~/.postgresql/root.crl`, or write an empty `sslcrl=`"));
     }
     Ok(())
 }

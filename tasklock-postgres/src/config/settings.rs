@@ -53,7 +53,7 @@ const ALL_PARAMETERS: [&str; TASKLOCK_PARAMETERS.len() + PARAMETERS.len()] = {
 /// |---|---|---|
 /// | `password_file=/path` | none | a file with the password, which is read for each new connection |
 /// | `environment` | `false` in a URL | `true` lets `PGHOST`, `PGPORT`, `PGDATABASE` and the like choose server and database |
-/// | `system_roots` | `true` | `false` trusts only the authorities in `sslrootcert` |
+/// | `system_roots` | `false` with a CA file | `true` trusts the system's CAs, too |
 /// | `direct=postgres://…` | none | the address of the server itself, if this address belongs to a connection pooler |
 /// | `connections` | 4 | highest number of connections for statements, 1 to 100; one more receives notifications |
 /// | `timeout` | 5 s | longest time for a reply, and for connecting to one host, 10 ms to 60 s |
@@ -81,7 +81,7 @@ pub struct PostgresConfig {
     rotates: bool,
     pub(super) environment: Environment,
     pub(super) follows_environment: bool,
-    pub(super) system_roots: bool,
+    pub(super) system_roots: Option<bool>,
     direct: Option<Box<PostgresConfig>>,
     pub(crate) connections: usize,
     pub(super) timeout: Duration,
@@ -127,7 +127,7 @@ impl PostgresConfig {
             rotates: false,
             environment: Environment::of_this_process(),
             follows_environment: address.is_keywords(),
-            system_roots: true,
+            system_roots: None,
             direct: None,
             connections: CONNECTIONS,
             timeout: TIMEOUT,
@@ -158,7 +158,7 @@ impl PostgresConfig {
                 self.login.set_file(value);
                 self.rotates = true;
             }
-            "system_roots" => self.system_roots = self.shown.flag(name, value)?,
+            "system_roots" => self.system_roots = Some(self.shown.flag(name, value)?),
             "timeout" => {
                 let time = self.shown.duration(name, value)?;
                 return self.timeout(time);

@@ -56,7 +56,7 @@ impl RabbitConfig {
                         .into());
                 }
             }
-            "system_roots" => self.tls(name)?.system_roots = shown.flag(name, value)?,
+            "system_roots" => self.tls(name)?.system_roots = Some(shown.flag(name, value)?),
             "cert" | "certfile" => {
                 let tls = self.tls(name)?;
                 tls.certificate = Some(value.into());

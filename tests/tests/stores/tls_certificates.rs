@@ -268,7 +268,7 @@ fn the_name_is_always_checked_for_the_authorities_of_the_system() {
     assert_eq!(server.refusal(&tls, "localhost"), "");
     assert_says(&server.handshake(&tls, "other", &TLS13).unwrap_err().to_string(), "not valid for name", "system");
     assert_ne!(Server::new(&folder, "old").refusal(&tls, "localhost"), "");
-    tls.system_roots = false;
+    tls.system_roots = Some(false);
     assert_says(&server.refusal(&tls, "localhost"), UNKNOWN, "without the system");
 }
 

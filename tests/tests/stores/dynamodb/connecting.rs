@@ -61,13 +61,15 @@ async fn a_private_authority_comes_from_the_bundle() {
         command.env("AWS_CA_BUNDLE", folder.file(file));
         command
     };
-    let said = Worker::spawn(trusting("broken.pem")).answer().await;
-    assert!(
-        said.starts_with("failed false")
-            && said.contains("not signed by a trusted CA")
-            && said.contains("AWS_CA_BUNDLE"),
-        "{said}"
-    );
+    make_own_authority(&folder, "other", "other");
+    for bundle in ["broken.pem", "other.pem"] {
+        // The bundle replaces the system's CAs.
+        let mut command = trusting(bundle);
+        command.env("SSL_CERT_FILE", folder.file("ca.pem"));
+        let said = Worker::spawn(command).answer().await;
+        assert!(said.starts_with("failed false") && said.contains("not signed by a trusted CA"), "{said}");
+        assert!(said.contains("AWS_CA_BUNDLE"), "{said}");
+    }
     Worker::ready(trusting("ca.pem")).await.finish().await;
 }
 

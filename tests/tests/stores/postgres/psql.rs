@@ -103,9 +103,11 @@ const ENCRYPTION: &str = r"
     since 16: SSL_CERT_FILE={files}/ca.pem | {url}?sslrootcert=system | service shop tls
     since 16: SSL_CERT_FILE={files}/ca.pem | {number}?sslrootcert=system | refused 127.0.0.1
     since 16: SSL_CERT_FILE={files}/ca.pem | {url}?sslrootcert=system&sslmode=require | refused verify-full
-    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem | service shop tls | refused
-    SSL_CERT_FILE={files}/ca.pem | {number}?sslmode=verify-ca&sslrootcert={files}/other.pem | refused 127.0.0.1
-    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem&system_roots=false | refused trusted CA
+    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem | refused trusted CA
+    SSL_CERT_FILE={files}/ca.pem | {number}?sslmode=verify-ca&sslrootcert={files}/other.pem&system_roots=true | refused 127.0.0.1
+    SSL_CERT_FILE={files}/ca.pem | {url}?sslmode=verify-full&sslrootcert={files}/other.pem&system_roots=true | service shop tls | refused
+    HOME={files}/revoking | {url}?sslmode=verify-full | refused write an empty `sslcrl=`
+    HOME={files}/revoking | {url}?sslmode=verify-full&sslcrl= | service shop tls | refused
     | {url}?ssl_max_protocol_version=TLSv1.2 | service shop tls-1.2
     | {url}?ssl_min_protocol_version=TLSv1.3 | service shop tls
     | {url}?sslmode=require&gssencmode=require | refused GSSAPI
@@ -175,6 +177,7 @@ impl Scene {
         for (from, to) in [("ca.pem", "root.crt"), ("client.pem", "postgresql.crt"), ("client.key", "postgresql.key")] {
             fs::copy(files.file(from), files.file("home/.postgresql").join(to)).unwrap();
         }
+        revoke_all_certificates(files).await;
         let folder = files.path().display();
         let passwords = format!(
             "# a comment\nlocalhost:1:*:*:wrong\n\\*:*:*:*:wrong\nlocalhost:{port}:shop:guarded:a\\+b/c:more\r\n\
@@ -222,7 +225,7 @@ impl Scene {
                 wrong.push(format!("{row}\n    tasklock: {ours}"));
             }
             if self.psql_version >= since.parse().unwrap() {
-                let address = address.replace("?environment=true", "").replace("&system_roots=false", "");
+                let address = address.replace("?environment=true", "").replace("&system_roots=true", "");
                 let (theirs, expected) = (self.psql(variables, &address).await, cells.get(3).unwrap_or(&expected));
                 if theirs != *expected && !(theirs.starts_with("refused") && expected.starts_with("refused")) {
                     wrong.push(format!("{row}\n    psql: {theirs}"));
@@ -267,6 +270,18 @@ impl Scene {
             answer => answer.to_owned(),
         }
     }
+}
+
+/// Makes the home directory `revoking`, in which psql accepts no server, because the only list is another CA's.
+async fn revoke_all_certificates(files: &Folder) {
+    fs::create_dir_all(files.file("revoking/.postgresql")).unwrap();
+    fs::copy(files.file("ca.pem"), files.file("revoking/.postgresql/root.crt")).unwrap();
+    write(&files.file("index"), "", 0o600);
+    write(&files.file("crl.cnf"), "[ca]\ndefault_ca = own\n[own]\ndatabase = index\ndefault_md = sha256\n", 0o600);
+    let words =
+        "ca -gencrl -crldays 1 -config crl.cnf -cert other.pem -keyfile other.key -out revoking/.postgresql/root.crl";
+    let made = Command::new("openssl").args(words.split(' ')).current_dir(files.path()).output().await.unwrap();
+    assert!(made.status.success(), "{made:?}");
 }
 
 fn write(file: &Path, content: impl AsRef<[u8]>, mode: u32) {

@@ -75,6 +75,21 @@ async fn the_certificate_of_the_broker_is_checked() {
     assert!(error.to_string().contains("write `amqps://`"), "{error}");
 }
 
+#[tokio::test]
+async fn a_file_of_authorities_replaces_those_of_the_system() {
+    let (broker, folder) = (Broker::shared().await, tasklock_tests::servers::Folder::new());
+    tasklock_tests::servers::make_own_authority(&folder, "other", "other");
+    let trusted = broker.tls_url();
+    let (address, of_broker) = trusted.split_once("?ca=").unwrap();
+    for (more, answer) in [("", "not signed by a trusted CA"), ("&system_roots=true", "ready")] {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_worker"));
+        command.env("TASKLOCK_URL", format!("{address}?ca={}{more}", folder.file("other.pem").display()));
+        command.env("SSL_CERT_FILE", of_broker.split('&').next().unwrap());
+        let said = tasklock_tests::processes::Worker::spawn(command.into()).answer().await;
+        assert!(said.contains(answer), "{said}");
+    }
+}
+
 /// The files are read again for the second connection.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_logs_in_with_its_certificate() {
