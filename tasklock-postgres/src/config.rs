@@ -6,9 +6,11 @@
 //! | `environment` | the variables and the home directory |
 //! | `service`, `passfile` | read `pg_service.conf` and `.pgpass` |
 //! | `settings` | `PostgresConfig`: what the address says |
+//! | `direct` | what the address in `direct` inherits |
 //! | `values` | takes each parameter from the address, the service or the environment |
 //! | `hosts`, `encryption`, `target` | decide where and how to connect |
 
+mod direct;
 pub(crate) mod encryption;
 mod environment;
 pub(crate) mod hosts;

@@ -2,10 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use tasklock_core::{
-    __private::connect::{Tls, Verify, warn},
-    backend::Advice,
-};
+use tasklock_core::__private::connect::{Tls, Verify, warn};
 
 use crate::config::{libpq::tls_version, values::Values};
 
@@ -29,8 +26,6 @@ pub(crate) struct Encryption {
     pub(crate) sends_sni: bool,
     /// Whether the TLS handshake starts at once, without PostgreSQL's `SSLRequest` (`sslnegotiation=direct`).
     pub(crate) is_direct: bool,
-    /// Whether the address or its service chooses the mode.
-    is_written: bool,
 }
 
 impl Encryption {
@@ -52,30 +47,7 @@ impl Encryption {
             may_fall_back: !address_sets_ca(values),
             sends_sni: values.get("sslsni").is_none_or(|value| value.starts_with('1')),
             is_direct,
-            is_written: ["sslmode", "ssl", "requiressl"].into_iter().any(|name| values.written(name).is_some()),
         })
-    }
-
-    /// Returns the advice if `direct` has less protection than this address only because it names no `sslmode`. It does
-    /// not inherit the mode, because a server may lack the TLS or the certificate of its pooler.
-    pub(crate) fn advice_for_direct(&self, direct: &Encryption) -> Option<Advice> {
-        let (required, sslmode) = self.strength();
-        (!direct.is_written && direct.strength().0 < required).then(|| {
-            Advice::new(
-                format!("`direct` names no `sslmode`, so it does not have the `sslmode={sslmode}` of the address"),
-                "add `sslmode` to the address in `direct`: otherwise, an impostor could read the password",
-            )
-        })
-    }
-
-    /// Returns the rank and the name of the strictest `sslmode` that these settings meet.
-    fn strength(&self) -> (u8, &'static str) {
-        match (self.mode, self.tls.verify) {
-            (Mode::Disable | Mode::Allow | Mode::Prefer, _) => (0, "prefer"),
-            (Mode::Require, Verify::Nothing) => (1, "require"),
-            (Mode::Require, Verify::Authority) => (2, "verify-ca"),
-            (Mode::Require, Verify::NameUnlessPinned | Verify::Name) => (3, "verify-full"),
-        }
     }
 }
 

@@ -12,6 +12,7 @@ use url::Url;
 
 use crate::{
     config::{
+        direct,
         environment::Environment,
         libpq::{self, PARAMETERS},
     },
@@ -78,11 +79,11 @@ pub struct PostgresConfig {
     pub(super) given: BTreeMap<&'static str, String>,
     pub(super) login: Login,
     /// Whether the password comes from a file or a provider.
-    rotates: bool,
+    pub(super) rotates: bool,
     pub(super) environment: Environment,
     pub(super) follows_environment: bool,
     pub(super) system_roots: Option<bool>,
-    direct: Option<Box<PostgresConfig>>,
+    pub(super) direct: Option<Box<PostgresConfig>>,
     pub(crate) connections: usize,
     pub(super) timeout: Duration,
     pub(crate) migrate: bool,
@@ -150,7 +151,7 @@ impl PostgresConfig {
                     value.parse().map_err(|_| self.shown.wrong(format!("`{name}={value}`: write a number")))?;
                 return self.connections(number);
             }
-            "direct" => self.direct = Some(Box::new(PostgresConfig::from_url(value)?)),
+            "direct" => self.direct = Some(Box::new(direct::parse(value)?)),
             "environment" => self.follows_environment = self.shown.flag(name, value)?,
             "migrate" => self.migrate = self.shown.flag(name, value)?,
             "password" if !value.is_empty() => self.login.set_password(value),
@@ -242,19 +243,6 @@ impl PostgresConfig {
         self.rotates = true;
         self
     }
-
-    /// Returns the config of the `direct` address, if any. It inherits a password from a file or provider, unless it
-    /// has its own password or another user.
-    pub(crate) fn direct(&self) -> Option<PostgresConfig> {
-        let mut direct = self.direct.as_deref()?.clone();
-        let user = self.given.get("user");
-        let own_user = direct.given.get("user");
-        if self.rotates && !direct.login.has_password() && user.zip(own_user).is_none_or(|(one, other)| one == other) {
-            direct.given.extend(own_user.or(user).map(|user| ("user", user.clone())));
-            direct.login = self.login.clone();
-        }
-        Some(direct)
-    }
 }
 
 /// Without secrets.
@@ -306,6 +294,7 @@ mod tests {
             (&format!("{secret}?gssencmode=require"), "does not support GSSAPI"),
             (&format!("{secret}?require_auth=md5"), "channel_binding=require"),
             (&format!("{secret}?scram_client_key=hunter2"), "is not supported"),
+            (&format!("{secret}?direct={}", "postgres://h?direct=".repeat(1900)), "`direct` inside `direct`"),
             (&format!("{secret}?password_file=/run/secret"), "remove one of them"),
         ] {
             let error = PostgresConfig::from_url(url).unwrap_err();

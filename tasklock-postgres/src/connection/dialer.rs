@@ -13,7 +13,7 @@ use tasklock_core::{
     __private::connect::{LOGIN_HEAD_START, Shown, first_success, warn},
     LockError,
     auth::Credentials,
-    backend::{Advice, BackendError, LeaseId, StepResult},
+    backend::{BackendError, LeaseId, StepResult},
 };
 use tokio::{net::lookup_host, runtime::Handle, sync::watch, time::timeout};
 
@@ -50,12 +50,6 @@ impl Dialer {
 
     pub(super) fn shown(&self) -> &Shown {
         &self.target.shown
-    }
-
-    /// Returns the advice if `direct` is less protected than this address by oversight. A Unix socket never has TLS.
-    pub(crate) fn advice_for_direct(&self, direct: &Dialer) -> Option<Advice> {
-        let advice = self.target.encryption.advice_for_direct(&direct.target.encryption);
-        advice.filter(|_| !direct.target.endpoints.iter().all(Endpoint::is_socket))
     }
 
     /// Returns the longest time for a reply.

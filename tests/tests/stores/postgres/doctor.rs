@@ -113,25 +113,3 @@ mod long {
         assert_eq!(unchecked(&url).await, ["whether the address leads to one server"]);
     }
 }
-
-#[tokio::test]
-async fn a_direct_address_without_the_sslmode_of_the_address() {
-    let server = Postgres::start(Settings { tls: true, ..Settings::default() });
-    prepare(&server).await;
-    let plain = server.plain_url();
-    let socket =
-        format!("postgres://service@/postgres?host={}%26port={}", server.socket_folder().display(), server.port());
-    for (address, direct, findings) in [
-        (server.tls_url(), plain.clone(), 1),
-        (format!("{plain}?sslmode=require"), plain.clone(), 1),
-        (server.tls_url(), format!("{plain}?sslmode=disable"), 0),
-        (server.tls_url(), socket, 0),
-        (format!("{plain}?sslmode=prefer"), plain.clone(), 0),
-    ] {
-        let (log, _gathering) = logged();
-        let url = format!("{address}&{PATIENT}&direct={direct}");
-        let advice = advice(&url).await;
-        assert!(advice.len() == findings && advice.iter().all(|it| it.contains("`direct`")), "{url}: {advice:?}");
-        assert_eq!(log.count("`direct` names no `sslmode`"), findings, "{url}");
-    }
-}

@@ -363,3 +363,26 @@ fn every_parameter_of_libpq_is_known() {
         assert!(known.contains(&name), "{name}");
     }
 }
+
+/// The user `only_plain` gets no TLS, as at an impostor.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_direct_address_inherits_the_protection_of_the_password() {
+    let scene = Scene::open().await;
+    let (port, files) = (scene.server.port(), scene.server.folder().path().display());
+    let address = format!("postgres://guarded:a+b%2Fc@localhost:{port}/shop");
+    let direct = |host: &str| format!("direct=postgres://only_plain@{host}:{port}/shop");
+    let verified = format!("sslmode=verify-full&sslrootcert={files}/ca.pem");
+    let on_socket = format!("direct=postgres://service@/shop?host={files}%26port={port}");
+    for (protection, direct, refusal) in [
+        ("sslmode=require", direct("localhost"), Some("pg_hba.conf")),
+        ("channel_binding=require", direct("localhost"), Some("channel binding")),
+        (&verified, direct("127.0.0.1"), Some("different host name")),
+        (&verified, format!("direct=postgres://service@localhost:{port}/shop"), None),
+        (&verified, format!("{}?sslmode=disable", direct("localhost")), None),
+        ("channel_binding=require", on_socket, None),
+    ] {
+        let said = scene.tasklock("", &format!("{address}?{protection}&{direct}")).await;
+        let is_expected = refusal.map_or(!said.contains("failed"), |refusal| said.contains(refusal));
+        assert!(is_expected, "{protection}&{direct}: {said}");
+    }
+}

@@ -1,0 +1,52 @@
+//! The address in the parameter `direct`, and what it inherits.
+
+use tasklock_core::{__private::connect::Address, LockError};
+
+use crate::config::{
+    hosts::{Endpoint, endpoints},
+    settings::PostgresConfig,
+    values::Values,
+};
+
+/// The parameters that protect the password. Those in one group have one meaning.
+const PROTECTIONS: [&[&str]; 4] =
+    [&["sslmode", "ssl", "requiressl"], &["sslrootcert"], &["sslcrl", "sslcrldir"], &["channel_binding"]];
+
+pub(super) fn parse(url: &str) -> Result<PostgresConfig, LockError> {
+    Address::read(url, |address| {
+        if address.peek("direct").is_some() {
+            return Err(address.wrong("has `direct` inside `direct`: remove the inner one").into());
+        }
+        PostgresConfig::from_address(address)
+    })
+}
+
+impl PostgresConfig {
+    /// Returns the config of the `direct` address, if any. It inherits a password from a file or provider, unless it
+    /// has its own password or another user. It also inherits each protection that it does not name itself.
+    pub(crate) fn direct(&self) -> Option<PostgresConfig> {
+        let mut direct = self.direct.as_deref()?.clone();
+        let user = self.given.get("user");
+        let own_user = direct.given.get("user");
+        if self.rotates && !direct.login.has_password() && user.zip(own_user).is_none_or(|(one, other)| one == other) {
+            direct.given.extend(own_user.or(user).map(|user| ("user", user.clone())));
+            direct.login = self.login.clone();
+        }
+        // Connecting reports an address whose values are invalid.
+        let inherited = self.protections_for(&direct).unwrap_or_default();
+        direct.given.extend(inherited);
+        direct.system_roots = direct.system_roots.or(self.system_roots);
+        Some(direct)
+    }
+
+    fn protections_for(&self, direct: &PostgresConfig) -> Result<Vec<(&'static str, String)>, String> {
+        let ours = Values::of(self)?;
+        let theirs = Values::of(direct)?;
+        // A Unix socket never has TLS.
+        if endpoints(&theirs)?.iter().all(Endpoint::is_socket) || theirs.written("sslmode") == Some("disable") {
+            return Ok(Vec::new());
+        }
+        let missing = PROTECTIONS.into_iter().filter(|group| group.iter().all(|name| theirs.written(name).is_none()));
+        Ok(missing.flatten().filter_map(|name| Some((*name, ours.written(name)?.to_owned()))).collect())
+    }
+}
