@@ -1,5 +1,7 @@
 //! [`Pool`]: how statements reach the server.
 
+use std::sync::Arc;
+
 use tasklock_core::backend::{BackendError, BoxFuture, StepResult};
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
@@ -19,6 +21,15 @@ pub trait Pool: Send + Sync + 'static {
     /// prepared statement can be another client's. The statement must not run inside a transaction. Other statements
     /// that return no rows may precede it, after a semicolon.
     fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>>;
+}
+
+/// A pool whose statements Pgpool-II sends to the primary, whichever functions its settings count as writes.
+pub(crate) struct Unbalanced(pub(crate) Arc<dyn Pool>);
+
+impl Pool for Unbalanced {
+    fn query<'a>(&'a self, sql: &'a str) -> BoxFuture<'a, StepResult<Rows>> {
+        Box::pin(async move { self.0.query(&format!("/*NO LOAD BALANCE*/{sql}")).await })
+    }
 }
 
 /// Executes one statement with a client of `tokio-postgres`. For implementations of [`Pool`].

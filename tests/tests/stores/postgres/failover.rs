@@ -127,6 +127,8 @@ async fn a_grant_waits_for_the_standby_at_every_setting() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_commit_that_an_operator_cancels_grants_nothing() {
     let primary = own_server().await;
+    // Only a warning reports the cancellation.
+    primary.admin("ALTER ROLE service SET client_min_messages = error").await;
     let standby = primary.synchronous_standby().await;
     let lock = builder(&format!("{}?timeout=60s", primary.plain_url()))
         .await
