@@ -59,7 +59,6 @@
 //! | an asynchronous replica; on MySQL, marked `??` without `PROCESS` | a failover loses writes; two holders if the old primary keeps running |
 //! | `read_only`, found by the first check | no lock is granted |
 //! | a writable MariaDB replica | two holders |
-//! | Galera without `wsrep_sync_wait=1`, or several primaries without `group_replication_consistency=BEFORE` | stale reads |
 //! | a missing privilege | locks fail, or rows accumulate |
 
 mod backend;

@@ -14,8 +14,7 @@ use crate::{
 /// Reads the relevant variables and status values, which every user may see. A server omits names that it does not
 /// know.
 const SETTINGS: &str = "SHOW SESSION VARIABLES WHERE Variable_name IN ('innodb_flush_log_at_trx_commit', 'log_bin', \
-    'sync_binlog', 'read_only', 'wsrep_on', 'wsrep_sync_wait', 'group_replication_single_primary_mode', \
-    'group_replication_consistency'); SHOW GLOBAL STATUS WHERE Variable_name IN ('Slave_running', 'Slaves_connected') \
+    'sync_binlog', 'read_only'); SHOW GLOBAL STATUS WHERE Variable_name IN ('Slave_running', 'Slaves_connected') \
     OR Variable_name LIKE 'Rpl_semi_sync_%'";
 /// Counts the replicas' sessions, because MySQL has no `Slaves_connected`. Only a user with `PROCESS` sees them.
 const REPLICAS: &str = "SELECT 'dumps', COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND LIKE 'Binlog Dump%'";
@@ -116,18 +115,6 @@ fn advice_for_settings(settings: &HashMap<String, String>, table: &Table) -> Vec
         "slave_running",
         "name the primary server in the address, and set `read_only` on replicas: each writable server grants its own locks",
     );
-    check(
-        value("wsrep_on") == "ON" && number("wsrep_sync_wait") & 1 == 0,
-        "wsrep_sync_wait",
-        "set it to 1, or send all clients to one node: another node of Galera can show old holders and values",
-    );
-    check(
-        value("group_replication_single_primary_mode") == "OFF"
-            && !value("group_replication_consistency").contains("AFTER")
-            && value("group_replication_consistency") != "BEFORE",
-        "group_replication_consistency",
-        "set it to BEFORE, or send all clients to one member: another member can show old holders and values",
-    );
     let confirms = |role: &str| match value(&format!("rpl_semi_sync_{role}_status")) {
         "ON" => number(&format!("rpl_semi_sync_{role}_clients")),
         _ => 0,
@@ -162,15 +149,9 @@ mod tests {
     }
 
     #[test]
-    fn clusters_with_stale_reads_and_asynchronous_replicas_are_found() {
-        let group = "group_replication_single_primary_mode=OFF group_replication_consistency";
+    fn asynchronous_replicas_are_found() {
         let semi = "rpl_semi_sync_source_clients=1 rpl_semi_sync_source_status";
         for (settings, expected) in [
-            ("wsrep_on=OFF wsrep_sync_wait=0", None),
-            ("wsrep_on=ON wsrep_sync_wait=3", None),
-            ("wsrep_on=ON wsrep_sync_wait=2", Some("wsrep_sync_wait = 2")),
-            (&format!("{group}=BEFORE"), None),
-            (&format!("{group}=EVENTUAL"), Some("group_replication_consistency = EVENTUAL")),
             (&format!("dumps=1 {semi}=ON"), None),
             (&format!("dumps=1 {semi}=OFF"), Some("asynchronous replicas: 1")),
             (&format!("dumps=3 {semi}=ON"), Some("asynchronous replicas: 2")),

@@ -19,8 +19,7 @@ skip_name_resolve
 innodb_log_file_size = 8M
 binlog_format = ROW
 wsrep_on = ON
-wsrep_provider_options = gcache.size=8M
-wsrep_sync_wait = 1";
+wsrep_provider_options = gcache.size=8M";
 
 impl MySql {
     /// Starts a node on a host of its own. The first of `members` founds the cluster, and the others copy its data. It needs root.
