@@ -25,8 +25,6 @@ use crate::{
 /// A client of one folder in one bucket.
 pub(crate) struct Connection {
     pub(crate) objects: AmazonS3,
-    /// A client that treats the endpoint itself as the bucket. It is used if the endpoint is the bucket's own host.
-    pub(crate) endpoint_objects: AmazonS3,
     pub(crate) bucket: String,
     pub(crate) folder: Folder,
     pub(crate) error_context: ErrorContext,
@@ -69,21 +67,9 @@ impl Connection {
         for (name, value) in encryption {
             builder = builder.with_config(name.parse().map_err(invalid)?, value);
         }
-        let at = |url: &str| builder.clone().with_endpoint(url.trim_end_matches('/')).build().map_err(invalid);
-        let objects = at(&bucket_url)?;
-        let endpoint_objects = at(endpoint.as_str())?;
+        let objects = builder.with_endpoint(bucket_url.trim_end_matches('/')).build().map_err(invalid)?;
         let flips_quotes = AtomicBool::new(false);
-        Ok(Connection {
-            objects,
-            endpoint_objects,
-            bucket,
-            folder,
-            error_context,
-            flips_quotes,
-            expects_throttling,
-            signer,
-            bucket_url,
-        })
+        Ok(Connection { objects, bucket, folder, error_context, flips_quotes, expects_throttling, signer, bucket_url })
     }
 
     pub(crate) async fn load_keys(&self) -> StepResult<()> {

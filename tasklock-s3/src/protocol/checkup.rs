@@ -29,10 +29,6 @@ impl Connection {
             Err(error) if !error.is_retryable() => return Err(error),
             _ => {}
         }
-        if self.report_own_host_clients(&mut findings).await? {
-            findings.skip("the lifecycle rules and the versioning of the bucket", "the endpoint of the server");
-            return Ok(findings);
-        }
         let listed = self.list_objects(&self.folder.object_prefix(""), None, 1).await;
         match listed.map_err(|failure| self.error_context.explain(Action::List, failure)) {
             Err(error) if is_denied(Action::List, &error) => {

@@ -139,20 +139,11 @@ async fn both_styles_of_hosts_reach_one_lock() {
 }
 
 #[tokio::test]
-async fn the_own_host_of_a_bucket_keeps_its_objects_and_is_refused_beside_the_usual_address() {
-    let (server, (log, _gathering)) = (Minio::shared().await, logged());
+async fn the_own_host_of_a_bucket_is_refused_with_the_address_of_its_objects() {
+    let server = Minio::shared().await;
     let bucket = server.bucket().await;
     let own = at_host(&bucket, &format!("{bucket}.{DOMAIN}"), server.port());
-    let lock = tasklock::connect(&own).await.unwrap();
-    assert_eq!(log.count("is the bucket's own host"), 1, "{log:?}");
-    assert!(lock.advice().await.unwrap()[0].change.contains("Stop all clients"));
-    let _guard = lock.acquire("job").await.unwrap();
-    let doubled = url(&format!("{KEY}:{SECRET}@{bucket}/{bucket}/locks"), server.port());
-    assert!(tasklock::connect(doubled).await.unwrap().acquire_if_free("job").await.unwrap().is_none());
-
-    let usual = server.connect(&at_host(&bucket, DOMAIN, server.port())).await;
-    assert!(usual.store().advice().await.unwrap()[0].found.contains("a client with the bucket's own host"));
-    assert_refused(&own, "two processes could hold one lock").await;
+    assert_refused(&own, &format!("also write `s3://{bucket}/{bucket}/locks`")).await;
     assert_refused(&format!("{own}&addressing_style=virtual"), "begins with the bucket's name").await;
 }
 
