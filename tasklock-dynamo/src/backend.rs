@@ -14,7 +14,7 @@ use tasklock_core::{
         Claim, Expiry, Extensions, Findings, Keys, LeaseId, LockList, ReleaseReply, RenewReply, Request, Revoke,
         StepResult, Transfer, TransferReply, ValueChange, ValueStore,
     },
-    inspect::LockState,
+    inspect::{Holder, LockState},
     keys::Key,
 };
 
@@ -199,6 +199,10 @@ impl Revoke for DynamoLock {
 impl Transfer for DynamoLock {
     fn transfer<'a>(&'a self, from: &'a Claim, to: &'a Request) -> BoxFuture<'a, StepResult<TransferReply>> {
         Box::pin(async move { self.locks.transfer(from, to).await.map_err(|error| self.backend_error(error)) })
+    }
+
+    fn stored_holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<Holder>>> {
+        Box::pin(async move { self.locks.stored_holder(key).await.map_err(|error| self.backend_error(error)) })
     }
 }
 

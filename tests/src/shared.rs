@@ -173,6 +173,7 @@ macro_rules! shared_tests {
         // The stores with a ttl and values are those with tickets.
         $crate::shared_tests! { @if [$processes $ttl $jobs] $server $type:
             tickets::a_frozen_resumer_revives_no_released_ticket
+            tickets::a_delayed_renewal_revives_no_released_ticket
             tickets::twenty_processes_resume_one_ticket
             tickets::heartbeats_of_many_clients_cause_no_loss
         }

@@ -1,7 +1,11 @@
 //! [`Transfer`]: the optional step by which a lock changes hands without becoming free.
 
 use super::request::{BoxFuture, Claim, Request, StepResult};
-use crate::{holder::LockState, key::name::Key, token::FencingToken};
+use crate::{
+    holder::{Holder, LockState},
+    key::name::Key,
+    token::FencingToken,
+};
 
 /// Replaces one exclusive lease by another, in one atomic step. [Tickets](crate::Ticket) need this extension, and
 /// [`Revoke`](crate::backend::Revoke).
@@ -27,6 +31,13 @@ pub trait Transfer: Send + Sync {
     /// because `inspect` is already as consistent as a write.
     #[doc(hidden)]
     fn inspect_confirmed<'a>(&'a self, _key: &'a Key) -> BoxFuture<'a, StepResult<Option<LockState>>> {
+        Box::pin(async { Ok(None) })
+    }
+
+    /// Returns the exclusive holder that [`transfer`](Self::transfer) would still accept, even if its lease has expired.
+    /// Its `remaining` is then zero. A store that never transfers an expired lease returns `None`.
+    #[doc(hidden)]
+    fn stored_holder<'a>(&'a self, _key: &'a Key) -> BoxFuture<'a, StepResult<Option<Holder>>> {
         Box::pin(async { Ok(None) })
     }
 }

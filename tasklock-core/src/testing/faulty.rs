@@ -458,6 +458,12 @@ impl<B: AsyncLock> Transfer for Faulty<B> {
             async move { self.inner.extensions().transfer.ok_or_else(missing_extension)?.inspect_confirmed(key).await },
         )
     }
+
+    fn stored_holder<'a>(&'a self, key: &'a Key) -> BoxFuture<'a, StepResult<Option<crate::holder::Holder>>> {
+        Box::pin(
+            async move { self.inner.extensions().transfer.ok_or_else(missing_extension)?.stored_holder(key).await },
+        )
+    }
 }
 
 /// Faults are injected only into `change`.

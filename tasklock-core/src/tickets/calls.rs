@@ -80,6 +80,13 @@ impl Calls {
         self.repeat(Access::Read, |store| find(store, key.clone(), ticket.clone())).await
     }
 
+    /// Deletes the expired lease of a ticket, which a delayed transfer could revive. Returns whether the store still had
+    /// a lease with this ticket.
+    pub(super) async fn delete_expired(&mut self, key: &Key, ticket: &Ticket) -> Result<bool, LockError> {
+        // The ticket has ended already, so a lost reply leaves no doubt.
+        self.repeat(Access::Read, |store| delete_expired(store, key.clone(), ticket.clone())).await
+    }
+
     pub(super) async fn transfer(&mut self, from: &Claim, to: &Request) -> Result<TransferReply, LockError> {
         let transfer = |store: Arc<dyn DynLock>| {
             let from = from.clone();
@@ -168,4 +175,14 @@ async fn find(store: Arc<dyn DynLock>, key: Key, ticket: Ticket) -> StepResult<O
     // A locker that has started offline learns only now whether its store has tickets.
     let Some(transfer) = store.extensions().transfer else { return Ok(None) };
     Ok(transfer.inspect_confirmed(&key).await?.and_then(with_ticket))
+}
+
+async fn delete_expired(store: Arc<dyn DynLock>, key: Key, ticket: Ticket) -> StepResult<bool> {
+    let Some(transfer) = store.extensions().transfer else { return Ok(false) };
+    let stored = transfer.stored_holder(&key).await?;
+    let Some(holder) = stored.filter(|holder| ticket.state_in(&holder.owner).is_some()) else { return Ok(false) };
+    if let Some(lease_id) = holder.lease_id.filter(|_| holder.remaining == Some(Duration::ZERO)) {
+        store.release(&Claim { token: holder.token, ..Claim::for_release(key.clone(), lease_id) }).await?;
+    }
+    Ok(true)
 }

@@ -4,6 +4,8 @@ use aws_sdk_dynamodb::types::ReturnValue;
 use tasklock_core::{
     FencingToken,
     backend::{Claim, Request, TransferReply},
+    inspect::Holder,
+    keys::Key,
 };
 
 use super::{CONFLICT, Locks, MAX_WRITES};
@@ -39,5 +41,13 @@ impl Locks {
             };
         }
         Err(CONFLICT)
+    }
+
+    /// Returns the exclusive holder, even if it is dead.
+    pub(crate) async fn stored_holder(&self, key: &Key) -> Result<Option<Holder>, DynamoError> {
+        let item = self.connection.read(key.as_str()).await?;
+        let seen = self.observe(key, item.as_ref())?;
+        let first = seen.holders(self.now()).next().filter(|_| seen.lock.group.is_none());
+        Ok(first.map(|(holder, left)| holder.describe_holder(left)))
     }
 }

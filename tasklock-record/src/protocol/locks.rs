@@ -8,7 +8,7 @@ use tasklock_core::{
         AcquireReply, BackendError, Busy, Claim, Grant, Intent, LeaseId, Mode, ReleaseReply, RenewReply, Request,
         ReservedTokens, StepResult, TransferReply, Validity,
     },
-    inspect::LockState,
+    inspect::{Holder, LockState},
 };
 
 use super::{draft::Draft, queue::ATTEMPT_PAUSE};
@@ -112,6 +112,11 @@ impl Draft<'_> {
         settled.settle(None);
         let mut holders = settled.record.holders.iter().map(|lease| Arc::new(settled.describe(lease)));
         LockState::new(holders.next(), Some(settled.record.waiters.len() as u64)).shared_with(holders.collect())
+    }
+
+    /// Returns the exclusive holder, even if its lease has expired.
+    pub(crate) fn stored_holder(&self) -> Option<Holder> {
+        self.record.holders.iter().find(|lease| lease.mode == Sharing::Exclusive).map(|lease| self.describe(lease))
     }
 
     /// Returns whether the record can be deleted: nothing in it is alive, and the store's time has long passed its last
