@@ -43,6 +43,8 @@ impl Pgpool {
             // Version 4.4 has renamed the first setting.
             format!("socket_dir = '{path}'\nunix_socket_directories = '{path}'\npcp_socket_dir = '{path}'"),
             format!("logdir = '{path}'\npid_file_name = '{path}/pid'\npool_passwd = ''"),
+            // Pgpool-II then takes every other function for a read.
+            "write_function_list = 'nextval,setval'".to_owned(),
             "sr_check_user = 'postgres'\nnum_init_children = 16\n".to_owned(),
         ];
         fs::write(folder.file("pgpool.conf"), lines.join("\n")).expect("a file");

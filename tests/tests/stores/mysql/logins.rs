@@ -119,6 +119,38 @@ async fn each_mode_of_tls_checks_what_the_client_mysql_checks() {
     .await;
 }
 
+/// The proxy answers the first message of TLS with an alert, as an attacker could.
+#[tokio::test]
+async fn a_failed_handshake_does_not_lead_to_plain_text() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    const HANDSHAKE_FAILURE: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
+    let server = MySql::shared().await;
+    let proxy = Proxy::with(server.port(), |mut client, mut server| async move {
+        let mut bytes = [0; 4096];
+        let greeting = server.read(&mut bytes).await.unwrap();
+        client.write_all(&bytes[..greeting]).await.unwrap();
+        // The request for TLS has 36 bytes, and the handshake follows.
+        client.read_exact(&mut bytes[..37]).await.unwrap();
+        client.write_all(&HANDSHAKE_FAILURE).await.unwrap();
+        _ = client.read_to_end(&mut Vec::new()).await;
+    });
+    let proxy = proxy.await;
+    assert_says(&refusal(&server.url_at(proxy.port())).await, "write `ssl-mode=DISABLED`");
+    assert_eq!(proxy.accepted(), 1);
+
+    let mut mariadb = tokio::process::Command::from(tasklock_tests::servers::program("mariadb"));
+    mariadb.args([
+        "--no-defaults",
+        "--ssl",
+        "--host=127.0.0.1",
+        "--user=service",
+        "--password=secret",
+        "--execute=DO 1",
+    ]);
+    let refused = mariadb.arg(format!("--port={}", proxy.port())).output().await.unwrap();
+    assert!(!refused.status.success() && proxy.accepted() == 2, "{refused:?}");
+}
+
 #[tokio::test]
 async fn a_client_presents_its_last_valid_certificate() {
     let server = MySql::shared().await;
