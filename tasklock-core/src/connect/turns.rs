@@ -76,12 +76,6 @@ impl Turns {
         turn.await.unwrap_or(Turn(None))
     }
 
-    /// Returns the number of available turns.
-    #[must_use]
-    pub fn free(&self) -> usize {
-        lock(&self.0).free
-    }
-
     fn turn(&self, priority: Priority) -> Turn {
         Turn(Some((self.clone(), priority)))
     }

@@ -99,7 +99,7 @@ impl Pool {
                 idle.push((connection, Instant::now()));
                 // Close surplus connections: an overdue renewal returns its connection even if a new one has replaced
                 // it.
-                let surplus = idle.len().saturating_sub(self.turns.free() + 1);
+                let surplus = idle.len().saturating_sub(self.connections);
                 idle.drain(..surplus).for_each(|(connection, _)| drop(close(connection)));
             }
         }

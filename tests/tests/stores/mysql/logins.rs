@@ -215,3 +215,17 @@ mod long {
         connect_by_name(&Scene::on(first).at(url), port, [slow.port(), second.port()]).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_client_keeps_its_connections() {
+    let server = MySql::shared().await;
+    let proxy = Proxy::to(server.port()).await;
+    let lock = tasklock::connect(format!("{}?connections=4", server.url_at(proxy.port()))).await.unwrap();
+    let work = async |task: u32| {
+        for _ in 0..20 {
+            lock.synchronized(format!("keeps-connections:{task}"), async {}).await.unwrap();
+        }
+    };
+    futures_util::future::join_all((0..16).map(work)).await;
+    assert!(proxy.accepted() <= 5, "{} logins", proxy.accepted());
+}
