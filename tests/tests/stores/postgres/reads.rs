@@ -97,6 +97,26 @@ async fn each_read_gets_its_own_rows_also_behind_a_pooler() {
     }
 }
 
+/// Each kind of step must keep its position among the writes, which share no statement.
+#[tokio::test]
+async fn a_read_waits_only_for_the_writes_before_it() {
+    let server = own_server().await;
+    let narrow = Narrow::connect(server.port()).await;
+    let lock = &narrow.lock;
+    let written = std::cell::Cell::new(0);
+    let write = async |number| {
+        for _ in 0..6 {
+            lock.value(key(number)).set("text", Ttl::Never).await.unwrap();
+            written.set(written.get() + 1);
+        }
+    };
+    let inspect = lock.inspect("job").map(|state| state.map(|_| written.get()).unwrap());
+    let value = lock.value("job");
+    let get = value.get().map(|value| value.map(|_| written.get()).unwrap());
+    let (_, inspected, got) = tokio::join!(biased; join_all((0..10).map(write)), inspect, get);
+    assert!(inspected.max(got) < 15, "the reads have waited for {inspected} and {got} writes of 10 tasks");
+}
+
 #[tokio::test]
 async fn a_lone_read_sends_its_own_statement_also_after_a_wait() {
     let server = own_server().await;
