@@ -30,7 +30,9 @@ impl Reign {
     pub(super) fn continued(self, before: &StoredLock, last_seen: Mono, lock: &StoredLock) -> Option<Self> {
         let (old, new) = before.lease.as_ref().zip(lock.lease.as_ref())?;
         let new_grants = if old.token == new.token { self.new_grants } else { [self.new_grants[1], Some(last_seen)] };
-        (old.owner == new.owner && lock.group.is_none()).then_some(Reign { new_grants, ..self })
+        // Each renewal of a ticket is a new grant, but never leaves a turn to claim.
+        let can_loop = lock.group.is_none() && !new.owner.is_parked();
+        (old.owner == new.owner && can_loop).then_some(Reign { new_grants, ..self })
     }
 
     /// Whether this reign starves a request that has waited since `first_sent`.

@@ -138,6 +138,21 @@ async fn marks_need_two_new_grants_and_end_a_minute_after_the_last() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_renewals_of_a_ticket_earn_no_mark() {
+    let table = Table::new();
+    let holder = locker(&table, "holder");
+    let ticket = tasklock_core::Ticket::new(seconds(60)).unwrap();
+    holder.acquire(KEY).await.unwrap().park(&ticket, "").await.unwrap();
+    let lock = locker(&table, "waiter");
+    let _waiter = JoinSet::from_iter([async move { lock.acquire(KEY).await.map(drop) }]);
+    for _ in 0..10 {
+        sleep(seconds(2)).await;
+        holder.ticket(KEY, &ticket).renew().await.unwrap();
+    }
+    assert_eq!(table.network().marks, 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mark_keeps_only_waiting_writers_from_a_free_lock() {
     let table = Table::new();
     let running = Loop::of_one(&table).await;
