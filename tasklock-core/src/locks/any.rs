@@ -22,6 +22,9 @@ use crate::{
     part::Part,
 };
 
+/// The most keys that one call tries concurrently.
+const MAX_CONCURRENT_TRIES: usize = 64;
+
 /// A lock on any one of several keys, whichever is free. Made by [`Locker::any`]. Workers can use it to take a job that
 /// no other worker has.
 ///
@@ -29,7 +32,8 @@ use crate::{
 /// first one granted, and leaves the other queues.
 ///
 /// The list has up to 100,000 keys. Each call starts at a random key. So workers with one list do not all compete for
-/// its first key.
+/// its first key. After four held keys, a call that may wait tries several at once, and releases those that it does not
+/// need.
 ///
 /// # Examples
 ///
@@ -156,8 +160,11 @@ impl Parts<Vec<Key>> {
         }
     }
 
-    /// Tries the keys one by one while they are held. Returns the first guard, or the last error. `held` receives the
-    /// last known holder.
+    /// Tries the keys while they are held. Returns the first guard, or the last error. `held` receives the last known
+    /// holder.
+    ///
+    /// A call that may wait tries ever more keys at once, or a long list would use up its wait. A try goes one by one, so
+    /// that it never takes a second key from another try.
     async fn try_each(
         &self,
         mut part: Part,
@@ -165,12 +172,21 @@ impl Parts<Vec<Key>> {
         held: &mut Option<(Key, Option<Arc<Holder>>)>,
     ) -> Result<Guard, LockError> {
         let mut outcome = Err(LockError::ShutDown);
-        for key in self.rotated_keys() {
-            outcome = acquire(&self.locker, key, &self.options, part, Some(started)).await;
-            let Err(LockError::Held { key, holder }) = &outcome else { break };
-            // The call has been admitted once, so its further keys do not queue behind new acquisitions.
-            part.is_begun = true;
-            *held = Some((key.clone(), holder.clone()));
+        let most_at_once = if self.options.is_try() { 1 } else { MAX_CONCURRENT_TRIES };
+        let mut keys = self.rotated_keys();
+        let mut tried = 0;
+        while tried < self.of.len() {
+            let next = keys.by_ref().take((tried / 2).clamp(1, most_at_once));
+            let mut tries: FuturesUnordered<_> =
+                next.map(|key| acquire(&self.locker, key, &self.options, part, Some(started))).collect();
+            while let Some(ended) = tries.next().await {
+                outcome = ended;
+                let Err(LockError::Held { key, holder }) = &outcome else { return outcome };
+                // The call has been admitted once, so its further keys do not queue behind new acquisitions.
+                part.is_begun = true;
+                *held = Some((key.clone(), holder.clone()));
+                tried += 1;
+            }
         }
         outcome
     }

@@ -37,6 +37,27 @@ async fn each_worker_gets_a_different_key() {
     assert!(matches!(short.acquire_if_free().await, Err(LockError::InvalidOption(_))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_long_list_of_held_keys_takes_few_round_trips_and_leaves_one_key_locked() {
+    const ROUND_TRIP: Duration = Duration::from_millis(20);
+    for free in [1, 10, 100] {
+        let (lock, faults, store) = faulty();
+        let there = other(&store);
+        let keys: Vec<_> = (0..100).map(|number| format!("job={number}")).collect();
+        let _held = futures_util::future::join_all(keys[free..].iter().map(|key| there.acquire(key))).await;
+        faults.always(Op::Acquire, Fault::DelayReply(ROUND_TRIP));
+        for _ in 0..20 {
+            let before = faults.count(Op::Acquire);
+            let guard = lock.any(&keys).wait(13 * ROUND_TRIP).acquire().await.unwrap();
+            assert!(free < 100 || faults.count(Op::Acquire) == before + 1, "a free first key needs one request");
+            tokio::time::sleep(2 * ROUND_TRIP).await;
+            let states = there.inspect_all(&keys[..free]).await.unwrap();
+            assert_eq!(states.iter().filter(|(_, state)| !state.is_free()).count(), 1);
+            guard.release().await.unwrap();
+        }
+    }
+}
+
 /// Calls with the same list do not all start with its first key.
 #[tokio::test]
 async fn calls_start_with_different_keys() {
