@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
 use tasklock::{
     LockError, Locker,
@@ -28,6 +29,8 @@ use crate::{
 };
 
 const REFRESH: Duration = Duration::from_secs(2);
+/// How many jobs `who` reads at once.
+const CONCURRENT_STATUSES: usize = 64;
 const COLUMNS: [(&str, Column); 5] = [
     ("KEY", Column::Name),
     ("HELD", Column::Number),
@@ -112,8 +115,10 @@ pub(crate) async fn holders(lock: &Locker, keys: &[String], json: bool, verbose:
 /// Returns the status of the locks that are jobs. The holders are shown even if this fails.
 async fn statuses(lock: &Locker, locks: &[(Key, LockState)]) -> Vec<(Key, JobStatus)> {
     let mut jobs = Vec::new();
-    for (key, _) in locks {
-        match lock.job(key).status().await {
+    let read = async |key| (key, lock.job(key).status().await);
+    let mut statuses = stream::iter(locks).map(|(key, _)| read(key)).buffered(CONCURRENT_STATUSES);
+    while let Some((key, status)) = statuses.next().await {
+        match status {
             Ok(status) => jobs.extend(status.map(|status| (key.clone(), status))),
             Err(LockError::Unsupported { .. }) => break,
             Err(error) => {

@@ -139,3 +139,14 @@ async fn the_store_is_named() {
     let name = format!("using {}, prefix billing, from TASKLOCK_URL", server.plain_url());
     assert!(said.contains(&name), "{said}");
 }
+
+#[tokio::test]
+async fn who_reads_the_jobs_of_its_keys_concurrently() {
+    let server = RedisServer::start();
+    // With one key after the other, these round trips would outlast the time limit of `show`.
+    let proxy = tasklock_tests::servers::Proxy::delaying(server.port(), std::time::Duration::from_millis(150)).await;
+    let keys: Vec<_> = (0..256).map(|number| format!("job:{number}")).collect();
+    let shell = Shell::new(format!("redis://127.0.0.1:{}?timeout=30s", proxy.port()));
+    let shown = shell.show(&format!("who --json {}", keys.join(" "))).await;
+    assert_eq!((status(&shown), text(&shown.stdout).lines().count()), (1, keys.len()), "{shown:?}");
+}
