@@ -19,15 +19,17 @@ use crate::{
 
 /// The numbers of tasks, and of the keys that these tasks use together.
 const LOADS: [(usize, usize); 5] = [(1, KEYS), (2, KEYS), (8, KEYS), (64, KEYS), (640, MOST_KEYS)];
-/// The delay in each direction.
-const DELAY: Duration = Duration::from_micros(250);
+/// The ID of each network, and the round trip that a proxy adds.
+const NETWORKS: [(&str, Duration); 3] =
+    [("free", Duration::ZERO), ("delayed", Duration::from_micros(500)), ("distant", Duration::from_millis(20))];
 
-/// Returns a table for each load: first on loopback, then with a delay.
+/// Returns a table for each network and load.
 pub(super) fn run(runtime: &Runtime, plan: Plan, kinds: &[Kind], server: &RedisServer) -> Result<Vec<Table>, Failure> {
-    let (delay, mut tables) = (Delay::start(server.port(), DELAY)?, Vec::new());
-    let delayed_url = format!("redis://127.0.0.1:{}", delay.port);
-    let delayed = format!("{} µs of delay in each direction", DELAY.as_micros());
-    for (id, network, url) in [("free", "loopback", &server.plain_url()), ("delayed", &delayed, &delayed_url)] {
+    let mut tables = Vec::new();
+    for (id, round_trip) in NETWORKS {
+        let proxy = (!round_trip.is_zero()).then(|| Delay::start(server.port(), round_trip / 2)).transpose()?;
+        let url = &format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.port));
+        let network = format!("loopback plus a round trip of {round_trip:?}");
         let kinds = kinds.iter().filter(|kind| **kind != Kind::Strict);
         let peers = kinds.map(|kind| runtime.block_on(kind.connect(url))).collect::<Result<Vec<_>, _>>()?;
         for (tasks, keys) in LOADS {

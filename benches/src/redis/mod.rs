@@ -26,7 +26,7 @@ const NOTES: &str = "\
 redis-server on loopback, without persistence. A round trip is that of a GET in the same round, by the same crate, at the
 same pace.
 plain commands: SET NX PX and a script that compares and deletes; no fencing, no renewal, no queue. A waiter pauses for 1 ms,
-doubled up to 128 ms, half of it random. rslock and distributed-lock-redis as their documentation shows; the latter does not wait.
+doubled up to 128 ms, half of it random. rslock, redissun and distributed-lock-redis as their documentation shows; the last does not wait.
 two scripts with a token: SET NX PX and INCR in one script, and the same release; no renewal, no queue.
 client µs, server µs: processor time for each lock + unlock. spawned, wake-ups: tasks, and sleeps of the client's threads, likewise.
 calls: the calls of a client for each acquisition, with renewals and connection checks. whole: also the commands in scripts.

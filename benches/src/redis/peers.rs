@@ -34,6 +34,9 @@ pub(crate) enum Kind {
     WithToken,
     Rslock,
     DistributedLock,
+    Redissun,
+    /// The lock of `redissun` that has a fencing token.
+    RedissunFenced,
     Tasklock,
     /// Every task waits in the queue of the server.
     Strict,
@@ -41,12 +44,14 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 10] = [
         Self::RoundTrip,
         Self::Plain,
         Self::WithToken,
         Self::Rslock,
         Self::DistributedLock,
+        Self::Redissun,
+        Self::RedissunFenced,
         Self::Tasklock,
         Self::Strict,
         Self::Background,
@@ -59,6 +64,8 @@ impl Kind {
             Self::WithToken => "two scripts with a token",
             Self::Rslock => "rslock",
             Self::DistributedLock => "distributed-lock-redis",
+            Self::Redissun => "redissun",
+            Self::RedissunFenced => "redissun, fenced",
             Self::Tasklock => "tasklock",
             Self::Strict => "tasklock, strict order",
             Self::Background => "tasklock, synchronized, background release",
@@ -69,15 +76,18 @@ impl Kind {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
-    /// Whether the subject is measured on busy locks. `WithToken` and `DistributedLock` cannot wait, and `Background` waits as
-    /// `Tasklock` does.
+    /// Whether the subject is measured on busy locks. `WithToken` and `DistributedLock` cannot wait, and `Background` and
+    /// `RedissunFenced` wait as their plain forms do.
     pub(crate) fn waits(self) -> bool {
-        !matches!(self, Self::RoundTrip | Self::WithToken | Self::DistributedLock | Self::Background)
+        !matches!(
+            self,
+            Self::RoundTrip | Self::WithToken | Self::DistributedLock | Self::RedissunFenced | Self::Background
+        )
     }
 
     /// Whether the subject sends SET as a command. The others run it within a script.
     pub(crate) fn sets(self) -> bool {
-        !matches!(self, Self::WithToken | Self::Tasklock | Self::Strict | Self::Background)
+        matches!(self, Self::Plain | Self::Rslock | Self::DistributedLock)
     }
 
     pub(crate) async fn connect(self, url: &str) -> Result<Box<dyn Peer>, Failure> {
@@ -89,6 +99,10 @@ impl Kind {
             Self::DistributedLock => {
                 let provider = RedisLockProvider::new(url).await.map_err(|e| e.to_string())?;
                 Box::new(Shared(Arc::new(Distributed(provider))))
+            }
+            Self::Redissun | Self::RedissunFenced => {
+                let client = redissun::Client::builder().url(url).build().await?;
+                Box::new(Shared(Arc::new(Redissun { client, kind: self })))
             }
             Self::Tasklock => Box::new(Shared(Arc::new(Guards { locker: tasklock::connect(url).await?, kind: self }))),
             Self::Strict => {
@@ -262,6 +276,30 @@ impl Subject for Distributed {
         held_for(hold).await;
         let released = now();
         handle.release().await.map_err(|e| e.to_string())?;
+        Ok(Times { requested, held, released })
+    }
+}
+
+struct Redissun {
+    client: redissun::Client,
+    kind: Kind,
+}
+
+impl Subject for Redissun {
+    fn kind(&self) -> Kind {
+        self.kind
+    }
+
+    async fn cycle(&self, key: &str, hold: Duration) -> Result<Times, Failure> {
+        let requested = now();
+        let guard = match self.kind {
+            Kind::RedissunFenced => self.client.fenced_lock(key).lock().await?,
+            _ => self.client.lock(key).lock().await?,
+        };
+        let held = now();
+        held_for(hold).await;
+        let released = now();
+        guard.unlock().await?;
         Ok(Times { requested, held, released })
     }
 }

@@ -32,14 +32,19 @@ const PLAIN: (&str, &str) = ("plain Redis commands", "plain commands");
 const WITH_TOKEN: (&str, &str) = ("two scripts with a token", "two scripts with a token");
 const RSLOCK: (&str, &str) = ("`rslock`", "rslock");
 const DISTRIBUTED: (&str, &str) = ("`distributed-lock-redis`", "distributed-lock-redis");
+const REDISSUN: (&str, &str) = ("`redissun`", "redissun");
+const FENCED: (&str, &str) = ("`redissun`, `FencedLock`", "redissun, fenced");
 const TASKLOCK: (&str, &str) = ("tasklock", "tasklock");
-const WAITING: &[(&str, &str)] = &[PLAIN, RSLOCK, TASKLOCK, ("tasklock, `Fairness::Strict`", "tasklock, strict order")];
+const WAITING: &[(&str, &str)] =
+    &[PLAIN, RSLOCK, REDISSUN, TASKLOCK, ("tasklock, `Fairness::Strict`", "tasklock, strict order")];
 const FREE: &[(&str, &str)] = &[
     ("one round trip (`GET`)", "one round trip (GET)"),
     PLAIN,
     WITH_TOKEN,
     RSLOCK,
     DISTRIBUTED,
+    REDISSUN,
+    FENCED,
     TASKLOCK,
     ("tasklock, release in the background", "tasklock, synchronized, background release"),
 ];
@@ -74,7 +79,7 @@ const REDIS: &[Layout] = &[
     Layout {
         name: "hand-over",
         corner: "library",
-        rows: &[PLAIN, RSLOCK, TASKLOCK],
+        rows: &[PLAIN, RSLOCK, REDISSUN, TASKLOCK],
         columns: &[
             ("held for 0 ms: median, µs", "redis_hand_over_0_ms", "{us_p50}"),
             ("p99, µs", "redis_hand_over_0_ms", "{us_p99}"),
@@ -109,9 +114,20 @@ const REDIS: &[Layout] = &[
         ],
     },
     Layout {
+        name: "free-distant",
+        corner: "at 20 ms",
+        rows: &[WITH_TOKEN, RSLOCK, REDISSUN, FENCED, TASKLOCK],
+        columns: &[
+            ("1 task: ops/s", "redis_distant_1", RATE),
+            ("8 tasks: ops/s", "redis_distant_8", RATE),
+            ("64 tasks: ops/s", "redis_distant_64", RATE),
+            ("640 tasks: ops/s", "redis_distant_640", RATE),
+        ],
+    },
+    Layout {
         name: "processor-time",
         corner: "client + server",
-        rows: &[PLAIN, WITH_TOKEN, RSLOCK, TASKLOCK],
+        rows: &[PLAIN, WITH_TOKEN, RSLOCK, REDISSUN, TASKLOCK],
         columns: &[
             ("1 task: µs per op", "redis_free_1", COST),
             ("2 tasks: µs per op", "redis_free_2", COST),
