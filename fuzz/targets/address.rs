@@ -10,7 +10,7 @@ static RUNTIME: LazyLock<Runtime> =
     LazyLock::new(|| Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime"));
 
 libfuzzer_sys::fuzz_target!(|text: &str| {
-    tasklock_core::fuzz::host(text);
+    tasklock_connect::fuzz::host(text);
     let Some(builder) = tasklock::fuzz::address(text) else { return };
     RUNTIME.block_on(async {
         let Ok(locker) = builder.build() else { return };

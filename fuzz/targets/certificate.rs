@@ -9,6 +9,6 @@ use tempfile::NamedTempFile;
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let mut file = NamedTempFile::new().expect("a temporary file");
     file.write_all(bytes).expect("room for the file");
-    tasklock_core::fuzz::certificate_file(file.path());
-    tasklock_core::fuzz::certificate(bytes);
+    tasklock_connect::fuzz::certificate_file(file.path());
+    tasklock_connect::fuzz::certificate(bytes);
 });

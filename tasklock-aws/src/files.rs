@@ -8,7 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{named, read_if_present, warn, warn_of_other_encoding};
+use tasklock_connect::{named, read_if_present, warn_of_other_encoding};
+use tasklock_core::__private::warn;
 
 use crate::{
     identity::{Profiles, TOKEN_FILE},

@@ -8,7 +8,7 @@ use std::{fmt, mem, pin::pin, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tasklock_core::{
-    __private::connect::warn,
+    __private::warn,
     backend::{BackendError, StepResult},
 };
 use tokio::{

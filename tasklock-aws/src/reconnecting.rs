@@ -25,7 +25,7 @@ use aws_smithy_runtime_api::{
     },
 };
 use aws_smithy_types::config_bag::ConfigBag;
-use tasklock_core::__private::{connect::when_overdue, lock};
+use tasklock_core::__private::{lock, when_overdue};
 use tokio::time::Instant;
 
 use crate::{rotation::Rotation, sdk::rotating_client};

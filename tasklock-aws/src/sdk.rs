@@ -34,8 +34,9 @@ use aws_smithy_runtime_api::client::{
     runtime_components::{GetIdentityResolver as _, RuntimeComponents},
 };
 use aws_smithy_types::{byte_stream::ByteStream, config_bag::ConfigBag};
+use tasklock_connect::{authorities_as_pem, missing_authorities, skipped_system_authorities, tls_failure};
 use tasklock_core::{
-    __private::connect::{authorities_as_pem, missing_authorities, skipped_system_authorities, tls_failure, warn},
+    __private::warn,
     backend::{BackendError, StepResult},
 };
 

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use tasklock_core::__private::connect::Pauses;
+use tasklock_core::__private::Pauses;
 
 /// The maximum number of attempts. If all are rejected, the clock is really wrong.
 const ATTEMPTS: u32 = 4;

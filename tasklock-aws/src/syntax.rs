@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use tasklock_core::__private::connect::as_text;
+use tasklock_connect::as_text;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 const COMMENT: [char; 2] = ['#', ';'];

@@ -2,7 +2,7 @@
 
 use std::{env, path::PathBuf};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, named, read_file, token_in};
+use tasklock_connect::{PASSWORD_LIMIT, named, read_file, token_in};
 
 use crate::header::{Charset, check_header};
 

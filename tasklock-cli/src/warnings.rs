@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, fmt, sync::Mutex};
 
-use tasklock::__private::{connect::SETUP, lock};
+use tasklock::__private::{SETUP, lock};
 use tracing::{Event, Level, Metadata, Subscriber, field::Field, span};
 
 /// From now on, prints each warning about the set-up once. With `all`, prints the other warnings, too.

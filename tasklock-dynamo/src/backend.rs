@@ -7,7 +7,7 @@ use std::{fmt, sync::Arc};
 use aws_sdk_dynamodb::Client;
 use futures_util::{StreamExt, future::join, stream};
 use tasklock_core::{
-    __private::connect::{CallContext, Expected, Priority, warn},
+    __private::{CallContext, Expected, Priority, warn},
     Fencing, LockError, Locker, LockerBuilder, Reach, Ttl,
     backend::{
         AcquireAll, AcquireAllReply, AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Capabilities, Checkup,

@@ -3,7 +3,8 @@
 use std::{fmt, time::Duration};
 
 use aws_config::Region;
-use tasklock_core::{__private::connect::Address, LockError};
+use tasklock_connect::Address;
+use tasklock_core::LockError;
 use url::Url;
 
 use crate::error::invalid_option;

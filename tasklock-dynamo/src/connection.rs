@@ -27,7 +27,7 @@ use aws_sdk_dynamodb::{
 };
 use tasklock_aws::{sdk::MissingProvider, with_fresh_signature};
 use tasklock_core::{
-    __private::{connect::reply_within, lock},
+    __private::{lock, reply_within},
     backend::{BackendError, Keys},
 };
 

@@ -7,12 +7,8 @@ use aws_sdk_dynamodb::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
-use tasklock_core::{
-    __private::{connect::tls_failure, rounded},
-    LockError,
-    backend::BackendError,
-    errors::InvalidOption,
-};
+use tasklock_connect::tls_failure;
+use tasklock_core::{__private::rounded, LockError, backend::BackendError, errors::InvalidOption};
 
 /// Why a request to DynamoDB failed. This is the source of the [`BackendError`] in a [`LockError`].
 #[derive(Clone, Debug, thiserror::Error)]

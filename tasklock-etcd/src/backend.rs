@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use tasklock_core::{
-    __private::connect::{Expected, warn},
+    __private::{Expected, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };

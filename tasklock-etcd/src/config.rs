@@ -3,10 +3,9 @@
 use std::{fmt, sync::OnceLock, time::Duration};
 
 use http::uri::Authority;
+use tasklock_connect::{Address, CredentialsProvider, Host, Login, Shown, Store, Tls, Verify, certificate_and_key};
 use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store, Tls, Verify, certificate_and_key},
     LockError,
-    auth::CredentialsProvider,
     errors::{InvalidOption, InvalidUrl},
 };
 use tasklock_record::RecordOptions;

@@ -8,7 +8,7 @@ mod vote;
 
 use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
-use tasklock_core::__private::connect::warn;
+use tasklock_core::__private::warn;
 use tokio::{
     sync::{Notify, watch},
     time::timeout,

@@ -2,10 +2,8 @@
 
 use std::{fmt::Display, io};
 
-use tasklock_core::{
-    __private::connect::{Shown, TlsFailure, tls_failure},
-    backend::BackendError,
-};
+use tasklock_connect::{Shown, TlsFailure, tls_failure};
+use tasklock_core::backend::BackendError;
 
 /// The codes of gRPC for a request that no member will accept: `INVALID_ARGUMENT`, `RESOURCE_EXHAUSTED` and
 /// `UNIMPLEMENTED`.

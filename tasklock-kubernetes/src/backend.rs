@@ -4,10 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use jiff::Timestamp;
 use tasklock_core::{
-    __private::{
-        connect::{Expected, warn},
-        rounded,
-    },
+    __private::{Expected, rounded, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };

@@ -2,11 +2,8 @@
 
 use std::path::PathBuf;
 
-use tasklock_core::{
-    __private::connect::{Address, Store},
-    LockError,
-    errors::InvalidOption,
-};
+use tasklock_connect::{Address, Store};
+use tasklock_core::{LockError, errors::InvalidOption};
 use tasklock_record::RecordOptions;
 
 use crate::layout::{is_lease_name, is_namespace};

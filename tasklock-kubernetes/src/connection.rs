@@ -20,10 +20,7 @@ use jiff::{Timestamp, fmt::rfc2822::DateTimeParser};
 use kube::client::Body;
 use serde_json::Value;
 use tasklock_core::{
-    __private::{
-        connect::{CallContext, Priority, when_overdue},
-        lock,
-    },
+    __private::{CallContext, Priority, lock, when_overdue},
     LockError,
     backend::{BackendError, StepResult},
 };

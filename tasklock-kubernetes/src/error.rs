@@ -8,7 +8,8 @@ use std::{error::Error, iter, time::Duration};
 use http::StatusCode;
 use kube::{client::AuthError, config::KubeconfigError};
 use serde_json::Value;
-use tasklock_core::{__private::connect::tls_failure, backend::BackendError};
+use tasklock_connect::tls_failure;
+use tasklock_core::backend::BackendError;
 
 /// What a request does, in the words of a Role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

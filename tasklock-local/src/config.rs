@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use tasklock_core::{backend::Address, errors::InvalidUrl};
+use tasklock_connect::Address;
+use tasklock_core::errors::InvalidUrl;
 
 /// The directory of a [`FileLock`](crate::FileLock) or a [`SocketLock`](crate::SocketLock).
 ///

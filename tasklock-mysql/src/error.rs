@@ -2,10 +2,8 @@
 //! a malformed address may have the password in that position.
 
 use mysql_async::{DriverError, Error, IoError, ServerError};
-use tasklock_core::{
-    __private::connect::{Shown, tls_failure},
-    backend::BackendError,
-};
+use tasklock_connect::{Shown, tls_failure};
+use tasklock_core::backend::BackendError;
 
 const MIGRATE: &str =
     "run `tasklock schema --apply`, call `MySqlConfig::migrate()`, or add `migrate=true` to the address";

@@ -8,7 +8,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{connect::Expected, lock},
+    __private::{Expected, lock},
     Fencing, LockError, Locker, Reach,
     backend::{
         AcquireReply, Advice, AsyncLock, BackendError, BoxFuture, Busy, Capabilities, Checkup, Claim, Clock, Event,

@@ -5,10 +5,9 @@ mod parameters;
 use std::{fmt, time::Duration};
 
 use lapin::uri::SASLMechanism;
+use tasklock_connect::{Address, CredentialsProvider, Host, Login, Shown, Store, Tls};
 use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store, Tls},
     LockError,
-    auth::CredentialsProvider,
     errors::{InvalidOption, InvalidUrl},
 };
 use url::Url;
@@ -160,7 +159,7 @@ impl RabbitConfig {
 
     /// Gets user and password from this provider for each connection, instead of from the address.
     ///
-    /// If the credentials have a [`valid_for`](tasklock_core::auth::Credentials::valid_for), the open connection gets
+    /// If the credentials have a [`valid_for`](tasklock_connect::Credentials::valid_for), the open connection gets
     /// each new password before the old one expires. The broker needs this for OAuth 2 tokens.
     #[must_use]
     pub fn credentials_from(mut self, provider: CredentialsProvider) -> Self {

@@ -19,12 +19,9 @@ use lapin::{
     options::{BasicPublishOptions, BasicQosOptions, ConfirmSelectOptions},
     types::ShortString,
 };
+use tasklock_connect::{Credentials, Login};
 use tasklock_core::{
-    __private::{
-        connect::{Login, Pauses, warn},
-        lock,
-    },
-    auth::Credentials,
+    __private::{Pauses, lock, warn},
     backend::{Advice, BackendError, Clock, Mono, StepResult},
 };
 use tokio::{

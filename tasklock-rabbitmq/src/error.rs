@@ -9,13 +9,8 @@ use lapin::{
     ErrorKind,
     protocol::{AMQPErrorKind, AMQPHardError, AMQPSoftError},
 };
-use tasklock_core::{
-    __private::{
-        connect::{Shown, tls_failure},
-        rounded,
-    },
-    backend::BackendError,
-};
+use tasklock_connect::{Shown, tls_failure};
+use tasklock_core::{__private::rounded, backend::BackendError};
 
 /// How to give a user the permissions that locks need.
 pub(crate) const PERMISSIONS_HINT: &str = r"add these patterns to the user's permissions, in the management UI or with `rabbitmqctl set_permissions -p VHOST USER '^tasklock\.1' '^tasklock\.1|^amq\.default$' '^tasklock\.1'`";

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tasklock_core::{backend::Address, errors::InvalidUrl};
+use tasklock_connect::Address;
+use tasklock_core::errors::InvalidUrl;
 
 /// The options of a [`RecordLock`](crate::RecordLock).
 ///

@@ -5,10 +5,8 @@ pub(crate) mod rights;
 use std::{error::Error, fmt, io, sync::Arc, time::Duration};
 
 use redis::{ErrorKind, RedisError, ServerErrorKind};
-use tasklock_core::{
-    __private::{connect::Shown, rounded},
-    backend::BackendError,
-};
+use tasklock_connect::Shown;
+use tasklock_core::{__private::rounded, backend::BackendError};
 
 /// Error codes of a temporary state: the server starts, is a replica, is out of memory, or is busy.
 const TRANSIENT_CODES: [&str; 10] = [
@@ -175,7 +173,7 @@ pub(crate) fn unreachable(address: &Shown, error: RedisError) -> BackendError {
 /// Converts a permanent TLS failure. The result has no source error, because the source could reveal a redacted host.
 #[cfg(feature = "tls")]
 pub(crate) fn of_tls(address: &Shown, error: &io::Error) -> Option<BackendError> {
-    let cause = tasklock_core::__private::connect::tls_failure(error)?;
+    let cause = tasklock_connect::tls_failure(error)?;
     let repair = cause.advice("redis");
     let error = BackendError::fatal(format!("redis at {address}: TLS failed: {}: {repair}", address.quote(&cause)));
     Some(if cause.concerns_certificate() { error.with_source(RejectedCertificate) } else { error })

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::connect::{Expected, warn},
+    __private::{Expected, warn},
     LockError,
     backend::{Advice, BackendError, Findings, StepResult},
 };

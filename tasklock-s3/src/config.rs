@@ -9,10 +9,8 @@ mod values;
 
 use std::{fmt, path::PathBuf};
 
-use tasklock_core::{
-    __private::connect::{Address, Login, Store, Tls},
-    LockError,
-};
+use tasklock_connect::{Address, Login, Store, Tls};
+use tasklock_core::LockError;
 use tasklock_record::RecordOptions;
 use url::Url;
 

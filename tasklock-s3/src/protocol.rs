@@ -15,7 +15,7 @@ use object_store::{
     path::Path,
 };
 use tasklock_core::{
-    __private::connect::{CallContext, Pauses, Priority},
+    __private::{CallContext, Pauses, Priority},
     backend::{BackendError, StepResult},
 };
 use tasklock_record::{Page, Record, Reply, StoreTime, Stored, Write};

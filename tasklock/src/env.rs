@@ -7,7 +7,7 @@ mod warnings;
 use std::{env, time::Duration};
 
 use tasklock_core::{
-    __private::{connect::warn, log_events},
+    __private::{log_events, warn},
     LockError, Locker, LockerBuilder,
     errors::{InvalidOption, InvalidUrl},
 };

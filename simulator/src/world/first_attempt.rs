@@ -6,7 +6,7 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use tasklock_core::{
-    __private::connect::Priority,
+    __private::Priority,
     Wait,
     backend::{Grant, Intent, LeaseId, Mono},
     engine::{

@@ -32,7 +32,6 @@ pub use self::{
 };
 pub use crate::{
     clock::{Clock, Mono, wall_micros},
-    connect::Address,
     error::{Applied, BackendError},
     lease_id::LeaseId,
     mode::{Choice, Mode},

@@ -39,8 +39,8 @@ use tokio::{
 
 use crate::{
     backend::BoxFuture,
+    call_context::Priority,
     clock::{Clock, Mono, nanos, rounded},
-    connect::Priority,
     error::BackendError,
     mutex::lock,
     report::audience::QueueGauge,

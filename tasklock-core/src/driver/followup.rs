@@ -15,7 +15,7 @@ use super::{
     store::PendingCall,
 };
 use crate::{
-    connect::Priority,
+    call_context::Priority,
     ending::ReleaseOutcome,
     engine::{CallId, TaskId},
     error::{BackendError, LockError},

@@ -8,8 +8,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{admission::Admitted, diagnosis::Symptom, driver::Driver, store::caught};
 use crate::{
     backend::{StepResult, erased::DynLock},
+    call_context::Priority,
     clock::{Mono, rounded},
-    connect::Priority,
     error::{BackendError, LockError, missing},
     key::name::Key,
     report::observer::Observed,

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{driver::Driver, store::caught};
 use crate::{
+    call_context::{CallContext, Priority},
     clock::Mono,
-    connect::{CallContext, Priority},
     error::BackendError,
     time_limits::{CallTimer, QUERY_TIMEOUT, TimerCheck},
 };

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 use super::ids::{CallId, TaskId};
 use crate::{
     backend::{Grant, Intent, ReservedTokens, Validity},
+    call_context::Priority,
     clock::Mono,
-    connect::Priority,
     options::Options,
     time_limits::TimeLimit,
     token::FencingToken,

@@ -9,8 +9,8 @@ use super::{
     policy::Policy,
 };
 use crate::{
+    call_context::Priority,
     clock::Mono,
-    connect::Priority,
     ending::{LossReason, ReleaseOutcome},
     lease_id::LeaseId,
     options::Options,

@@ -12,9 +12,10 @@ use crate::{
         erased::DynLock,
         offline::{Expected, Offline},
     },
-    connect::{Pauses, SETUP, warn},
     error::{BackendError, LockError},
     escape::Escaped,
+    pauses::Pauses,
+    warning::{SETUP, warn},
 };
 
 /// Makes one attempt to connect.

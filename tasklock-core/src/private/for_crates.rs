@@ -7,10 +7,16 @@ use crate::{
 };
 
 pub use crate::{
+    backend::offline::{Expected, Offline},
+    call_context::{CallContext, Priority, reply_within, when_overdue},
     clock::{ceil_micros, ceil_millis, rounded},
+    error::HIDDEN_ADDRESS,
     escape::Escaped,
+    locker::builder::{apart_from_single_worker, start_offline},
     mutex::lock,
     options::LONGEST_WAIT,
+    pauses::Pauses,
+    warning::{SETUP, warn},
     workers::let_others_run,
 };
 
@@ -33,15 +39,6 @@ pub mod jobs {
     };
     #[cfg(feature = "cron")]
     pub use crate::jobs::{cron::time_zone, once::run_once, schedule::run_schedule};
-}
-
-/// What all backends share to reach a store.
-pub mod connect {
-    pub use crate::{
-        backend::offline::{Expected, Offline},
-        connect::*,
-        locker::builder::{apart_from_single_worker, start_offline},
-    };
 }
 
 /// Creates a key from text that the store has returned. `text` includes the prefix.

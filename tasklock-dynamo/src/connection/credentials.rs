@@ -7,10 +7,8 @@ use aws_credential_types::{
     provider::{ProvideCredentials, SharedCredentialsProvider, error::CredentialsError, future},
 };
 use tasklock_aws::{Charset, Loader, TokenSource, check_credentials, sdk};
-use tasklock_core::{
-    __private::connect::tls_failure,
-    backend::{BackendError, StepResult},
-};
+use tasklock_connect::tls_failure;
+use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::timeout;
 
 use super::repeat::retry_if;

@@ -5,7 +5,7 @@ use std::env;
 use aws_config::{ConfigLoader, SdkConfig, environment::EnvironmentVariableCredentialsProvider};
 use aws_credential_types::provider::ProvideCredentials as _;
 use tasklock_aws::{Files, TokenSource, sdk};
-use tasklock_core::__private::connect::warn;
+use tasklock_core::__private::warn;
 
 use crate::error::DynamoError;
 

@@ -6,7 +6,7 @@ use aws_sdk_dynamodb::config::{
     interceptors::InterceptorContext,
     retry::{ClassifyRetry, RetryAction},
 };
-use tasklock_core::__private::connect::Pauses;
+use tasklock_core::__private::Pauses;
 
 const ATTEMPTS: u32 = 4;
 

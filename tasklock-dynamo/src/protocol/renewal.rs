@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use aws_sdk_dynamodb::types::ReturnValue;
 use tasklock_core::{
-    __private::connect::reply_within,
+    __private::reply_within,
     FencingToken,
     backend::{Claim, Mode, RenewReply},
 };

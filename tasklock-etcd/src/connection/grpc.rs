@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use h2::{RecvStream, SendStream, client::SendRequest};
 use http::{HeaderMap, HeaderValue, Request, StatusCode};
 use prost::Message as _;
-use tasklock_core::__private::connect::Shown;
+use tasklock_connect::Shown;
 
 use crate::{
     error::{Failure, Kind},

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use h2::client::{Builder, SendRequest};
 use http::HeaderValue;
-use tasklock_core::{__private::connect::reply_within, backend::BackendError};
+use tasklock_core::{__private::reply_within, backend::BackendError};
 use tokio::{
     sync::{Mutex, OwnedSemaphorePermit, Semaphore},
     time::{Instant, sleep, timeout},

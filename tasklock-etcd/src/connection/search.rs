@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tasklock_core::__private::connect::{Pauses, first_success};
+use tasklock_connect::first_success;
+use tasklock_core::__private::Pauses;
 use tokio::{
     sync::{Mutex, Notify, watch},
     time::{sleep, timeout},

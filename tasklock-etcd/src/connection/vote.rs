@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
-use tasklock_core::__private::connect::warn;
+use tasklock_core::__private::warn;
 use tokio::{
     sync::Mutex,
     time::{Instant, timeout, timeout_at},

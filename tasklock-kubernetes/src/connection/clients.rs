@@ -8,7 +8,7 @@ use std::{
 use jiff::Timestamp;
 use kube::{Client, Config};
 use tasklock_core::{
-    __private::{connect::warn, lock},
+    __private::{lock, warn},
     backend::StepResult,
 };
 use tokio::{runtime::Handle, sync::watch, task::spawn_blocking, time::timeout};

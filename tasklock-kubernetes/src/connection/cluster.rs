@@ -14,10 +14,8 @@ use hyper_util::{
     rt::{TokioExecutor, TokioTimer},
 };
 use kube::{Client, Config, client::ConfigExt as _, config::Kubeconfig};
-use tasklock_core::{
-    __private::connect::{PASSWORD_LIMIT, TCP_HEAD_START, crypto_provider, read_text},
-    backend::StepResult,
-};
+use tasklock_connect::{PASSWORD_LIMIT, TCP_HEAD_START, crypto_provider, read_text};
+use tasklock_core::backend::StepResult;
 use tower::{BoxError, ServiceBuilder};
 
 use super::files;

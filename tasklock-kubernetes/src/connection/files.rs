@@ -8,13 +8,11 @@ use kube::{
     config::{AuthInfo, Cluster, Kubeconfig, KubeconfigError},
 };
 use secrecy::ExposeSecret as _;
-use tasklock_core::{
-    __private::connect::{
-        CERTIFICATE_LIMIT, PASSWORD_LIMIT, as_text, certificates_as_pem, certificates_in, decoded, key_as_pem,
-        read_file, read_text, token_in,
-    },
-    backend::StepResult,
+use tasklock_connect::{
+    CERTIFICATE_LIMIT, PASSWORD_LIMIT, as_text, certificates_as_pem, certificates_in, decoded, key_as_pem, read_file,
+    read_text, token_in,
 };
+use tasklock_core::backend::StepResult;
 
 use crate::error::{self, config_error};
 

@@ -12,8 +12,9 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use jiff::{SignedDuration, Timestamp};
 use kube::config::{AuthInfo, ExecConfig, ExecInteractiveMode};
 use serde_json::{Value, json};
+use tasklock_connect::patience;
 use tasklock_core::{
-    __private::connect::{patience, warn},
+    __private::warn,
     backend::{BackendError, StepResult},
 };
 use tokio::{process::Command, time::timeout};

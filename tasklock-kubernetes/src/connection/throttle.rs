@@ -3,10 +3,7 @@
 use std::{sync::Mutex, time::Duration};
 
 use http::{HeaderMap, header::RETRY_AFTER};
-use tasklock_core::__private::{
-    connect::{CallContext, Priority},
-    lock,
-};
+use tasklock_core::__private::{CallContext, Priority, lock};
 use tokio::time::{Instant, sleep};
 
 /// The cap on `Retry-After`. The API server itself demands at most 32 s.

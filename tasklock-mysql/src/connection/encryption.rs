@@ -4,13 +4,10 @@ use std::sync::Mutex;
 
 use mysql_async::{ClientIdentity, SslOpts};
 use rustls::{RootCertStore, crypto::CryptoProvider};
-use tasklock_core::__private::{
-    connect::{
-        Tls, authorities_as_pem, certificates_as_pem, crypto_provider, key_as_pem, missing_authorities,
-        system_authorities, warn,
-    },
-    lock,
+use tasklock_connect::{
+    Tls, authorities_as_pem, certificates_as_pem, crypto_provider, key_as_pem, missing_authorities, system_authorities,
 };
+use tasklock_core::__private::{lock, warn};
 
 use crate::config::{Ssl, SslMode};
 

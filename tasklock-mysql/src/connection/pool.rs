@@ -10,10 +10,8 @@ use std::{
 };
 
 use mysql_async::Conn;
-use tasklock_core::__private::{
-    connect::{CallContext, Turns, pool_size, when_overdue},
-    lock,
-};
+use tasklock_connect::{Turns, pool_size};
+use tasklock_core::__private::{CallContext, lock, when_overdue};
 
 use crate::{
     config::MySqlConfig,

@@ -1,6 +1,7 @@
 //! The address in the parameter `direct`, and what it inherits.
 
-use tasklock_core::{__private::connect::Address, LockError};
+use tasklock_connect::Address;
+use tasklock_core::LockError;
 
 use crate::config::{
     hosts::{Endpoint, endpoints},

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use tasklock_core::__private::connect::{Tls, Verify, warn};
+use tasklock_connect::{Tls, Verify};
+use tasklock_core::__private::warn;
 
 use crate::config::{libpq::tls_version, values::Values};
 

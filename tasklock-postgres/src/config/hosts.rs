@@ -3,7 +3,7 @@
 use std::{fmt, net::IpAddr, path::Path};
 
 use percent_encoding::percent_decode_str;
-use tasklock_core::__private::connect::Host;
+use tasklock_connect::Host;
 
 use crate::config::values::Values;
 

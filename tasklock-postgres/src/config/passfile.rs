@@ -2,7 +2,7 @@
 
 use std::{fs, io::ErrorKind, path::Path};
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_lines};
+use tasklock_connect::{PASSWORD_LIMIT, read_lines};
 
 /// Returns the password of the first line that fits. `hosts` are the names of one host. The error says why there is
 /// none.

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use tasklock_core::__private::connect::{PASSWORD_LIMIT, read_lines, warn_of_other_encoding};
+use tasklock_connect::{PASSWORD_LIMIT, read_lines, warn_of_other_encoding};
 
 use crate::config::{environment::Environment, libpq};
 

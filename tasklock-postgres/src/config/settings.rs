@@ -2,12 +2,8 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
-use tasklock_core::{
-    __private::connect::{Address, Host, Login, Shown, Store},
-    LockError,
-    auth::CredentialsProvider,
-    errors::InvalidOption,
-};
+use tasklock_connect::{Address, CredentialsProvider, Host, Login, Shown, Store};
+use tasklock_core::{LockError, errors::InvalidOption};
 use url::Url;
 
 use crate::{
@@ -225,7 +221,7 @@ impl PostgresConfig {
     /// # Examples
     ///
     /// ```
-    /// # mod tasklock { pub use tasklock_core::*; pub mod postgres { pub use tasklock_postgres::*; } }
+    /// # mod tasklock { pub use tasklock_core::*; pub use tasklock_connect as auth; pub mod postgres { pub use tasklock_postgres::*; } }
     /// use tasklock::{
     ///     auth::{Credentials, CredentialsProvider},
     ///     postgres::PostgresConfig,

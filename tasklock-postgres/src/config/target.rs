@@ -2,10 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use tasklock_core::{
-    __private::connect::{Login, Shown},
-    errors::InvalidUrl,
-};
+use tasklock_connect::{Login, Shown};
+use tasklock_core::errors::InvalidUrl;
 use tokio_postgres::{
     Config,
     config::{ChannelBinding, TargetSessionAttrs},

@@ -9,10 +9,10 @@ use std::{
     time::Duration,
 };
 
+use tasklock_connect::{Credentials, LOGIN_HEAD_START, Shown, first_success};
 use tasklock_core::{
-    __private::connect::{LOGIN_HEAD_START, Shown, first_success, warn},
+    __private::warn,
     LockError,
-    auth::Credentials,
     backend::{BackendError, LeaseId, StepResult},
 };
 use tokio::{net::lookup_host, runtime::Handle, sync::watch, time::timeout};

@@ -3,7 +3,8 @@
 use std::{net::IpAddr, pin::Pin};
 
 use futures_util::{Stream, stream};
-use tasklock_core::{__private::connect::warn, auth::Credentials};
+use tasklock_connect::Credentials;
+use tasklock_core::__private::warn;
 use tokio_postgres::{
     AsyncMessage, Client, Config, Error, NoTls, Socket,
     config::{SslMode, SslNegotiation},

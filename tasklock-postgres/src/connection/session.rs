@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::StreamExt;
 use tasklock_core::{
-    __private::connect::reply_within,
+    __private::reply_within,
     backend::{BackendError, StepResult},
 };
 use tokio::{

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use tasklock_connect::{Turn, Turns};
 use tasklock_core::{
-    __private::connect::{CallContext, Turn, Turns, when_overdue},
+    __private::{CallContext, when_overdue},
     backend::{BoxFuture, StepResult},
 };
 

@@ -3,11 +3,8 @@
 use std::{str::FromStr, time::Duration};
 
 use lapin::uri::SASLMechanism;
-use tasklock_core::{
-    __private::connect::{Tls, Verify},
-    LockError,
-    errors::InvalidUrl,
-};
+use tasklock_connect::{Tls, Verify};
+use tasklock_core::{LockError, errors::InvalidUrl};
 
 use super::{PARAMETERS, RabbitConfig, ServerName, check_range};
 

@@ -16,9 +16,8 @@ use lapin::{
     tcp::{AsyncTcpStream, RustlsConnector},
     uri::{AMQPAuthority, AMQPQueryString, AMQPScheme, AMQPUri, AMQPUserInfo},
 };
+use tasklock_connect::{Credentials, Host, TCP_HEAD_START, first_success};
 use tasklock_core::{
-    __private::connect::{Host, TCP_HEAD_START, first_success},
-    auth::Credentials,
     backend::{BackendError, Clock, Mono, StepResult},
     inspect::Owner,
 };

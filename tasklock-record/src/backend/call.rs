@@ -3,7 +3,7 @@
 use std::{future::Future, mem};
 
 use tasklock_core::{
-    __private::connect::CallContext,
+    __private::CallContext,
     backend::{BackendError, StepResult},
 };
 use tokio::sync::oneshot;

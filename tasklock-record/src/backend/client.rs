@@ -7,7 +7,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{connect::reply_within, lock},
+    __private::{lock, reply_within},
     backend::{Applied, BackendError, Clock, Mono, StepResult},
 };
 

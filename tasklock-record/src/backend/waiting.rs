@@ -3,7 +3,7 @@
 use std::{future::pending, sync::Mutex, time::Duration};
 
 use tasklock_core::{
-    __private::{connect::warn, lock},
+    __private::{lock, warn},
     backend::{AcquireReply, Busy, Mono, Request},
 };
 use tokio::time::sleep;

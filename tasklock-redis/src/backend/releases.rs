@@ -18,7 +18,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{connect::warn, lock, stored_key},
+    __private::{lock, stored_key, warn},
     Ttl,
     backend::{Claim, Clock, Mode, Mono, StepResult},
     keys::Key,

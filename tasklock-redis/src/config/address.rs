@@ -2,10 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use tasklock_core::{
-    __private::connect::{Address, Host, Login, Scheme, Shown, Tls, Verify},
-    errors::InvalidUrl,
-};
+use tasklock_connect::{Address, Host, Login, Scheme, Shown, Tls, Verify};
+use tasklock_core::errors::InvalidUrl;
 
 /// Takes the hosts, each as `host:port`.
 pub(super) fn hosts(address: &mut Address, default_port: u16) -> Result<Vec<Arc<str>>, InvalidUrl> {

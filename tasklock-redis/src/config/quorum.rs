@@ -2,12 +2,8 @@
 
 use std::{fmt, time::Duration};
 
-use tasklock_core::{
-    __private::connect::{Address, Shown, Store},
-    LockError,
-    auth::CredentialsProvider,
-    errors::InvalidOption,
-};
+use tasklock_connect::{Address, CredentialsProvider, Shown, Store};
+use tasklock_core::{LockError, errors::InvalidOption};
 use url::Url;
 
 use crate::config::{PORT, RedisConfig, Source, address, parameters};

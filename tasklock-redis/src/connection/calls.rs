@@ -8,10 +8,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{
-        connect::{CallContext, Priority},
-        let_others_run, lock,
-    },
+    __private::{CallContext, Priority, let_others_run, lock},
     backend::{BackendError, StepResult},
 };
 use tokio::{runtime::Handle, sync::oneshot};

@@ -3,10 +3,8 @@
 use std::{convert::Infallible, fmt, future::Future, sync::Arc, time::Duration};
 
 use redis::{AsyncConnectionConfig, Client, Cmd, ConnectionAddr, PushInfo, RedisError, Value};
-use tasklock_core::{
-    __private::connect::{Login, Shown},
-    backend::{BackendError, StepResult},
-};
+use tasklock_connect::{Login, Shown};
+use tasklock_core::backend::{BackendError, StepResult};
 
 use crate::{
     config::RedisConfig,

@@ -2,10 +2,8 @@
 
 use std::{io, path::PathBuf, time::Duration};
 
-use tasklock_core::{
-    __private::connect::{Shown, Tls},
-    backend::StepResult,
-};
+use tasklock_connect::{Shown, Tls};
+use tasklock_core::backend::StepResult;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, lookup_host},

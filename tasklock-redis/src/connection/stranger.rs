@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use redis::RedisError;
-use tasklock_core::{__private::connect::Shown, backend::BackendError};
+use tasklock_connect::Shown;
+use tasklock_core::backend::BackendError;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,

@@ -9,7 +9,7 @@ use std::{future::pending, slice, time::Duration};
 
 use redis::{Cmd, Value};
 use tasklock_core::{
-    __private::connect::Pauses,
+    __private::Pauses,
     backend::{LeaseId, StepResult},
 };
 use tokio::time::sleep;

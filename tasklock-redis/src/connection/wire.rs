@@ -6,7 +6,8 @@ use redis::{
     AsyncConnectionConfig, Client, Cmd, ProtocolVersion, RedisConnectionInfo, RedisResult, Value,
     aio::MultiplexedConnection,
 };
-use tasklock_core::{auth::Credentials, backend::StepResult};
+use tasklock_connect::Credentials;
+use tasklock_core::backend::StepResult;
 use tokio::task::JoinSet;
 
 use crate::{connection::socket::Stream, error};

@@ -1,6 +1,7 @@
 //! [`Encryption`]: the header that some policies demand of each write.
 
-use tasklock_core::{LockError, backend::Address};
+use tasklock_connect::Address;
+use tasklock_core::LockError;
 
 use super::values::invalid;
 

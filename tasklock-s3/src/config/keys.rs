@@ -7,11 +7,8 @@
 use std::path::PathBuf;
 
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
-use tasklock_core::{
-    __private::connect::{Login, warn},
-    LockError,
-    backend::BackendError,
-};
+use tasklock_connect::Login;
+use tasklock_core::{__private::warn, LockError, backend::BackendError};
 
 use super::{
     hosts,

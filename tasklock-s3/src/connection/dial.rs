@@ -21,10 +21,8 @@ use hyper_util::{
     },
     rt::TokioIo,
 };
-use tasklock_core::{
-    __private::connect::Tls,
-    backend::{BackendError, BoxFuture},
-};
+use tasklock_connect::Tls;
+use tasklock_core::backend::{BackendError, BoxFuture};
 use tokio::net::TcpStream;
 use tower_service::Service;
 

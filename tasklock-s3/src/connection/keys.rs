@@ -14,10 +14,8 @@ use object_store::{
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
 use tasklock_aws::{Charset, Loader, check_credentials};
-use tasklock_core::{
-    __private::connect::Login,
-    backend::{BackendError, StepResult},
-};
+use tasklock_connect::Login;
+use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::timeout;
 
 use self::issuers::{Cached, Issuer};

@@ -22,11 +22,9 @@ use object_store::{
         HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpService,
     },
 };
+use tasklock_connect::{Tls, tls_failure};
 use tasklock_core::{
-    __private::{
-        connect::{Tls, tls_failure, when_overdue},
-        lock,
-    },
+    __private::{lock, when_overdue},
     backend::BackendError,
 };
 use tasklock_record::StoreTime;

@@ -1,7 +1,7 @@
 //! Connects to tasklock's own backends.
 
+use tasklock_connect::{Address, Scheme, Store};
 use tasklock_core::{
-    __private::connect::{Address, Scheme, Store},
     LockError, Locker, LockerBuilder, MemoryLock,
     backend::{AsyncLock, BoxFuture},
     errors::InvalidUrl,
@@ -55,7 +55,7 @@ macro_rules! server {
             }
             let expected = config.expected();
             let attempt = Box::new(move || connect(config.clone(), prefix.clone()));
-            Ok(Box::pin(tasklock_core::__private::connect::start_offline(expected, attempt)))
+            Ok(Box::pin(tasklock_core::__private::start_offline(expected, attempt)))
         }
     };
 }

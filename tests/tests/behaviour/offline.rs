@@ -10,7 +10,7 @@ use std::{
 
 use futures_util::future::join_all;
 use tasklock::{
-    __private::connect::{Expected, start_offline, warn},
+    __private::{Expected, start_offline, warn},
     Locker, LockerBuilder, LossReason, MemoryLock,
     backend::{AsyncLock as _, BackendError, Extensions, register_scheme},
     connect,

@@ -43,7 +43,7 @@ pub(super) const PARTS: &[Part] = &[
         targets: "--lib --test behaviour",
         ..Part::new(
             "core",
-            "-p tasklock-core -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics,tasklock-tests/cron,tasklock-tests/slow",
+            "-p tasklock-core -p tasklock-connect -p tasklock -p tasklock-tests -F tasklock/axum,tasklock/metrics,tasklock-tests/cron,tasklock-tests/slow",
         )
     },
     Part { doctests: true, ..Part::new("macros", "-p tasklock-macros -p tasklock-tests-macros -F slow") },

@@ -7,7 +7,7 @@
 
 use std::{error::Error as _, time::Duration};
 
-use tasklock_core::{__private::connect::Pauses, backend::StepResult};
+use tasklock_core::{__private::Pauses, backend::StepResult};
 use tokio::time::Instant;
 
 use crate::error::LocalError;

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use tasklock_core::{
-    __private::connect::warn,
+    __private::warn,
     LockError, Locker,
     backend::{BackendError, StepResult},
 };

@@ -7,7 +7,7 @@ use std::{
 };
 
 use tasklock_core::{
-    __private::{connect::Pauses, lock},
+    __private::{Pauses, lock},
     backend::{Advice, BackendError, BoxFuture, Findings, Keys, StepResult},
 };
 use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::Instant};

@@ -11,7 +11,7 @@ use std::{
 
 use redis::Value;
 use tasklock_core::{
-    __private::{connect::Pauses, lock},
+    __private::{Pauses, lock},
     LockError,
     backend::{BackendError, StepResult},
 };

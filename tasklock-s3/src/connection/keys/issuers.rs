@@ -15,10 +15,8 @@ use object_store::{
 };
 use serde::Deserialize;
 use tasklock_aws::{Charset, check_header};
-use tasklock_core::{
-    __private::{connect::read_token, lock},
-    backend::BackendError,
-};
+use tasklock_connect::read_token;
+use tasklock_core::{__private::lock, backend::BackendError};
 use url::Url;
 
 use super::profile;

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::join_all};
 use tasklock::{
-    __private::connect::{CallContext, Priority},
+    __private::{CallContext, Priority},
     Locker, Ttl,
     backend::{AsyncLock as _, ValueStore as _},
     keys::Key,

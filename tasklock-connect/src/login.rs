@@ -9,10 +9,9 @@ use super::{
     address::Address,
     credentials::{Credentials, CredentialsProvider},
     files::{LastValid, read_password},
-    pauses::Pauses,
-    warning::warn,
 };
-use crate::error::{BackendError, InvalidUrl};
+use tasklock_core::__private::{Pauses, warn};
+use tasklock_core::{backend::BackendError, errors::InvalidUrl};
 
 /// How often an open connection checks its password file for changes.
 const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);

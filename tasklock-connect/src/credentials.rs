@@ -2,7 +2,7 @@
 
 use std::{error::Error, fmt, future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use crate::error::BackendError;
+use tasklock_core::backend::BackendError;
 
 /// A user and a password. `Debug` shows neither.
 #[derive(Clone)]
@@ -68,7 +68,7 @@ type CredentialsFuture = Pin<Box<dyn Future<Output = Result<Credentials, Box<dyn
 /// # Examples
 ///
 /// ```
-/// # use tasklock_core as tasklock;
+/// # mod tasklock { pub use tasklock_connect as auth; }
 /// use std::time::Duration;
 /// use tasklock::auth::{Credentials, CredentialsProvider};
 ///

@@ -2,9 +2,10 @@
 
 use std::{fmt, path::PathBuf};
 
+use super::shown::Shown;
 #[cfg(feature = "tls")]
 use super::{certificates::Certificates, files::LastValid};
-use super::{shown::Shown, warning::warn};
+use tasklock_core::__private::warn;
 
 /// What a client checks in the certificate of a server.
 ///

@@ -14,9 +14,9 @@ use std::{
 use super::{
     encoding::{as_text, decoded},
     shown::printable,
-    warning::warn,
 };
-use crate::mutex::lock;
+use tasklock_core::__private::lock;
+use tasklock_core::__private::warn;
 
 /// The maximum size of a password file, in MiB. Tokens of cloud providers have up to about 16 KiB.
 pub const PASSWORD_LIMIT: u64 = 1;

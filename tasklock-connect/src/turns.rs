@@ -7,8 +7,8 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::call::Priority;
-use crate::mutex::lock;
+use tasklock_core::__private::Priority;
+use tasklock_core::__private::lock;
 
 /// How many `Begun` or `Ending` calls in a row may overtake a waiting `New` call. Without this limit, polls for
 /// contended keys could starve first attempts on free keys.

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use super::parameters::nearest;
-use crate::error::{HIDDEN_ADDRESS, InvalidUrl};
+use tasklock_core::{__private::HIDDEN_ADDRESS, errors::InvalidUrl};
 
 /// The parts of an address that are safe to log: scheme, hosts, ports and database. If any of them might contain a
 /// password, the address is hidden, and displays as "the address".

@@ -16,7 +16,7 @@ use super::{
     shown::{Shown, printable},
     stores::Store,
 };
-use crate::error::{HIDDEN_ADDRESS, InvalidUrl, LockError};
+use tasklock_core::{__private::HIDDEN_ADDRESS, LockError, errors::InvalidUrl};
 
 /// The longest address, in bytes. Tokens of cloud providers have up to about 16 KiB.
 const MAX_ADDRESS_LEN: usize = 64 * 1024;
