@@ -8,8 +8,8 @@ use crate::{
     clock::Mono,
     driver::driver::Driver,
     key::name::Key,
+    kinds::keyed::KeyLock,
     locker::lease::Lease,
-    locks::keyed::KeyLock,
     report::{
         observer::Observed,
         outcome::JobOutcome,

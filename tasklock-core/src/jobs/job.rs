@@ -21,8 +21,8 @@ use crate::{
     error::LockError,
     holder::Owner,
     key::name::{IntoKey, Key},
+    kinds::{keyed::KeyLock, value::LockValue},
     locker::locker::Locker,
-    locks::{keyed::KeyLock, value::LockValue},
     options::Ttl,
     part::Part,
 };

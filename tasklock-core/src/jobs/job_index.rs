@@ -13,8 +13,8 @@ use super::tick::hash;
 use crate::{
     backend::value_store::{MAX_VALUE_BYTES, When},
     error::LockError,
+    kinds::value::LockValue,
     locker::locker::Locker,
-    locks::value::LockValue,
     options::{Options, Ttl},
     part::Part,
 };

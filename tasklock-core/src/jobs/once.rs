@@ -22,8 +22,8 @@ use super::{
 use crate::{
     error::{InvalidOption, LockError},
     key::name::IntoKey,
+    kinds::keyed::KeyLock,
     locker::locker::Locker,
-    locks::keyed::KeyLock,
     options::{Options, Wait, setters},
 };
 

@@ -13,7 +13,7 @@ use std::{fmt, future::Future, time::Duration};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    clock::rounded, error::LockError, locker::guard::Guard, locks::keyed::KeyLock, options::Wait, retry::ERROR_PAUSES,
+    clock::rounded, error::LockError, kinds::keyed::KeyLock, locker::guard::Guard, options::Wait, retry::ERROR_PAUSES,
 };
 
 /// How long to retry permanent errors from a store that has worked before. Permissions can vanish briefly while they

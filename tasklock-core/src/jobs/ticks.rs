@@ -9,7 +9,7 @@ use super::last_seen::LastSeen;
 use crate::{
     backend::value_store::{MAX_VALUE_BYTES, When},
     error::{Applied, LockError},
-    locks::value::LockValue,
+    kinds::value::LockValue,
     options::Ttl,
 };
 

@@ -20,8 +20,8 @@ use super::{
     streaming,
 };
 use crate::{
+    kinds::keyed::KeyLock,
     locker::{lease::Lease, locker::Locker},
-    locks::keyed::KeyLock,
     options::Options,
 };
 

@@ -17,7 +17,7 @@ use crate::{
         ticks::{Known, Ticks, Write},
         warning::Warning,
     },
-    locks::keyed::KeyLock,
+    kinds::keyed::KeyLock,
     options::Wait,
     part::Part,
 };

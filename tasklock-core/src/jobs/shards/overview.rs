@@ -10,7 +10,7 @@ use super::{
 use crate::{
     error::LockError,
     holder::{Holder, LockState},
-    locks::keyed::KeyLock,
+    kinds::keyed::KeyLock,
 };
 
 /// The shards and instances of one key.

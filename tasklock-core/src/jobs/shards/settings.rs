@@ -10,7 +10,7 @@ use crate::{
     holder::LockState,
     jobs::events::log,
     key::name::Key,
-    locks::keyed::KeyLock,
+    kinds::keyed::KeyLock,
     options::DEFAULT_TTL,
     report::observer::Observed,
 };

@@ -18,19 +18,9 @@
 //! | work that is spread over the living processes | [`Locker::shards`](crate::Locker::shards) | [`Shards`] | [`Shard`] |
 //! | a short text stored with a key | [`Locker::value`](crate::Locker::value) | [`LockValue`] | none |
 
-pub(crate) mod all;
-pub(crate) mod any;
-pub(crate) mod keyed;
-pub(crate) mod pool;
-pub(crate) mod pool_guard;
-pub(crate) mod pool_member;
-pub(crate) mod reentrant;
-pub(crate) mod rw;
-mod several;
-pub(crate) mod target;
-pub(crate) mod value;
-
-pub use self::{
+#[cfg(feature = "cron")]
+pub use crate::jobs::{cron::Cron, schedule::Schedule, schedule_event::ScheduleEvent};
+pub use crate::kinds::{
     all::AllKeys,
     any::AnyKey,
     keyed::KeyLock,
@@ -41,8 +31,6 @@ pub use self::{
     rw::RwKey,
     value::LockValue,
 };
-#[cfg(feature = "cron")]
-pub use crate::jobs::{cron::Cron, schedule::Schedule, schedule_event::ScheduleEvent};
 pub use crate::{
     ending::ReleaseOutcome,
     jobs::{

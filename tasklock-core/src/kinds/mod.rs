@@ -1,0 +1,13 @@
+//! The kinds of locks. The module `locks` exports them.
+
+pub(crate) mod all;
+pub(crate) mod any;
+pub(crate) mod keyed;
+pub(crate) mod pool;
+pub(crate) mod pool_guard;
+pub(crate) mod pool_member;
+pub(crate) mod reentrant;
+pub(crate) mod rw;
+mod several;
+pub(crate) mod target;
+pub(crate) mod value;
