@@ -61,8 +61,8 @@ pub struct ValueChange {
     pub when: When,
     /// The new value, and how long the store keeps it. `None` deletes the value.
     pub to: Option<(String, Ttl)>,
-    /// Asks for a write even if the value stays the same: a read cannot show that the store has it durably.
-    #[doc(hidden)]
+    /// Whether the backend must write even if the value stays the same. A job sets it after a write with an unknown
+    /// outcome, because a read cannot show that the store has the value durably.
     pub must_write: bool,
 }
 
