@@ -225,7 +225,7 @@ impl Job {
         ticks: &Ticks,
         times: Option<&Times>,
         period: Option<Duration>,
-        check: impl Fn(&Status) -> Result<(), Obstacle>,
+        check: impl Fn(&Status) -> Result<(), Obstacle> + Send + Sync,
     ) -> Result<Result<Option<Times>, Obstacle>, LockError> {
         // A status may remain from a deleted job, so a missing record of ticks also marks the job as new.
         let is_new = !ticks.exist();

@@ -152,7 +152,7 @@ mod tests {
     fn asynchronous_replicas_are_found() {
         let semi = "rpl_semi_sync_source_clients=1 rpl_semi_sync_source_status";
         for (settings, expected) in [
-            (&format!("dumps=1 {semi}=ON"), None),
+            (format!("dumps=1 {semi}=ON").as_str(), None),
             (&format!("dumps=1 {semi}=OFF"), Some("asynchronous replicas: 1")),
             (&format!("dumps=3 {semi}=ON"), Some("asynchronous replicas: 2")),
             (

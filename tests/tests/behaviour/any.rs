@@ -45,11 +45,11 @@ async fn a_long_list_of_held_keys_takes_few_round_trips_and_leaves_one_key_locke
         let there = other(&store);
         let keys: Vec<_> = (0..100).map(|number| format!("job={number}")).collect();
         let _held = futures_util::future::join_all(keys[free..].iter().map(|key| there.acquire(key))).await;
-        faults.always(Op::Acquire, Fault::DelayReply(ROUND_TRIP));
+        faults.always(Op::TryAcquire, Fault::DelayReply(ROUND_TRIP));
         for _ in 0..20 {
-            let before = faults.count(Op::Acquire);
+            let before = faults.count(Op::TryAcquire);
             let guard = lock.any(&keys).wait(13 * ROUND_TRIP).acquire().await.unwrap();
-            assert!(free < 100 || faults.count(Op::Acquire) == before + 1, "a free first key needs one request");
+            assert!(free < 100 || faults.count(Op::TryAcquire) == before + 1, "a free first key needs one request");
             tokio::time::sleep(2 * ROUND_TRIP).await;
             let states = there.inspect_all(&keys[..free]).await.unwrap();
             assert_eq!(states.iter().filter(|(_, state)| !state.is_free()).count(), 1);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use metrics_exporter_prometheus::PrometheusBuilder;
-use tasklock::{Locker, LockerBuilder, MemoryLock, OnDeadlock, Renew};
+use tasklock::{Locker, LockerBuilder, MemoryLock, Renew};
 use tokio::sync::Barrier;
 
 use super::{ENDLESS, service::Service};
@@ -110,7 +110,7 @@ async fn losses_are_counted_with_their_reason_and_keys_in_groups() {
 
 #[tokio::test]
 async fn a_deadlock_is_counted_once() {
-    recorded(Locker::builder(MemoryLock::new()).on_deadlock(OnDeadlock::Fail), async |lock, read| {
+    recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
         let both = Barrier::new(2);
         let nest = async |holds, wants| {
             let body = async {

@@ -67,7 +67,7 @@ async fn no_variable_chooses_a_store_or_a_directory() {
 #[test]
 fn a_directory_in_use_is_kept_from_cleaning() {
     let folder = Folder::new();
-    let clean = || Command::new("flock").arg("--nonblock").arg(folder.path()).arg("true").status().unwrap().success();
+    let clean = || Program::new("flock").arg("--nonblock").arg(folder.path()).arg("true").status().unwrap().success();
     let both = [open(folder.path()).unwrap(), open(folder.path()).unwrap()];
     assert!(!clean());
     drop(both);

@@ -1,10 +1,10 @@
 //! The advice for `doctor`, as a role without special rights gets it.
 
 use tasklock_tests::{
-    eventually, logged,
+    eventually,
     servers::{
-        PATIENT, Proxy,
-        postgres::{Bouncer, Postgres, SECOND_REVISION, Settings, locker, own_server, prepare, shared, url_at},
+        Proxy,
+        postgres::{Bouncer, Postgres, SECOND_REVISION, Settings, locker, own_server, shared, url_at},
     },
 };
 

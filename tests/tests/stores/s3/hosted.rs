@@ -9,11 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tasklock::record::RecordStore as _;
 use tasklock_tests::{
-    Shell, logged,
+    Shell,
     servers::{
-        Records as _, Remote as _, Server as _,
+        Remote as _, Server as _,
         s3::{DOMAIN, KEY, Message, Minio, SECRET, url},
     },
     status, text,
