@@ -47,8 +47,8 @@ fn race_in(output: &Output) -> Value {
 async fn stress_reports_the_second_holder_when_redis_loses_its_data() {
     let server = RedisServer::durable();
     let mut doctor = stress(&server.url(), "--json").await;
-    server.kill();
-    server.restart_empty();
+    // After a restart, the holders would reconnect and notice their loss.
+    let _: String = server.ask(&["FLUSHALL"]).await;
     until_it_says(&mut doctor, r#"got "doctor-race-held-15""#).await;
 
     let output = interrupt(doctor).await;
