@@ -27,7 +27,7 @@ fn without_kill() -> String {
 
 /// The outer command only ends this one together with the test.
 fn start(shell: &Shell, words: &str, script: &str) -> Child {
-    let mut command = shell.command("run outer --");
+    let mut command = shell.command("run outer -o --");
     // If a signal ended its own child, the outer command would end all processes, including those of the other user.
     command.args(["sh", "-c", r#""$@"; exit $?"#, "sh"]);
     command.args(without_kill().split(' ')).arg(TASKLOCK);
@@ -190,7 +190,7 @@ async fn the_keyboard_works_during_the_wait() {
 async fn a_daemon_of_another_user_survives_a_normal_exit() {
     let shell = Shell::of_files();
     let command =
-        start(&shell, "run job", &format!("{SUDO} {SLEEPS} > other & until test -s other; do sleep 0.01; done"));
+        start(&shell, "run job", &format!("{SUDO} setsid {SLEEPS} > other & until test -s other; do sleep 0.01; done"));
     let other = stray(&shell).await;
     let ended = ended(command).await;
     assert!(status(&ended) == 0 && ended.stderr.is_empty() && is_alive(&other.0.to_string()), "{ended:?}");

@@ -120,7 +120,7 @@ async fn each_command_has_a_manual_page() {
     for text in [
         "tasklock\\-once(1)",
         ".SH EXAMPLES\n.nf\n",
-        "tee /etc/tasklock/url",
+        "/dev/stdin /etc/tasklock/url",
         "@daily /usr/bin/tasklock once",
         "\n.nh\n",
     ] {

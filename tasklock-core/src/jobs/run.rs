@@ -55,7 +55,6 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::obstacles::Obstacle;
 #[cfg(feature = "cron")]
 use super::cron::Cron;
 use super::{
@@ -170,6 +169,18 @@ pub(super) struct Run<'a> {
 }
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
+
+/// Why a job's status keeps a run from starting.
+enum Obstacle {
+    /// This `run` of the same tick has just failed. Without a pause, a short fault would make all waiters fail.
+    FreshFailure {
+        run: u64,
+        pause: Duration,
+    },
+    /// The job may be what ends its process.
+    Interruptions(LockError),
+    Zone(InvalidOption),
+}
 
 /// The state of a run. A [`Write`] says whether this run may already have *claimed* the tick: recorded it before the
 /// job, for `at_most_once`. No other process runs the job for a claimed tick.

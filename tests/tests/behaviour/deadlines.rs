@@ -217,13 +217,13 @@ async fn a_wait_that_began_with_a_failure_is_observed() {
     assert_eq!(seen.count("waiting job"), 1, "{:?}", seen.lines());
 }
 
-/// The outer lease ends at its maximum hold, so waiting for it is no certain deadlock.
+/// The wait could only end by making the outer body lose its lock.
 #[tokio::test(start_paused = true)]
-async fn no_deadlock_under_a_maximum_hold() {
+async fn a_body_with_a_maximum_hold_cannot_wait_for_itself() {
     let (lock, _, _) = faulty();
     let outer = lock.key("job").max_hold(S(5)).on_lost(OnLost::Finish);
     let inner = outer.synchronized(async { lock.acquire("job").await.map(drop) }).await.unwrap();
-    assert!(!matches!(inner, Err(LockError::WouldDeadlock { .. })), "{inner:?}");
+    assert!(matches!(inner, Err(LockError::WouldDeadlock { .. })), "{inner:?}");
 }
 
 /// A task that is polled inside a body does not hold the lock of that body.

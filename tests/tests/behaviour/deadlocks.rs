@@ -101,6 +101,10 @@ impl ValueStore for Counted {
 
 type Task = JoinHandle<Result<(), LockError>>;
 
+fn only_logs(builder: LockerBuilder) -> LockerBuilder {
+    builder.on_deadlock(OnDeadlock::Log)
+}
+
 fn fails(builder: LockerBuilder) -> LockerBuilder {
     builder.on_deadlock(OnDeadlock::Fail)
 }
@@ -131,7 +135,7 @@ async fn only_failure(tasks: impl IntoIterator<Item = Task>) -> String {
 #[tokio::test(start_paused = true)]
 async fn one_process_reports_once_without_the_store() {
     let (store, (log, _gathering)) = (Counted::default(), logged());
-    let (lock, seen) = store.process("web", |builder| builder);
+    let (lock, seen) = store.process("web", only_logs);
     let tasks = [nest(&lock, "a", "b"), nest(&lock, "b", "a")];
     sleep(Duration::from_millis(2_900)).await;
     assert_eq!(seen.count("Deadlock {"), 0);
@@ -150,7 +154,7 @@ async fn both_processes_name_the_cycle_and_leave_no_value() {
     // The second wait begins with the first one, or much later.
     for (later, within) in [(0, 5), (1, 6), (4, 8), (9, 10), (600, 19)] {
         let (store, (log, _gathering)) = (Counted::default(), logged());
-        let [(one, _), (two, _)] = ["one", "two"].map(|name| store.process(name, |builder| builder));
+        let [(one, _), (two, _)] = ["one", "two"].map(|name| store.process(name, only_logs));
         let (first, wants_a) = (nest(&one, "a", "b"), two.key("a"));
         let second = inside(two.key("b"), async move {
             sleep(S(later)).await;
@@ -463,8 +467,8 @@ async fn a_wait_that_ends_during_a_search_reports_nothing_more() {
 async fn a_body_that_keeps_waiting_reports_its_deadlock_with_the_next_holder() {
     for processes in [1, 2] {
         let store = Counted::default();
-        let (here, seen) = store.process("web", |builder| builder);
-        let there = if processes == 1 { here.clone() } else { store.process("cron", |builder| builder).0 };
+        let (here, seen) = store.process("web", only_logs);
+        let there = if processes == 1 { here.clone() } else { store.process("cron", only_logs).0 };
         let first = nest(&there, "b", "a");
         let _next = nest(&there, "b", "a");
         let _stays = nest(&here, "a", "b");

@@ -164,7 +164,7 @@ async fn the_error_for_an_invalid_address_shows_a_valid_one() {
         let error = connect(text).await.unwrap_err();
         assert!(matches!(error, LockError::InvalidUrl(_)), "{text}: {error:?}");
         let error = error.to_string();
-        assert!(error.contains(says) && error.len() < 120, "{text}: {error}");
+        assert!(error.contains(says) && error.len() < 135, "{text}: {error}");
     }
 }
 

@@ -74,7 +74,8 @@ async fn each_kind_of_failure_is_seen_and_counted() {
 
     let own = job.clone();
     let hangs = tokio::spawn(async move { own.run(pending::<()>()).await });
-    sleep(Duration::from_secs(1)).await;
+    // After three failures, the run pauses for 4 s.
+    sleep(Duration::from_secs(5)).await;
     assert_eq!(status(&reader).await.running.unwrap().tick, tick(1));
     hangs.abort();
     sleep(Duration::from_secs(1)).await;

@@ -2,7 +2,7 @@
 
 use std::{future::ready, time::Duration};
 
-use tasklock::{FencingToken, LockError, Locker, blocking, locks::Once, synchronized};
+use tasklock::{FencingToken, LockError, Locker, blocking, locks, synchronized};
 use tokio::time::timeout;
 
 type Outcome<T = ()> = Result<T, LockError>;
@@ -72,7 +72,7 @@ async fn the_calls_work() -> Outcome {
     assert!(token > earlier.get());
     let job = ready(Ok::<_, LockError>(3));
     assert!(
-        matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, Once::Ran(value) if value == 3)
+        matches!(lock.once(key, Duration::from_secs(86_400)).run_result(job).await?, locks::Once::Ran(value) if value == 3)
     );
     let stop = tokio::time::sleep(duration);
     let work = |_| std::future::pending();

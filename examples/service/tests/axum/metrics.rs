@@ -131,7 +131,7 @@ async fn a_job_counts_its_calls_and_has_the_time_when_it_was_done() {
     recorded(Locker::builder(MemoryLock::new()), async |lock, read| {
         let before = SystemTime::now();
         for _ in 0..3 {
-            _ = lock.once("report", before).run(async {}).await.expect("a store");
+            _ = lock.once("report", UNIX_EPOCH).run(async {}).await.expect("a store");
         }
         let calls = |outcome| read(&format!(r#"tasklock_job_calls_total{{name="report",outcome="{outcome}"}}"#));
         assert_eq!(["ran", "done", "running", "failed"].map(calls), [1.0, 2.0, 0.0, 0.0]);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Run, obstacles::Obstacle};
+use super::{Obstacle, Run};
 use crate::{
     error::LockError,
     jobs::{

@@ -2,26 +2,15 @@
 
 use std::time::Duration;
 
-use super::{MAX_REPEATS, Rules, Run};
+use super::{MAX_REPEATS, Obstacle, Rules, Run};
 use crate::{
-    error::{BackendError, InvalidOption, LockError},
+    error::{BackendError, InvalidOption},
     jobs::status::Status,
     mutex::lock,
 };
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-
-pub(super) enum Obstacle {
-    /// This `run` of the same tick has just failed. Without a pause, a short fault would make all waiters fail.
-    FreshFailure {
-        run: u64,
-        pause: Duration,
-    },
-    /// The job may be what ends its process.
-    Interruptions(LockError),
-    Zone(InvalidOption),
-}
 
 impl Run<'_> {
     pub(super) fn check_status(&self, status: &Status) -> Result<(), Obstacle> {
@@ -40,7 +29,8 @@ impl Run<'_> {
         let run = failure.start.run;
         let doublings = failure.of_tick().ended.saturating_sub(1);
         let whole = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_PAUSE);
-        let age = Duration::from_millis(self.clock().saturating_sub(failure.ended?));
+        // Whole seconds, so that a test on paused time takes the same steps in each run.
+        let age = Duration::from_secs(self.clock().saturating_sub(failure.ended?) / 1_000);
         let pause = whole.saturating_sub(age).min(self.wait_left().unwrap_or(whole));
         // Pause only once for each failure, because it stays fresh for long if this process's clock is behind.
         let is_due = !pause.is_zero() && *lock(&self.paused_after) != Some(run);

@@ -5,7 +5,7 @@ use tasklock::{LockError, Locker, LockerBuilder, OnLost, RetryPolicy};
 use tasklock_tests::{Seen, logged};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Counted, S, Task, fails, inside, nest, only_failure};
+use super::{Counted, S, Task, fails, inside, nest, only_failure, only_logs};
 
 /// Two lockers on one store, or one locker twice.
 fn pair(processes: usize, set: fn(LockerBuilder) -> LockerBuilder) -> [(Locker, Seen); 2] {
@@ -74,10 +74,10 @@ async fn a_maximum_hold_on_the_locker_hides_no_deadlock() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn by_default_a_deadlock_with_a_limit_is_only_reported() {
+async fn processes_that_only_log_keep_waiting_until_a_limit() {
     for (number, limited) in LIMITED_WAITS.into_iter().chain(LIMITED_HOLDS).enumerate() {
         for processes in [1, 2] {
-            let [(one, seen), (two, seen_by_two)] = pair(processes, |builder| builder);
+            let [(one, seen), (two, seen_by_two)] = pair(processes, only_logs);
             let tasks = [limited(&one), nest(&two, "b", "a")];
             sleep(S(90)).await;
             assert_eq!([seen.count("Deadlock {"), seen_by_two.count("Deadlock {")], [1, 1], "case {number}");
@@ -132,7 +132,7 @@ async fn a_longer_limit_comes_first_if_it_has_begun_earlier() {
 #[tokio::test(start_paused = true)]
 async fn no_wait_ends_early_if_the_first_limit_is_in_a_process_that_only_logs() {
     let store = Counted::default();
-    let (logs, _) = store.process("logs", |builder| builder);
+    let (logs, _) = store.process("logs", only_logs);
     let (failing, seen) = store.process("fails", fails);
     let tasks = [LIMITED_WAITS[0](&logs), nest(&failing, "b", "a")];
     sleep(S(95)).await;

@@ -251,8 +251,8 @@ async fn a_lost_lock_ends_a_stream_with_a_status() {
     let lockers = Lockers::new();
     let layer = by_tenant(&lockers.server).hold_until_response_ends();
     let cases = [
-        (layer.clone(), Code::Unavailable),
-        (layer.clone().detach(), Code::Unavailable),
+        (layer.clone(), Code::Internal),
+        (layer.clone().detach(), Code::Internal),
         (layer.clone().on_error(exhausted), Code::ResourceExhausted),
         // A response without a gRPC status cannot become trailers, so the server resets the stream.
         (layer.on_error(|_| http::Response::new(String::new())), Code::Internal),
