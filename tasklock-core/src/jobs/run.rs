@@ -164,8 +164,8 @@ pub(super) struct Run<'a> {
     seen_status: LastSeen,
     has_warned_of_outage: AtomicBool,
     waits_since: OnceLock<Instant>,
-    /// The ID of the last failed run after which this run has paused.
-    paused_after: Mutex<Option<u64>>,
+    /// The ID of the last failed run after which this run has paused, and the start of its first pause.
+    paused: Mutex<Option<(u64, Instant)>>,
 }
 
 type Ending<T, E> = Result<Once<T>, Undone<E>>;
@@ -223,7 +223,7 @@ impl<'a> Run<'a> {
             seen_status: LastSeen::default(),
             has_warned_of_outage: AtomicBool::new(false),
             waits_since: OnceLock::new(),
-            paused_after: Mutex::default(),
+            paused: Mutex::default(),
         }
     }
 
@@ -309,7 +309,7 @@ impl<'a> Run<'a> {
             Ok(Ok(start)) if self.rules.at_most_once => return RunPhase::Claiming(guard, start, claim),
             Ok(Ok(start)) => return RunPhase::Running(guard, start),
             Ok(Err(Obstacle::FreshFailure { run, pause })) => {
-                *lock(&self.paused_after) = Some(run);
+                lock(&self.paused).get_or_insert((run, Instant::now())).0 = run;
                 RunPhase::Pausing(pause)
             }
             Ok(Err(Obstacle::Interruptions(error))) => RunPhase::Ended(Err(Undone::Skipped(error))),

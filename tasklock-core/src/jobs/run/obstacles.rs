@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::{MAX_REPEATS, Obstacle, Rules, Run};
 use crate::{
     error::{BackendError, InvalidOption},
@@ -11,6 +13,8 @@ use crate::{
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// A call begins no pause this long after its first one. Otherwise, the calls of a job that keeps failing would pile up.
+const PAUSING_LIMIT: Duration = Duration::from_secs(180);
 
 impl Run<'_> {
     pub(super) fn check_status(&self, status: &Status) -> Result<(), Obstacle> {
@@ -32,13 +36,26 @@ impl Run<'_> {
         // Whole seconds, so that a test on paused time takes the same steps in each run.
         let age = Duration::from_secs(self.clock().saturating_sub(failure.ended?) / 1_000);
         let pause = whole.saturating_sub(age).min(self.wait_left().unwrap_or(whole));
+        let ends = self.clock().saturating_add((pause + FIRST_PAUSE).as_millis() as u64);
+        // The next tick must not overtake this one.
+        let is_in_time = self.rules.tick_after(self.tick).is_none_or(|next| ends < next);
         // Pause only once for each failure, because it stays fresh for long if this process's clock is behind.
-        let is_due = !pause.is_zero() && *lock(&self.paused_after) != Some(run);
+        let may_pause = |(after, first): (u64, Instant)| after != run && first.elapsed() < PAUSING_LIMIT;
+        let is_due = !pause.is_zero() && is_in_time && lock(&self.paused).is_none_or(may_pause);
         is_due.then_some(Obstacle::FreshFailure { run, pause })
     }
 }
 
 impl Rules {
+    fn tick_after(&self, tick: u64) -> Option<u64> {
+        #[cfg(feature = "cron")]
+        if let Some(cron) = &self.cron {
+            use crate::jobs::tick::{number_of, time_of};
+            return number_of(cron.next_after(time_of(tick))?).ok();
+        }
+        tick.checked_add(self.period?.as_millis().try_into().ok()?)
+    }
+
     /// Fails if this machine's own zone would give the job other ticks than it has at the store.
     #[cfg_attr(not(feature = "cron"), allow(unused_variables, clippy::unused_self, clippy::unnecessary_wraps))]
     pub(in crate::jobs) fn check_zone(&self, status: &Status) -> Result<(), InvalidOption> {

@@ -73,7 +73,12 @@ impl Run<'_> {
 
     /// Pauses, and waits again. Both count towards the option `wait`.
     pub(super) async fn pause<T, E>(&self, time: Duration) -> Result<RunPhase<T, E>, LockError> {
-        sleep(time).await;
+        select! {
+            biased;
+            () = self.lock.locker()?.driver().drains() => return Err(LockError::ShutDown),
+            () = sleep(time) => {}
+            _ = self.until_done() => {}
+        }
         self.wait_unless_done(self.lock.clone().wait(self.wait_left().map_or(Wait::Forever, Wait::from))).await
     }
 

@@ -103,3 +103,20 @@ async fn an_instance_repeats_it_three_times_after_losing_the_lock() {
     assert_eq!(journal.runs(), [10; 4]);
     assert_eq!([journal.count("will be retried"), journal.count("failed: ")], [3, 1], "{:?}", journal.problems());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_next_tick_does_not_overtake_a_waiter_for_a_failed_one() {
+    let ((_, _, store), journal) = (faulty(), Journal::default());
+    for _ in 0..2 {
+        let runs = journal.clone();
+        journal.start(super::schedule(&other(&store)), move |_| {
+            let is_first = runs.runs().len() == 1;
+            async move {
+                sleep(if is_first { 11 * MINUTE } else { MINUTE }).await;
+                if is_first { Err("no database") } else { Ok(()) }
+            }
+        });
+    }
+    sleep(20 * MINUTE).await;
+    assert_eq!(journal.runs(), [10, 10, 20]);
+}
