@@ -10,13 +10,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     attempts::Failed,
-    events::report,
+    events::{report, warn_of},
     job::Job,
     job_status::FailureCause,
     no_result::NoResult,
     retry_rule::{REJECTION_TIMEOUT, RetryRule, Warn},
     run::{Once, Rules, Run, RunContext, Undone},
-    tick::{Tick, delay_of, time_of},
+    tick::{Nearness, Tick, delay_of, time_of},
     warning::Warning,
 };
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
     kinds::keyed::KeyLock,
     locker::locker::Locker,
     options::{Options, Wait, setters},
+    report::reporter::Mistake,
 };
 
 /// A job that many processes start, and that one of them runs for each *tick*: the moment at which the job is due. Made
@@ -82,7 +83,7 @@ pub struct OnceKey {
     tick: Tick,
     /// Whether the tick seems to come from `SystemTime::now()`. Checked when the job is created, because it may run
     /// much later.
-    tick_was_now: bool,
+    nearness: Nearness,
     rules: Rules,
 }
 
@@ -103,7 +104,7 @@ impl Locker {
             Ok(()) => lock,
             Err(error) => lock.failing(error),
         };
-        OnceKey { lock, tick, tick_was_now: tick.is_now(), rules: Rules { period: tick.period(), ..Rules::default() } }
+        OnceKey { lock, tick, nearness: tick.nearness(), rules: Rules { period: tick.period(), ..Rules::default() } }
     }
 }
 
@@ -230,10 +231,13 @@ impl OnceKey {
         let tick = self.tick.number();
         async move {
             let (rules, delay) = self.checked()?;
-            if self.tick_was_now {
+            if self.nearness == Nearness::Now {
                 let limit = "each caller would have its own tick, and run the job: pass a period, such as \
                              `Duration::from_secs(3600)`, or the time in the schedule";
                 return Err(LockError::from(InvalidOption::new("due", format_args!("the current time"), limit)).into());
+            }
+            if self.nearness == Nearness::Near {
+                warn_of(&self.lock, Mistake::TickIsNow);
             }
             let warn = |warning: Warning| {
                 report(&self.lock, &warning);

@@ -42,6 +42,15 @@ pub fn period_from(beginning: SystemTime, length: Duration) -> Tick {
     Tick(Due::Period(beginning, length))
 }
 
+/// How close a tick is to the current time.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub(super) enum Nearness {
+    Now,
+    /// A time that the caller has just read, or a shared time for which it has just woken up.
+    Near,
+    Far,
+}
+
 impl Tick {
     /// Returns the tick in ms since 1970. For `Due::Every`, this is the start of the current period.
     pub(super) fn number(self) -> Result<u64, InvalidOption> {
@@ -57,12 +66,20 @@ impl Tick {
         }
     }
 
-    /// Whether this tick seems to come from `SystemTime::now()`. A time in a schedule has no fraction of a millisecond.
-    pub(super) fn is_now(self) -> bool {
+    /// Returns whether this tick seems to come from `SystemTime::now()`. A time in a schedule has no fraction of a
+    /// millisecond.
+    pub(super) fn nearness(self) -> Nearness {
+        /// Less than a timer needs to wake a task that has slept until a shared time.
+        const SAME: Duration = Duration::from_micros(30);
         const NEAR: Duration = Duration::from_millis(5);
-        let Due::At(due) = self.0 else { return false };
-        let has_fraction = number_of(due).is_ok_and(|number| time_of(number) != due);
-        has_fraction && due.elapsed().unwrap_or_else(|ahead| ahead.duration()) <= NEAR
+        let Due::At(due) = self.0 else { return Nearness::Far };
+        let age = due.elapsed();
+        match age {
+            _ if number_of(due).ok().is_none_or(|number| time_of(number) == due) => Nearness::Far,
+            Ok(age) if age <= SAME => Nearness::Now,
+            _ if age.unwrap_or_else(|ahead| ahead.duration()) <= NEAR => Nearness::Near,
+            _ => Nearness::Far,
+        }
     }
 
     pub(super) fn period(self) -> Option<Duration> {

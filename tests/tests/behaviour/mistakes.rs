@@ -44,6 +44,9 @@ async fn the_current_time_is_no_tick() {
     for sound in [lock.once("job", whole), lock.once("job", MINUTE), lock.once("job", SystemTime::now() - MINUTE)] {
         _ = sound.run(async {}).await.unwrap();
     }
+    let shared = SystemTime::now() + Duration::from_micros(2_500);
+    sleep(Duration::from_micros(2_600)).await;
+    _ = lock.once("woken", shared).run(async {}).await.unwrap();
     // On a busy machine, a single time may no longer be current when `once` receives it.
     let mut errors = Vec::new();
     for _ in 0..20 {
