@@ -147,7 +147,9 @@ impl Cron {
         let next = |second, offset| self.next_at_offset(second, Offset::from_seconds(offset).ok()?);
         let agree = |here, there| here == there || (1..=64).all(|n| next(n * STRIDE, here) == next(n * STRIDE, there));
         let (january, july) = self.times().offsets;
-        if !self.is_local || agree(january, stored.offsets.0) && agree(july, stored.offsets.1) {
+        // The offsets of one zone change with the law.
+        let is_same_zone = self.zone.iana_name() == Some(&stored.zone);
+        if !self.is_local || is_same_zone || agree(january, stored.offsets.0) && agree(july, stored.offsets.1) {
             return Ok(());
         }
         let there = if stored.zone == "local" {
@@ -269,4 +271,17 @@ pub fn fuzz(text: &str) {
     assert!(cron.latest(time).is_none_or(|latest| latest <= time));
     _ = cron.tick_at(time);
     assert_eq!(Cron::of(&cron.times()).map(|stored| stored.next_after(time)), Some(cron.next_after(time)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_rules_for_the_same_zone_stop_no_job() {
+        let here = Cron { is_local: true, ..Cron::read("0 4 * * *", "America/Vancouver").unwrap() };
+        let stored = Times { offsets: (-3_600, -3_600), ..here.times() };
+        assert!(here.check_zone(&stored).is_ok());
+        assert!(here.check_zone(&Times { zone: "Atlantic/Cape_Verde".to_owned(), ..stored }).is_err());
+    }
 }
