@@ -155,30 +155,46 @@ struct Runner<'a> {
     link: &'a Link,
     /// The latest tick, and the input before its first attempt.
     first_attempt: Mutex<Option<(SystemTime, Input)>>,
+    /// The latest tick of a schedule, and how often its command has started.
+    starts: Mutex<(SystemTime, u32)>,
     /// Whether a run has counted as done although its background work has reached `--max-hold`.
     was_outlasted: AtomicBool,
 }
 
 impl<'a> Runner<'a> {
     fn new(caller: Caller, guarded: &'a Guarded, job: &'a args::Job, link: &'a Link) -> Self {
-        Runner { caller, guarded, job, link, first_attempt: Mutex::default(), was_outlasted: AtomicBool::new(false) }
+        let starts = Mutex::new((SystemTime::UNIX_EPOCH, 0));
+        Runner {
+            caller,
+            guarded,
+            job,
+            link,
+            first_attempt: Mutex::default(),
+            starts,
+            was_outlasted: AtomicBool::new(false),
+        }
     }
 
     /// Runs the command, and runs it again if it was terminated for a nearly lost lease that is then renewed after all.
     /// If the lease is lost, this returns, and the schedule acquires the lock again.
     async fn attempt_until_lost(&self, tick: SystemTime) -> Result<(), Failed<()>> {
         let limits = Limits::of(self.guarded);
-        let mut repeats = 0;
         loop {
+            let starts = self.count_start(tick);
             let Err(failed) = self.attempt(tick).await else { return Ok(()) };
             let may_repeat =
-                failed.cause == FailureCause::Interrupted && !self.job.at_most_once && repeats < MAX_REPEATS;
-            repeats += 1;
+                failed.cause == FailureCause::Interrupted && !self.job.at_most_once && starts <= MAX_REPEATS;
             match tasklock::current().filter(|_| may_repeat) {
                 Some(lease) if self.link.stop.run_until_cancelled(limits.recovers(&lease)).await == Some(true) => {}
                 _ => return Err(failed.map(drop)),
             }
         }
+    }
+
+    fn count_start(&self, tick: SystemTime) -> u32 {
+        let mut starts = __private::lock(&self.starts);
+        *starts = (tick, if starts.0 == tick { starts.1 + 1 } else { 1 });
+        starts.1
     }
 
     async fn attempt(&self, tick: SystemTime) -> Result<(), Failed<Failure>> {
