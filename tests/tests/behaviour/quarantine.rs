@@ -58,6 +58,13 @@ async fn each_kind_of_wait_outlasts_it_whatever_its_patience() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn so_do_calls_that_wait_for_admission() {
+    let (lock, faults, _) = faulty_with(|builder| builder.max_in_flight(2).patience(S(1)));
+    let calls = (0..200).map(|number| lock.synchronized(format!("job={number}"), async {}));
+    outlasts(&faults, futures_util::future::try_join_all(calls)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_try_and_a_timed_wait_report_it_and_never_a_holder() {
     let ((lock, faults, _), (log, _gathering)) = (faulty(), logged());
     begin(&faults);
