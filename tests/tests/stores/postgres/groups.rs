@@ -166,7 +166,7 @@ async fn cancelled_groups_cause_no_pause() {
     server
         .admin(
             "CREATE FUNCTION cancel() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN \
-               IF current_query() LIKE 'WITH step%slow%' THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF; \
+               IF current_query() LIKE '%WITH step%slow%' THEN PERFORM pg_cancel_backend(pg_backend_pid()), pg_sleep(60); END IF; \
                RETURN NEW; END $$; \
              ALTER FUNCTION cancel() SECURITY DEFINER; \
              CREATE TRIGGER cancel BEFORE INSERT ON tasklock.entry FOR EACH ROW EXECUTE FUNCTION cancel()",

@@ -6,7 +6,7 @@ use tasklock_tests::{Scene, eventually, servers::RedisServer};
 async fn both_processes_name_the_cycle() {
     let server = RedisServer::start();
     let scene = Scene::on(&server);
-    let (mut one, mut two) = (scene.worker("6s").await, scene.worker("10min").await);
+    let (mut one, mut two) = (scene.worker("6s&on_deadlock=log").await, scene.worker("10min&on_deadlock=log").await);
     one.order("nest a b").await;
     two.order("nest b a").await;
     let (ab, ba) = (format!("{} a b", one.pid()), format!("{} b a", two.pid()));

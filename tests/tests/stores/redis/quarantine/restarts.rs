@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tasklock::{Ttl, redis::Value};
 use tasklock_tests::{
     eventually, logged,
-    servers::RedisServer,
+    servers::{RedisServer, RedisSettings},
     soon,
     wait_queue::{got, waiting},
 };
@@ -57,6 +57,26 @@ async fn no_kind_of_lock_is_granted_and_the_holder_learns_of_its_loss() {
         new.value("job").set("value", Ttl::Never).await.unwrap();
         eventually("no refused attempt holds the lock", async || new.inspect("job").await.unwrap().is_free()).await;
     }
+}
+
+#[tokio::test]
+async fn a_master_that_takes_no_writes_at_first_keeps_its_quarantine() {
+    let arguments = ["--min-replicas-to-write", "1"].map(str::to_owned).into();
+    let server = RedisServer::with(RedisSettings { arguments, ..RedisSettings::default() });
+    let allow_writes = async || server.ask::<Value>(&["CONFIG", "SET", "min-replicas-to-write", "0"]).await;
+    allow_writes().await;
+    mark(&server).await;
+    let lock = locker(&server.url(), "1h").await;
+    let _guard = hold(&lock, "job").await;
+    server.kill();
+    server.restart_empty();
+    eventually("the mark is checked twice", async || {
+        _ = lock.acquire_if_free("job").await;
+        server.counts().await.get("eval").is_some_and(|checks| *checks >= 2)
+    })
+    .await;
+    allow_writes().await;
+    refusal(&lock, "job").await;
 }
 
 #[tokio::test]
