@@ -4,14 +4,16 @@ use tasklock_connect::Address;
 use tasklock_core::LockError;
 
 use crate::config::{
+    encryption::sslmode,
     hosts::{Endpoint, endpoints},
     settings::PostgresConfig,
     values::Values,
 };
 
-/// The parameters that protect the password. Those in one group have one meaning.
-const PROTECTIONS: [&[&str]; 4] =
-    [&["sslmode", "ssl", "requiressl"], &["sslrootcert"], &["sslcrl", "sslcrldir"], &["channel_binding"]];
+/// The values of `sslmode`, from the weakest.
+const MODES: [&str; 6] = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
+/// The parameters that say which servers are trusted.
+const TRUST: [&str; 3] = ["sslrootcert", "sslcrl", "sslcrldir"];
 
 pub(super) fn parse(url: &str) -> Result<PostgresConfig, LockError> {
     Address::read(url, |address| {
@@ -24,7 +26,8 @@ pub(super) fn parse(url: &str) -> Result<PostgresConfig, LockError> {
 
 impl PostgresConfig {
     /// Returns the config of the `direct` address, if any. It inherits a password from a file or provider, unless it
-    /// has its own password or another user. It also inherits each protection that it does not name itself.
+    /// has its own password or another user. It also inherits TLS settings, unless it has its own `sslmode`, but none
+    /// that would weaken it.
     pub(crate) fn direct(&self) -> Option<PostgresConfig> {
         let mut direct = self.direct.as_deref()?.clone();
         let user = self.given.get("user");
@@ -47,7 +50,19 @@ impl PostgresConfig {
         if endpoints(&theirs)?.iter().all(Endpoint::is_socket) || theirs.written("sslmode") == Some("disable") {
             return Ok(Vec::new());
         }
-        let missing = PROTECTIONS.into_iter().filter(|group| group.iter().all(|name| theirs.written(name).is_none()));
-        Ok(missing.flatten().filter_map(|name| Some((*name, ours.written(name)?.to_owned()))).collect())
+        let mut inherited = Vec::new();
+        if ours.written("channel_binding") == Some("require") && theirs.written("channel_binding").is_none() {
+            inherited.push(("channel_binding", "require".to_owned()));
+        }
+        let strength = |mode| MODES.iter().position(|known| *known == mode);
+        let mode = sslmode(&ours)?;
+        let has_own_mode = ["sslmode", "ssl", "requiressl"].iter().any(|name| theirs.written(name).is_some());
+        if !has_own_mode && strength(mode) >= strength(sslmode(&theirs)?) {
+            inherited.push(("sslmode", mode.to_owned()));
+            if theirs.written("sslrootcert").is_none() {
+                inherited.extend(TRUST.into_iter().filter_map(|name| Some((name, ours.written(name)?.to_owned()))));
+            }
+        }
+        Ok(inherited)
     }
 }

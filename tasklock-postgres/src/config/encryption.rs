@@ -52,7 +52,7 @@ impl Encryption {
     }
 }
 
-fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
+pub(super) fn sslmode<'a>(values: &'a Values<'_>) -> Result<&'a str, String> {
     let old_name = |value: Option<&str>| value.map(|value| if value.starts_with('1') { "require" } else { "prefer" });
     let written = values.written("sslmode").or(values.get("ssl").map(|_| "require"));
     let mode = written.or(old_name(values.written("requiressl"))).or(values.get("sslmode"));

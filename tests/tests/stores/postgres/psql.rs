@@ -379,10 +379,15 @@ async fn a_direct_address_inherits_the_protection_of_the_password() {
         (&verified, direct("127.0.0.1"), Some("different host name")),
         (&verified, format!("direct=postgres://service@localhost:{port}/shop"), None),
         (&verified, format!("{}?sslmode=disable", direct("localhost")), None),
+        (&verified, format!("{}?sslmode=prefer", direct("127.0.0.1")), None),
+        (&verified, format!("direct=postgres://service@127.0.0.1:{port}/shop?sslmode=require"), None),
         ("channel_binding=require", on_socket, None),
     ] {
         let said = scene.tasklock("", &format!("{address}?{protection}&{direct}")).await;
         let is_expected = refusal.map_or(!said.contains("failed"), |refusal| said.contains(refusal));
         assert!(is_expected, "{protection}&{direct}: {said}");
     }
+    let plain = format!("postgres://only_plain@localhost:{port}/shop?sslmode=disable");
+    let said = scene.tasklock("", &format!("{plain}&direct=postgres://only_tls@localhost:{port}/shop")).await;
+    assert!(!said.contains("failed"), "a local pooler without TLS must not switch it off: {said}");
 }
