@@ -21,7 +21,7 @@ use rustix::process::{WaitOptions, WaitStatus, wait};
 
 use super::{
     kills::Kills,
-    processes::{Process, Tree, refuses_signals},
+    processes::{Process, Tree, parent_of_living, refuses_signals},
     protocol::{Group, Launch},
     role::{self, KEEPER, WATCHER},
 };
@@ -103,6 +103,9 @@ impl Descendants {
         let is_spare = |id| tree.children(id).into_iter().any(|child| Process::of(child).name == KEEPER);
         let mut work = tree.below(getpid(), &[KEEPER]);
         work.retain(|process| getsid(Some(process.id)) == self.session && !is_spare(process.id));
+        // A daemon may never reap its dead child. The watcher reaps its own, and then looks again.
+        let own = tree.children(getpid());
+        work.retain(|it| own.contains(&it.id) || it.name.is_empty() || parent_of_living(it.id).is_some());
         (!work.is_empty()).then_some(work)
     }
 

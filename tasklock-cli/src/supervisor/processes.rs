@@ -110,7 +110,7 @@ fn proc_matches_pid_namespace() -> bool {
     fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&process::id().to_string()))
 }
 
-fn parent_of_living(id: Pid) -> Option<Pid> {
+pub(super) fn parent_of_living(id: Pid) -> Option<Pid> {
     let status = fs::read(format!("/proc/{id}/stat")).ok()?;
     // The name of the program is in parentheses, and can contain any byte.
     let status = String::from_utf8_lossy(&status);

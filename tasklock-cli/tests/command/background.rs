@@ -56,7 +56,9 @@ async fn a_job_waits_for_its_background_work_and_names_it() {
 #[tokio::test]
 async fn daemons_keep_no_lock() {
     let server = "sh -c 'echo $$ > daemon; exec sleep 1000' > /dev/null 2>&1";
-    for start in ["setsid".to_owned(), format!("{TASKLOCK} spare")] {
+    // The last daemon has a child in the command's session, and never reaps it.
+    let with_child = r#"sh -c 'sleep 0.1 & exec setsid "$@"' sh"#.to_owned();
+    for start in ["setsid".to_owned(), format!("{TASKLOCK} spare"), with_child] {
         let shell = Shell::of_files();
         let ran = shell.run("run job", &format!("{start} {server} &")).await;
         let daemon = Stray(shell.written("daemon").await.parse().unwrap());
