@@ -2,7 +2,7 @@
 
 use std::{future::Future, pin::pin, sync::Arc};
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 
 use super::target::{Parts, Target};
 use crate::{
@@ -33,7 +33,7 @@ const MAX_CONCURRENT_TRIES: usize = 64;
 ///
 /// The list has up to 100,000 keys. Each call starts at a random key. So workers with one list do not all compete for
 /// its first key. After four held keys, a call that may wait tries several at once, and releases those that it does not
-/// need.
+/// need. SQL stores take one statement for each key, so give a long list a longer wait there.
 ///
 /// # Examples
 ///
@@ -179,14 +179,27 @@ impl Parts<Vec<Key>> {
             let next = keys.by_ref().take((tried / 2).clamp(1, most_at_once));
             let mut tries: FuturesUnordered<_> =
                 next.map(|key| acquire(&self.locker, key, &self.options, part, Some(started))).collect();
+            let mut won = Vec::new();
+            let mut failure = None;
             while let Some(ended) = tries.next().await {
-                outcome = ended;
-                let Err(LockError::Held { key, holder }) = &outcome else { return outcome };
-                // The call has been admitted once, so its further keys do not queue behind new acquisitions.
-                part.is_begun = true;
-                *held = Some((key.clone(), holder.clone()));
+                match ended {
+                    Ok(guard) => won.push(guard),
+                    Err(LockError::Held { key, holder }) => {
+                        *held = Some((key.clone(), holder.clone()));
+                        outcome = Err(LockError::Held { key, holder });
+                    }
+                    Err(error) => failure = Some(error),
+                }
                 tried += 1;
             }
+            if let Some(guard) = won.pop() {
+                // A release in the background would be lost if the process exits after the call.
+                join_all(won.into_iter().map(release_unused)).await;
+                return Ok(guard);
+            }
+            failure.map_or(Ok(()), Err)?;
+            // The call has been admitted once, so its further keys do not queue behind new acquisitions.
+            part.is_begun = true;
         }
         outcome
     }
@@ -197,4 +210,10 @@ impl Parts<Vec<Key>> {
         let (before, from) = self.of.split_at(start);
         from.iter().chain(before)
     }
+}
+
+/// Releases a key at once, whatever its minimum hold.
+async fn release_unused(mut guard: Guard) {
+    guard.set_used(false);
+    _ = guard.release().await;
 }

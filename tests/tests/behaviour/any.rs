@@ -50,7 +50,6 @@ async fn a_long_list_of_held_keys_takes_few_round_trips_and_leaves_one_key_locke
             let before = faults.count(Op::TryAcquire);
             let guard = lock.any(&keys).wait(15 * ROUND_TRIP).acquire().await.unwrap();
             assert!(free < 100 || faults.count(Op::TryAcquire) == before + 1, "a free first key needs one request");
-            tokio::time::sleep(2 * ROUND_TRIP).await;
             let states = there.inspect_all(&keys[..free]).await.unwrap();
             assert_eq!(states.iter().filter(|(_, state)| !state.is_free()).count(), 1);
             guard.release().await.unwrap();
