@@ -1,6 +1,8 @@
 //! Detects addresses whose password may have ended up in another part, such as the path, where messages would reveal
 //! it.
 
+use percent_encoding::percent_decode_str;
+
 use super::{
     parameters::Parameter,
     parts::{Host, Parts},
@@ -67,7 +69,8 @@ fn has_invalid_database(scheme: Scheme, parts: &Parts, parameters: &[Parameter])
     let in_path = parts.path.strip_prefix('/').filter(|path| scheme.has_host() && !path.is_empty());
     let in_query = parameters.iter().filter(|parameter| parameter.name == "db").map(|parameter| &*parameter.value);
     let mut databases = in_path.into_iter().chain(in_query);
-    scheme.store.description().numbers_databases && databases.any(|database| database.parse::<u32>().is_err())
+    scheme.store.description().numbers_databases
+        && databases.any(|database| percent_decode_str(database).decode_utf8_lossy().parse::<u32>().is_err())
 }
 
 pub(super) fn has_stray_at_sign(parameter: &Parameter) -> bool {
