@@ -192,9 +192,12 @@ impl Parts<Vec<Key>> {
                 }
                 tried += 1;
             }
-            if let Some(guard) = won.pop() {
+            // A key whose work never begins has no minimum hold.
+            won.iter_mut().for_each(|guard: &mut Guard| guard.set_used(false));
+            if let Some(mut guard) = won.pop() {
                 // A release in the background would be lost if the process exits after the call.
-                join_all(won.into_iter().map(release_unused)).await;
+                join_all(won.into_iter().map(Guard::release)).await;
+                guard.set_used(true);
                 return Ok(guard);
             }
             failure.map_or(Ok(()), Err)?;
@@ -210,10 +213,4 @@ impl Parts<Vec<Key>> {
         let (before, from) = self.of.split_at(start);
         from.iter().chain(before)
     }
-}
-
-/// Releases a key at once, whatever its minimum hold.
-async fn release_unused(mut guard: Guard) {
-    guard.set_used(false);
-    _ = guard.release().await;
 }
