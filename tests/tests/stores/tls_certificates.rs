@@ -265,6 +265,8 @@ fn the_name_is_always_checked_for_the_authorities_of_the_system() {
     };
     fs::copy(folder.file("ca.pem"), system).unwrap();
     let (server, mut tls) = (Server::new(&folder, "server"), trusting(&folder, "own", Verify::Authority));
+    assert_says(&server.refusal(&tls, "localhost"), UNKNOWN, "by default");
+    tls.system_roots = Some(true);
     assert_eq!(server.refusal(&tls, "localhost"), "");
     assert_says(&server.handshake(&tls, "other", &TLS13).unwrap_err().to_string(), "not valid for name", "system");
     assert_ne!(Server::new(&folder, "old").refusal(&tls, "localhost"), "");

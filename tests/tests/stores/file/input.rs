@@ -147,7 +147,8 @@ async fn directories_that_cannot_be_written_are_refused() {
     let folder = Folder::new();
     set_mode(folder.path(), 0o755);
     let (locks, program) = (folder.file("locks"), folder.file("worker"));
-    fs::copy(env!("CARGO_BIN_EXE_worker"), &program).unwrap();
+    // A file that this process has open for writing is busy in each child that another test starts meanwhile.
+    assert!(Command::new("cp").arg(env!("CARGO_BIN_EXE_worker")).arg(&program).status().await.unwrap().success());
     fs::create_dir(&locks).unwrap();
     let command = || {
         let mut command = Command::new(&program);
