@@ -72,7 +72,7 @@ impl LocalConfig {
     #[must_use]
     pub fn advice(before: &str) -> String {
         #[cfg(unix)]
-        return crate::connection::advice_for_directory(before);
+        return advice_for_directory(before);
         #[cfg(not(unix))]
         format!("write `{}`", before.trim_end_matches('/'))
     }
@@ -95,4 +95,27 @@ impl LocalConfig {
         self.network = allowed;
         self
     }
+}
+
+/// Returns the effective user ID of this process.
+#[cfg(unix)]
+pub(crate) fn current_user() -> u32 {
+    rustix::process::geteuid().as_raw()
+}
+
+/// Returns which directory to write after `before`. Names the directories that 0.1 has chosen by itself, because only
+/// they exclude its processes, and have its values.
+#[cfg(unix)]
+pub(crate) fn advice_for_directory(before: &str) -> String {
+    let user = current_user();
+    let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|path| path.is_absolute());
+    let runtime = runtime.unwrap_or_else(|| format!("/run/user/{user}").into());
+    let former = [runtime.join("tasklock"), std::env::temp_dir().join(format!("tasklock-{user}"))];
+    let former: Vec<_> =
+        former.iter().filter(|path| path.is_dir()).map(|path| format!("`{before}{}`", path.display())).collect();
+    let advice = format!("write `{before}/var/tmp/tasklock-{user}` in all processes");
+    if former.is_empty() {
+        return advice;
+    }
+    format!("{advice}; to exclude tasklock 0.1 and keep its jobs, write its directory: {}", former.join(" or "))
 }

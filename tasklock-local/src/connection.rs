@@ -4,7 +4,7 @@ mod file_info;
 mod lock_file;
 
 use std::{
-    env, fs, io,
+    fs, io,
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
     path::{Path, PathBuf, absolute},
 };
@@ -12,7 +12,11 @@ use std::{
 use rustix::fs::{Access, AtFlags, CWD, FlockOperation, accessat, flock};
 use tasklock_core::{backend::LeaseId, keys::Key};
 
-use crate::{config::LocalConfig, error::LocalError, layout::file_name};
+use crate::{
+    config::{LocalConfig, advice_for_directory, current_user},
+    error::LocalError,
+    layout::file_name,
+};
 
 pub(crate) use self::lock_file::LockFile;
 
@@ -128,27 +132,6 @@ impl Directory {
     fn io_error(&self, what: &'static str, source: io::Error) -> LocalError {
         LocalError::Io { what, path: self.path.clone(), source }
     }
-}
-
-/// Returns the effective user ID of this process.
-fn current_user() -> u32 {
-    rustix::process::geteuid().as_raw()
-}
-
-/// Returns which directory to write after `before`. Names the directories that 0.1 has chosen by itself, because only
-/// they exclude its processes, and have its values.
-pub(crate) fn advice_for_directory(before: &str) -> String {
-    let user = current_user();
-    let runtime = env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from).filter(|path| path.is_absolute());
-    let runtime = runtime.unwrap_or_else(|| format!("/run/user/{user}").into());
-    let former = [runtime.join("tasklock"), env::temp_dir().join(format!("tasklock-{user}"))];
-    let former: Vec<_> =
-        former.iter().filter(|path| path.is_dir()).map(|path| format!("`{before}{}`", path.display())).collect();
-    let advice = format!("write `{before}/var/tmp/tasklock-{user}` in all processes");
-    if former.is_empty() {
-        return advice;
-    }
-    format!("{advice}; to exclude tasklock 0.1 and keep its jobs, write its directory: {}", former.join(" or "))
 }
 
 /// Returns the kind of the file system if file locks may fail there. `None` means a local file system.
