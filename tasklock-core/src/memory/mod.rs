@@ -79,8 +79,7 @@ use crate::{
     token::FencingToken,
 };
 
-/// Locks between the tasks of one process, without a server. Clones share one store. The [module](self) describes how
-/// it works.
+/// Locks between the tasks of one process, without a server. Clones share one store.
 #[derive(Clone)]
 pub struct MemoryLock {
     store: Arc<MemoryStore>,
