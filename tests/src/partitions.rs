@@ -27,7 +27,7 @@ use self::clients::Clients;
 pub use self::fault::{Fault, Kind};
 use crate::{
     Random,
-    processes::{TWO_HOLDERS, Violation, contender::SHORT_KEY, now},
+    processes::{REPEATED_TICK, TWO_HOLDERS, Violation, contender::SHORT_KEY, now},
     servers::{HOSTS, Network, PATIENCE, Process},
 };
 
@@ -70,6 +70,8 @@ pub trait Cluster {
 pub enum TwoHolders {
     /// No fault causes a violation.
     Never,
+    /// As `PossibleAfter`, but the replicas are asynchronous: any failover may lose the record of a tick, which then runs again.
+    AsynchronousAndPossibleAfter(&'static [Kind]),
     /// These faults may cause violations.
     PossibleAfter(&'static [Kind]),
     /// Any fault may cause violations, and the run must find two holders. This shows that the scenario can fail.
@@ -169,12 +171,15 @@ fn last_logs(cluster: &impl Cluster) -> String {
 fn judge(episodes: &[Episode], expected: TwoHolders) {
     let mut unexpected = 0;
     for Episode { fault, start, violations, .. } in episodes.iter().filter(|episode| !episode.violations.is_empty()) {
-        let is_admitted = match expected {
+        let is_admitted = |reason: &str| match expected {
             TwoHolders::Never => false,
+            TwoHolders::AsynchronousAndPossibleAfter(kinds) => {
+                kinds.contains(&fault.kind) || reason.starts_with(REPEATED_TICK)
+            }
             TwoHolders::PossibleAfter(kinds) => kinds.contains(&fault.kind),
             TwoHolders::Certain => true,
         };
-        unexpected += if is_admitted { 0 } else { violations.len() };
+        unexpected += violations.iter().filter(|(_, reason)| !is_admitted(reason)).count();
         println!("{} violations after: {fault}", violations.len());
         for (line, reason) in violations.iter().take(5) {
             println!(

@@ -106,7 +106,7 @@ impl Journal {
     pub fn repeated_ticks(&self) -> Vec<Violation> {
         let mut begun = HashSet::new();
         let repeated = self.entries().into_iter().filter(|line| !begun.insert(line.number));
-        repeated.map(|line| (line, "the tick begins twice".to_owned())).collect()
+        repeated.map(|line| (line, REPEATED_TICK.to_owned())).collect()
     }
 
     /// The process that entered last, if it has not left.
@@ -155,6 +155,8 @@ impl Journal {
 
 /// How the reason of a violation begins if too many processes were inside.
 pub const TWO_HOLDERS: &str = "two holders";
+/// The reason for a tick that has begun before.
+pub const REPEATED_TICK: &str = "the tick begins twice";
 
 /// The present moment, on the clock that all processes of the machine share.
 ///

@@ -17,7 +17,7 @@ mod system;
 mod worker;
 
 pub use self::{
-    journal::{Journal, Line, TWO_HOLDERS, Violation, now},
+    journal::{Journal, Line, REPEATED_TICK, TWO_HOLDERS, Violation, now},
     worker::Worker,
 };
 #[cfg(target_os = "linux")]

@@ -24,7 +24,7 @@ fn a_synchronous_standby_is_promoted_and_replaced() {
 /// The quarantine covers a primary that has stopped. A primary that is only cut off keeps granting locks to its clients.
 #[test]
 fn an_asynchronous_standby_is_promoted_and_replaced() {
-    let expected = TwoHolders::PossibleAfter(&[Kind::Isolate, Kind::CutLink]);
+    let expected = TwoHolders::AsynchronousAndPossibleAfter(&[Kind::Isolate, Kind::CutLink]);
     partitions::run(expected, async |network| Pair::start(network, Replication::Asynchronous).await);
 }
 

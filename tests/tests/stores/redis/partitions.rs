@@ -8,6 +8,8 @@ use tasklock_tests::{
     servers::{HOSTS, Network, Process, RedisServer, RedisSettings, program, run, with_parameters},
 };
 
+const BY_DEFAULT: TwoHolders = TwoHolders::AsynchronousAndPossibleAfter(&[]);
+
 #[test]
 fn sentinel_without_the_quarantine_has_two_holders() {
     partitions::run(TwoHolders::Certain, async |network| Sentinels::start(network, "quarantine=0").await);
@@ -15,7 +17,7 @@ fn sentinel_without_the_quarantine_has_two_holders() {
 
 #[test]
 fn sentinel_by_default() {
-    partitions::run(TwoHolders::Never, async |network| Sentinels::start(network, "").await);
+    partitions::run(BY_DEFAULT, async |network| Sentinels::start(network, "").await);
 }
 
 /// The old master may still reach a replica that does not follow the new one.
@@ -33,7 +35,7 @@ fn sentinel_with_all_replicas() {
 
 #[test]
 fn cluster_by_default() {
-    partitions::run(TwoHolders::Never, async |network| Shards::start(network, ""));
+    partitions::run(BY_DEFAULT, async |network| Shards::start(network, ""));
 }
 
 #[test]
