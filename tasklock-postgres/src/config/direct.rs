@@ -1,7 +1,4 @@
-//! The address in the parameter `direct`, and what it inherits.
-
-use tasklock_connect::Address;
-use tasklock_core::LockError;
+//! What the address in the parameter `direct` inherits.
 
 use crate::config::{
     encryption::sslmode,
@@ -14,15 +11,6 @@ use crate::config::{
 const MODES: [&str; 6] = ["disable", "allow", "prefer", "require", "verify-ca", "verify-full"];
 /// The parameters that say which servers are trusted.
 const TRUST: [&str; 3] = ["sslrootcert", "sslcrl", "sslcrldir"];
-
-pub(super) fn parse(url: &str) -> Result<PostgresConfig, LockError> {
-    Address::read(url, |address| {
-        if address.peek("direct").is_some() {
-            return Err(address.wrong("has `direct` inside `direct`: remove the inner one").into());
-        }
-        PostgresConfig::from_address(address)
-    })
-}
 
 impl PostgresConfig {
     /// Returns the config of the `direct` address, if any. It inherits a password from a file or provider, unless it

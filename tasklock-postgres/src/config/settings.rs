@@ -8,7 +8,6 @@ use url::Url;
 
 use crate::{
     config::{
-        direct,
         environment::Environment,
         libpq::{self, PARAMETERS},
     },
@@ -147,7 +146,7 @@ impl PostgresConfig {
                     value.parse().map_err(|_| self.shown.wrong(format!("`{name}={value}`: write a number")))?;
                 return self.connections(number);
             }
-            "direct" => self.direct = Some(Box::new(direct::parse(value)?)),
+            "direct" => self.direct = Some(Box::new(parse_direct(value)?)),
             "environment" => self.follows_environment = self.shown.flag(name, value)?,
             "migrate" => self.migrate = self.shown.flag(name, value)?,
             "password" if !value.is_empty() => self.login.set_password(value),
@@ -251,6 +250,15 @@ impl fmt::Debug for PostgresConfig {
             .field("migrate", &self.migrate)
             .finish_non_exhaustive()
     }
+}
+
+fn parse_direct(url: &str) -> Result<PostgresConfig, LockError> {
+    Address::read(url, |address| {
+        if address.peek("direct").is_some() {
+            return Err(address.wrong("has `direct` inside `direct`: remove the inner one").into());
+        }
+        PostgresConfig::from_address(address)
+    })
 }
 
 #[cfg(test)]
