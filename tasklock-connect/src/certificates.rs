@@ -18,7 +18,7 @@ use x509_cert::{
 };
 
 use super::{
-    encoding::{BOM, decoded},
+    encoding::decoded,
     files::{CERTIFICATE_LIMIT, certificate_and_key, named, read_file},
 };
 
@@ -169,6 +169,7 @@ fn read_unpacked(path: &Path) -> Result<Vec<u8>, String> {
 
 /// Decodes UTF-16 and strips BOMs and indentation, because the PEM parser expects `-----BEGIN` at the start of a line.
 fn tidy(content: &[u8]) -> Vec<u8> {
+    const BOM: &[u8] = "\u{feff}".as_bytes();
     let content = decoded(content);
     // A bundle that was concatenated with `cat` may contain a BOM from each source file.
     let lines = content.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_prefix(BOM).unwrap_or(line));

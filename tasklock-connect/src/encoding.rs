@@ -7,8 +7,6 @@ use std::io::Read as _;
 
 use encoding_rs_io::DecodeReaderBytesBuilder;
 
-pub(super) const BOM: &[u8] = "\u{feff}".as_bytes();
-
 /// Converts UTF-16 with a BOM to UTF-8, and removes a BOM.
 #[must_use]
 pub fn decoded(content: &[u8]) -> Vec<u8> {
