@@ -22,7 +22,7 @@ const TTL: Duration = Duration::from_secs(30);
 const GROWTH: usize = 4 * 1024 * 1024;
 
 /// Many tasks acquire the leases, which are renewed and then released all at once. A second round leaves no more memory
-/// in use than the first, and the server keeps only the fence.
+/// in use than the first, and the server keeps only the fence and the mark.
 #[test]
 fn a_hundred_thousand_leases() {
     let runtime = || Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -43,7 +43,11 @@ async fn leases_leave_nothing() {
         drop(guards);
         until_quiet(&lock).await;
         assert_eq!(lock.stats(), Stats::default());
-        assert_eq!(server.ask::<usize>(&["DBSIZE"]).await, 1, "the fence of their prefix, and nothing else");
+        assert_eq!(
+            server.ask::<usize>(&["DBSIZE"]).await,
+            2,
+            "the fence and the mark of their prefix, and nothing else"
+        );
         let memory = MEMORY.stats();
         left.push(memory.bytes_allocated - memory.bytes_deallocated);
     }
