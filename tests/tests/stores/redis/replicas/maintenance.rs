@@ -73,7 +73,8 @@ mod long {
             let proxy = Proxy::deciding(all.servers()[0].port(), Side::Server, hold_back).await;
             let _: Value = all.servers()[1].ask(&["REPLICAOF", "127.0.0.1", &proxy.port().to_string()]).await;
 
-            let url = |replicas| format!("{}?replicas={replicas}", all.plain_url());
+            // With `replicas`, only a promoted server that has just started has a quarantine, as these would.
+            let url = |replicas| format!("{}?replicas={replicas}&quarantine=0", all.plain_url());
             let locker = async |replicas| connector(url(replicas)).await.unwrap().patience(PATIENCE).build().unwrap();
             // This lock shows that the replica follows again.
             drop(soon("both replicas confirm", locker(2).await.acquire("ready")).await.unwrap());

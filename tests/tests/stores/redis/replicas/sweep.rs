@@ -125,8 +125,9 @@ struct Outcome {
 
 /// Cuts the replication after this many calls, or when the first client is done.
 async fn run(RedisPair { master, replica }: RedisPair, scenario: Scenario, replicas: u32, cut_after: usize) -> Outcome {
-    let locker =
-        async |port| connect(format!("redis://127.0.0.1:{port}?replicas={replicas}&ttl={TTL:?}")).await.unwrap();
+    // A quarantine would hide the conflicts of the runs without the setting.
+    let url = |port| format!("redis://127.0.0.1:{port}?replicas={replicas}&ttl={TTL:?}&quarantine=0");
+    let locker = async |port| connect(url(port)).await.unwrap();
     let (proxy, mut stopped) = Proxy::stopping_at(master.port(), b"EVALSHA").await;
     let lock = locker(proxy.port()).await;
     let run = Run {
