@@ -32,13 +32,11 @@ const MAX_IDLE_CAPACITY: usize = 1024;
 /// Maximum number of callers that send their step directly at a time. So few steps gain nothing from batching, and the
 /// queue would cost each step a task and a channel.
 const OWN_CALLS: usize = 8;
-/// Number of lanes to a nearby server: tasks that each send one batch of queued steps at a time.
+/// Maximum number of lanes: tasks that each send one batch of queued steps at a time.
 ///
 /// With several lanes, the server works on one call while the client reads the reply to another. Also, a caller does
 /// not have to wait for the release of its previous lock.
 const LANES: usize = 4;
-/// Maximum number of lanes to a distant server, where a wait for a lane costs far more than a small batch.
-const MAX_LANES: usize = 64;
 /// Minimum number of steps that a call takes from a queue, if that many are queued. Also the maximum size of a
 /// [`Group`], because a larger group might never fit into a call.
 const MIN_BATCH: usize = 16;
@@ -68,8 +66,6 @@ struct Traffic<S: ScriptStep> {
     /// The number of active lanes. If it is 0, the queues are empty.
     in_progress: usize,
     own_calls: usize,
-    /// The duration of the fastest successful call. Unlike the latest one, it does not grow with the server's load.
-    round_trip: Option<Duration>,
     /// Queued steps other than bulk renewals. New acquisitions come last.
     waiting: VecDeque<Group<S>>,
     renewals: VecDeque<Group<S>>,
@@ -163,11 +159,7 @@ impl<S: ScriptStep> Shared<S> {
         };
         if !self.link.has_slots() {
             // Without slots, all steps fit into one call.
-            let sent = Instant::now();
             let answers = self.link.call(&split(|a, b| a.target() == b.target())).await;
-            if answers.iter().all(|answer| answer.error().is_none()) {
-                self.traffic().note_round_trip(sent.elapsed());
-            }
             if !answers.iter().all(|answer| answer.error().is_some_and(error::crosses_slots)) {
                 return answers;
             }
@@ -195,7 +187,7 @@ impl<S: ScriptStep> Shared<S> {
 
     /// Reserves a lane, unless all lanes are active.
     fn lane(self: &Arc<Self>, traffic: &mut Traffic<S>) -> Option<CallLane<S>> {
-        let free = traffic.in_progress < traffic.lanes();
+        let free = traffic.in_progress < LANES;
         traffic.in_progress += usize::from(free);
         free.then(|| CallLane { calls: self.clone(), used: true })
     }
@@ -207,17 +199,7 @@ impl<S: ScriptStep> Shared<S> {
 
 impl<S: ScriptStep> Traffic<S> {
     fn new() -> Self {
-        Traffic { in_progress: 0, own_calls: 0, round_trip: None, waiting: VecDeque::new(), renewals: VecDeque::new() }
-    }
-
-    fn note_round_trip(&mut self, took: Duration) {
-        self.round_trip = Some(self.round_trip.map_or(took, |fastest| fastest.min(took)));
-    }
-
-    /// Grows with the round trip, so that a distant server gets as many calls per second as one that is 1 ms away.
-    fn lanes(&self) -> usize {
-        let millis = usize::try_from(self.round_trip.unwrap_or_default().as_millis()).unwrap_or(usize::MAX);
-        LANES.saturating_mul(millis).clamp(LANES, MAX_LANES)
+        Traffic { in_progress: 0, own_calls: 0, waiting: VecDeque::new(), renewals: VecDeque::new() }
     }
 
     /// Counts a direct call if the caller may bypass the queue. Returns whether it may.
@@ -400,16 +382,6 @@ mod tests {
         assert_eq!((0..100).filter(|_| traffic.begin_own_call()).count(), OWN_CALLS);
         let mut with_a_lane = Traffic::<One> { in_progress: 1, ..Traffic::new() };
         assert!(!with_a_lane.begin_own_call());
-    }
-
-    #[test]
-    fn a_distant_server_gets_more_lanes_and_a_busy_one_does_not() {
-        let lanes_after = |calls: &[u64]| {
-            let mut traffic = Traffic::<One>::new();
-            calls.iter().for_each(|millis| traffic.note_round_trip(Duration::from_millis(*millis)));
-            traffic.lanes()
-        };
-        assert_eq!([&[][..], &[10], &[40, 20], &[0, 500, 900]].map(lanes_after), [LANES, 10 * LANES, MAX_LANES, LANES]);
     }
 
     #[tokio::test]
