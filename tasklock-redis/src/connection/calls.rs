@@ -35,7 +35,8 @@ const OWN_CALLS: usize = 8;
 /// Maximum number of lanes: tasks that each send one batch of queued steps at a time.
 ///
 /// With several lanes, the server works on one call while the client reads the reply to another. Also, a caller does
-/// not have to wait for the release of its previous lock.
+/// not have to wait for the release of its previous lock. More lanes would suit a distant server, but a renewal cannot
+/// overtake what has been sent: with 64, an overload on a slow link loses held leases.
 const LANES: usize = 4;
 /// Minimum number of steps that a call takes from a queue, if that many are queued. Also the maximum size of a
 /// [`Group`], because a larger group might never fit into a call.
