@@ -21,7 +21,7 @@ mod long {
         time::Duration,
     };
 
-    use tasklock::{Guard, Locker, connector, redis::Value};
+    use tasklock::{Guard, Locker, LossReason, connector, redis::Value};
     use tasklock_tests::{
         Shell, eventually,
         load::Load,
@@ -104,7 +104,7 @@ mod long {
         async fn lag(&mut self, replicas: u32) {
             self.lags.send_replace(true);
             if replicas == 1 {
-                // No renewal tells this holder of a loss during the test.
+                // No regular renewal is due during the test.
                 self.held.push(self.lockers[0].key("fresh").ttl(PATIENCE * 10).acquire().await.unwrap());
             } else {
                 let _: Value = self.all.servers()[0].ask(&["SET", "unconfirmed", "", "PX", "1"]).await;
@@ -153,7 +153,7 @@ mod long {
     }
 
     #[tokio::test]
-    async fn a_plain_failover_to_a_lagging_replica_gives_two_holders() {
+    async fn a_plain_failover_to_a_lagging_replica_loses_a_confirmed_lock() {
         let mut scene = Scene::start(1).await;
         scene.prefer_the_lagging_replica().await;
         scene.lag(1).await;
@@ -161,7 +161,8 @@ mod long {
         assert_eq!(scene.all.another_than(0).await, 1);
         let first = scene.held.pop().unwrap();
         let _second = soon("a second grant", scene.lockers[1].acquire("fresh")).await.unwrap();
-        assert!(first.is_held());
+        // Only the renewal on the new connection can tell the holder so soon.
+        assert_eq!(soon("the first holder notices", first.lost()).await, LossReason::Revoked);
     }
 
     #[tokio::test]
