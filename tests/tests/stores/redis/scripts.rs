@@ -309,6 +309,30 @@ async fn tokens_rise_whatever_the_clock_says() {
     assert!(lock.granted(&peer).await > first);
 }
 
+/// Steps that share a call get their tokens from other code than a single step.
+#[tokio::test]
+async fn tokens_rise_in_a_shared_call_whatever_the_clock_says() {
+    let mut lock = Lock::new().await;
+    let peer = Peer::gone();
+    let ahead = 9_000_000_000_000_000;
+    let _: Value = lock.server.ask(&["SET", &lock.key("fence"), &ahead.to_string()]).await;
+    let [take, leave] = [("wait", &*peer.member, TTL), ("leave", &*peer.member, 0)];
+    let answers = lock.call(&[take, leave, take, leave]).await;
+    assert_eq!([&answers[0], &answers[2]], [&Value::Int(ahead + 1), &Value::Int(ahead + 2)]);
+    assert_eq!(lock.granted(&peer).await, ahead + 3);
+}
+
+/// The leases of two clients have expired, and their releases arrive late.
+#[tokio::test]
+async fn releases_in_a_shared_call_spare_the_next_holder() {
+    let mut lock = Lock::new().await;
+    let (holder, late) = (Peer::gone(), [Peer::gone(), Peer::gone()]);
+    lock.granted(&holder).await;
+    let answers = lock.call(&late.each_ref().map(|peer| ("leave", &*peer.member, 0))).await;
+    assert!(answers.iter().all(|answer| said("leave", answer) == Said::No), "{answers:?}");
+    assert!(lock.is_owned_by(&holder).await);
+}
+
 /// One of the steps fails.
 #[tokio::test]
 async fn a_failed_step_does_not_affect_other_steps() {
