@@ -13,18 +13,16 @@ use tokio::process::Command;
 
 use super::{locker, url};
 
-/// A worker whose variables name no store.
+/// A worker whose address names no directory.
 fn default_worker(local_app_data: &Path, temporary: &str) -> Worker {
     let mut command = Command::new(built("worker"));
-    for variable in ["TASKLOCK_URL", "REDIS_HOST", "REDIS_PORT", "REDIS_DB", "REDIS_PASSWORD"] {
-        command.env_remove(variable);
-    }
+    command.env("TASKLOCK_URL", "file:");
     command.env("LOCALAPPDATA", local_app_data).env("TEMP", temporary).env("TMP", temporary);
     Worker::spawn(command)
 }
 
 #[tokio::test]
-async fn the_default_store_is_the_same_for_all_logins() {
+async fn the_default_directory_is_the_same_for_all_logins() {
     let folder = Folder::new();
     let [mut first, mut second] = [r"C:\Temp\1", r"C:\Temp\2"].map(|temp| default_worker(folder.path(), temp));
     assert_eq!([first.answer().await, second.answer().await], ["ready"; 2]);
