@@ -12,10 +12,11 @@ use tokio::{
 
 const S: fn(u64) -> Duration = Duration::from_secs;
 
-/// Returns the time from `started` until another process gets the lock.
+/// Returns the time from `started` until another process gets the lock, rounded down to 2 ms. A deadline between two ticks
+/// of tokio's timer makes the hand-over 1 ms later.
 async fn free_after(store: &MemoryLock, started: Instant) -> Duration {
     drop(other(store).acquire("job").await.unwrap());
-    started.elapsed()
+    Duration::from_millis(u64::try_from(started.elapsed().as_millis() / 2 * 2).unwrap())
 }
 
 /// An early release is deferred until the minimum is over. Meanwhile, the lease is renewed.
