@@ -168,9 +168,12 @@ async fn a_resharding_keeps_10_000_locks_and_starts_no_quarantine() {
     let lock = locker(&cluster.url(), "1h").await;
     let acquire = |number| lock.key(format!("job={number}")).ttl(Duration::from_secs(20));
     let guards = try_join_all((0..10_000).map(async |number| acquire(number).acquire().await)).await.unwrap();
-    for step in 0..200 {
-        cluster.move_slot(step, 0, 1).await;
-        cluster.move_slot(5_461 + step, 1, 2).await;
+    // A node that gains a slot raises its epoch. If it also gives slots away meanwhile, its late messages can take one
+    // back, and two nodes then redirect to each other.
+    for (first, from) in [(0, 0), (5_461, 1)] {
+        for slot in first..first + 200 {
+            cluster.move_slot(slot, from, from + 1).await;
+        }
     }
     let new = locker(&cluster.url(), "1h").await;
     for lock in [&lock, &new] {
