@@ -132,7 +132,8 @@ async fn run(RedisPair { master, replica }: RedisPair, scenario: Scenario, repli
     let lock = locker(proxy.port()).await;
     let run = Run {
         scenario,
-        tick: SystemTime::now(),
+        // `once` rejects the current time.
+        tick: SystemTime::now() - Duration::from_secs(1),
         guard: RefCell::default(),
         token: Cell::default(),
         has_seen_value: Cell::default(),
