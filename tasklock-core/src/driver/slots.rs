@@ -223,7 +223,7 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::future::join_all;
-    use tokio::time::timeout;
+    use tokio::time::{sleep, timeout};
 
     use super::MAX_IDLE_TIMEOUTS;
     use crate::{Locker, MemoryLock};
@@ -253,7 +253,8 @@ mod tests {
         }
         let stripes = &here.driver().stripes;
         join_all((0..2 * MAX_IDLE_TIMEOUTS * stripes.len()).map(|number| give_up(number.to_string()))).await;
-        crate::testing::until_quiet(&here).await;
+        // On paused time, a sleep ends only after the work in the background.
+        sleep(Duration::from_millis(1)).await;
         assert_eq!(stripes.iter().map(|stripe| stripe.idle_timeouts.len()).max(), Some(MAX_IDLE_TIMEOUTS));
         assert!(stripes.iter().any(|stripe| stripe.idle_timeouts.iter().any(|(key, _)| key.name() == "busy")));
     }
