@@ -256,7 +256,7 @@ impl Connection {
     /// an earlier request may have taken effect.
     pub(crate) fn backend_error(&self, error: DynamoError) -> BackendError {
         if self.repeats && error.is_retryable() {
-            return BackendError::unknown(error.to_string()).with_source(error);
+            return BackendError::unknown(error.to_string()).with_source(error.with_bare_code());
         }
         if self.is_temporary(&error) && !error.is_retryable() {
             return BackendError::transient(error.to_string()).with_source(error);

@@ -6,6 +6,10 @@ use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_dynamodb::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
+    types::{
+        ThrottlingReason,
+        error::{ProvisionedThroughputExceededException, RequestLimitExceeded, ThrottlingException},
+    },
 };
 use tasklock_connect::tls_failure;
 use tasklock_core::{__private::rounded, LockError, backend::BackendError, errors::InvalidOption};
@@ -57,7 +61,8 @@ pub enum DynamoError {
         /// Message of AWS.
         message: String,
     },
-    /// The table, the partition or the account receives too many requests.
+    /// The table, the partition or the account receives too many requests. The message of the [`BackendError`] also has
+    /// the reason that AWS gives.
     #[error("DynamoDB throttles {action} ({code}): try again later, or raise the capacity of the table")]
     Throttled {
         /// The operation.
@@ -155,8 +160,9 @@ impl DynamoError {
         match error {
             SdkError::ServiceError(service) => {
                 let code = service.err().code();
-                let message = service.err().message();
-                Self::from_reply(action, table, service.raw().status().as_u16(), code, message.unwrap_or("no message"))
+                let reasons = error_and_causes(error).flat_map(throttling_reasons).filter_map(ThrottlingReason::reason);
+                let message: Vec<_> = reasons.chain([service.err().message().unwrap_or("no message")]).collect();
+                Self::from_reply(action, table, service.raw().status().as_u16(), code, &message.join(": "))
             }
             SdkError::ConstructionFailure(_) => Self::NotSent { action, message: with_causes(error), passing: false },
             SdkError::DispatchFailure(failure) if failure.is_user() => {
@@ -185,12 +191,12 @@ impl DynamoError {
         }
     }
 
-    /// Strips the reason from the `code` of a `Denied` error.
+    /// Strips the reason from the `code` of a `Denied` or `Throttled` error.
     ///
     /// This crate appends AWS's reason to `code`, because the public variant cannot gain a field. Programs may compare
     /// `code`, so every error passes through this method before a program can match on it.
     pub(crate) fn with_bare_code(mut self) -> Self {
-        if let Self::Denied { code, .. } = &mut self {
+        if let Self::Denied { code, .. } | Self::Throttled { code, .. } = &mut self {
             code.truncate(code.find(':').unwrap_or(code.len()));
         }
         self
@@ -242,7 +248,7 @@ impl DynamoError {
             | "ThrottlingException"
             | "Throttling"
             | "ThrottlingError"
-            | "LimitExceededException" => Self::Throttled { action, code: name },
+            | "LimitExceededException" => Self::Throttled { action, code: format!("{name}: {message}") },
             // The server may have carried out the request before it failed.
             _ if status >= 500 => Self::Unanswered { action, message: format!("HTTP {status}, {name}: {message}") },
             // The reply came from another server, for example a proxy.
@@ -257,7 +263,7 @@ impl DynamoError {
         match self {
             Self::Throttled { .. } | Self::Conflict { .. } | Self::Unanswered { .. } => true,
             Self::NotSent { passing, .. } => *passing,
-            // `from_reply` begins the message with the code. The SDK fetches new credentials for the retry.
+            // `from_reply` begins the message with the code. A retry may find that the credentials were refreshed.
             Self::Credentials { message } => message.starts_with("ExpiredTokenException: "),
             _ => false,
         }
@@ -296,6 +302,14 @@ pub(crate) fn with_causes(error: &(dyn Error + 'static)) -> String {
 
 fn error_and_causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |error| (*error).source())
+}
+
+/// Returns the limits that DynamoDB names if it throttles, such as that of one partition.
+fn throttling_reasons<'a>(error: &'a (dyn Error + 'static)) -> &'a [ThrottlingReason] {
+    let of_capacity = error.downcast_ref().map(ProvisionedThroughputExceededException::throttling_reasons);
+    let of_account = error.downcast_ref().map(RequestLimitExceeded::throttling_reasons);
+    let of_rate = error.downcast_ref().map(ThrottlingException::throttling_reasons);
+    of_capacity.or(of_account).or(of_rate).unwrap_or_default()
 }
 
 /// Returns whether no server accepted the connection. Then the request was not sent.

@@ -157,7 +157,8 @@ impl ErrorContext {
             Failure::Refused(refusal) if failure.is_outage() => {
                 let is_unprocessed = refusal.status.as_u16() < 499;
                 let error = if is_unprocessed { BackendError::transient } else { outage };
-                error(format!("S3 at {host} cannot serve {folder_uri} now: {}", failure.to_string().trim_end()))
+                let reason = if refusal.message.is_empty() { String::new() } else { format!(" ({})", refusal.message) };
+                error(format!("S3 at {host} cannot serve {folder_uri} now: {}{reason}", failure.to_string().trim_end()))
                     .throttled_if(refusal.is_throttling())
             }
             Failure::Refused(refusal) => self.refused(action, refusal),

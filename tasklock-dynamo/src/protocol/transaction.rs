@@ -178,7 +178,10 @@ impl Locks {
                 let message = reason.message().unwrap_or("").to_owned();
                 Err(self.connection.name_damaged_item(key, DynamoError::Refused { action: ACTION, code, message }))
             }
-            code => Err(DynamoError::Throttled { action: ACTION, code: code.to_owned() }),
+            code => {
+                let code = format!("{code}: {}", reason.message().unwrap_or("no message"));
+                Err(DynamoError::Throttled { action: ACTION, code })
+            }
         }
     }
 }

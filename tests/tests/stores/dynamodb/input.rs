@@ -109,6 +109,26 @@ async fn missing_rights_and_refused_credentials_are_explained() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn throttling_keeps_the_reason_of_aws() {
+    const REASON: &str = "TableWriteKeyRangeThroughputExceeded";
+    let emulator = Emulator::empty();
+    for (code, field) in [
+        ("ProvisionedThroughputExceededException", "ThrottlingReasons"),
+        ("RequestLimitExceeded", "ThrottlingReasons"),
+        ("ThrottlingException", "throttlingReasons"),
+    ] {
+        let body = json!({"__type": code, "message": "Check for a hot key", field: [{"reason": REASON}]}).to_string();
+        let http = infallible_client_fn(move |_| http::Response::builder().status(400).body(body.clone()).unwrap());
+        let config = emulator.direct().client().config().to_builder().http_client(http).build();
+        let store = DynamoLock::new(Client::from_conf(config), TABLE).unwrap();
+        let error = store.try_acquire(&request("job", TTL)).await.unwrap_err();
+        assert!([REASON, "Check for a hot key"].iter().all(|part| error.to_string().contains(part)), "{error}");
+        // Programs may compare the code.
+        assert!(matches!(cause(&error), DynamoError::Throttled { code: bare, .. } if bare == code), "{error:?}");
+    }
+}
+
 /// Two clients create the same table at once, and both succeed.
 #[tokio::test]
 async fn a_table_is_made() {

@@ -146,6 +146,7 @@ async fn reads_and_lists_have_three_attempts() {
     planned.answer([None, None, refusal(500, "InternalError")]);
     let error = planned.store.read(record.key()).await.unwrap_err();
     assert!(error.is_retryable() && error.applied() == Applied::No, "{error}");
+    assert!(error.to_string().contains("InternalError (No.)"), "the reason of the server is missing: {error}");
 }
 
 #[tokio::test]
