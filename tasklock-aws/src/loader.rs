@@ -3,8 +3,15 @@
 //! The AWS SDK and `object_store` load credentials within a request, and drop the load when that request times out. A
 //! source that is slower than one request would never deliver. Here the next request continues to wait for the same
 //! load.
+//!
+//! A failed load fails only the requests that have waited for it. The next request starts another load, so locks work as
+//! soon as the source does. A backoff keeps the number of loads independent of the number of requests.
 
-use std::{fmt, mem, pin::pin, time::Duration};
+use std::{
+    fmt, mem,
+    pin::pin,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tasklock_core::{
@@ -14,11 +21,15 @@ use tasklock_core::{
 use tokio::{
     sync::Mutex,
     task::JoinHandle,
-    time::{Instant, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
-/// The age of the credentials at which a request starts the next load. Most loads only hit the source's cache.
+/// The time between two loads while the credentials are usable. Most loads only hit the source's cache.
 const REFRESH_AFTER: Duration = Duration::from_secs(5);
+/// The time between a failed load and the next one, while no credentials are usable.
+const BACKOFF: Duration = Duration::from_millis(250);
+/// Credentials with less time left could expire before their request arrives.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(10);
 /// How long a load may take before a warning. It is longer than a usual login, and shorter than the time limit of a
 /// call to the store.
 const WARN_AFTER: Duration = Duration::from_secs(5);
@@ -32,14 +43,22 @@ pub struct Loader<T> {
 }
 
 struct State<T> {
-    last: Option<Loaded<T>>,
-    loading: Option<JoinHandle<StepResult<Loaded<T>>>>,
+    last: Option<Dated<T>>,
+    /// The error of the latest load, if that has failed.
+    failure: Option<Dated<BackendError>>,
+    loading: Option<JoinHandle<Dated<StepResult<T>>>>,
     /// Whether a failed load has been logged since `last` was loaded.
     has_warned: bool,
 }
 
-/// Credentials, and the time at which their load finished.
-type Loaded<T> = (T, Instant);
+/// A result, and the time at which its load finished.
+type Dated<T> = (T, Instant);
+
+/// Returns whether credentials with this expiry are still valid when a request arrives.
+#[must_use]
+pub fn outlasts_request(expiry: Option<SystemTime>) -> bool {
+    expiry.is_none_or(|expiry| expiry > SystemTime::now() + EXPIRY_MARGIN)
+}
 
 impl<T: Clone + Send + Sync + 'static> Loader<T> {
     /// Creates a loader. `source` names the source in log messages. If a refresh is slow or fails, the previous
@@ -52,7 +71,7 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
     where
         F: Future<Output = StepResult<T>> + Send + 'static,
     {
-        let state = Mutex::new(State { last: None, loading: None, has_warned: false });
+        let state = Mutex::new(State { last: None, failure: None, loading: None, has_warned: false });
         Loader { source, is_usable, load: Box::new(move || load().boxed()), state }
     }
 
@@ -63,7 +82,9 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
     ///
     /// If this future is dropped, the next one waits for the same load.
     pub async fn credentials(&self) -> StepResult<T> {
-        let State { last, loading, has_warned } = &mut *self.state.lock().await;
+        let called = Instant::now();
+        let State { last, failure, loading, has_warned } = &mut *self.state.lock().await;
+        let mut has_waited = false;
         // A load may have ended long before this request, so its result is checked like any other.
         loop {
             if let Some((fresh, _)) = last.as_ref().filter(|(_, at)| at.elapsed() < REFRESH_AFTER) {
@@ -71,34 +92,56 @@ impl<T: Clone + Send + Sync + 'static> Loader<T> {
             }
             let usable =
                 last.as_ref().filter(|(old, at)| (self.is_usable)(old, at.elapsed())).map(|(old, _)| old.clone());
-            let load = loading.get_or_insert_with(|| tokio::spawn(warn_if_slow(self.source, (self.load)())));
-            if let Some(usable) = usable.clone().filter(|_| !load.is_finished()) {
-                return Ok(usable);
-            }
-            let loaded = load.await.unwrap_or_else(|error| Err(BackendError::transient(error.to_string())));
-            *loading = None;
-            match loaded {
-                Ok(loaded) => {
-                    *last = Some(loaded);
-                    *has_warned = false;
-                }
-                Err(error) if last.is_none() => return Err(error),
-                Err(error) => {
-                    if usable.is_some() && !mem::replace(has_warned, true) {
+            if let Some((error, ended)) = failure {
+                if let Some(usable) = &usable {
+                    if !mem::replace(has_warned, true) {
                         warn(format_args!("using the previous credentials while they last: {error}"));
                     }
-                    return usable.ok_or_else(|| error.to_transient());
+                    if ended.elapsed() < REFRESH_AFTER {
+                        return Ok(usable.clone());
+                    }
+                } else if has_waited || *ended > called {
+                    return Err(if last.is_some() { error.to_transient() } else { error.clone() });
                 }
             }
+            let start = failure.as_ref().map_or(called, |(_, ended)| *ended + BACKOFF);
+            let load = loading.get_or_insert_with(|| self.spawn_load(start));
+            let is_running = !load.is_finished();
+            if let Some(usable) = usable.filter(|_| is_running) {
+                return Ok(usable);
+            }
+            let (loaded, ended) =
+                load.await.unwrap_or_else(|error| (Err(BackendError::transient(error.to_string())), Instant::now()));
+            *loading = None;
+            // A slow first load may fail between two attempts of `connect`, which must still report the cause.
+            has_waited = is_running || (last.is_none() && ended.elapsed() < REFRESH_AFTER);
+            match loaded {
+                Ok(credentials) => {
+                    *last = Some((credentials, ended));
+                    *failure = None;
+                    *has_warned = false;
+                }
+                Err(error) => *failure = Some((error, ended)),
+            }
         }
+    }
+
+    fn spawn_load(&self, start: Instant) -> JoinHandle<Dated<StepResult<T>>> {
+        let load = warn_if_slow(self.source, (self.load)());
+        tokio::spawn(async move {
+            if start > Instant::now() {
+                sleep_until(start).await;
+            }
+            (load.await, Instant::now())
+        })
     }
 }
 
 /// Runs `load`, and logs a warning that names the source if it is slow. A request that waits for the load would
 /// otherwise time out as if the store were down.
-async fn warn_if_slow<T>(source: &str, load: impl Future<Output = StepResult<T>>) -> StepResult<Loaded<T>> {
+async fn warn_if_slow<T>(source: &str, load: impl Future<Output = StepResult<T>>) -> StepResult<T> {
     let mut load = pin!(load);
-    let loaded = match timeout(WARN_AFTER, &mut load).await {
+    match timeout(WARN_AFTER, &mut load).await {
         Ok(loaded) => loaded,
         Err(_) => {
             warn(format_args!(
@@ -106,8 +149,7 @@ async fn warn_if_slow<T>(source: &str, load: impl Future<Output = StepResult<T>>
             ));
             load.await
         }
-    };
-    Ok((loaded?, Instant::now()))
+    }
 }
 
 impl<T> fmt::Debug for Loader<T> {

@@ -186,8 +186,8 @@
 //! - *Clocks differ*: a value expires earlier or later by the difference between the clocks of its writer and its
 //!   reader. A skew of 30 days could lower a token or delete a held lock. The SDK corrects the date of
 //!   a signature, so AWS does not reject such a client. `connect` and `doctor` warn of a skew of more than 5 minutes.
-//! - *A refresh of credentials fails*: calls use the old credentials. Once those have expired, the SDK tries again only
-//!   after a minute or more, and that time is an outage.
+//! - *A refresh of credentials fails*: calls use the old credentials. Once those have expired, it is an outage, which
+//!   ends as soon as their source works.
 
 mod backend;
 mod config;

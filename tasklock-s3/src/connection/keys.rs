@@ -6,14 +6,18 @@ pub(crate) mod profile;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use async_trait::async_trait;
 use object_store::{
     CredentialProvider, RetryConfig,
     aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider},
 };
-use tasklock_aws::{Charset, Loader, check_credentials};
+use tasklock_aws::{Charset, Loader, check_credentials, outlasts_request};
 use tasklock_connect::Login;
 use tasklock_core::backend::{BackendError, StepResult};
 use tokio::time::timeout;
@@ -25,8 +29,8 @@ use crate::{
     error::{Failure, printable},
 };
 
-/// How long loaded credentials stay usable. This is safe because `object_store` returns cached credentials only while
-/// they are valid for five more minutes.
+/// How long loaded credentials stay usable, unless they expire earlier. `object_store` hides the expiry, but returns cached
+/// credentials only while they are valid for five more minutes.
 const USABLE_FOR: Duration = Duration::from_secs(240);
 const LOAD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit for loading a profile's credentials. It is long, because a profile may run a program that waits for
@@ -36,7 +40,30 @@ const PROFILE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) enum Keys {
     Login(Login),
     Fixed(Arc<AwsCredential>),
-    Role(Loader<Arc<AwsCredential>>),
+    Role(Loader<Expiring>),
+}
+
+/// Temporary keys, and their expiry if it is known.
+#[derive(Clone)]
+pub(super) struct Expiring {
+    keys: Arc<AwsCredential>,
+    expiry: Option<SystemTime>,
+}
+
+/// The code that fetches temporary keys.
+#[derive(Clone)]
+enum Provider {
+    Own(Arc<Cached>),
+    ObjectStore(AwsCredentialProvider),
+}
+
+impl Provider {
+    async fn keys(&self) -> object_store::Result<Expiring> {
+        match self {
+            Provider::Own(issuer) => issuer.keys().await,
+            Provider::ObjectStore(provider) => Ok(Expiring { keys: provider.get_credential().await?, expiry: None }),
+        }
+    }
 }
 
 impl Keys {
@@ -48,27 +75,30 @@ impl Keys {
         region: &str,
     ) -> StepResult<Self> {
         let name = source.name();
-        let source: AwsCredentialProvider = match source {
+        let own = |issuer| Provider::Own(Arc::new(Cached::new(issuer)));
+        let source = match source {
             KeySource::Login(login) => return Ok(Keys::Login(login)),
             KeySource::Environment(keys) => return Ok(Keys::Fixed(Arc::new(keys))),
-            KeySource::Container { url, token } => Arc::new(Cached::new(Issuer::Container { transport, url, token })),
+            KeySource::Container { url, token } => own(Issuer::Container { transport, url, token }),
             KeySource::WebIdentity(identity) => {
-                Arc::new(Cached::new(Issuer::WebIdentity { transport, sts: identity.sts(region), identity }))
+                own(Issuer::WebIdentity { transport, sts: identity.sts(region), identity })
             }
-            KeySource::Profile(name) => Arc::new(Cached::new(Issuer::Profile { name, region: region.to_owned() })),
+            KeySource::Profile(name) => own(Issuer::Profile { name, region: region.to_owned() }),
             KeySource::Role { settings, .. } => {
                 let client = settings.into_iter().fold(client, |client, (key, value)| client.with_config(key, value));
                 let client = client.with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() }).build();
-                client.map_err(|error| BackendError::fatal(error.to_string()))?.credentials().clone()
+                let client = client.map_err(|error| BackendError::fatal(error.to_string()))?;
+                Provider::ObjectStore(client.credentials().clone())
             }
         };
-        Ok(Keys::Role(Loader::new(name, |_, age| age < USABLE_FOR, move || load(name, source.clone()))))
+        let is_usable = |old: &Expiring, age| age < USABLE_FOR && outlasts_request(old.expiry);
+        Ok(Keys::Role(Loader::new(name, is_usable, move || load(name, source.clone()))))
     }
 
     pub(super) async fn current(&self) -> StepResult<Arc<AwsCredential>> {
         let keys = match self {
             Keys::Fixed(keys) => keys.clone(),
-            Keys::Role(role) => role.credentials().await?,
+            Keys::Role(role) => role.credentials().await?.keys,
             Keys::Login(login) => {
                 let login = login.credentials().await?;
                 let [key_id, secret_key] =
@@ -81,9 +111,9 @@ impl Keys {
     }
 }
 
-async fn load(name: &'static str, source: AwsCredentialProvider) -> StepResult<Arc<AwsCredential>> {
+async fn load(name: &'static str, source: Provider) -> StepResult<Expiring> {
     let limit = if name == PROFILE { PROFILE_TIMEOUT } else { LOAD_TIMEOUT };
-    let failure = match timeout(limit, source.get_credential()).await {
+    let failure = match timeout(limit, source.keys()).await {
         Ok(Ok(keys)) => return Ok(keys),
         // If no request has failed, the cause is a missing file or a reply without credentials.
         Ok(Err(error)) => Failure::find_in_sources(&error)

@@ -1,15 +1,12 @@
 //! The sources of temporary keys that `object_store` lacks, or whose files it would read unchecked.
 
 use std::{
-    fmt,
     sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
-use async_trait::async_trait;
 use http::{HeaderValue, header::AUTHORIZATION};
 use object_store::{
-    CredentialProvider,
     aws::AwsCredential,
     client::{HttpRequest, HttpRequestBody, HttpService as _},
 };
@@ -19,7 +16,7 @@ use tasklock_connect::read_token;
 use tasklock_core::{__private::lock, backend::BackendError};
 use url::Url;
 
-use super::profile;
+use super::{Expiring, profile};
 use crate::{
     config::keys::{Token, WebIdentity},
     connection::transport::Transport,
@@ -53,20 +50,15 @@ struct Document {
 pub(super) struct Cached {
     issuer: Issuer,
     /// The cached credentials, and when to reload them.
-    last: Mutex<Option<(Arc<AwsCredential>, SystemTime)>>,
+    last: Mutex<Option<(Expiring, SystemTime)>>,
 }
 
 impl Cached {
     pub(super) fn new(issuer: Issuer) -> Self {
         Cached { issuer, last: Mutex::default() }
     }
-}
 
-#[async_trait]
-impl CredentialProvider for Cached {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+    pub(super) async fn keys(&self) -> object_store::Result<Expiring> {
         let now = SystemTime::now();
         if let Some((keys, _)) = lock(&self.last).as_ref().filter(|(_, until)| now < *until) {
             return Ok(keys.clone());
@@ -81,7 +73,8 @@ impl CredentialProvider for Cached {
             Issuer::Profile { name, region } => profile::keys(name, region).await,
         };
         let (keys, expires) = issued?;
-        let keys = Arc::new(keys);
+        // If keys arrive after their expiry, this machine's clock may be wrong. Only their age counts then.
+        let keys = Expiring { keys: Arc::new(keys), expiry: expires.filter(|expires| *expires > now) };
         let until = expires.map_or(Some(now + REFRESH_MARGIN), |expires| expires.checked_sub(REFRESH_MARGIN));
         *lock(&self.last) = until.map(|until| (keys.clone(), until));
         Ok(keys)
@@ -157,11 +150,5 @@ impl Document {
     fn into_keys(self) -> Issued {
         let expires = self.expiration.and_then(|text| humantime::parse_rfc3339_weak(&text).ok());
         (AwsCredential { key_id: self.access_key_id, secret_key: self.secret_access_key, token: self.token }, expires)
-    }
-}
-
-impl fmt::Debug for Cached {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Cached")
     }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
+use futures_util::future::join_all;
 use http::StatusCode;
 use object_store::{
     ClientOptions,
@@ -20,6 +21,7 @@ const FRESH: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug, Default)]
 struct Issuer {
     issued: Arc<AtomicUsize>,
+    failed: Arc<AtomicUsize>,
     failure: Arc<std::sync::Mutex<Option<Failure>>>,
 }
 
@@ -39,6 +41,7 @@ impl Issuer {
 impl HttpService for Issuer {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if let Some(failure) = self.failure.lock().unwrap().clone() {
+            self.failed.fetch_add(1, SeqCst);
             return Err(HttpError::new(HttpErrorKind::Unknown, failure));
         }
         if !request.uri().path().ends_with("/role") {
@@ -97,6 +100,41 @@ async fn a_failed_renewal_is_bridged_and_then_an_outage() {
     assert!(keys.current().await.unwrap_err().is_retryable());
     issuer.fail(None);
     assert_eq!(keys.current().await.unwrap().key_id, "key-1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failure_that_no_request_has_awaited_fails_no_later_request() {
+    let issuer = Issuer::default();
+    let keys = issuer.keys(INSTANCE);
+    keys.current().await.unwrap();
+    issuer.fail(Some(refused(StatusCode::SERVICE_UNAVAILABLE)));
+    sleep(FRESH).await;
+    keys.current().await.unwrap();
+    sleep(Duration::from_mins(50)).await;
+    assert_eq!(issuer.failed.load(SeqCst), 1);
+    issuer.fail(None);
+    assert_eq!(keys.current().await.unwrap().key_id, "key-1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_callers_cause_few_requests_to_a_failing_source() {
+    for (age, max_requests) in [(FRESH, 3), (USABLE_FOR, 50)] {
+        let issuer = Issuer::default();
+        let keys = issuer.keys(INSTANCE);
+        keys.current().await.unwrap();
+        issuer.fail(Some(refused(StatusCode::SERVICE_UNAVAILABLE)));
+        sleep(age).await;
+        let call_in_a_loop = async || {
+            loop {
+                let result = timeout(Duration::from_secs(1), keys.current()).await.unwrap();
+                assert_eq!(result.is_ok(), age < USABLE_FOR);
+                sleep(Duration::from_millis(50)).await;
+            }
+        };
+        timeout(Duration::from_secs(10), join_all((0..100).map(|_| call_in_a_loop()))).await.unwrap_err();
+        let requests = issuer.failed.load(SeqCst);
+        assert!((2..=max_requests).contains(&requests), "{requests} requests with keys of age {age:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
